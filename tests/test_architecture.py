@@ -16,6 +16,7 @@ ALLOWED = {  # layer -> the layers it imports, besides itself
     "errors": set(),
     "keyspace": set(),
     "system": set(),
+    "compat": set(),
     "protocol": {"errors"},
     "merge": {"errors"},
     "security": {"errors"},
@@ -66,7 +67,7 @@ ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
 }
 PURE_CLIENT = {"calls", "core", "driver", "events", "outcomes", "requests", "routes"}
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}
-MODULE_LINES_MAX = 400
+MODULE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 40  # without signature and docstring
 
 

@@ -252,7 +252,7 @@ def fields(kind: type) -> Iterator[Field]:
 
 
 def json_of(default: Any) -> str:
-    return '""' if default == b"" else json.dumps(default)
+    return '""' if default == b"" else json.dumps(msgspec.to_builtins(default))
 
 
 def kind_of(hint: Any) -> str:

@@ -40,6 +40,7 @@ def _topology(request: DescribeCluster, placement: Placement, buckets: Buckets, 
         buckets.table,
         ClientLimits(limits.key_bytes_max, limits.value_bytes_max),
         view.removed,
+        view.level,
     )
 
 

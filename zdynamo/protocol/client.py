@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from zdynamo.protocol.cluster import Bucket, CheckpointFile, Constants, Dot, Layout, MemberView, NodeId
+from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
 RequestId = Annotated[bytes, Meta(min_length=16, max_length=16)]  # 8 random bytes of the client, 8 of its counter
@@ -253,6 +254,7 @@ class Topology(Struct, array_like=True, tag=7, frozen=True):
     buckets: tuple[Bucket, ...] = ()  # of the answering node
     limits: ClientLimits | None = None
     removed: tuple[NodeId, ...] = ()  # who was a member, and is so never again
+    level: FeatureLevel = FeatureLevel()  # The feature level of the responding node.
 
     @property
     def owners(self) -> tuple[tuple[NodeId, ...], ...]:

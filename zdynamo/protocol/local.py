@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from zdynamo.protocol.cluster import Constants, Layout, MemberRecord, MemberView, NodeId
 from zdynamo.protocol.layouts import AgreementMessage, LayoutTold, MemberWish
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Pong, Table
 
 
@@ -25,6 +26,7 @@ class View(Struct, array_like=True, frozen=True):
     views_differ: tuple[NodeId, ...] = ()  # members that have had another table or layout for longer than news takes
     removed: tuple[NodeId, ...] = ()  # who was a member, and is so never again
     listens: bool = False  # the node has started again and knows nobody: others may know of members since, and of data
+    level: FeatureLevel = NEWEST
 
 
 class LayoutOutdated(Struct, array_like=True, tag=5, frozen=True):

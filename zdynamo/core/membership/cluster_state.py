@@ -9,6 +9,7 @@ from zdynamo.core.membership.member_table import MemberTable
 from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_genuine
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.peer import Table
 
 
@@ -24,6 +25,7 @@ class ClusterState:
         self.old_copy = saved.old_copy
         self.vote = saved.vote  # this and the next belong to `Agreement`
         self.votes_forgotten_to = saved.votes_forgotten_to
+        self.level = saved.level
         me = saved.node or random_id(random)
         known = self.table.get(me)
         self.me = MemberRecord(
@@ -36,7 +38,7 @@ class ClusterState:
     def saved(self) -> SavedMembership:
         return SavedMembership(
             self.me.id, self.id, self.me.generation, self.constants, self.table.records, self.layout, self.took_over,
-            self.old_copy, self.vote, self.votes_forgotten_to,
+            self.old_copy, self.vote, self.votes_forgotten_to, self.level,
         )  # fmt: skip
 
     @property
@@ -63,15 +65,17 @@ class ClusterState:
         """This node is the first member, and owns all that there will be."""
         self.id, self.me = cluster, replace(self.me, status="member")
         self.layout = first_layout([self.me.in_layout], self.constants)
+        self.level = NEWEST
 
     def give_up(self) -> None:
         """Of the cluster; it has no data."""
         self.id, self.table, self.layout, self.vote = "", MemberTable(), None, SavedVote()
+        self.level = FeatureLevel()
 
     def join(self, topology: Topology, replaced: MemberRecord | None) -> None:
         """`replaced`: the member whose place this node takes, without its data."""
         self.id, self.constants = topology.cluster, topology.constants
-        self.layout = topology.layout
+        self.layout, self.level = topology.layout, topology.level
         self.table.merge(member.record for member in topology.members)
         self.me = replace(self.me, version=0)
         if replaced is not None:

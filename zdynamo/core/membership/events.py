@@ -8,6 +8,7 @@ from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.layouts import Ballot
+from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.local import View
 
 
@@ -49,6 +50,7 @@ class SavedMembership(Struct, frozen=True):
     old_copy: int = 0  # see `View`
     vote: SavedVote = SavedVote()
     votes_forgotten_to: int = 0  # on layouts up to this number it may have voted, and not know it any more
+    level: FeatureLevel = FeatureLevel()
 
     def may_wait_since(self, before: "SavedMembership") -> bool:
         """Whether all that is new is what members will tell again, or a vote that nobody has heard of yet."""

@@ -113,7 +113,7 @@ class Membership:
             self._view_number, cluster.id, cluster.constants, cluster.me, members, cluster.layout, cluster.table.digest,
             cluster.took_over, cluster.old_copy, self._among_members(self._buckets.members),
             self._among_members(self._views.members), cluster.table.removed,
-            self._listens(now_ms),
+            self._listens(now_ms), cluster.level,
         )  # fmt: skip
 
     def _seed_answered(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:

@@ -20,6 +20,7 @@ class Placement:
         """`before`: the last that this process has had."""
         self.view = view
         self.me = view.me.id
+        self.level = view.level.active
         self.partitions = view.constants.partitions
         self.members: dict[NodeId, MemberView] = {member.record.id: member for member in view.members}
         self.down = frozenset(member.record.id for member in view.members if member.state in NOT_THERE)

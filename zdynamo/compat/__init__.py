@@ -1,0 +1,1 @@
+"""Shims and migrations that keep the interfaces and data of earlier releases working."""

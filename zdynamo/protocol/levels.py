@@ -1,0 +1,37 @@
+"""Feature levels: which messages and stored formats a cluster may use.
+
+Level 1 is everything that release 0.2 understands. Level 2 is everything that release 0.3 adds. A cluster stays at its
+level until an operator finalizes an upgrade, so nodes of both releases can run together until then.
+"""
+
+from msgspec import Struct
+
+OLDEST_LEVEL = 1
+NEWEST_LEVEL = 2
+RELEASES = {1: "0.2", 2: "0.3"}  # The first release that supports each level.
+
+# The level that introduced each message, by class name. Messages that are not listed belong to level 1.
+MESSAGE_LEVELS: dict[str, int] = {}
+
+
+class FeatureLevel(Struct, array_like=True, frozen=True):
+    """The feature level of one node. Both numbers only increase, and `prepared` is never below `active`."""
+
+    active: int = OLDEST_LEVEL  # The node uses the features of this level.
+    prepared: int = OLDEST_LEVEL  # The node accepts this level, and rejects peers that do not support it.
+
+
+NEWEST = FeatureLevel(NEWEST_LEVEL, NEWEST_LEVEL)
+
+
+def level_of(message: Struct) -> int:
+    """Return the lowest feature level at which the message may be sent."""
+    return MESSAGE_LEVELS.get(type(message).__name__, OLDEST_LEVEL)
+
+
+def level_required(feature: str, level: int) -> str:
+    """Return the error message for a feature that the cluster's active level does not include."""
+    return (
+        f"{feature} requires feature level {level}: upgrade every node to zdynamo {RELEASES[level]} or later, "
+        "then run zdynamo upgrade finalize"
+    )
