@@ -57,6 +57,7 @@ nav:
       - Clusters for tests: pytest.md
   - Run:
       - Operations: operations.md
+      - Upgrade: upgrade.md
       - Security: security.md
       - systemd, Docker, Kubernetes: deploy.md
       - Options: options.md

@@ -58,10 +58,12 @@ ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
     "recovery": KEPT | {"throttle", "replica", "coordinator"},
     "checkpoints": {"events", "ring", "timers", "store", "replica"},
     "handshakes": {"events", "ring", "credibility"},
+    "upgrades": {"events", "ring", "handshakes"},
     "wishes": {"events", "ring"},
     "describe": {"events", "records", "replica", "ring", "settings", "request_statistics"},
     "node": KEPT
     | {"settings", "store", "throttle", "peer_timeouts", "request_statistics", "replica", "coordinator", "handoff"}
+    | {"upgrades"}
     | {"fence", "anti_entropy", "reaping", "recovery", "checkpoints", "handshakes", "wishes", "describe"},
     "turn": {"events", "store", "handshakes", "node"},
 }

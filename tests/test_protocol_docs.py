@@ -82,7 +82,7 @@ def test_a_partition_is_found_as_the_page_says(vector: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize(
     ("place", "wrong"),
-    [(1, bytes(15)), (1, bytes(17)), (2, b""), (3, 5000.0), (4, b"default"), (5, "key"), (6, True), (6, None), (0, 99)],
+    [(1, bytes(15)), (1, bytes(17)), (2, b""), (3, 5000.0), (4, b"default"), (5, "key"), (6, True), (6, None), (0, "")],
 )
 def test_types_are_as_strict_as_the_page_says(place: int, wrong: object) -> None:
     request = [*GET[:place], wrong, *GET[place + 1 :]]

@@ -50,6 +50,8 @@ from zdynamo.protocol.client import (
     Done,
     Explain,
     Explained,
+    FinalizeStarted,
+    FinalizeUpgrade,
     Found,
     Get,
     KeysListed,
@@ -91,7 +93,7 @@ from zdynamo.protocol.layouts import (
     LayoutVoted,
     MemberWish,
 )
-from zdynamo.protocol.local import LayoutOutdated, PathLost
+from zdynamo.protocol.local import LayoutOutdated, PathLost, PrepareLevel
 from zdynamo.protocol.peer import (
     FetchReplica,
     FetchReplicas,
@@ -172,6 +174,7 @@ REQUESTS: dict[ClientRequest, str] = {
     ChangeMember(
         REQUEST, "cl", "fedcba9876543210", "leave", True
     ): "9708c410000102030405060708090a0b0c0d0e0fa2636cb066656463626139383736353433323130a56c65617665c3c400",
+    FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
     Repair(REQUEST, "cl", 7, 300): "9607c410000102030405060708090a0b0c0d0e0fa2636c07cd012cc400",
     Checkpoint(
         REQUEST, "c1", "nightly", "hold"
@@ -222,6 +225,7 @@ ANSWERS: dict[ClientAnswer, str] = {
         "ffff91930102cd012c91930708099197930102cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b"
         "0c0d0e0fa96220697320646f776ea163"
     ),
+    FinalizeStarted(REQUEST): "9210c410000102030405060708090a0b0c0d0e0f",
     MemberChanged(REQUEST): "920dc410000102030405060708090a0b0c0d0e0f",
     CheckpointStepped(
         REQUEST, (CheckpointFile("000012.sst", 4096, 1_800_000_000_000_000_000),)
@@ -243,17 +247,17 @@ DESCRIPTION = NodeDescription(
     REQUEST, "0123456789abcdef", "a", "cl", {"puts": 1}, ("alone",), "memory", "never", 12, (HELD,), STATISTICS
 )
 DESCRIPTION_HEX = (
-    "9c08c410000102030405060708090a0b0c0d0e0fb030313233343536373839616263646566a161a2636c81a4707574730191"
+    "9f08c410000102030405060708090a0b0c0d0e0fb030313233343536373839616263646566a161a2636c81a4707574730191"
     "a5616c6f6e65a66d656d6f7279a56e657665720c9194b06665646362613938373635343332313003cd1000cd138899020392"
     "ccfacd01f49193a370757481a4646f6e650392cd0384930101019246930100009307cd1000ff93cfffffffffffffffff0200"
-    "91b06665646362613938373635343332313090"
+    "91b06665646362613938373635343332313090a3302e3201920101"
 )
 PEER: dict[PeerMessage, str] = {
     Hello(1, 1, MEMBER, CONSTANTS, 4, "localhost:7410"): (
-        "970001019ab03031323334353637383961626364656607a66e61c3af766503b066656463626139383736353433323130cf00"
+        "980001019ab03031323334353637383961626364656607a66e61c3af766503b066656463626139383736353433323130cf00"
         "0001a3185c500094ae6c6f63616c686f73743a37343030ae6c6f63616c686f73743a37343031ae6c6f63616c686f73743a37"
         "343032ae6c6f63616c686f73743a37343033a67261636b2d3102a66d656d62657294cd010003010304ae6c6f63616c686f73"
-        "743a37343130"
+        "743a37343130920101"
     ),
     Refusal("why"): "9201a3776879",
     Ping(5): "920205",
@@ -354,8 +358,8 @@ PEER: dict[PeerMessage, str] = {
 }
 GOSSIP: dict[Gossip, str] = {
     Heartbeat("cl", "0123456789abcdef", "fedcba9876543210", 2**64 - 1, 0, 99, 5, (("fedcba9876543210", 4),), 640): (
-        "9a00a2636cb030313233343536373839616263646566b066656463626139383736353433323130cfffffffffffffffff0063"
-        "059192b06665646362613938373635343332313004cd0280"
+        "9b00a2636cb030313233343536373839616263646566b066656463626139383736353433323130cfffffffffffffffff0063"
+        "059192b06665646362613938373635343332313004cd0280920101"
     ),
     Rumor("cl", "0123456789abcdef", (MEMBER,), LAYOUT): (
         "9501a2636cb030313233343536373839616263646566919ab03031323334353637383961626364656607a66e61c3af766503"
@@ -455,12 +459,13 @@ def test_tags_never_change() -> None:
     assert families == {
         "ClientRequest": {
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
-            "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11,
+            "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
+            "FinalizeStarted": 16,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,
@@ -504,12 +509,36 @@ def test_fields_of_a_later_version_are_accepted_in_what_messages_are_made_of() -
     assert codec.decode_frame(msgspec.msgpack.encode(frame)).messages == (Table((MEMBER,), LAYOUT, True),)
 
 
-def test_a_message_of_a_later_version_is_refused_with_its_whole_frame() -> None:
-    """Whoever sends it has to know from Hello that the other side understands it."""
-    frame = msgspec.msgpack.encode(["cl", "a", 3, "b", 4, [[2, 1], [99, 1]]])
+@pytest.mark.parametrize("later", [[99, 1], ReplicaRefused(1, "a new reason"), Forward(1, 1, 1, [99, REQUEST])])
+def test_an_unknown_peer_message_is_skipped_and_the_rest_of_its_frame_is_decoded(later):
+    frame = codec.encode(replace(FRAME, messages=(Ping(5), later, Pong(6))))
+    unknown = []
 
+    assert codec.decode_frame(frame, unknown) == FRAME
+    assert unknown == [msgspec.msgpack.encode(later)]
+
+
+def test_an_unknown_request_is_refused_and_the_rest_of_its_frame_is_decoded():
+    new_option = replace(PUT, request=bytes(16), condition="newer")
+    unknown = []
+
+    known = codec.decode_requests(codec.encode([[99, REQUEST, "cl"], GET, new_option, [99]]), unknown)
+
+    assert (known, len(unknown)) == ([GET], 3)
+    assert [(type(each), each.request) for each in codec.refuse_unknown(unknown)] == [
+        (Refused, REQUEST), (Refused, bytes(16)),
+    ]  # fmt: skip
+
+
+def test_an_unknown_response_is_skipped():
+    assert codec.decode_answers(codec.encode([[99, REQUEST], DESCRIPTION])) == [DESCRIPTION]
+
+
+def test_unknown_messages_do_not_lift_the_limits_of_a_frame():
     with pytest.raises(Malformed):
-        codec.decode_frame(frame)
+        codec.decode_requests(codec.encode([[99]] * (codec.REQUESTS_MAX + 1)))
+    with pytest.raises(Malformed):
+        codec.decode_frame(codec.encode(replace(FRAME, messages=[[99]] * (codec.MESSAGES_MAX + 1))))
 
 
 def test_a_request_id_has_sixteen_bytes() -> None:
@@ -595,10 +624,9 @@ def test_a_client_frame_with_too_many_requests_is_malformed() -> None:
 
 
 @pytest.mark.parametrize(
-    "message", [PathLost("b", "lost"), LayoutOutdated("b")], ids=lambda message: type(message).__name__
+    "message", [PathLost("b", "lost"), LayoutOutdated("b"), PrepareLevel(2)], ids=lambda message: type(message).__name__
 )
 def test_what_the_threads_of_a_node_tell_each_other_no_peer_can_send(message: PathLost | LayoutOutdated) -> None:
     frame = msgspec.msgpack.encode(("cluster", "b", 1, "a", 1, (message,), ()))
 
-    with pytest.raises(Malformed):
-        codec.decode_frame(frame)
+    assert codec.decode_frame(frame).messages == ()

@@ -41,10 +41,9 @@ from zdynamo.core.throttle import Throttle
 from zdynamo.keyspace import HASH_VERSION, storage_key
 from zdynamo.protocol.client import ClientRequest, Done, Get, Put
 from zdynamo.protocol.cluster import Addresses, Constants, LayoutMember, MemberRecord, MemberView
+from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
 from zdynamo.protocol.local import View
 from zdynamo.protocol.peer import (
-    PROTOCOL_HIGHEST,
-    PROTOCOL_LOWEST,
     FetchReplicas,
     Frame,
     Hello,
@@ -243,7 +242,7 @@ def _node(me: str) -> Node:
     node.store.commit()
     node.step(ViewChanged(View(1, CLUSTER, constants, members[me], views, layout, 0)), now)
     for peer in NAMES.replace(me, ""):
-        hello = Hello(PROTOCOL_LOWEST, PROTOCOL_HIGHEST, members[peer], constants, 1, "")
+        hello = Hello(OLDEST_LEVEL, NEWEST_LEVEL, members[peer], constants, 1, "")
         node.step(_frame(peer, me, [hello]), now)
     return node
 

@@ -11,6 +11,7 @@ from zdynamo.core.credibility import NUMBER_MAX
 from zdynamo.core.events import Effect, FromPeer, Mailed, News, Noted, Send, SendStranger, ViewChanged
 from zdynamo.core.handshakes import HELLO_EVERY_MS, REFUSAL_EVERY_MS, REFUSED_MAX
 from zdynamo.protocol.cluster import MemberView
+from zdynamo.protocol.levels import NEWEST
 from zdynamo.protocol.local import View
 from zdynamo.protocol.peer import Frame, Hello, IndirectPong, PeerMessage, Ping, Pong, Refusal
 
@@ -58,7 +59,7 @@ def test_a_new_view_greets_everybody_once() -> None:
     first = node.step(ViewChanged(view()))
     again = node.step(ViewChanged(view(number=2)))
 
-    expected = [(peer, Hello(1, 1, member("a"), view().constants, 0, f"{peer}:client")) for peer in "bc"]
+    expected = [(peer, Hello(2, 2, member("a"), view().constants, 0, f"{peer}:client", NEWEST)) for peer in "bc"]
     assert sent(first, Hello) == expected
     assert sent(again, Hello) == []
 
@@ -223,8 +224,14 @@ def test_a_frame_that_is_no_hello_is_not_answered_to_a_stranger() -> None:
 @pytest.mark.parametrize(
     ("said", "reason"),
     [
-        ({"lowest": 2, "highest": 9}, "no protocol version in common: this node speaks 1 to 1, the other 2 to 9"),
-        ({"lowest": 0, "highest": 0}, "no protocol version in common: this node speaks 1 to 1, the other 0 to 0"),
+        (
+            {"lowest": 3, "highest": 9},
+            "no feature level in common: a accepts 2 to 2, b accepts 3 to 9; upgrade the older node",
+        ),
+        (
+            {"lowest": 1, "highest": 1},
+            "no feature level in common: a accepts 2 to 2, b accepts 1 to 1; upgrade the older node",
+        ),
         ({"partitions": 32}, "partitions differs: 16 here, 32 there"),
         ({"n": 5}, "n differs: 3 here, 5 there"),
         ({"hash_version": 2}, "hash_version differs: 1 here, 2 there"),

@@ -30,7 +30,7 @@ def mutated(random: Random, frame: bytes) -> bytes:
 def peer_frames(cluster: str, member: MemberRecord, known: Topology) -> list[bytes]:
     """Of a member to itself, the most that a stranger could know to say."""
     messages = (
-        Hello(1, 1, member, known.constants, 1, member.addresses.client),
+        Hello(1, 2, member, known.constants, 1, member.addresses.client),
         Ping(1),
         Table((member,), known.layout, answer=True),
     )
@@ -97,6 +97,26 @@ def test_mutated_frames_in_the_name_of_members_hurt_no_thread(seed: int) -> None
         peer.close(0)
 
         eventually(lambda: several(client.description().counters, "frames.malformed", 100))
+
+
+def test_an_unknown_request_is_refused_and_counted():
+    with running() as cluster, raw(cluster, "a") as client:
+        client.send_raw(codec.encode([[99, bytes(16), ""], put(b"k")]))
+
+        refused, done = client.receive() + client.receive()
+
+        assert (type(refused), refused.request, type(done)) == (Refused, bytes(16), Done)
+        assert client.description().counters["requests.unknown"] == 1
+
+
+def test_an_unknown_peer_message_is_counted_and_its_frame_is_not_malformed():
+    with running() as cluster, raw(cluster, "a") as client, cluster.context.socket(zmq.DEALER) as peer:
+        peer.connect("inproc://a-peer")
+
+        peer.send(codec.encode(Frame("another", "x", 1, "", 0, ([99], Ping(1), [98]))))
+
+        counters = eventually(lambda: several(client.description().counters, "frames.foreign", 1))
+        assert (counters["messages.unknown"], counters.get("frames.malformed", 0)) == (2, 0)
 
 
 def several(counters: dict[str, int], name: str, least: int) -> dict[str, int] | None:

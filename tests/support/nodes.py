@@ -34,8 +34,9 @@ from zdynamo.protocol.cluster import (
     MemberView,
     NodeId,
 )
+from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
 from zdynamo.protocol.local import View
-from zdynamo.protocol.peer import PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Frame, Hello, Inspect, Inspected, PeerMessage
+from zdynamo.protocol.peer import Frame, Hello, Inspect, Inspected, PeerMessage
 from zdynamo.storage.memory import MemoryStore
 
 CLUSTER = "cluster-of-tests"
@@ -165,7 +166,7 @@ class LoneNode:
         return Now(self.monotonic_ms, self.wall_ms)
 
     def hello(self, peer: str, generation: int = 1) -> Hello:
-        return Hello(PROTOCOL_LOWEST, PROTOCOL_HIGHEST, member(peer, generation), self.seen.constants, 1, "")
+        return Hello(OLDEST_LEVEL, NEWEST_LEVEL, member(peer, generation), self.seen.constants, 1, "")
 
     def step(self, event: Event) -> list[Effect]:
         """Step and commit."""

@@ -80,7 +80,7 @@ def peer_frames(topology: Topology, chance: random.Random) -> Iterator[bytes]:
         FetchReplica(7, DEADLINE_MS, layout, b"key"), ReplicaFetched(7, True, 0, chance.randbytes(40)),
         ReplicaRefused(7, "malformed"),
     ]  # fmt: skip
-    hello = Hello(1, 1, _ghost(stranger), topology.constants, 0, "nowhere")
+    hello = Hello(1, topology.level.active, _ghost(stranger), topology.constants, 0, "nowhere")
     table = Table((_ghost(stranger), member), topology.layout, True)
     whole = []
     for sender in (stranger, member.id):

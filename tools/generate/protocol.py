@@ -32,6 +32,8 @@ from zdynamo.protocol.client import (
     Done,
     Explain,
     Explained,
+    FinalizeStarted,
+    FinalizeUpgrade,
     Found,
     Get,
     KeysListed,
@@ -114,6 +116,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("that a member is to leave", ChangeMember(ID, "", B, "leave")),
     ("to let go of nothing, for a backup", Checkpoint(ID, "", "nightly", "hold")),
     ("for a part of a backup", ReadCheckpoint(ID, "", "nightly", "000012.sst", 524_288)),
+    ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
 ]  # fmt: skip
 MEMBER = MemberRecord(
     A, 7, "a", 3, B, 1_800_000_000_000, Addresses("h:7400", "h:7401", "h:7402", "h:7403"), "rack-1", 1
@@ -161,6 +164,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("the members know of it", MemberChanged(ID)),
     ("the checkpoint is made", CheckpointStepped(ID, (CheckpointFile("000012.sst", 4096, 1_800_000_000_000_000_000),))),
     ("a part of a file", CheckpointPart(ID, b"\x00\xff")),
+    ("finalizing has started", FinalizeStarted(ID)),
 ]  # fmt: skip
 
 

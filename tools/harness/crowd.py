@@ -16,7 +16,8 @@ from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol import codec
 from zdynamo.protocol.cluster import Addresses, MemberRecord
 from zdynamo.protocol.gossip import Heartbeat
-from zdynamo.protocol.peer import PROTOCOL_HIGHEST, PROTOCOL_LOWEST, Frame, Hello, PeerMessage, Ping, Pong, Table
+from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
+from zdynamo.protocol.peer import Frame, Hello, PeerMessage, Ping, Pong, Table
 
 JOINS_APART_S = 0.02
 WAIT_MS = 1
@@ -98,7 +99,7 @@ class Crowd:
     def _greet(self, place: int, heard: int) -> None:
         """`heard`: the generation of the node that this member has a Hello of."""
         me, node, constants = self._members[place], self._node, self._topology.constants
-        hello = Hello(PROTOCOL_LOWEST, PROTOCOL_HIGHEST, me, constants, heard, node.addresses.client)
+        hello = Hello(OLDEST_LEVEL, NEWEST_LEVEL, me, constants, heard, node.addresses.client)
         self._send(place, hello)
 
     def _send(self, place: int, message: PeerMessage) -> None:

@@ -21,7 +21,7 @@ VERBS = {
     "put": "data", "get": "data", "delete": "data", "touch": "data", "keys": "keys", "explain": "explain",
     "dump": "dump", "load": "dump",
     "members": "views", "ring": "views", "status": "status", "top": "top", "repair": "repair",
-    "backup": "backup", "restore": "backup",
+    "backup": "backup", "restore": "backup", "upgrade": "upgrade",
     "join": "membership", "leave": "membership", "remove": "membership", "plan": "plan", "safe": "safe",
     "keygen": "secrets", "token": "secrets",
     "check-merge": "check_merge", "bench": "bench", "simulate": "simulate",
@@ -52,8 +52,11 @@ class Verbs(TyperGroup):
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         if self.commands.get(cmd_name) is None and cmd_name in VERBS:
             function = getattr(import_module(f"zdynamo.cli.{VERBS[cmd_name]}"), cmd_name.replace("-", "_"))
-            alone = typer.Typer(add_completion=False, **PLAIN)
-            alone.command(cmd_name, context_settings={"allow_extra_args": cmd_name in SEVERAL})(function)
+            if isinstance(function, typer.Typer):  # A group of subcommands.
+                alone = function
+            else:
+                alone = typer.Typer(add_completion=False, **PLAIN)
+                alone.command(cmd_name, context_settings={"allow_extra_args": cmd_name in SEVERAL})(function)
             self.commands[cmd_name] = typer.main.get_command(alone)
         if cmd_name in CALLED_ELSEWHERE:
             raise WrongUsage(f"there is no verb {cmd_name}: use {CALLED_ELSEWHERE[cmd_name]}")

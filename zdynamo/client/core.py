@@ -39,6 +39,7 @@ from zdynamo.protocol.client import (
     DescribeNode,
     Done,
     Explained,
+    FinalizeStarted,
     Found,
     Get,
     KeysListed,
@@ -71,7 +72,7 @@ TRY_AGAIN_MS = 5  # a call with less time left than this is not tried once more
 
 FINAL = (
     Found, Absent, Done, NodeDescription, KeysListed, Explained, RepairProgress, MemberChanged,
-    CheckpointStepped, CheckpointPart,
+    CheckpointStepped, CheckpointPart, FinalizeStarted,
 )  # fmt: skip
 OWN_REQUESTS = (1 << 63) + 1  # request counters from here on are the core's own questions
 

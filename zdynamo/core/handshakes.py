@@ -10,9 +10,8 @@ from zdynamo.core.credibility import is_credible
 from zdynamo.core.events import Effect, News, Noted, Now, Send, SendStranger
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import (
-    PROTOCOL_HIGHEST,
-    PROTOCOL_LOWEST,
     Frame,
     Hello,
     IndirectPing,
@@ -40,6 +39,7 @@ class Handshake:
     greeted: int = 0  # to which ours went
     greeted_at_ms: int = -HELLO_EVERY_MS
     connected: int = 0  # for which the connection was made
+    highest_level: int = 0  # The highest feature level that the peer's current process supports.
 
 
 class Handshakes:
@@ -61,6 +61,10 @@ class Handshakes:
         handshake = self._by_peer.get(peer)
         return handshake is not None and handshake.heard == handshake.latest
 
+    def highest_level_of(self, peer: NodeId) -> int:
+        """Return the highest feature level in the peer's last Hello."""
+        return self._by_peer[peer].highest_level
+
     def view_changed(self, placement: Placement, now_ms: int) -> list[Effect]:
         """Greet whoever is new, or has restarted; and everybody when this node has a new generation itself."""
         for peer in self._by_peer.keys() - placement.members.keys():
@@ -74,6 +78,8 @@ class Handshakes:
             if peer != placement.me:
                 handshake, generation = self._by_peer.setdefault(peer, Handshake()), member.record.generation
                 handshake.latest = max(handshake.latest, generation)
+                if handshake.highest_level < placement.view.level.prepared:
+                    handshake.heard = 0  # The peer runs an older release, so its next Hello is refused.
                 if handshake.connected < generation or handshake.greeted < handshake.latest:
                     handshake.connected = generation
                     effects.append(self.greet(peer, placement, now_ms))
@@ -83,7 +89,8 @@ class Handshakes:
         handshake, view = self._by_peer[peer], placement.view
         handshake.greeted, handshake.greeted_at_ms = handshake.latest, now_ms
         address = placement.members[peer].record.addresses.client
-        return Send(peer, Hello(PROTOCOL_LOWEST, PROTOCOL_HIGHEST, view.me, view.constants, handshake.heard, address))
+        hello = Hello(view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.heard, address, view.level)
+        return Send(peer, hello)
 
     def accept(
         self, frame: Frame, placement: Placement | None, now_ms: int
@@ -110,8 +117,11 @@ class Handshakes:
             return frame.messages, []
         hello = next((message for message in frame.messages if isinstance(message, Hello)), None)
         if hello is not None:
-            problem = _mismatch(hello, placement)
-            return ((), self._refuse(frame, hello, problem, now_ms)) if problem else (frame.messages, [])
+            if problem := _mismatch(hello, placement):
+                return (), self._refuse(frame, hello, problem, now_ms)
+            if hello.level.prepared > placement.view.level.prepared:
+                return (), [News(frame.cluster, frame.sender, hello)]  # The level is stored before any of its data.
+            return frame.messages, []
         self._counters["frames.unexpected"] += 1
         if handshake is None or frame.sender not in placement.members:
             return (), []
@@ -131,6 +141,8 @@ class Handshakes:
             return []
         handshake = self._by_peer.setdefault(sender, Handshake())
         handshake.latest = handshake.heard = max(handshake.latest, member.generation)
+        if member.generation == handshake.latest:
+            handshake.highest_level = hello.highest
         if hello.heard_generation == placement.view.me.generation or handshake.connected < handshake.latest:
             return []  # a process that is new to us is greeted when the connection to it is made
         if handshake.greeted == handshake.latest and now_ms - handshake.greeted_at_ms < HELLO_EVERY_MS:
@@ -160,10 +172,11 @@ class Handshakes:
 
 def _mismatch(hello: Hello, placement: Placement) -> str:
     """Why the two cannot work together, "" if they can."""
-    if hello.lowest > PROTOCOL_HIGHEST or hello.highest < PROTOCOL_LOWEST:
+    lowest = placement.view.level.prepared
+    if hello.lowest > NEWEST_LEVEL or hello.highest < lowest:
         return (
-            f"no protocol version in common: this node speaks {PROTOCOL_LOWEST} to {PROTOCOL_HIGHEST}, "
-            f"the other {hello.lowest} to {hello.highest}"
+            f"no feature level in common: {placement.view.me.name} accepts {lowest} to {NEWEST_LEVEL}, "
+            f"{hello.member.name} accepts {hello.lowest} to {hello.highest}; upgrade the older node"
         )
     mine, theirs = placement.view.constants, hello.constants
     for name in ("partitions", "n", "hash_version"):

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from zdynamo import __version__
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
 from zdynamo.core.checkpoints import Checkpoints
 from zdynamo.core.coordinator.evidence import path_lost
@@ -54,6 +55,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
+from zdynamo.core.upgrades import finalize_upgrade, upgrade_notices
 from zdynamo.core.wishes import change_member
 from zdynamo.protocol import background, layouts, peer
 from zdynamo.protocol.client import (
@@ -63,12 +65,14 @@ from zdynamo.protocol.client import (
     DataRequest,
     DescribeCluster,
     DescribeNode,
+    FinalizeUpgrade,
     ListKeys,
     NodeDescription,
     Refused,
     Repair,
 )
 from zdynamo.protocol.cluster import Bucket, NodeId
+from zdynamo.protocol.levels import NEWEST_LEVEL, level_of, level_required
 from zdynamo.protocol.local import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
 
@@ -362,6 +366,10 @@ class Node:
         if isinstance(request, DataRequest):
             deadline_ms = request.deadline_ms - waited_ms
             return self._requests.admit(client, request, placement, now, deadline_ms=deadline_ms)
+        if level_of(request) > placement.level:
+            return [Reply(client, Refused(request.request, level_required("this request", level_of(request))))]
+        if isinstance(request, FinalizeUpgrade):
+            return finalize_upgrade(client, request, placement, self._handshakes)
         if isinstance(request, DescribeCluster):
             return describe_cluster(client, request, placement, self._buckets, self._limits, self.counters)
         if isinstance(request, DescribeNode):
@@ -387,12 +395,12 @@ class Node:
         counters |= self._leftovers.statistics(placement)
         told = (*notices(placement), *self._transfers.notices(placement), *self._hint_eligibility.notices(placement))
         told += (*self._leftovers.notices(placement), *self._anti_entropy.notices(placement, now))
-        told += (*self._buckets.notices(now.monotonic_ms),)
+        told += (*self._buckets.notices(now.monotonic_ms), *upgrade_notices(placement))
         uptime_ms, hints = now.monotonic_ms - self._started_ms, self._handoff.describe(now)
         statistics = statistics_of(placement, self.replica, self._buckets, self._limits, served, self.turns)
         me, cluster, store = placement.view.me, placement.view.cluster, self.store
         described = NodeDescription(
             request.request, me.id, me.name, cluster, counters, told, store.engine, store.durability, uptime_ms, hints,
-            statistics,
+            statistics, __version__, NEWEST_LEVEL, placement.view.level,
         )  # fmt: skip
         return [Reply(client, described)]

@@ -18,7 +18,7 @@ REJECTED = "requests_rejected_total", "Requests, also of other nodes, that were 
 REPAIRS = "read_repairs_total", "Replicas that were found to lack something by a read."
 RECEIVED = "received_total", "Frames of peers and requests of clients received."
 DROPPED = "dropped_total", "Messages dropped since the queue to their receiver was full."
-IGNORED = "ignored_total", "Messages that were malformed or not meant for this node."
+IGNORED = "ignored_total", "Messages that were malformed, of an unknown type, or not meant for this node."
 REFUSED = "records_refused_total", "Records that a replica refused to store."
 EXCHANGES = "exchanges_total", "Comparisons of a partition with another owner."
 EXCHANGED = "exchanged_records_total", "Records of which one of the two owners had less, by what became of it."
@@ -103,5 +103,8 @@ METRICS: dict[str, Metric] = {
     "frames.foreign": Metric(*IGNORED, {"what": "frame", "why": "foreign"}),
     "frames.unexpected": Metric(*IGNORED, {"what": "frame", "why": "unexpected"}),
     "requests.malformed": Metric(*IGNORED, {"what": "request", "why": "malformed"}),
+    "messages.unknown": Metric(*IGNORED, {"what": "message", "why": "unknown"}),
+    "requests.unknown": Metric(*IGNORED, {"what": "request", "why": "unknown"}),
+    "gossip.unknown": Metric(*IGNORED, {"what": "gossip", "why": "unknown"}),
     "gossip.malformed": Metric(*IGNORED, {"what": "gossip", "why": "malformed"}),
 }  # fmt: skip

@@ -52,6 +52,9 @@ def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:
     about = {"node": node.id, "name": node.name, "cluster": node.cluster}
     about |= {"engine": node.engine, "durability": node.durability}
     yield _family("node_info", "Always 1: which node this is.", [(about, 1)])
+    yield _family("build_info", "Always 1. The label is the zdynamo version.", [({"version": node.version}, 1)])
+    yield _gauge("feature_level", "The feature level that this node uses.", node.level.active)
+    yield _gauge("feature_level_supported", "The highest feature level that this node supports.", node.highest_level)
     yield _gauge("uptime_seconds", "Time since the node was started.", node.uptime_ms / 1000)
     yield _gauge("notices", "Notices for operators, as `zdynamo status` shows them.", len(node.notices))
     yield _gauge("layout_number", "Number of the layout: it grows as partitions change hands.", topology.layout.number)

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from zdynamo.protocol.cluster import Bucket, CheckpointFile, Constants, Dot, Layout, MemberView, NodeId
-from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
 RequestId = Annotated[bytes, Meta(min_length=16, max_length=16)]  # 8 random bytes of the client, 8 of its counter
@@ -171,6 +171,15 @@ class ReadCheckpoint(Struct, array_like=True, tag=10, frozen=True):
     token: bytes = b""
 
 
+class FinalizeUpgrade(Struct, array_like=True, tag=12, frozen=True):
+    """Raise the cluster's feature level permanently. Send it only to a node whose `highest_level` is at least 2."""
+
+    request: RequestId
+    cluster: str
+    level: int
+    token: bytes = b""
+
+
 class SiblingValue(Struct, array_like=True, frozen=True):
     """One value as a reader is shown it."""
 
@@ -281,6 +290,9 @@ class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
     uptime_ms: int
     hints: tuple[HintsHeld, ...]
     statistics: Statistics
+    version: str = "0.2"  # The node's zdynamo version. Release 0.2 does not send it.
+    highest_level: int = OLDEST_LEVEL  # The highest feature level that the node supports.
+    level: FeatureLevel = FeatureLevel()
 
 
 class KeysListed(Struct, array_like=True, tag=9, frozen=True):
@@ -372,11 +384,25 @@ class CheckpointPart(Struct, array_like=True, tag=15, frozen=True):
     data: bytes
 
 
+class FinalizeStarted(Struct, array_like=True, tag=16, frozen=True):
+    """The node has accepted the request. Poll the `level` of each member to see when it is active."""
+
+    request: RequestId
+
+
 WriteRequest = Put | Delete | Touch
 DataRequest = Get | WriteRequest
 CheckpointRequest = Checkpoint | ReadCheckpoint
 ClientRequest = (
-    DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | Repair | ChangeMember | CheckpointRequest
+    DataRequest
+    | DescribeCluster
+    | DescribeNode
+    | ListKeys
+    | Explain
+    | Repair
+    | ChangeMember
+    | CheckpointRequest
+    | FinalizeUpgrade
 )
 ClientAnswer = (
     Found
@@ -395,4 +421,5 @@ ClientAnswer = (
     | MemberChanged
     | CheckpointStepped
     | CheckpointPart
+    | FinalizeStarted
 )

@@ -1,22 +1,44 @@
 """Messages to bytes and back; the border where everything from outside is validated.
 
 A client frame is an array of requests or answers; a peer frame is a `Frame`; a gossip frame is one `Gossip` message.
+A message with a tag or enum value of a later release is skipped, and the rest of its frame is decoded.
 """
 
+from contextlib import suppress
 from typing import Annotated, Any, TypeVar
 
 import msgspec
 
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import ClientAnswer, ClientRequest
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, Refused, RequestId
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.local import View
-from zdynamo.protocol.peer import Frame
+from zdynamo.protocol.peer import Frame, PeerMessage
 
 T = TypeVar("T")
 Octets = Any  # bytes, or a `zmq.Frame`, whose stubs do not say that it is read like bytes, without a copy
 
 REQUESTS_MAX = 4096  # of a client frame: enough for any batch, few enough to answer pings meanwhile
+MESSAGES_MAX = 65_536  # A larger frame with unknown messages is malformed, because each message is decoded separately.
+UNKNOWN_ERRORS = ("Invalid value", "Invalid enum value")  # How msgspec reports an unknown tag or enum value.
+
+RawMessages = Annotated[list[msgspec.Raw], msgspec.Meta(max_length=MESSAGES_MAX)]
+
+
+class UnknownMessage(Malformed):
+    """The message has a tag or enum value that this release does not define."""
+
+
+class _RawFrame(Frame, array_like=True, frozen=True):
+    messages: RawMessages  # type: ignore[assignment]  # The same envelope, with the messages still encoded.
+
+
+class _RequestHeader(msgspec.Struct, array_like=True):
+    """The fields that every request of every release begins with."""
+
+    tag: int
+    request: RequestId
+
 
 _encoder = msgspec.msgpack.Encoder()
 _requests = msgspec.msgpack.Decoder(Annotated[list[ClientRequest], msgspec.Meta(max_length=REQUESTS_MAX)])
@@ -24,27 +46,55 @@ _answers = msgspec.msgpack.Decoder(list[ClientAnswer])
 _frame = msgspec.msgpack.Decoder(Frame)
 _view = msgspec.msgpack.Decoder(View)
 _gossip: msgspec.msgpack.Decoder[Gossip] = msgspec.msgpack.Decoder(Gossip)
+_raw_messages = msgspec.msgpack.Decoder(RawMessages)
+_raw_frame = msgspec.msgpack.Decoder(_RawFrame)
+_request_header = msgspec.msgpack.Decoder(_RequestHeader)
+_request: msgspec.msgpack.Decoder[ClientRequest] = msgspec.msgpack.Decoder(ClientRequest)
+_answer: msgspec.msgpack.Decoder[ClientAnswer] = msgspec.msgpack.Decoder(ClientAnswer)
+_peer_message: msgspec.msgpack.Decoder[PeerMessage] = msgspec.msgpack.Decoder(PeerMessage)
 
 encode = _encoder.encode
 
 
-def decode_requests(frame: Octets) -> list[ClientRequest]:
-    """Raises: Malformed."""
-    return _decode(_requests, frame)
+def decode_requests(frame: Octets, unknown: list[bytes] | None = None) -> list[ClientRequest]:
+    """Decode a client's frame, appending skipped requests to `unknown`. Raises: Malformed."""
+    try:
+        return _decode(_requests, frame)
+    except UnknownMessage:
+        return _decode_each(_request, _decode(_raw_messages, frame), unknown)
+
+
+def refuse_unknown(requests: list[bytes]) -> list[ClientAnswer]:
+    """Return a refusal for each skipped request that has a request ID."""
+    refusals: list[ClientAnswer] = []
+    for encoded in requests:
+        with suppress(Malformed):
+            header = _decode(_request_header, encoded)
+            reason = f"this node does not support request type {header.tag} or one of its options: upgrade the node"
+            refusals.append(Refused(header.request, reason))
+    return refusals
 
 
 def decode_answers(frame: Octets) -> list[ClientAnswer]:
-    """Raises: Malformed."""
-    return _decode(_answers, frame)
+    """Decode a node's frame to a client, skipping unknown responses. Raises: Malformed."""
+    try:
+        return _decode(_answers, frame)
+    except UnknownMessage:
+        return _decode_each(_answer, _decode(_raw_messages, frame), None)
 
 
-def decode_frame(frame: Octets) -> Frame:
-    """Raises: Malformed."""
-    return _decode(_frame, frame)
+def decode_frame(frame: Octets, unknown: list[bytes] | None = None) -> Frame:
+    """Decode a peer's frame, appending skipped messages to `unknown`. Raises: Malformed."""
+    try:
+        return _decode(_frame, frame)
+    except UnknownMessage:
+        fields = msgspec.structs.asdict(_decode(_raw_frame, frame))
+        fields["messages"] = tuple(_decode_each(_peer_message, fields["messages"], unknown))
+        return Frame(**fields)
 
 
 def decode_gossip(frame: bytes) -> Gossip:
-    """Raises: Malformed."""
+    """Decode one gossip message. Raises: UnknownMessage, Malformed."""
     return _decode(_gossip, frame)
 
 
@@ -57,4 +107,16 @@ def _decode(decoder: msgspec.msgpack.Decoder[T], frame: Octets) -> T:
     try:
         return decoder.decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:  # the second: not UTF-8
-        raise Malformed(str(error)) from None
+        kind = UnknownMessage if str(error).startswith(UNKNOWN_ERRORS) else Malformed
+        raise kind(str(error)) from None
+
+
+def _decode_each(decoder: msgspec.msgpack.Decoder[T], messages: RawMessages, unknown: list[bytes] | None) -> list[T]:
+    decoded = []
+    for message in messages:
+        try:
+            decoded.append(_decode(decoder, message))
+        except UnknownMessage:
+            if unknown is not None:
+                unknown.append(bytes(message))
+    return decoded

@@ -3,6 +3,7 @@
 from msgspec import Struct
 
 from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
+from zdynamo.protocol.levels import FeatureLevel
 
 
 class Heartbeat(Struct, array_like=True, tag=0, frozen=True):
@@ -17,6 +18,7 @@ class Heartbeat(Struct, array_like=True, tag=0, frozen=True):
     incarnation: int = 0  # raised by the sender's process to refute a suspicion (SWIM)
     suspects: tuple[tuple[NodeId, int], ...] = ()  # whom the sender suspects, with the incarnation it knows of them
     stalled_ms: int = 0  # for which the sender has stood still in the last second
+    level: FeatureLevel = FeatureLevel()
 
 
 class Rumor(Struct, array_like=True, tag=1, frozen=True):

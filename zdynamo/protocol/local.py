@@ -42,6 +42,12 @@ class PathLost(Struct, array_like=True, tag=29, frozen=True):
     cause: Literal["lost", "timeouts"]  # its connection is closed; requests to it time out
 
 
+class PrepareLevel(Struct, array_like=True, tag=-1, frozen=True):
+    """Sent by the process thread to its router when an operator finalizes an upgrade."""
+
+    level: int
+
+
 MembershipMessage = (
     Hello
     | Pong
@@ -49,6 +55,7 @@ MembershipMessage = (
     | IndirectPing
     | IndirectPong
     | PathLost
+    | PrepareLevel
     | LayoutOutdated
     | AgreementMessage
     | LayoutTold

@@ -38,20 +38,19 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.cluster import Constants, Dot, Layout, MemberRecord, NodeId
 from zdynamo.protocol.layouts import BidHeard, LayoutAsked, LayoutBid, LayoutTold, LayoutVote, LayoutVoted, MemberWish
-
-PROTOCOL_LOWEST = 1
-PROTOCOL_HIGHEST = 1
+from zdynamo.protocol.levels import FeatureLevel
 
 
 class Hello(Struct, array_like=True, tag=0, frozen=True):
     """The first message of a generation to a peer, and the answer to whatever comes from a stranger."""
 
-    lowest: int  # protocol versions spoken
+    lowest: int  # The range of feature levels that the sender accepts.
     highest: int
     member: MemberRecord  # of the sender
     constants: Constants
     heard_generation: int  # the addressee's generation that the sender has a Hello of; 0: none, please answer
     to_address: str  # the public address by which the sender knows the addressee
+    level: FeatureLevel = FeatureLevel()
 
 
 class Refusal(Struct, array_like=True, tag=1, frozen=True):

@@ -12,6 +12,7 @@ from zdynamo.protocol.client import (
     DescribeCluster,
     DescribeNode,
     Explain,
+    FinalizeUpgrade,
     Get,
     ListKeys,
     Put,
@@ -38,6 +39,7 @@ NEEDS: dict[type[ClientRequest], Literal["any", "read", "write", "read all", "wr
     ReadCheckpoint: "read all",
     Repair: "write all",
     ChangeMember: "write all",
+    FinalizeUpgrade: "write all",
 }
 
 

@@ -164,14 +164,17 @@ class Processor:
 
     def _take_frames(self, arrived: Incoming, now_ms: int) -> None:
         for parts in self._readiness.take(self._inbox, FRAMES_MAX, frames_of):
+            unknown: list[bytes] = []
             try:
-                frame = codec.decode_frame(parts[-1])
+                frame = codec.decode_frame(parts[-1], unknown)
             except Malformed:
                 self._node.counters["frames.malformed"] += 1
                 sender_id = parts[0].bytes.decode("utf-8", "backslashreplace")[:64]
                 fields: dict[str, object] = {"sender": sender_id, "bytes": len(parts[-1])}
                 self._log.seldom("warning", "frame.malformed", fields)
                 continue
+            if unknown:
+                self._count_unknown("messages.unknown", frame.sender[:64], unknown)
             arrived.frames.append(frame)
             if frame.traces and self._tracer is not None:
                 self._tracer.heard(frame, now_ms)
@@ -181,13 +184,19 @@ class Processor:
         taken = 0
         for parts in self._readiness.take(self._clients, FRAMES_MAX, frames_of):
             client = parts[0].bytes
+            unknown: list[bytes] = []
             try:
-                requests = codec.decode_requests(parts[-1])
+                requests = codec.decode_requests(parts[-1], unknown)
             except Malformed:
                 self._node.counters["requests.malformed"] += 1
                 fields: dict[str, object] = {"sender": client.hex(), "bytes": len(parts[-1])}
                 self._log.seldom("warning", "request.malformed", fields)
                 continue
+            if unknown:
+                self._count_unknown("requests.unknown", client.hex(), unknown)
+                taken += len(unknown)
+                if refusals := codec.refuse_unknown(unknown):
+                    self._answer({client: refusals})
             if self._gate is not None:
                 requests = self._allowed(self._gate, client, requests)
             arrived.requests.append((client, requests))
@@ -198,6 +207,10 @@ class Processor:
                 self._tracer.asked(client, requests, now_ms)
             if taken >= REQUESTS_MAX:
                 return
+
+    def _count_unknown(self, counter: str, sender_id: str, unknown: list[bytes]) -> None:
+        self._node.counters[counter] += len(unknown)
+        self._log.seldom("warning", "message.unknown", {"sender": sender_id, "messages": len(unknown)})
 
     def _allowed(self, gate: Gate, client: bytes, requests: list[ClientRequest]) -> list[ClientRequest]:
         """Those that the client may make; the others are answered at once."""

@@ -124,6 +124,9 @@ class Router:
         for parts in waiting(sub, MESSAGES_MAX):
             try:
                 message = codec.decode_gossip(parts[0])
+            except codec.UnknownMessage:
+                self._send_mail([b"gossip.unknown", b"1"])
+                continue
             except Malformed:
                 self._log.seldom("warning", "gossip.malformed", {"bytes": len(parts[0])})
                 self._send_mail([b"gossip.malformed", b"1"])

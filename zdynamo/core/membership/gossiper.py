@@ -52,7 +52,7 @@ class Gossiper:
         self._told_incarnation = detector.incarnation
         heartbeat = Heartbeat(
             cluster.id, cluster.me.id, cluster.me.process_id, *cluster.digests, self._buckets_digest,
-            detector.incarnation, detector.suspects, detector.health.stalled_ms(now_ms),
+            detector.incarnation, detector.suspects, detector.health.stalled_ms(now_ms), cluster.level,
         )  # fmt: skip
         return [Publish(heartbeat)]
 

@@ -6,7 +6,7 @@ truth: a differing digest in a heartbeat, and a slow timer, exchange whole table
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from zdynamo.core.credibility import is_credible
 from zdynamo.core.events import News, Noted, Now, Randomness, Send, Tick
@@ -28,6 +28,7 @@ from zdynamo.core.membership.events import (
 from zdynamo.core.membership.failure_detector import FailureDetector, Findings
 from zdynamo.core.membership.gossiper import Gossiper
 from zdynamo.core.membership.id_conflict import IdConflict
+from zdynamo.core.membership.level_upgrade import LevelUpgrade
 from zdynamo.core.membership.steward import Steward
 from zdynamo.core.ring.layout import is_genuine
 from zdynamo.core.settings import MembershipTiming
@@ -35,7 +36,8 @@ from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
 from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
 from zdynamo.protocol.layouts import BidHeard, LayoutBid, LayoutTold, LayoutVote, LayoutVoted, MemberWish
-from zdynamo.protocol.local import LayoutOutdated, PathLost, View
+from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.local import LayoutOutdated, PathLost, PrepareLevel, View
 from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Ping, Pong, Table
 
 JOINING_MS = 50  # between two ticks while there is no cluster
@@ -63,6 +65,7 @@ class Membership:
         self._listens_until_ms = now.monotonic_ms + timing.listen_ms if saved.cluster else 0
         self._agreement = Agreement(self.cluster)
         self._steward = Steward(self.cluster, self._agreement, self.detector, profile.quorums, now.monotonic_ms)
+        self._upgrade = LevelUpgrade(self.cluster)
         self._leaves_at_ms: int | None = None
         self._views = Disagreement("views", VIEWS_REMEDY, VIEWS_LASTING_MS)
         self._buckets = Disagreement("buckets", BUCKETS_REMEDY)
@@ -182,6 +185,8 @@ class Membership:
     def _heartbeat(self, message: Heartbeat, record: MemberRecord, now_ms: int) -> list[MembershipEffect]:
         pings = self.detector.heartbeat(message, self.cluster.me.id, now_ms)
         effects: list[MembershipEffect] = [*self._gossiper.refute(now_ms), *pings]
+        self._upgrade.on_heartbeat(message)
+        effects += self._adopt_level(message.level, now_ms)
         differs = (message.table_digest, message.layout_digest) != self.cluster.digests
         noted = [self._views.heartbeat(record, differs=differs, now_ms=now_ms)]
         if record.process_id == message.process_id:  # not of a process before or after the one that is known
@@ -198,7 +203,9 @@ class Membership:
         detector, mine = self.detector, sender == self.cluster.me.id
         match message:
             case Hello():
-                return self._merge([message.member], None, now_ms)
+                return self._adopt_level(message.level, now_ms) + self._merge([message.member], None, now_ms)
+            case PrepareLevel(level) if mine:
+                return self._adopt_level(FeatureLevel(prepared=level), now_ms)
             case Table():
                 return self._table(sender, message, now_ms)
             case MemberWish(member, status):
@@ -218,6 +225,13 @@ class Membership:
             case IndirectPong() if sender in detector:
                 detector.indirect_pong(sender, message)
         return []
+
+    def _adopt_level(self, level: FeatureLevel, now_ms: int) -> list[MembershipEffect]:
+        """Persist and announce the feature level if it is higher than this node's."""
+        if not self._upgrade.adopt(level):
+            return []
+        raised = Noted("level.raised", asdict(self.cluster.level))
+        return [*self._changed([], now_ms), raised, *self._gossiper.heartbeat(now_ms)]
 
     def _wished(self, member: NodeId, status: MemberStatus, now_ms: int) -> list[MembershipEffect]:
         """Each member changes its own record, but for who is dead."""
@@ -304,6 +318,7 @@ class Membership:
             effects.append(self._new_view(now_ms))
         if self.detector.doubts_process:
             effects.append(Send(self.cluster.me.id, Ping(0)))
+        effects += self._adopt_level(self._upgrade.confirmed_level(), now_ms)
         effects += self._gossiper.tick(now_ms)
         if now_ms >= self._exchange_due_ms:
             self._exchange_due_ms = now_ms + self._timing.exchange_ms
