@@ -1,0 +1,44 @@
+"""File operations whose results survive a power failure. All of them raise OSError."""
+
+import os
+from pathlib import Path
+
+
+def sync_path(path: Path) -> None:
+    """Fsync a file's contents or a directory's entries. A new or renamed file needs both."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def sync_tree(directory: Path) -> None:
+    """Fsync a directory and everything in it."""
+    for path in (*directory.rglob("*"), directory):
+        sync_path(path)
+
+
+def create_directory(directory: Path) -> None:
+    """Create a directory and its missing parents, unless it exists."""
+    missing = [path for path in (directory, *directory.parents) if not path.exists()]
+    directory.mkdir(parents=True, exist_ok=True)
+    for path in missing:
+        sync_path(path.parent)
+
+
+def rename_durably(source: Path, target: Path) -> None:
+    """Rename a file or directory whose contents are already synced."""
+    source.replace(target)
+    for directory in {source.parent, target.parent}:
+        sync_path(directory)
+
+
+def write_atomically(path: Path, content: bytes) -> None:
+    """Create or replace a file, so that a crash leaves either the old or the new content."""
+    draft = path.with_name(f"{path.name}.new")
+    with draft.open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    rename_durably(draft, path)
