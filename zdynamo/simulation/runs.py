@@ -25,6 +25,7 @@ from zdynamo.simulation.history import History, Key
 from zdynamo.simulation.promises import Violation, check
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.story import Versions, tell
+from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
 from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
 
 NODES = (3, 9)
@@ -84,6 +85,7 @@ class RandomRun:
         kinds = {name: KINDS[name] for name in plan.faults}
         self.faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
         self.backup = SimulatedBackup(simulation, Random(random.getrandbits(64)))
+        self.upgrade = SimulatedUpgrade(simulation, Random(random.getrandbits(64)))
         self.violations: list[Violation] = []
         self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
 
@@ -121,6 +123,7 @@ class RandomRun:
         for_ms = int(self.plan.seconds * 1_000)
         self.workload.begin(for_ms)
         self.faults.begin(for_ms)
+        self.upgrade.begin(for_ms)
         self.backup.begin_after(for_ms // 3)
         end_ms = self.simulation.time_ms + for_ms
         while self.simulation.time_ms < end_ms and not self.violations:
@@ -237,6 +240,7 @@ class RandomRun:
 
 RESTS: list[Audit] = [
     audits.at_rest, audits.one_view, audits.all_own, audits.settled, audits.convergence, audits.hints_drained,
+    one_level,
 ]  # fmt: skip
 
 

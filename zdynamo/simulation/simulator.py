@@ -17,6 +17,7 @@ from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
 from zdynamo.protocol.cluster import Addresses, Bucket
 from zdynamo.protocol.gossip import Gossip
+from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
 from zdynamo.simulation.agenda import Agenda
 from zdynamo.simulation.disk import Disk
@@ -40,6 +41,7 @@ class Simulation:
         self.min_members = min_members
         self.limits = limits or NodeLimits(r=min(2, n), w=min(2, n))
         self.timing = MembershipTiming()
+        self.bootstrap_level = NEWEST
         self.tick_ms = 10  # between two looks of `run_until`
         self.clock_skew_ms: dict[str, int] = {}
         self._replaces: dict[str, str] = {}  # as in the configuration of each node
@@ -169,6 +171,8 @@ class Simulation:
     def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
         """Put a frame between peers on its way. `messages`: those in it that are counted."""
         for message in messages:
+            if level_of(message) > self.bootstrap_level.active:
+                assert level_of(message) <= self.disks[sender].kept.level.prepared, f"{sender} sent {message} too early"
             self.messages[type(message)] += 1
             if isinstance(message, Forward):
                 self.handed_on[message.message.request] += 1
@@ -231,6 +235,7 @@ def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: b
         seeds=seeds,
         found=found,
         replaces=replaces,
+        bootstrap_level=simulation.bootstrap_level,
         buckets_digest=table_digest(simulation.buckets_of(name)),
         constants=constants_for(
             partitions=simulation.partitions, n=simulation.n, min_members=simulation.min_members, seeds=seeds

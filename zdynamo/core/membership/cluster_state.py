@@ -9,7 +9,7 @@ from zdynamo.core.membership.member_table import MemberTable
 from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_genuine
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
-from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.peer import Table
 
 
@@ -26,6 +26,7 @@ class ClusterState:
         self.vote = saved.vote  # this and the next belong to `Agreement`
         self.votes_forgotten_to = saved.votes_forgotten_to
         self.level = saved.level
+        self._bootstrap_level = profile.bootstrap_level
         me = saved.node or random_id(random)
         known = self.table.get(me)
         self.me = MemberRecord(
@@ -65,7 +66,7 @@ class ClusterState:
         """This node is the first member, and owns all that there will be."""
         self.id, self.me = cluster, replace(self.me, status="member")
         self.layout = first_layout([self.me.in_layout], self.constants)
-        self.level = NEWEST
+        self.level = self._bootstrap_level
 
     def give_up(self) -> None:
         """Of the cluster; it has no data."""

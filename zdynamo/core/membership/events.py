@@ -8,7 +8,7 @@ from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.layouts import Ballot
-from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.local import View
 
 
@@ -25,6 +25,7 @@ class Profile(Struct, frozen=True, kw_only=True):
     buckets_digest: int = 0  # of the bucket table, to compare with the members'; 0: not compared
     quorums: tuple[tuple[int, int], ...] = ()  # R and W of all buckets
     auto_join: bool = True  # it is to own data as soon as it has joined
+    bootstrap_level: FeatureLevel = NEWEST  # The level of a cluster that this node creates.
     constants: Constants  # for a cluster that this node founds, and to compare with one that it joins
 
 
