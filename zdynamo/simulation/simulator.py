@@ -42,6 +42,7 @@ class Simulation:
         self.limits = limits or NodeLimits(r=min(2, n), w=min(2, n))
         self.timing = MembershipTiming()
         self.bootstrap_level = NEWEST
+        self.on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
         self.tick_ms = 10  # between two looks of `run_until`
         self.clock_skew_ms: dict[str, int] = {}
         self._replaces: dict[str, str] = {}  # as in the configuration of each node
@@ -170,6 +171,8 @@ class Simulation:
 
     def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
         """Put a frame between peers on its way. `messages`: those in it that are counted."""
+        if self.on_traffic:
+            self.on_traffic(sender, "peer", frame)
         for message in messages:
             if level_of(message) > self.bootstrap_level.active:
                 assert level_of(message) <= self.disks[sender].kept.level.prepared, f"{sender} sent {message} too early"
@@ -182,7 +185,10 @@ class Simulation:
             self._hand(sender, partial(SimulatedNode.lose_peer, full=True), target)
 
     def publish(self, sender: str, message: Gossip) -> None:
-        received = codec.decode_gossip(codec.encode(message))
+        frame = codec.encode(message)
+        if self.on_traffic:
+            self.on_traffic(sender, "gossip", frame)
+        received = codec.decode_gossip(frame)
         for target in self.nodes:
             if target != sender:
                 self.network.carry(sender, target, self._hand, target, SimulatedNode.take_gossip, sender, received)
