@@ -28,7 +28,9 @@ class Peer:
         return self.looks(true_ms).next(above)
 
     def accepts(self, time: int, true_ms: int) -> bool:
-        return self.looks(true_ms).accepts(time)
+        """Observe a time, and return True if it is within the allowed skew."""
+        self.looks(true_ms).observe(time)
+        return not self.clock.is_future(time)
 
 
 def ahead_ms(time: int, true_ms: int) -> int:
@@ -68,7 +70,7 @@ def test_a_time_is_above_what_it_is_written_over_even_after_a_restart() -> None:
     assert Peer().mints(0, above=held) == held + 1
 
 
-def test_a_time_is_refused_from_the_millisecond_after_what_clocks_may_differ_by() -> None:
+def test_a_time_is_in_the_future_from_the_millisecond_after_what_clocks_may_differ_by() -> None:
     first_refused = (WALL_MS + SKEW_MS + 1) << 16
 
     assert [Peer().accepts(time, 0) for time in (first_refused - 1, first_refused)] == [True, False]
@@ -132,20 +134,21 @@ def test_a_second_jump_ahead_is_doubted_from_its_own_beginning() -> None:
     assert ahead_ms(peer.mints(2 * DOUBT_MS), 2 * DOUBT_MS) == HOUR_MS
 
 
-def test_a_jump_back_by_an_hour_is_followed_at_once_and_others_are_still_heard_for_a_while() -> None:
-    jumps, steady = Peer(), Peer()
-    jumps.mints(0)
-    jumps.accepts(steady.mints(0), 0)
-    jumps.off_ms = -HOUR_MS
+def test_a_step_back_is_followed_immediately() -> None:
+    peer = Peer()
+    peer.mints(0)
 
-    heard = []
-    for true_ms in range(1, 2 * DOUBT_MS, 1000):
-        time = jumps.mints(true_ms)
-        assert ahead_ms(time, true_ms) <= -HOUR_MS + SKEW_MS // 2
-        assert steady.accepts(time, true_ms)
-        heard.append(jumps.accepts(steady.mints(true_ms), true_ms))
+    peer.off_ms = -HOUR_MS
 
-    assert heard == [true_ms < DOUBT_MS for true_ms in range(0, 2 * DOUBT_MS - 1000, 1000)] + [False]
+    assert ahead_ms(peer.mints(1), 1) <= -HOUR_MS + SKEW_MS // 2
+
+
+def test_a_future_time_does_not_advance_the_clock() -> None:
+    peer = Peer()
+
+    peer.looks(0).observe((WALL_MS + HOUR_MS) << 16)
+
+    assert peer.mints(0) == WALL_MS << 16
 
 
 def test_a_clock_that_had_been_an_hour_ahead_comes_back_and_mints_what_others_take_at_once() -> None:

@@ -7,21 +7,18 @@ from support.five import Five
 from support.nodes import (
     CLUSTER,
     PARTITIONS,
-    WALL_MS,
     LoneNode,
     answers,
     get,
     layout_changing,
     put,
-    request_id,
     sent,
     view,
 )
 from support.records import record
 
 from zdynamo.core.events import Effect, FromPeer, Noted, Send, Tick, ViewChanged
-from zdynamo.core.records.record import Clock, Record, Sibling, decode_record, encode_record
-from zdynamo.core.recovery.page_merging import CLOCKS_MS
+from zdynamo.core.records.record import decode_record
 from zdynamo.core.recovery.pages import PAGE_RECORDS_MAX
 from zdynamo.core.recovery.transfers import AGAIN_MS, ANSWER_MS, LINK_MS, PAGE_BYTES
 from zdynamo.core.replica.partition import Transfer
@@ -100,14 +97,6 @@ class RecoveringNode(LoneNode):
         return self.follow(
             self.hears(peer, PartitionPage(asked.request, asked.partition, settled, round, records, last, asked.layout))
         )
-
-    def gets_late(self, records: Records) -> list[Effect]:
-        """The page comes, and once more when clocks have had their time to be set right."""
-        first = self.gets(records)
-        self.tick(CLOCKS_MS)
-        assert self.asked_for is not None
-        after = self.asked_for[1].after
-        return first + self.gets(tuple((key, encoded) for key, encoded in records if key > after))
 
     def gets_all(self, peer_gives: Callable[[str, FetchPartition], PartitionPage] | None = None) -> list[Effect]:
         """Whatever it asks for comes, until all is settled."""
@@ -344,10 +333,10 @@ def test_a_page_of_a_round_that_nobody_can_have_reached_is_not_taken() -> None:
 
 def test_keys_that_do_not_belong_there_are_not_taken_and_whoever_gives_them_is_not_sure() -> None:
     node = RecoveringNode()
-    (inside,), (outside,) = keys_in(0, 1), keys_in(1, 1)
+    (outside,) = keys_in(1, 1)
     garbage = ((outside, record(b"v")), (b"\0\0", record(b"v")), (b"\0\0\x01bx", record(b"v")), (b"", b""))
 
-    node.gets((*garbage, (inside, b"garbage")))
+    node.gets(garbage)
 
     assert [key for key, _ in node.store.scan(b"", b"\x80")] == []
     assert not node.transfer().sure
@@ -362,72 +351,41 @@ def test_a_page_without_records_and_without_an_end_is_asked_for_again_later() ->
     assert not node.transfer().whole
 
 
-def test_records_from_the_future_are_waited_for_as_the_clock_here_may_be_behind() -> None:
+def test_records_with_future_timestamps_are_transferred() -> None:
     node = RecoveringNode()
-    node.wall_ms -= 30_000
-    first, second, third = keys_in(0, 3)
-    page = ((first, record(b"1")), (second, record(b"2", ahead_ms=30_000)), (third, record(b"3")))
-
-    noted = [effect.name for effect in node.gets(page) if isinstance(effect, Noted)]
-    whole = node.transfer().whole
-    before = [key for key, _ in node.store.scan(b"", b"\x80")]
-    node.wall_ms += 30_000  # it is set right
-    node.tick(70_000)
-    asked = node.asked_for
-    node.gets(page[1:])
-
-    assert (noted, whole, before) == (["transfer.waits"], False, [first])
-    assert asked is not None
-    assert (asked[0], asked[1].after) == ("b", first)
-    assert [key for key, _ in node.store.scan(b"", b"\x80")] == [first, second, third]
-    assert node.transfer().whole
-
-
-def test_records_from_the_future_are_left_out_in_the_end_and_named_once_a_page() -> None:
-    """Or one clock that was wrong for a minute would keep this owner from being settled until that time has come."""
-    node = RecoveringNode()
-    first, second, third, fourth = keys_in(0, 4)
+    (key,) = keys_in(0, 1)
     ahead = record(b"ahead", ahead_ms=3_600_000)
 
-    effects = node.gets_late(((first, record(b"1")), (second, ahead), (third, ahead), (fourth, record(b"4"))))
+    node.gets(((key, ahead),))
 
-    assert [key for key, _ in node.store.scan(b"", b"\x80")] == [first, fourth]
-    assert [effect for effect in effects if isinstance(effect, Noted) and effect.name == "transfer.skipped"] == [
-        Noted(
-            "transfer.skipped",
-            {"peer": "b", "bucket": "default", "key": second[10:].decode(), "count": 2, "reason": "clock skew"},
-            "warning",
-        )
-    ]
-    assert node.node.counters["transfers.skipped"] == 2
+    assert node.record(key) == ahead
     assert node.transfer().whole
 
 
-@pytest.mark.parametrize(("w", "taken"), [(1, False), (2, True)])
-def test_leaving_out_a_record_from_the_future_counts_where_nobody_else_need_have_taken_it(w: int, taken: bool) -> None:
-    """Others refuse it, so that a write with it was acknowledged only where one copy is enough."""
-    node = RecoveringNode(buckets=(Bucket("default", w=w),))
-    (key,) = keys_in(0, 1)
+@pytest.mark.parametrize("malformed", [b"garbage", record(b"v", ahead_ms=2**47)])
+def test_a_transfer_that_skipped_a_record_stores_the_rest_and_starts_again(malformed: bytes) -> None:
+    node = RecoveringNode()
+    first, second = keys_in(0, 2)
 
-    node.gets_late(((key, record(b"ahead", ahead_ms=3_600_000)),))
+    effects = node.gets(((first, malformed),), last=False)
+    node.gets(((second, record(b"2")),))
 
-    assert node.transfer().sure
-    assert node.transfer().taken is taken
+    assert [effect.name for effect in effects if isinstance(effect, Noted)] == ["transfer.skipped"]
+    assert node.record(second) == record(b"2")
+    assert node.transfer() == Transfer()
 
 
-@pytest.mark.parametrize(
-    "clock", [Clock(((6, 1, 1), (7, 2, 2))), Clock(((7, 1, 2),)), Clock(((7, 2, 2),), ((8, 1, 1),))]
-)
-def test_leaving_out_a_record_from_the_future_over_an_older_write_counts(clock: Clock) -> None:
-    """The older one may have been acknowledged, and be held nowhere else."""
+def test_only_the_partition_with_a_skipped_record_keeps_recovering() -> None:
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
-    dot = next(entry for entry in clock.entries if entry[0] == 7)
-    ahead = Sibling(dot, (WALL_MS + 3_600_000) << 16, 0, False, "", b"ahead", request_id(7))
 
-    node.gets_late(((key, encode_record(Record(clock, (ahead,)))),))
+    for _ in range(10 * PARTITIONS):
+        if node.asked_for is None:
+            node.tick(AGAIN_MS)
+        else:
+            node.gets(((key, b"garbage"),) if node.asked_for[1].partition == 0 else ())
 
-    assert not node.transfer().taken
+    assert node.recovering == [0]
 
 
 def test_transfers_are_throttled() -> None:
@@ -639,17 +597,6 @@ def test_who_has_not_begun_the_round_by_which_a_copy_is_old_may_have_lost_what_i
     given(node, (), settled=False, durable=True, round=4)
 
     assert node.fetched(OLD).record == record(b"removed since")
-
-
-def test_what_was_removed_does_not_come_back_because_this_clock_is_behind_and_leaves_something_out() -> None:
-    node = old_copy()
-    ahead = Sibling((8, 1, 2), (WALL_MS + 3_600_000) << 16, 0, False, "", b"over an older one", request_id(8))
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
-
-    given(node, ((THIRD, encode_record(Record(Clock(((8, 1, 2),)), (ahead,)))),))
-
-    assert node.fetched(OLD).record == b""
-    assert "acknowledged writes may be missing" in node.notices[0]
 
 
 def test_of_an_old_copy_only_what_is_in_buckets_without_proof_comes_back() -> None:

@@ -4,7 +4,6 @@ from support.nodes import LoneNode, answers, delete, get, put, request_id, sent,
 
 from zdynamo.core.events import Effect, Noted, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.context import clock_in, encode_context
-from zdynamo.core.records.hybrid_clock import DOUBT_MS
 from zdynamo.core.records.record import (
     EMPTY,
     NOTHING_SEEN,
@@ -286,21 +285,6 @@ def test_a_replica_answers_after_merging_and_names_what_it_holds_beyond() -> Non
     ((to, answer),) = sent(effects, ReplicaStored)
     assert to == "a"
     assert set(own) < set(answer.beyond)  # type: ignore[attr-defined]
-
-
-def test_a_record_from_too_far_in_the_future_is_refused() -> None:
-    other = LoneNode(view(me="b", others="ac"))
-    ahead = LoneNode()
-    ahead.wall_ms += 10_000
-    ahead.asked(get(9, r=1))
-    for node in (ahead, other):  # until the clock is believed
-        node.wall_ms += DOUBT_MS
-        node.monotonic_ms += DOUBT_MS
-
-    effects = other.hears("a", stored(ahead.asked(put(1))))
-
-    assert [message.reason for _, message in sent(effects, ReplicaRefused)] == ["clock skew"]  # type: ignore[attr-defined]
-    assert other.store.get(other.key(b"k")) is None
 
 
 def test_a_pending_put_ends_when_its_replicas_are_called_down() -> None:

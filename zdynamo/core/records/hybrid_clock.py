@@ -1,72 +1,87 @@
-"""Hybrid logical time: near the wall clock, and above all that was seen (Kulkarni et al. 2014)."""
+"""The time that a node works with: wall time for expiry, and hybrid logical time for writes (Kulkarni et al. 2014).
+
+A wall clock is represented by its *epoch*: its reading minus this node's monotonic clock. An epoch is constant while
+the wall clock runs normally, and changes when the wall clock is stepped.
+"""
 
 from zdynamo.core.events import Now
 
-DOUBT_MS = 60_000  # until a wall clock that has jumped is taken at its word
+DOUBT_MS = 60_000  # A step forward must last this long before expired values are removed because of it.
+STEP_MS = 20  # A smaller change of the epoch is jitter from reading two clocks one after the other.
+TIME_MAX = 2**63  # Hybrid times from here on (the year 6429) are malformed.
 
 
 class HybridClock:
-    """Wall milliseconds << 16 | a logical counter, minted so that peers accept it whatever the wall clock does.
+    """Follows the time that the members agree on, or the system clock if no peer has reported a time.
 
-    A time is above all that was seen, but never further ahead of the wall clock than half of what peers accept, so
-    that whoever learns a time from the future does not pass it on. A wall clock that jumps ahead of the monotonic one
-    by more than that is not believed for `DOUBT_MS`: it usually jumps back, and what it minted meanwhile would beat all
-    that is written later. A jump back is followed at once.
+    A hybrid time is wall milliseconds << 16 | a logical counter. Each new time is above all observed times, but at most
+    half of the allowed skew ahead of the wall time, so that a future timestamp does not spread to other keys.
     """
 
     def __init__(self, skew_ms: int = 500) -> None:
-        """`skew_ms`: how far ahead a peer's time may be. `look` before all else."""
+        """Create a clock that may differ from its peers by `skew_ms`. Call `look` before any other method."""
         self.skew_ms = skew_ms
-        self.wall_ms = 0  # the wall clock as far as it is believed
+        self.is_confirmed = False  # A majority of the members has vouched for this node's time.
+        self.wall_ms = 0  # The earliest plausible time. Reads decide expiry by it.
+        self.latest_wall_ms = 0  # The latest plausible time. A TTL starts from it.
+        self.safe_wall_ms = 0  # A value that expired by this time has expired on every node.
         self._lead_ms = skew_ms // 2
         self._last = 0
-        self._earliest = 0  # hybrid times that may be minted
+        self._earliest = 0  # The range of hybrid times that `next` may return.
         self._latest = 0
-        self._refused_from = 0  # hybrid times of peers
-        self._offset_ms: int | None = None  # believed, of the wall clock from the monotonic one
-        self._ahead_since_ms: int | None = None  # monotonic: a jump ahead that is not believed yet
-        self._left_offset_ms = 0  # before the last jump back
-        self._left_until_ms = 0
+        self._future_from = 0
+        self._epochs_ms: tuple[int, int] | None = None
+        self._system_epoch_ms = 0
+        self._steady_epoch_ms: int | None = None  # Lags a step forward by `DOUBT_MS`.
+        self._ahead_since_ms: int | None = None  # The monotonic time of that step.
 
     def next(self, above: int = 0) -> int:
-        """A time for a write over one that was written at `above`."""
+        """Return the time for a write that replaces a write made at `above`."""
         time = (self._last if self._last > above else above) + 1
         at_most, at_least = self._latest, self._earliest
         self._last = time = at_least if time < at_least else at_most if time > at_most else time
         return time
 
-    def accepts(self, time: int) -> bool:
-        """Whether a peer's time is not from the future by more than clocks may differ. What is minted is above it."""
-        if time >= self._refused_from:
-            return False
-        if time > self._last:
+    def observe(self, time: int) -> None:
+        """Advance past the time of a replicated write, unless that time is in the future."""
+        if self._last < time < self._future_from:
             self._last = time
-        return True
 
-    def look(self, now: Now) -> None:
-        """Compare the two clocks, once for all that happens at that moment. A jump is one since the last look."""
-        offset_ms = now.wall_ms - now.monotonic_ms
-        believed_ms = offset_ms if self._offset_ms is None else self._offset_ms
-        if offset_ms <= believed_ms + self._lead_ms:
-            self._ahead_since_ms = None
-            if offset_ms < believed_ms - self._lead_ms:
-                self._left_offset_ms, self._left_until_ms = believed_ms, now.monotonic_ms + DOUBT_MS
-            believed_ms = offset_ms
+    def is_future(self, time: int) -> bool:
+        """Return True if a hybrid time is ahead of the wall time by more than the allowed skew."""
+        return time >= self._future_from
+
+    def follow(self, epochs_ms: tuple[int, int] | None, now: Now) -> None:
+        """Set the earliest and the latest plausible epoch. With None, follow the system clock."""
+        if epochs_ms and not self._epochs_ms:
+            self._steady_epoch_ms = None  # Learning the time from peers is not a step.
+        self._epochs_ms = epochs_ms
+        self.look(now)
+
+    def look(self, now: Now) -> bool:
+        """Update the wall times. Return True if the system clock was stepped since the last call."""
+        monotonic_ms = now.monotonic_ms
+        system_ms = now.wall_ms - monotonic_ms
+        step_ms, self._system_epoch_ms = system_ms - self._system_epoch_ms, system_ms
+        earliest_ms, latest_ms = self._epochs_ms or (system_ms, system_ms)
+        steady_ms = self._steady_epoch_ms
+        if steady_ms is None or earliest_ms <= steady_ms + self._lead_ms:
+            steady_ms, self._ahead_since_ms = earliest_ms, None
         elif self._ahead_since_ms is None:
-            self._ahead_since_ms = now.monotonic_ms
-        elif now.monotonic_ms - self._ahead_since_ms >= DOUBT_MS:
-            self._ahead_since_ms = None
-            believed_ms = offset_ms
-        self._offset_ms = believed_ms
-        self.wall_ms = wall_ms = now.monotonic_ms + believed_ms
+            self._ahead_since_ms = monotonic_ms
+        elif monotonic_ms - self._ahead_since_ms >= DOUBT_MS:
+            steady_ms, self._ahead_since_ms = earliest_ms, None
+        self._steady_epoch_ms = steady_ms
+        # Without peers to confirm a step forward, reads also wait to see whether the clock steps back.
+        self.wall_ms = wall_ms = monotonic_ms + (earliest_ms if self._epochs_ms else steady_ms)
+        self.latest_wall_ms = monotonic_ms + latest_ms
+        self.safe_wall_ms = monotonic_ms + steady_ms - self.skew_ms
         self._earliest = wall_ms << 16
         self._latest = (wall_ms + self._lead_ms) << 16
-        latest_ms = wall_ms if wall_ms > now.wall_ms else now.wall_ms
-        if now.monotonic_ms < self._left_until_ms:
-            latest_ms = max(latest_ms, now.monotonic_ms + self._left_offset_ms)
-        self._refused_from = (latest_ms + self.skew_ms + 1) << 16
+        self._future_from = (wall_ms + self.skew_ms + 1) << 16
+        return not -STEP_MS <= step_ms <= STEP_MS
 
 
 def wall_ms_of(time: int) -> int:
-    """The wall clock part of a hybrid time."""
+    """Return the wall clock part of a hybrid time."""
     return time >> 16

@@ -1,10 +1,9 @@
-"""Merging a page of a partition that a peer has given with what is here."""
+"""Merges the pages of a partition transfer into the local replica."""
 
 from msgspec.structs import replace
 
-from zdynamo.core.events import Effect, Noted, Now, fields_of_key
-from zdynamo.core.records.buckets import Buckets
-from zdynamo.core.records.record import Clock, decode_record
+from zdynamo.core.events import Effect, Noted, fields_of_key
+from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.partition import Partition, Transfer
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
@@ -14,27 +13,19 @@ from zdynamo.protocol.background import PartitionPage
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaRefused
 
-CLOCKS_MS = 120_000  # that clocks which are not alike have to be set right, before what is from the future is left out
-
 
 class PageMerger:
-    """What comes of each page. Records from the future are waited for: it may be this node's clock that is behind."""
+    """Merges pages and records the progress of their transfer. A transfer that skipped a record starts again."""
 
-    def __init__(self, replica: Replica, throttle: Throttle, buckets: Buckets, counters: dict[str, int]) -> None:
+    def __init__(self, replica: Replica, throttle: Throttle, counters: dict[str, int]) -> None:
         self._replica = replica
         self._throttle = throttle
-        self._buckets = buckets
         self._counters = counters
-        self._ahead_since_ms: int | None = None  # the first of them was met
-
-    def over(self) -> None:
-        """There is nothing more to merge."""
-        self._ahead_since_ms = None
 
     def take(
-        self, sender: NodeId, page: PartitionPage, partition: Partition, placement: Placement, now: Now
+        self, sender: NodeId, page: PartitionPage, partition: Partition, placement: Placement
     ) -> tuple[bool, list[Effect]]:
-        """Stage the records as far as they are taken. Returns whether the peer is to be asked again, in a while."""
+        """Stage the records of a page. Return whether to pause before asking the peer again, and events to log."""
         transfer = replace(partition.transfer_from(sender))
         transfer.sure = transfer.sure and page.settled
         transfer.durable = transfer.durable and page.durable and page.round >= partition.told_round
@@ -43,27 +34,23 @@ class PageMerger:
         if partition.is_straggler(page.round):
             partition.keep_transfer(sender, transfer)
             return True, [Noted("transfer.refused", {"peer": peer, "reason": "stale round"}, "warning")]
-        since_ms = self._ahead_since_ms
-        waits = since_ms is None or now.monotonic_ms - since_ms < CLOCKS_MS  # else one wrong clock would last for ever
-        ahead, broken_off = self._merge(page, transfer, placement, waits=waits)
-        again = broken_off or not (page.last or page.records)
+        skipped, is_full = self._merge(page, transfer, placement)
+        again = is_full or not (page.last or page.records)
         effects: list[Effect] = []
-        if ahead and since_ms is None:
-            self._ahead_since_ms = now.monotonic_ms
-            effects = [Noted("transfer.waits", _fields(peer, ahead), "warning")]
-        elif ahead and not waits:
-            effects = [Noted("transfer.skipped", _fields(peer, ahead), "warning")]
-            self._counters["transfers.skipped"] += len(ahead)
-        if not again:
-            transfer.whole = page.last
+        if skipped:
+            transfer.taken = False
+            self._counters["transfers.skipped"] += len(skipped)
+            fields = {"peer": peer, **fields_of_key(skipped[0]), "count": len(skipped), "reason": "malformed"}
+            effects.append(Noted("transfer.skipped", fields, "warning"))
+        if page.last and not again:
+            again = not transfer.taken
+            transfer = Transfer() if again else replace(transfer, whole=True)
         partition.keep_transfer(sender, transfer)
         return again, effects
 
-    def _merge(
-        self, page: PartitionPage, transfer: Transfer, placement: Placement, *, waits: bool
-    ) -> tuple[list[bytes], bool]:
-        """Returns the keys of records from the future, and whether the rest has to wait, for them or for room."""
-        ahead: list[bytes] = []
+    def _merge(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:
+        """Return the keys of malformed records, and whether the rest of the page has to wait for disk space."""
+        skipped: list[bytes] = []
         known = self._replica.copies([key for key, _ in page.records])
         for key, encoded in page.records:
             self._throttle.spend(RECORD_BYTES + len(key) + len(encoded))
@@ -71,40 +58,22 @@ class PageMerger:
                 transfer.sure = transfer.durable = False
                 continue
             answer = self._replica.merge(0, key, encoded, page.round, known)
-            refused = answer.reason if isinstance(answer, ReplicaRefused) else ""
-            if refused == "clock skew":
-                ahead.append(key)
-                if waits:
-                    return ahead, True
-                # Others refuse it too, so that only W=1 can have acknowledged what is new in it.
-                transfer.taken = transfer.taken and self._buckets.of_key(key).w > 1 and _is_first(encoded)
-            elif refused == "disk":
-                if not self._may_go(key, encoded):
-                    return ahead, True
-            elif refused:
-                transfer.sure = transfer.durable = False
-            else:
+            if not isinstance(answer, ReplicaRefused):
                 self._counters["transfers.records"] += 1
+            elif answer.reason != "disk":
+                skipped.append(key)
+            elif not self._is_obsolete(key, encoded):
+                return skipped, True
             transfer.after = key
-        return ahead, False
+        return skipped, False
 
-    def _may_go(self, key: bytes, encoded: bytes) -> bool:
-        """Whether a record has expired by everybody's clock, and nothing is held here that it would end."""
+    def _is_obsolete(self, key: bytes, encoded: bytes) -> bool:
+        """Return True if a record has expired by a confirmed clock and supersedes no local copy."""
         replica = self._replica
-        return not replica.fetch(key) and replica.is_dead(key, decode_record(encoded), at_ms=replica.safe_wall_ms)
-
-
-def _fields(peer: str, keys: list[bytes]) -> dict[str, object]:
-    return {"peer": peer, **fields_of_key(keys[0]), "count": len(keys), "reason": "clock skew"}
+        at_ms = replica.safe_wall_ms if replica.clock.is_confirmed else 0
+        return not replica.fetch(key) and replica.is_dead(key, decode_record(encoded), at_ms=at_ms)
 
 
 def _is_next(key: bytes, partition: int, transfer: Transfer, placement: Placement) -> bool:
     in_place = partition_of_storage_key(key) == partition and key > transfer.after
     return in_place and is_storage_key(key, placement.partitions)
-
-
-def _is_first(encoded: bytes) -> bool:
-    """Whether a record is one write that has seen no other: whoever leaves it out leaves out nothing else."""
-    record = decode_record(encoded)
-    _, birth, counter = dot = record.siblings[0].dot
-    return birth == counter and record.clock == Clock((dot,))

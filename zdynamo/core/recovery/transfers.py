@@ -83,7 +83,7 @@ class PartitionTransfers:
         self._layout = 0
         self._quiet: dict[NodeId, int] = {}  # peers that are not asked until then
         self._rests_until_ms = 0  # for the sake of a peer's clients
-        self._merger = PageMerger(replica, throttle, buckets, counters)
+        self._merger = PageMerger(replica, throttle, counters)
         self._settled = 0  # since the last time that nothing recovered
         self._unproven = 0  # settled without proof, by this process
         self._told = 0  # of those
@@ -149,7 +149,7 @@ class PartitionTransfers:
         return [*effects, Send(sender, replace(page, rest_ms=self._throttle.pause_ms(now.monotonic_ms)))]
 
     def page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
-        """Merge what a peer has given, and go on."""
+        """Merge a page from a peer and request the next page."""
         asked, number = self._request, message.partition
         if asked is None or (asked.peer, asked.number, asked.partition) != (sender, message.request, number):
             return []
@@ -164,12 +164,12 @@ class PartitionTransfers:
         partition = self._partitions[number]
         if partition.state in ("comparing", "quarantined"):
             partition.begin_round(message.round)
-            again, said = self._merger.take(sender, message, partition, placement, now)
+            again, said = self._merger.take(sender, message, partition, placement)
             effects += said
             if again:
                 self._pause(sender, now)
-                if self._replica.store.room == "little":
-                    self._queue.rotate(-1)  # the next may lack nothing
+                if message.last or self._replica.store.room == "little":
+                    self._queue.rotate(-1)  # A partition that cannot complete must not block the others.
         return effects + self._go_on(placement, now)
 
     def notices(self, placement: Placement) -> Iterator[str]:
@@ -302,7 +302,6 @@ class PartitionTransfers:
         self._count()
         if self._queue:
             return []
-        self._merger.over()
         effects: list[Effect] = [Noted("partitions.settled", {"count": self._settled})]
         if self._unproven > self._told:
             reason = "too few other owners were sure of what they gave: acknowledged writes may be missing"

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from zdynamo.core.records.buckets import Buckets
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
-from zdynamo.core.records.hybrid_clock import HybridClock
+from zdynamo.core.records.hybrid_clock import TIME_MAX, HybridClock
 from zdynamo.core.records.record import EMPTY, Record, covers, decode_record, digest_of, encode_record, is_later, merge
 from zdynamo.core.replica.hash_tree import TreeBuilder
 from zdynamo.core.replica.hints import Hints
@@ -66,7 +66,7 @@ class Replica:
         self.trees = TreeBuilder(store, self.tombstones.found)
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.keeps_all = False  # nothing goes because others have it, and no reaping round begins: see `Checkpoints`
-        self._clock = clock
+        self.clock = clock
         self._buckets = buckets
 
     def adopt(self, placement: Placement, before: Placement | None = None) -> str:
@@ -119,7 +119,7 @@ class Replica:
 
     def is_dead(self, key: bytes, record: Record, *, at_ms: int | None = None) -> bool:
         """Whether nothing is shown of a record, by the rules of its bucket. `at_ms`: wall clock; None: now."""
-        return is_dead(record, self._clock.wall_ms if at_ms is None else at_ms, lww=self._buckets.is_lww(key))
+        return is_dead(record, self.clock.wall_ms if at_ms is None else at_ms, lww=self._buckets.is_lww(key))
 
     @property
     def keys(self) -> int:
@@ -128,8 +128,8 @@ class Replica:
 
     @property
     def safe_wall_ms(self) -> int:
-        """What has expired by then is expired by everybody's clock."""
-        return self._clock.wall_ms - self._clock.skew_ms
+        """The wall time by which a value must have expired before it may be removed."""
+        return self.clock.safe_wall_ms
 
     def stage(self, key: bytes, birth: int, record: Record, held: Copy) -> bytes:
         """The record, encoded. `held`: the copy that it replaces."""
@@ -157,9 +157,10 @@ class Replica:
     def merge(
         self, request: int, key: bytes, encoded: bytes, round: int, known: Mapping[bytes, bytes] | None = None
     ) -> ReplicaStored | ReplicaRefused:
-        """Stage the merge of a record, read or minted under that reaping round, with the copy here.
+        """Stage the merge of a record, read or written in the given reaping round, with the local copy.
 
-        `known`: what is stored under the key and others, if that has just been looked at.
+        A future timestamp is accepted: the write may have been acknowledged while all clocks were ahead. `known` is a
+        recent result of `copies` that covers the key, and saves a lookup.
         """
         partition = self.partitions[key[0] << 8 | key[1]]
         if partition.is_straggler(round):
@@ -177,8 +178,9 @@ class Replica:
         if not record.siblings:
             return ReplicaRefused(request, "malformed")
         for sibling in record.siblings:
-            if not self._clock.accepts(sibling.time):
-                return ReplicaRefused(request, "clock skew")
+            if sibling.time >= TIME_MAX:
+                return ReplicaRefused(request, "malformed")
+            self.clock.observe(sibling.time)
         held = EMPTY if stored is None else decode_record(was)
         merged = merge(held, record)
         if merged is not held:
