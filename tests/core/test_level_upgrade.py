@@ -1,0 +1,136 @@
+"""The rules of finalizing an upgrade, on one node."""
+
+import pytest
+from msgspec.structs import replace
+from support.memberships import LoneMembership
+from support.nodes import CLUSTER, LoneNode, answers, layout_changing, member, request_id, sent, view
+
+from zdynamo.core.events import FromPeer, News, SendStranger, Tick, ViewChanged
+from zdynamo.core.membership.events import Persist
+from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.protocol.local import PrepareLevel
+from zdynamo.protocol.peer import Frame, Ping, Pong
+
+LEVEL_1, PREPARED = FeatureLevel(1, 1), FeatureLevel(1, 2)
+FINALIZE = FinalizeUpgrade(request_id(1), "", 2)
+
+
+def level_1_node(seen=None):
+    return LoneNode(replace(seen or view(), level=LEVEL_1))
+
+
+def level_1_membership():
+    a = LoneMembership(replace(LoneMembership().membership.cluster.saved, level=LEVEL_1))
+    a.rumor(member("b"), member("c"))
+    return a
+
+
+def test_a_new_cluster_starts_at_the_newest_level():
+    assert LoneMembership().view.level == NEWEST
+
+
+def test_finalizing_is_passed_to_the_router_when_every_member_supports_the_level():
+    effects = level_1_node().asked(FINALIZE)
+
+    assert effects[0] == News(CLUSTER, "a", PrepareLevel(2))
+    assert answers(effects) == [FinalizeStarted(FINALIZE.request)]
+
+
+def test_finalizing_again_succeeds_while_a_member_is_down():
+    assert answers(LoneNode(view(down="b")).asked(FINALIZE)) == [FinalizeStarted(FINALIZE.request)]
+
+
+@pytest.mark.parametrize(
+    ("seen", "request_", "reason"),
+    [
+        (view(down="c"), FINALIZE, "c does not respond"),
+        (replace(view(), buckets_differ=("b",)), FINALIZE, "b has different bucket settings"),
+        (view(others="bcd", layout=layout_changing("abc", "abcd")), FINALIZE, "being rebalanced"),
+        (view(), replace(FINALIZE, level=99), "not 99"),
+        (view(), replace(FINALIZE, cluster="another"), "another"),
+    ],
+)
+def test_finalizing_is_refused_with_the_reason(seen, request_, reason):
+    (reply,) = level_1_node(seen).asked(request_)
+
+    assert reason in reply.answer.reason
+
+
+def test_finalizing_is_refused_while_a_member_runs_an_older_release():
+    node = level_1_node()
+    node.hears("b", replace(node.hello("b"), highest=1))
+
+    (reply,) = node.asked(FINALIZE)
+
+    assert reply.answer.reason.startswith("b does not support feature level 2")
+
+
+def test_a_prepared_node_rejects_a_peer_that_was_rolled_back_after_the_check():
+    node = level_1_node()
+    old_hello = replace(node.hello("b"), highest=1)
+    assert sent(node.hears("b", old_hello, Ping(1)), Pong)
+
+    node.step(ViewChanged(replace(node.seen, number=2, level=PREPARED)))
+
+    assert not sent(node.hears("b", Ping(2)), Pong)
+    assert SendStranger in map(type, node.hears("b", old_hello))
+    assert sent(node.hears("c", Ping(3)), Pong)
+
+
+def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_peer():
+    node = level_1_node()
+    hello = replace(node.hello("b", generation=2), lowest=2, level=NEWEST)
+    frame = FromPeer(Frame(CLUSTER, "b", 2, "a", 1, (hello, Ping(1))))
+
+    before = node.step(frame)
+    node.step(ViewChanged(replace(node.seen, number=2, level=NEWEST)))
+
+    assert before == [News(CLUSTER, "b", hello)]
+    assert sent(node.step(frame), Pong)
+
+
+def test_a_level_is_persisted_before_any_other_effect():
+    a = level_1_membership()
+
+    first, *_ = a.hears(a.id, PrepareLevel(2))
+
+    assert isinstance(first, Persist)
+    assert first.saved.level == PREPARED
+
+
+def test_a_level_becomes_active_only_when_every_member_has_prepared_with_the_same_table():
+    a = level_1_membership()
+    levels = []
+
+    for node, level, digest in [("b", PREPARED, None), ("c", LEVEL_1, None), ("c", PREPARED, 7), ("c", PREPARED, None)]:
+        a.heartbeat(node, level=level, table_digest=digest)
+        a.step(Tick())
+        levels.append(a.view.level)
+
+    assert levels == [PREPARED, PREPARED, PREPARED, NEWEST]
+
+
+def test_removing_the_last_unprepared_member_completes_finalizing():
+    a = level_1_membership()
+    a.hears(a.id, PrepareLevel(2))
+
+    a.rumor(member("c", status="removed"))
+    a.heartbeat("b", level=PREPARED)
+    a.step(Tick())
+
+    assert a.view.level == NEWEST
+
+
+@pytest.mark.parametrize("level", [FeatureLevel(2, 1), FeatureLevel(1, 99), FeatureLevel(0, 0)])
+def test_an_invalid_or_lower_level_is_ignored(level):
+    a = level_1_membership()
+
+    a.heartbeat("b", level=level)
+
+    assert a.view.level == LEVEL_1
+
+
+def test_status_reports_an_upgrade_that_is_not_finalized():
+    assert any("zdynamo upgrade finalize" in notice for notice in level_1_node().describes().notices)
+    assert LoneNode().describes().notices == ()
