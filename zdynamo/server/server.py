@@ -22,7 +22,7 @@ from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.membership.membership import Membership
 from zdynamo.core.node import Node
 from zdynamo.core.store import Store
-from zdynamo.errors import ConfigError, StoreError
+from zdynamo.errors import StoreError
 from zdynamo.security.curve import knock, serve
 from zdynamo.security.tokens import credentials_of, visitor_token
 from zdynamo.server import pump
@@ -181,16 +181,15 @@ class Server:
         return threading.Thread(target=_run, args=(name, body, ending), name=f"{self._name}/{name}", daemon=True)
 
     def _open(self) -> tuple[Folder, SavedMembership, Store]:
-        """What was kept. Raises: ConfigError, StoreFailed."""
+        """Open the data directory and its store, migrating them if necessary. Raises ConfigError or StoreError."""
         storage, path = self._config.storage, Path(self._config.node.data)
         folder = self._folder or (MemoryFolder() if storage.engine == "memory" else DataFolder(path))
         self._cleanup.callback(folder.close)
         kept = folder.load()
         store = self._store or open_store(storage, path / "store")
         self._cleanup.callback(store.close)
-        if isinstance(folder, DataFolder) and not kept.cluster and store.has_records():
-            remedy = "put it back, or use another folder"
-            raise ConfigError(f"node.data: {path} holds records, but its membership.json is missing: {remedy}")
+        if isinstance(folder, DataFolder):
+            folder.prepare(kept, store, self._log_of(self._name))
         return folder, kept, store
 
     def _open_export(self) -> "TracerProvider | None":

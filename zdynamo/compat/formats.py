@@ -1,0 +1,28 @@
+"""The format numbers of data directories and backups, and the refusal of formats from later releases."""
+
+import re
+from pathlib import Path
+
+from msgspec import Struct
+
+from zdynamo import __version__
+
+# The format that is written at each prepared feature level. Only release 0.1 wrote directory format 1.
+DIRECTORY_FORMATS = {1: 2, 2: 3}
+BACKUP_FORMATS = {1: 1, 2: 2}
+
+
+class FormatHeader(Struct, frozen=True):
+    """The JSON fields that keep their meaning in all formats. Readers decode them before anything else."""
+
+    format: int = 0  # Zero if the file has no format number.
+    version: str = ""  # The release that wrote the file.
+
+    def refusal(self, path: Path, formats: dict[int, int]) -> str:
+        """Return an error message if the format is newer than all of `formats`, otherwise an empty string."""
+        newest = max(formats.values())
+        if self.format <= newest:
+            return ""
+        is_named = re.fullmatch(r"\d[\w.+-]{0,40}", self.version) and self.version != __version__
+        needed = f"zdynamo {self.version} or later" if is_named else "a newer release of zdynamo"
+        return f"{path} has format {self.format}, and zdynamo {__version__} reads formats up to {newest}: use {needed}"

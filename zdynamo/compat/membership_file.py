@@ -1,0 +1,64 @@
+"""Encode and decode `membership.json`, whose shape identifies the format of a data directory.
+
+Format 1 has an `epoch` field. Format 2 is a `SavedMembership` without a level. Format 3 wraps a `SavedMembership`.
+"""
+
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from zdynamo import __version__
+from zdynamo.compat.directory_v1 import MembershipV1
+from zdynamo.compat.formats import DIRECTORY_FORMATS, FormatHeader
+from zdynamo.core.membership.events import SavedMembership
+from zdynamo.errors import ConfigError
+
+# Release 0.2 ignores `format`. This layout fails its decoder, so it prints the text and never opens the store.
+REJECTED_LAYOUT = (0, 0, "not damaged: this folder needs zdynamo 0.3 or later", (), ())
+
+
+class _Envelope(Struct):
+    state: SavedMembership
+
+
+def header_of(saved: SavedMembership) -> FormatHeader:
+    """Return the format in which a node with this membership writes its data directory."""
+    return FormatHeader(DIRECTORY_FORMATS[saved.level.prepared], __version__)
+
+
+def read_format(content: bytes, directory: Path) -> int:
+    """Return the format number that a file of a data directory declares, or zero if it declares none.
+
+    Raises:
+        ConfigError: The format belongs to a later release.
+        ValueError, msgspec.DecodeError: The file is damaged.
+    """
+    header = msgspec.json.decode(content, type=FormatHeader)
+    if refusal := header.refusal(directory, DIRECTORY_FORMATS):
+        raise ConfigError(f"node.data: {refusal}")
+    return header.format
+
+
+def encode_membership(saved: SavedMembership) -> bytes:
+    header, document = header_of(saved), msgspec.structs.asdict(saved)
+    if header.format == 2:
+        del document["level"]
+    else:
+        document = {**msgspec.structs.asdict(header), "layout": REJECTED_LAYOUT, "state": document}
+    return msgspec.json.format(msgspec.json.encode(document), indent=1)
+
+
+def decode_membership(content: bytes, directory: Path) -> tuple[int, SavedMembership]:
+    """Return the format of the file and its content. Raises the same errors as `read_format`."""
+    if read_format(content, directory) == 3:
+        number, saved = 3, msgspec.json.decode(content, type=_Envelope).state
+    elif "epoch" in msgspec.json.decode(content):
+        return 1, msgspec.json.decode(content, type=MembershipV1).converted()
+    else:
+        number, saved = 2, msgspec.json.decode(content, type=SavedMembership)
+    if saved.cluster and saved.constants is None:
+        raise ValueError("the constants of its cluster are missing")
+    if DIRECTORY_FORMATS.get(saved.level.prepared) != number:
+        raise ValueError("its feature level does not match its format")
+    return number, saved
