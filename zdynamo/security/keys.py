@@ -14,6 +14,7 @@ import zmq
 from zmq.utils import z85
 
 from zdynamo.errors import ConfigError
+from zdynamo.system.durable import sync_path
 
 PREFIX = "zdynamo-key-"  # for people, and for tools that look for secrets where none should be
 TOKEN_PREFIX = "zdynamo-token-"
@@ -56,11 +57,13 @@ Keyring = tuple[ClusterKey | None, ...]  # what a node takes, the first is serve
 
 
 def write_key(path: Path) -> None:
-    """Make a new key, in a file that nobody else can read. Raises: OSError, also if there is one."""
+    """Durably write a new key to a file that only its owner can read. Raises OSError, also if the file exists."""
     import secrets
 
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
         file.write(f"{PREFIX}{secrets.token_hex(KEY_BYTES)}\n")
+    sync_path(path)
+    sync_path(path.parent)
 
 
 def read_keys(paths: Iterable[str], option: str) -> Keyring:
