@@ -20,26 +20,29 @@ from msgspec import Struct
 from zdynamo import __version__
 from zdynamo.backup.manifest import (
     NAME,
+    NAME_FORMAT,
     UNFINISHED,
     BackedUpFile,
     Manifest,
+    backups_in,
     digest_of,
     is_name,
     new_digest,
-    read_manifest,
 )
 from zdynamo.client.io_loop import LoopClient
 from zdynamo.client.outcomes import answer_of
-from zdynamo.core.membership.restored import backed_up, holders, needed
-from zdynamo.errors import BackupError, Refused, RequestError
+from zdynamo.compat.formats import BACKUP_FORMATS
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, needed
+from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
     Checkpoint,
     CheckpointPart,
     CheckpointStepped,
     ReadCheckpoint,
-    Topology,
 )
 from zdynamo.protocol.cluster import CheckpointFile, MemberRecord, NodeId
+from zdynamo.storage.verify import verify_checkpoint
+from zdynamo.system.durable import create_directory, rename_durably, sync_tree
 
 UNSENT = bytes(16)
 FLUSH_SECONDS = 0.3  # that nodes have to write out what is in memory, so that a checkpoint takes no time
@@ -59,22 +62,45 @@ class Made(Struct):
     copied: int  # bytes; the others were there already
 
 
-async def make_backup(client: LoopClient, folder: Path, *, rests: bool, progress: Callable[..., Any]) -> Made:
-    """Make another one in a folder of backups.
+async def make_backup(
+    client: LoopClient, folder: Path, *, rests: bool, progress: Callable[..., Any], keep: int | None = None
+) -> Made:
+    """Add a backup to a directory of backups. It is verified and synced before it is published.
 
-    `rests`: in between, for the sake of other clients. `progress`: is told `total` and `completed` bytes.
-    Raises: BackupError, RequestError; what was copied by then helps the next.
+    Args:
+        rests: Pause between requests, to limit the effect on other clients.
+        progress: Called with the keywords of `rich.progress.Progress.update`, in bytes.
+        keep: Afterwards, delete all but this many backups of the cluster.
+
+    Raises:
+        BackupError, RequestError: The backup failed. The next one reuses the files that were copied.
     """
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        create_directory(folder)
         with FileLock(folder / "lock", timeout=0):
-            return await _Making(client, folder, rests=rests, progress=progress).make(datetime.now(UTC))
+            made = await _Making(client, folder, rests=rests, progress=progress).make(datetime.now(UTC))
+            _prune(folder, made, keep)
+            return made
     except Timeout:
         raise BackupError(f"another backup is being made in {folder}: wait for it") from None
     except OSError as error:
         raise BackupError(
-            f"{folder} cannot be written ({error.strerror or error}): mend that, and make it again"
+            f"{folder} cannot be written ({error.strerror or error}): fix the cause, and repeat the backup"
         ) from None
+
+
+def _prune(folder: Path, made: Made, keep: int | None) -> None:
+    """Delete interrupted backups, and the cluster's oldest backups beyond `keep`. Unreadable backups are kept."""
+    for unfinished in folder.glob(f"*{UNFINISHED}"):
+        shutil.rmtree(unfinished)
+    if keep is None:
+        return
+    cluster = made.manifest.cluster.id
+    older = [path for path, manifest in backups_in(folder) if manifest.cluster.id == cluster and path != made.path]
+    for path in [path for path in older if not path.is_symlink()][keep - 1 :]:
+        doomed = path.with_name(path.name + UNFINISHED)
+        rename_durably(path, doomed)  # A partly deleted backup must not look complete.
+        shutil.rmtree(doomed)
 
 
 class _Making:
@@ -89,9 +115,9 @@ class _Making:
         self._copied = 0
 
     async def make(self, now: datetime) -> Made:
-        path = self._folder / now.strftime("%Y-%m-%dT%H-%M-%S-%f")
+        path = self._folder / now.strftime(NAME_FORMAT)
         draft = path.with_suffix(UNFINISHED)
-        topology, nodes, made = await self._checkpoints()
+        cluster, nodes, made = await self._checkpoints()
         self._progress(total=sum(file.size for files in made for file in files))
         _clear(self._folder, {(node.id, *_identity(file)) for node, of in zip(nodes, made, strict=True) for file in of})
         copying = [asyncio.ensure_future(self._copy_all(*each, draft)) for each in zip(nodes, made, strict=True)]
@@ -101,20 +127,38 @@ class _Making:
             for each in copying:
                 each.cancel()
             await self._drop(nodes)
-        cluster = backed_up(self._id, topology)
-        files = dict(zip((node.id for node in nodes), copied, strict=True))
-        made_at = now.isoformat(timespec="microseconds")
-        manifest = Manifest(version=__version__, made_at=made_at, cluster=cluster, files=files)
+        manifest = Manifest(
+            format=BACKUP_FORMATS[cluster.level.prepared],
+            version=__version__,
+            made_at=now.isoformat(timespec="microseconds"),
+            cluster=cluster,
+            files=dict(zip((node.id for node in nodes), copied, strict=True)),
+        )
+        await self._verify(draft, manifest)
         (draft / NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest), indent=1))
         for progress in draft.glob(f"*{PROGRESS}"):
             progress.unlink()
-        draft.rename(path)
-        for unfinished in self._folder.glob(f"*{UNFINISHED}"):
-            shutil.rmtree(unfinished)
+        sync_tree(draft)
+        rename_durably(draft, path)
         return Made(path, manifest, self._copied)
 
-    async def _checkpoints(self) -> tuple[Topology, list[MemberRecord], list[Files]]:
-        """Of all members that may hold something and are up, made while nothing was let go of anywhere."""
+    async def _verify(self, draft: Path, manifest: Manifest) -> None:
+        """Read every copied store. File digests cannot reveal damage that was already on the node's disk."""
+        self._progress(description="verifying", completed=0)
+        for node in manifest.there:
+            try:
+                await asyncio.to_thread(verify_checkpoint, draft / node.id, manifest.files[node.id], draft)
+            except StoreDamaged as error:
+                for copy in self._folder.glob(f"*{UNFINISHED}/{node.id}"):  # The next backup must not reuse these.
+                    shutil.rmtree(copy)
+                raise BackupError(
+                    f"the store of {node.name} is damaged ({error}): stop that node or rebuild its store, and repeat "
+                    "the backup; earlier backups are unchanged"
+                ) from None
+            self._progress(advance=manifest.size_of([node]))
+
+    async def _checkpoints(self) -> tuple[BackedUpCluster, list[MemberRecord], list[Files]]:
+        """Create mutually consistent checkpoints on all live members that may store data."""
         reason = ""
         for _ in range(TRIES):
             topology = await self._client.topology()
@@ -136,9 +180,10 @@ class _Making:
                     raise
                 reason = str(error)
                 continue
-            if (await self._client.topology()).layout.number == topology.layout.number:
-                return topology, there, made
-            reason = "the owners of the data have changed meanwhile"
+            cluster = backed_up(self._id, topology)
+            if cluster.is_current(await self._client.topology()):
+                return cluster, there, made
+            reason = "the layout or the feature level changed during every attempt"
         raise BackupError(f"no checkpoints of all nodes could be made at the same time: {reason}")
 
     async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> Files:
@@ -221,13 +266,12 @@ def _clear(folder: Path, wanted: Set[tuple[NodeId, str, int, int]]) -> None:
 
 
 def _earlier(folder: Path) -> Iterator[tuple[Path, Mapping[NodeId, Copied]]]:
-    """Where files may be that need not be copied again, and how they were: the latest backup, and what was cut off."""
-    with suppress(BackupError):
-        path, manifest = read_manifest(folder)
+    """Yield the directories and file lists of the newest readable backup and of all interrupted backups."""
+    for path, manifest in backups_in(folder)[:1]:
         yield path, manifest.files
     for unfinished in folder.glob(f"*{UNFINISHED}"):
         progress = {file.name.removesuffix(PROGRESS): file for file in unfinished.glob(f"*{PROGRESS}")}
-        with suppress(msgspec.DecodeError):
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
             yield (
                 unfinished,
                 {node: msgspec.json.decode(file.read_bytes(), type=Copied) for node, file in progress.items()},

@@ -11,19 +11,23 @@ import hashlib
 import os
 from collections.abc import Iterable
 from contextlib import suppress
+from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct
 
+from zdynamo.compat.formats import BACKUP_FORMATS, FormatHeader
 from zdynamo.core.membership.restored import BackedUpCluster
-from zdynamo.errors import BackupError
+from zdynamo.core.ring.layout import is_genuine
+from zdynamo.errors import BackupError, StoreDamaged
 from zdynamo.protocol.cluster import MemberRecord, NodeId
+from zdynamo.storage.verify import verify_checkpoint
 
 NAME = "manifest.json"
 UNFINISHED = ".unfinished"  # behind the name of one that is being made
-FORMAT = 1
+NAME_FORMAT = "%Y-%m-%dT%H-%M-%S-%f"  # The directory of a backup is named after its start time, in UTC.
 READ_BYTES = 2**20
 
 
@@ -37,7 +41,7 @@ class BackedUpFile(Struct, frozen=True):
 class Manifest(Struct, frozen=True, kw_only=True, dict=True):
     """All but the records themselves."""
 
-    format: int = FORMAT
+    format: int = 1
     version: str  # of zdynamo
     made_at: str  # ISO 8601, UTC, to the microsecond
     cluster: BackedUpCluster
@@ -71,38 +75,92 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
 
 
 def read_manifest(folder: Path) -> tuple[Path, Manifest]:
-    """Of the backup in this folder, or of the latest whole one in a folder of backups. Raises: BackupError."""
+    """Return the backup in this directory, or the newest one if it is a directory of backups.
+
+    Raises:
+        BackupError: There is no backup, or the newest one is unreadable. An older one is never chosen instead.
+    """
     if (folder / NAME).exists():
         return folder, _read(folder / NAME)
-    if whole := backups_in(folder):
-        return whole[0]
+    readable = dict(backups_in(folder))
+    newest = next(iter(readable), None)
+    for path in sorted(_directories_in(folder), reverse=True):
+        if path not in readable and _may_be_newer(path, readable[newest].made_at if newest else ""):
+            try:
+                return path, _read(path / NAME)  # This succeeds only if the backup was published just now.
+            except BackupError as error:
+                hint = f"; to use the newest readable backup, name {newest}" if newest else ""
+                raise BackupError(f"{error}{hint}") from None
+    if newest:
+        return newest, readable[newest]
     if folder.suffix == UNFINISHED or any(folder.glob(f"*{UNFINISHED}")):
         raise BackupError(f"{folder} was cut off, it has no {NAME}: make it again")
     raise BackupError(f"{folder} is not a backup, it has no {NAME}: name the folder that zdynamo backup was given")
 
 
-def _read(file: Path) -> Manifest:
-    """Raises: BackupError."""
+def backups_in(folder: Path) -> list[tuple[Path, Manifest]]:
+    """Return the backups that have a readable manifest, newest first."""
+    found = []
+    for path in _directories_in(folder):
+        with suppress(BackupError):
+            found.append((path, _read(path / NAME)))
+    return sorted(found, key=lambda backup: backup[1].made_at, reverse=True)
+
+
+def _directories_in(folder: Path) -> list[Path]:
+    return [path for path in folder.glob("*") if path.suffix != UNFINISHED]
+
+
+def _may_be_newer(path: Path, made_at: str) -> bool:
+    """Return True if a directory without a readable manifest may be a backup that was created after `made_at`."""
     try:
-        manifest = msgspec.json.decode(file.read_bytes(), type=Manifest)
-        names = [each for node, files in manifest.files.items() for each in (node, *files)]
-        if not manifest.there or not all(manifest.files.values()) or not all(map(is_name, names)):
-            raise msgspec.ValidationError("it names no files, or none that a backup has")
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+        named_at = datetime.strptime(path.name, NAME_FORMAT).replace(tzinfo=UTC)
+    except ValueError:  # The age of a renamed backup is unknown. It is recognized by the store of a node.
+        return any(path.glob(f"{'[0-9a-f]' * 16}/CURRENT"))
+    return named_at.isoformat(timespec="microseconds") > made_at
+
+
+def _read(file: Path) -> Manifest:
+    """Decode and validate a manifest. Raises BackupError if it is unreadable, damaged or from a later release."""
+    try:
+        content = file.read_bytes()
+        if refusal := msgspec.json.decode(content, type=FormatHeader).refusal(file, BACKUP_FORMATS):
+            raise BackupError(refusal)
+        manifest = msgspec.json.decode(content, type=Manifest)
+        _validate(manifest)
+    except OSError as error:
+        raise BackupError(f"{file} cannot be read ({error.strerror}): restore another backup") from None
+    except (msgspec.DecodeError, ValueError) as error:
         raise BackupError(f"{file} is damaged ({error}): restore another backup") from None
-    if manifest.format != FORMAT:
-        raise BackupError(f"{file} has format {manifest.format}, this zdynamo reads {FORMAT}: use the one that made it")
     return manifest
 
 
-def backups_in(folder: Path) -> list[tuple[Path, Manifest]]:
-    """The whole ones, the latest first; what is no backup is passed over."""
-    found = []
-    for file in folder.glob(f"*/{NAME}"):
-        if file.parent.suffix != UNFINISHED:
-            with suppress(BackupError):
-                found.append((file.parent, _read(file)))
-    return sorted(found, key=lambda backup: backup[1].made_at, reverse=True)
+def _validate(manifest: Manifest) -> None:
+    """Raise ValueError if a cluster could not be restored from the manifest."""
+    names = [each for node, files in manifest.files.items() for each in (node, *files)]
+    if not manifest.files or not all(manifest.files.values()) or not all(map(is_name, names)):
+        raise ValueError("its list of files is empty or has an invalid name")
+    if len(manifest.there) != len(manifest.files):
+        raise ValueError("it lists files of a node that is not a member")
+    if not is_genuine(manifest.cluster.layout, manifest.cluster.constants):
+        raise ValueError("its layout is invalid")
+    if BACKUP_FORMATS.get(manifest.cluster.level.prepared) != manifest.format:
+        raise ValueError("its feature level does not match its format")
+
+
+def check_node(backup: Path, manifest: Manifest, node: MemberRecord, scratch: Path) -> None:
+    """Verify the digests of a node's files, then read its whole store. See `verify_checkpoint` for `scratch`.
+
+    Raises:
+        BackupError: The node cannot be restored from this backup.
+    """
+    store, files = backup / node.id, manifest.files[node.id]
+    for name, file in files.items():
+        check(store / name, file)
+    try:
+        verify_checkpoint(store, files, scratch)
+    except StoreDamaged as error:
+        raise BackupError(f"the store of {node.name} in {store} is damaged ({error}): restore another backup") from None
 
 
 def is_name(text: str) -> bool:

@@ -1,27 +1,30 @@
 """Making data folders from a backup: of a cluster that begins anew, or of one node whose cluster lives on."""
 
-import os
 import shutil
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
-from zdynamo.backup.manifest import Manifest, check
+from zdynamo.backup.manifest import Manifest, check_node
+from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.core.checkpoints import begin_anew, rejoin
 from zdynamo.protocol.cluster import MemberRecord
-from zdynamo.server.data_folder import DRAFT, DataFolder
+from zdynamo.server.data_folder import DRAFT, MEMBERSHIP, DataFolder
 from zdynamo.storage.rocksdb import RocksStore
-
-PARTS = ("store", "membership.json")
+from zdynamo.system.durable import sync_path, sync_tree
 
 
 def restore(
     backup: Path, manifest: Manifest, nodes: Mapping[Path, MemberRecord], cluster: str, done: Callable[[], None]
 ) -> None:
-    """Make each of these folders that of its node, in the place of what it has.
+    """Verify the backup of each node, then durably replace the contents of the nodes' data directories.
 
-    `cluster`: the id of a new one, or of the old one, which lives on and gives the node what it has missed. `done`: is
-    told of each. Raises: BackupError, ConfigError, OSError; then all is as before.
+    Args:
+        cluster: The ID of a new cluster, or of the original cluster if the nodes rejoin it.
+        done: Called after each node is copied.
+
+    Raises:
+        BackupError, ConfigError, OSError: The restore failed, and the existing data is unchanged.
     """
     with ExitStack() as stack:
         for target in nodes:
@@ -30,14 +33,14 @@ def restore(
         for target, node in nodes.items():
             _make(target / DRAFT, backup, manifest, node, cluster)
             done()
-        os.sync()
-        _swap_all([(target / DRAFT, target) for target in nodes])
+        _swap_all(list(nodes))
 
 
 def _make(draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, cluster: str) -> None:
+    check_node(backup, manifest, node, scratch=draft.parent)
+    shutil.rmtree(draft, ignore_errors=True)
     (draft / "store").mkdir(parents=True)
-    for name, file in manifest.files[node.id].items():
-        check(backup / node.id / name, file)
+    for name in manifest.files[node.id]:
         shutil.copyfile(backup / node.id / name, draft / "store" / name)
     folder = DataFolder(draft)
     folder.save(manifest.cluster.membership_of(node, cluster))
@@ -49,22 +52,22 @@ def _make(draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, clu
         begin_anew(store, cluster)
     store.commit()
     store.close()
+    sync_tree(draft)
 
 
-def _swap_all(folders: list[tuple[Path, Path]]) -> None:
-    """Move the parts of each draft to its target, and what is there into the draft; all of them or none."""
-    swapped: list[tuple[Path, Path]] = []
-    try:
-        for draft, target in folders:
-            for part in PARTS:
-                before = draft / f"{part}.before"
-                if (target / part).exists():
-                    (target / part).rename(before)
-                    swapped.append((before, target / part))
-                (draft / part).rename(target / part)
-    except OSError:
-        for before, place in reversed(swapped):
-            if place.exists():
-                place.rename(place.parent / DRAFT / place.name)
-            before.rename(place)
-        raise
+def _swap_all(targets: list[Path]) -> None:
+    """Replace the contents of each data directory with its draft. If a step fails, undo all steps.
+
+    `membership.json` is removed first and installed last. A node refuses to start with records and no membership, so
+    a crash cannot pair a store with the wrong identity.
+    """
+    with ExitStack() as undo:
+        for target in targets:
+            draft = target / DRAFT
+            old = [(target / name, draft / f"{name}.before") for name in (MEMBERSHIP, "store", ROLLBACK)]
+            new = [(draft / name, target / name) for name in ("store", MEMBERSHIP)]
+            for source, destination in [move for move in old if move[0].exists()] + new:
+                source.rename(destination)
+                undo.callback(destination.rename, source)
+                sync_path(target)
+        undo.pop_all()

@@ -1,6 +1,5 @@
 """The verbs `backup` and `restore`: all that a cluster holds as a folder, and such a folder as a cluster."""
 
-import shutil
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -36,7 +35,7 @@ AsOption = Annotated[
     str, Option("--as", metavar="WORD", help="With NODE: names the new cluster. Give all its nodes the same word.")
 ]
 RejoinOption = Annotated[bool, Option("--rejoin", help="NODE goes back to its cluster, which lives on.")]
-CheckOption = Annotated[bool, Option("--check", help="Only read the backup, and say whether it is whole.")]
+CheckOption = Annotated[bool, Option("--check", help="Verify every file and record; restore nothing.")]
 ForceOption = Annotated[bool, Option("--force", help="Replace what is in the data folder, without a question.")]
 
 
@@ -48,10 +47,10 @@ def backup(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Copy all that the cluster holds, while clients go on.
+    """Back up the whole cluster while it serves requests.
 
-    All that was acknowledged before is in it. What the last backup has is not copied again. Should this one be cut off,
-    the last stays as it is, and the next goes on from there.
+    The backup contains every write that was acknowledged before it started, and reuses the files of the previous one.
+    It is verified and synced to disk before --keep deletes older backups. An interrupted backup resumes next time.
 
     Example: zdynamo backup /backups --keep 7
     """
@@ -59,20 +58,15 @@ def backup(
     import asyncio
 
     from zdynamo.backup.making import Made, make_backup
-    from zdynamo.backup.manifest import backups_in
     from zdynamo.client.io_loop import LoopClient
 
     async def make() -> Made:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            return await make_backup(client, folder, rests=not full_speed, progress=update)
+            return await make_backup(client, folder, rests=not full_speed, progress=update, keep=keep)
 
     with progress_bar("backing up") as update:
         made = asyncio.run(make())
     manifest = made.manifest
-    if keep is not None:
-        others = [old for old, of in backups_in(folder) if of.cluster.id == manifest.cluster.id and old != made.path]
-        for old in others[keep - 1 :]:
-            shutil.rmtree(old)
     size = manifest.size_of(manifest.there)
     missing = [member.name for member in manifest.cluster.members if member not in manifest.there]
     if as_json:
@@ -132,16 +126,13 @@ def restore(
 
 
 def _check(path: Path, manifest: "Manifest", nodes: "list[MemberRecord]") -> None:
-    """Raises: BackupError for the first file that is not as it was."""
-    from zdynamo.backup.manifest import check
+    """Raise BackupError for the first node that cannot be restored."""
+    from zdynamo.backup.manifest import check_node
 
-    done = 0
     with progress_bar("checking", manifest.size_of(nodes)) as update:
         for node in nodes:
-            for name, file in manifest.files[node.id].items():
-                check(path / node.id / name, file)
-                done += file.size
-                update(completed=done)
+            check_node(path, manifest, node, scratch=path)
+            update(advance=manifest.size_of([node]))
 
 
 def _restore(path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]", cluster: str, *, force: bool) -> None:

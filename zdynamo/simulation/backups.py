@@ -110,7 +110,7 @@ class SimulatedBackup:
 
     def _end(self, id: str, told: ClientAnswer) -> None:
         assert self._cluster is not None
-        self.made = id == self._id and isinstance(told, Topology) and told.layout == self._cluster.layout
+        self.made = id == self._id and isinstance(told, Topology) and self._cluster.is_current(told)
 
 
 def _is_whole(node: SimulatedNode) -> bool:
@@ -125,7 +125,7 @@ def _rules(simulation: Simulation) -> tuple[Bucket, ...]:
 def as_rejoining(disk: Disk, view: View) -> Disk:
     """An old copy of the disk of a node as `zdynamo restore --rejoin` makes it, at the time of that view."""
     members = tuple(member.record for member in view.members)
-    known = BackedUpCluster("", view.cluster, view.constants, members, view.layout)
+    known = BackedUpCluster("", view.cluster, view.constants, members, view.layout, view.level)
     checkpoints.rejoin(disk.store)
     disk.store.commit()
     return Disk(disk.store, known.membership_of(view.me, view.cluster), disk.machine_boot)

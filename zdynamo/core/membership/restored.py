@@ -8,32 +8,43 @@ from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.ring.layout import NUMBER_MAX
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Constants, Layout, MemberRecord, NodeId
+from zdynamo.protocol.levels import FeatureLevel
 
 
 class BackedUpCluster(Struct, frozen=True):
-    """As it was when the checkpoints of its nodes were made."""
+    """The state of a cluster when its nodes created their checkpoints."""
 
-    backup: str  # its id: random
+    backup: str  # A random ID.
     id: str
     constants: Constants
     members: tuple[MemberRecord, ...]
     layout: Layout
+    level: FeatureLevel = FeatureLevel()
 
     def membership_of(self, node: MemberRecord, cluster: str) -> SavedMembership:
-        """`cluster`: id of a new one, which nodes of the old one do not mix with, or of the old one, which lives on.
+        """Return the membership with which a restored node starts.
 
-        There the node cannot know for what it has voted since.
+        `cluster` is the ID of a new cluster, or of the original one. A node that rejoins the original cluster has
+        lost any layout vote that it cast after the backup.
         """
-        forgotten = NUMBER_MAX if cluster == self.id else 0
         return SavedMembership(
-            node.id, cluster, node.generation, self.constants, self.members, self.layout, votes_forgotten_to=forgotten
-        )
+            node.id, cluster, node.generation, self.constants, self.members, self.layout,
+            votes_forgotten_to=NUMBER_MAX if cluster == self.id else 0, level=self.level,
+        )  # fmt: skip
+
+    def is_current(self, topology: Topology) -> bool:
+        """Return True if a topology read after the checkpoints has the same layout and feature level.
+
+        No node uses a level before all nodes have prepared it. Therefore the topology of any member reveals whether
+        a checkpoint might contain data of a higher level.
+        """
+        return (topology.layout, topology.level) == (self.layout, self.level)
 
 
 def backed_up(backup: str, topology: Topology) -> BackedUpCluster:
-    """As a member tells it."""
+    """Return the part of a member's topology that a backup stores."""
     members = tuple(member.record for member in topology.members)
-    return BackedUpCluster(backup, topology.cluster, topology.constants, members, topology.layout)
+    return BackedUpCluster(backup, topology.cluster, topology.constants, members, topology.layout, topology.level)
 
 
 def holders(topology: Topology) -> list[MemberRecord]:

@@ -1,0 +1,63 @@
+"""Verify that a RocksDB checkpoint can be opened and read, without modifying it."""
+
+import shutil
+import tempfile
+from collections.abc import Collection
+from contextlib import closing
+from pathlib import Path
+
+from rocksdict import AccessType, Options, Rdict
+
+from zdynamo.errors import StoreDamaged
+from zdynamo.storage.rocksdb_folder import UNUSABLE
+
+OPEN_FILES_MAX = 64
+REWRITTEN_FILE = "rocksdict-config.json"  # rocksdict rewrites this file even when it opens a store read-only.
+
+
+def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -> None:
+    """Open these files of a checkpoint and read every record, so that RocksDB verifies its block checksums.
+
+    The files may be hard-linked between backups or on read-only media, so they are opened through a temporary
+    directory of symbolic links. It is created in `scratch` if the system has no writable temporary directory.
+
+    Raises:
+        StoreDamaged: The checkpoint is damaged. The message contains only the cause.
+        OSError: The checkpoint could not be verified.
+    """
+    with tempfile.TemporaryDirectory(prefix="zdynamo-verify-", dir=_temporary_directory(scratch)) as links:
+        for name in files:
+            if name == REWRITTEN_FILE:
+                shutil.copyfile(checkpoint / name, Path(links, name))
+            else:
+                Path(links, name).symlink_to(checkpoint.absolute() / name)
+        try:
+            listed = _scan(links)
+        except Exception as error:  # rocksdict raises nothing narrower.
+            cause = " ".join(str(error).replace(f"{links}/", "").split())
+            is_environment = cause.startswith("IO error") and any(text in cause for text in UNUSABLE)
+            raise (OSError if is_environment else StoreDamaged)(cause) from None
+    # A checkpoint contains only live tables. RocksDB accepts a truncated MANIFEST, and ignores the tables it lacks.
+    if unlisted := {name for name in files if name.endswith(".sst")} - listed:
+        raise StoreDamaged(f"its MANIFEST does not list {min(unlisted)}")
+
+
+def _temporary_directory(fallback: Path) -> Path:
+    try:
+        return Path(tempfile.gettempdir())
+    except FileNotFoundError:  # A container with a read-only root file system has no temporary directory.
+        return fallback
+
+
+def _scan(directory: str) -> set[str]:
+    """Iterate over the whole store, and return the names of its table files."""
+    options = Options(raw_mode=True)
+    options.create_if_missing(False)
+    options.set_max_open_files(OPEN_FILES_MAX)
+    with closing(Rdict(directory, options, {"default": options}, AccessType.read_only(False))) as database:
+        records = database.iter()
+        records.seek_to_first()
+        while records.valid():
+            records.next()
+        records.status()
+        return {Path(file["name"]).name for file in database.live_files()}
