@@ -95,6 +95,7 @@ from zdynamo.protocol.layouts import (
 )
 from zdynamo.protocol.local import LayoutOutdated, PathLost, PrepareLevel
 from zdynamo.protocol.peer import (
+    ClockReading,
     FetchReplica,
     FetchReplicas,
     Forward,
@@ -260,8 +261,8 @@ PEER: dict[PeerMessage, str] = {
         "743a37343130920101"
     ),
     Refusal("why"): "9201a3776879",
-    Ping(5): "920205",
-    Pong(5): "920305",
+    Ping(5, 6): "93020506",
+    Pong(5, ClockReading(6, 7, True)): "930305930607c3",
     Table((MEMBER,), LAYOUT, True): (
         "9404919ab03031323334353637383961626364656607a66e61c3af766503b066656463626139383736353433323130cf0000"
         "01a3185c500094ae6c6f63616c686f73743a37343030ae6c6f63616c686f73743a37343031ae6c6f63616c686f73743a3734"
@@ -277,7 +278,7 @@ PEER: dict[PeerMessage, str] = {
     StoreReplica(
         78, 4000, 300, 3, b"\x00\x01\x07defaultkey", b"record"
     ): "97084ecd0fa0cd012c03c40d00010764656661756c746b6579c4067265636f7264",
-    ReplicaStored(78, ((1, 2, 300),)): "93094e91930102cd012c",
+    ReplicaStored(78, ((1, 2, 300),)): "94094e91930102cd012cc2",
     FetchReplica(79, 4000, 300, b"\x00\x01\x07defaultkey", 5): "960a4fcd0fa0cd012cc40d00010764656661756c746b657905",
     ReplicaFetched(79, True, 3, b"record"): "960b4fc303c4067265636f7264c2",
     ReplicaRefused(79, "stale layout", 5, 300): "950c4fac7374616c65206c61796f757405cd012c",
@@ -371,7 +372,7 @@ GOSSIP: dict[Gossip, str] = {
 }
 FRAME = Frame("cl", "0123456789abcdef", 3, "fedcba9876543210", 4, (Ping(5), Pong(6)), ((300, TRACE),))
 FRAME_HEX = (
-    "97a2636cb03031323334353637383961626364656603b06665646362613938373635343332313004929202059203069192cd012cc419"
+    "97a2636cb03031323334353637383961626364656603b0666564636261393837363534333231300492930205c0930306c09192cd012cc419"
     "0102030405060708090a0b0c0d0e0f10111213141516171801"
 )
 FRAME_WITHOUT_TRACES_HEX = (

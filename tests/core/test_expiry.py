@@ -85,13 +85,14 @@ def test_a_jump_of_the_wall_clock_ahead_lets_nothing_expire_at_once() -> None:
     assert [type(answer) for answer in answers(node.asked(get(99, r=1)))] == [Found]
 
 
-def test_a_put_during_a_jump_of_the_wall_clock_expires_in_its_own_time() -> None:
+def test_a_ttl_starts_from_an_unconfirmed_step_forward() -> None:
+    """If the step was a correction, a TTL counted from the old time would end as soon as the node accepts the step."""
     node = LoneNode()
     node.wall_ms += 3_600_000
 
     effects = node.asked(put(1, w=1, ttl_ms=500))
 
-    assert expires_ms(effects) == [WALL_MS + 500]  # type: ignore[arg-type]
+    assert expires_ms(effects) == [node.wall_ms + 500]  # type: ignore[arg-type]
 
 
 def test_a_delete_of_what_has_expired_writes_a_tombstone_for_the_clock_here_may_be_wrong() -> None:

@@ -292,7 +292,7 @@ def test_mail_to_a_peer_that_is_not_alive_is_preceded_by_hello() -> None:
 
 
 def test_mail_to_a_peer_that_is_alive_goes_as_it_is() -> None:
-    assert LoneNode().step(Mailed("b", Ping(1))) == [Send("b", Ping(1))]
+    assert LoneNode().step(Mailed("b", Ping(1))) == [Send("b", Ping(1, sent_at_ms=1_000))]
 
 
 @pytest.mark.parametrize("to", ["a", "nobody"])

@@ -258,7 +258,7 @@ def test_what_has_expired_is_passed_over_for_want_of_room() -> None:
     """Else no owner could settle where values with an expiry have filled all disks, and nothing would be reaped."""
     node, peer, asked, key = recovering()
     node.store.room = "little"
-    node.node.replica.clock.is_confirmed = True
+    node.confirm_clock()
     expired = record_of(sibling(1, expires_ms=WALL_MS - 3_600_000))
 
     effects = node.hears(peer, page_of(asked, (key, expired)))

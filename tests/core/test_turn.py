@@ -41,7 +41,7 @@ def test_letters_go_to_members_that_the_view_of_the_same_turn_brings() -> None:
 
     turn.begin(Incoming(view=view(others="bc", number=2), letters=[Mailed("c", Ping(1))]), node.now)
 
-    assert Ping(1) in turn.end().to_peers["c"]
+    assert Ping(1, node.monotonic_ms) in turn.end().to_peers["c"]
 
 
 def test_a_handshake_is_taken_before_the_data_that_came_first() -> None:

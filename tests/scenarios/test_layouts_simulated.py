@@ -80,7 +80,8 @@ def test_an_owner_that_was_away_while_owners_changed_reads_what_was_written_sinc
     for key in KEYS:
         put(simulation, "b", key, b"after", get(simulation, "a", key).context)  # type: ignore[union-attr]
 
-    simulation.start("c")
+    returned = simulation.start("c")
+    simulation.run_until(lambda: not returned.node.clock_monitor.refusal)
 
     assert [values(get(simulation, "c", key)) for key in KEYS] == [{b"after"}] * len(KEYS)
     comes_to_rest(simulation)

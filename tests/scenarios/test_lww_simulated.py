@@ -46,7 +46,7 @@ def test_what_the_last_write_hides_is_gone_from_every_disk_when_that_is_dead(ttl
     simulation = started()
 
     delete_beside_a_write(simulation, ttl_ms)
-    simulation.run(ttl_ms)
+    simulation.run(ttl_ms and ttl_ms + simulation.clock_skew_ms["c"])
     absent = [get(simulation, name, key, r=3) for name in NAMES for key in KEYS]
     simulation.run_until(lambda: all_is_gone(simulation), 60_000)
 

@@ -36,7 +36,7 @@ from zdynamo.protocol.cluster import (
 )
 from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
 from zdynamo.protocol.local import View
-from zdynamo.protocol.peer import Frame, Hello, Inspect, Inspected, PeerMessage
+from zdynamo.protocol.peer import ClockReading, Frame, Hello, Inspect, Inspected, PeerMessage, Pong
 from zdynamo.storage.memory import MemoryStore
 
 CLUSTER = "cluster-of-tests"
@@ -177,6 +177,16 @@ class LoneNode:
     def hears(self, peer: str, *messages: PeerMessage) -> list[Effect]:
         """What follows when a peer says this."""
         return self.step(FromPeer(Frame(CLUSTER, peer, 1, self.seen.me.id, 1, messages)))
+
+    def measures(self, peer: str, wall_ms: int, *, round_trip_ms: int = 0, is_confirmed: bool = False) -> list[Effect]:
+        """Deliver a pong in which the peer reports this time."""
+        return self.hears(peer, Pong(1, ClockReading(self.monotonic_ms - round_trip_ms, wall_ms, is_confirmed)))
+
+    def confirm_clock(self) -> None:
+        """Let every peer report this node's time. Afterwards, advance `wall_ms` and `monotonic_ms` together."""
+        for other in self.seen.members:
+            if other.record.id != self.seen.me.id:
+                self.measures(other.record.id, self.wall_ms)
 
     def asked(self, *requests: ClientRequest, waited_ms: int = 0) -> list[Effect]:
         """What follows when a client asks this, all in one frame."""

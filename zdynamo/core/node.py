@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from zdynamo import __version__
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
 from zdynamo.core.checkpoints import Checkpoints
+from zdynamo.core.clock_monitor import ClockMonitor
 from zdynamo.core.coordinator.evidence import path_lost
 from zdynamo.core.coordinator.explanations import Explanations
 from zdynamo.core.coordinator.listings import Listings
@@ -79,7 +80,7 @@ from zdynamo.protocol.peer import Frame, PeerMessage
 STOPPING = "this node is stopping: ask another"
 NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one"
 ANSWERS = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed, peer.Inspected)
-TO_ROUTER = (peer.Pong, peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
+TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
 ANSWERS_TO_ROUTER = (peer.Pong, layouts.LayoutTold)
 GROUPED = (peer.StoreReplicas, peer.FetchReplicas)
 NEED_ROOM = (*background.IN_PASSES, background.PartitionPage, background.SwapRecords, background.RecordsSwapped)
@@ -122,6 +123,7 @@ class Node:
         self._buckets = Buckets(buckets, limits)
         self._clock = HybridClock(limits.clock_skew_ms)
         self._clock.look(now)
+        self.clock_monitor = ClockMonitor(self._clock)
         self._session = Session(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
         self._throttle = Throttle(limits.background_bytes_per_s)
         self._handshakes = Handshakes(self.counters)
@@ -198,6 +200,7 @@ class Node:
             peer.ReplicaRefused: self._requests.refused,
             peer.Forward: self._forward,
             peer.Ping: self._ping,
+            peer.Pong: self._pong,
             peer.Hello: self._hello,
             peer.Refusal: self._handshakes.refused,
             peer.ListReplica: self._listings.list_replica,
@@ -225,7 +228,8 @@ class Node:
         if now is not self._now:
             self._now = now
             self._pending.now_ms = now.monotonic_ms
-            self._clock.look(now)
+            if self._clock.look(now) and self.placement:
+                return self.clock_monitor.evaluate(self.placement, now) + self._steps[type(event)](event, now)
         return self._steps[type(event)](event, now)
 
     def leaving(self) -> None:
@@ -252,6 +256,7 @@ class Node:
         before, view = self.placement, event.view
         placement = self.placement = Placement(view, before)
         effects: list[Effect] = self._handshakes.view_changed(placement, now.monotonic_ms)
+        effects += self.clock_monitor.on_view_changed(placement, now)
         effects += self._transfers.view_changed(placement, before, now)
         self._hint_eligibility.view_changed(placement, now)
         self._anti_entropy.view_changed(placement, now)
@@ -279,7 +284,8 @@ class Node:
                 for told in answers
                 if isinstance(told, Send) and isinstance(told.message, ANSWERS_TO_ROUTER)
             ]
-        send = Send(event.to, event.message)
+        message = event.message
+        send = Send(event.to, replace(message, sent_at_ms=now.monotonic_ms) if type(message) is peer.Ping else message)
         if self._handshakes.has_greeted(event.to) and placement.members[event.to].state == "alive":
             return [send]
         return [self._handshakes.greet(event.to, placement, now.monotonic_ms), send]  # it may be another process by now
@@ -341,13 +347,23 @@ class Node:
         return [News(placement.view.cluster, sender, message)]
 
     def _ping(self, sender: NodeId, message: peer.Ping, placement: Placement, now: Now) -> list[Effect]:
-        return [Send(sender, peer.Pong(message.sequence))]
+        return [Send(sender, self.clock_monitor.pong_for(message, now))]
+
+    def _pong(self, sender: NodeId, message: peer.Pong, placement: Placement, now: Now) -> list[Effect]:
+        news = News(placement.view.cluster, sender, message)
+        return [news, *self.clock_monitor.on_pong(sender, message, placement, now)]
 
     def _forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:
         origin, request, left_ms = (sender, message.request), message.message, message.deadline_ms
         if self.stopping:
             return [answer(origin, Refused(request.request, STOPPING, retry=True))]
+        if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):
+            return [answer(origin, self._clock_refusal(request))]
         return self._requests.admit(origin, request, placement, now, deadline_ms=left_ms, hops=message.hops)
+
+    def _clock_refusal(self, request: ClientRequest) -> Refused:
+        self.counters["requests.clock_refused"] += 1
+        return Refused(request.request, self.clock_monitor.refusal, retry=True)
 
     def _from_clients(self, event: FromClients, now: Now) -> list[Effect]:
         placement, asked = self.placement, [(client, one) for client, several in event.requests for one in several]
@@ -363,6 +379,8 @@ class Node:
     def _from_client(
         self, client: bytes, request: ClientRequest, waited_ms: int, placement: Placement, now: Now
     ) -> list[Effect]:
+        if self.clock_monitor.refusal and isinstance(request, DataRequest | ListKeys):
+            return [Reply(client, self._clock_refusal(request))]
         if isinstance(request, DataRequest):
             deadline_ms = request.deadline_ms - waited_ms
             return self._requests.admit(client, request, placement, now, deadline_ms=deadline_ms)
@@ -392,10 +410,10 @@ class Node:
         served = self.request_statistics
         counters = self.counters | self._anti_entropy.statistics(now) | self._pending.statistics()
         counters |= {"reads.with_siblings": served.siblings, "tombstones.waiting": self._reaper.waiting}
-        counters |= self._leftovers.statistics(placement)
+        counters |= self._leftovers.statistics(placement) | self.clock_monitor.statistics()
         told = (*notices(placement), *self._transfers.notices(placement), *self._hint_eligibility.notices(placement))
         told += (*self._leftovers.notices(placement), *self._anti_entropy.notices(placement, now))
-        told += (*self._buckets.notices(now.monotonic_ms), *upgrade_notices(placement))
+        told += (*self._buckets.notices(now.monotonic_ms), *self.clock_monitor.notices(), *upgrade_notices(placement))
         uptime_ms, hints = now.monotonic_ms - self._started_ms, self._handoff.describe(now)
         statistics = statistics_of(placement, self.replica, self._buckets, self._limits, served, self.turns)
         me, cluster, store = placement.view.me, placement.view.cluster, self.store

@@ -24,6 +24,7 @@ EXCHANGES = "exchanges_total", "Comparisons of a partition with another owner."
 EXCHANGED = "exchanged_records_total", "Records of which one of the two owners had less, by what became of it."
 REAPING = "reap_passes_total", "Passes that this node led to remove tombstones and expired values."
 LEFT = "leftover_records_total", "Records of partitions that others own by now, by what became of them."
+CLOCK = "clock_state", "1 if the clock of this node is in this state. A measuring or skewed node refuses requests."
 LOST = "peer_failures_total", "Times that nothing could be sent to a peer."
 
 METRICS: dict[str, Metric] = {
@@ -37,6 +38,7 @@ METRICS: dict[str, Metric] = {
     "requests.overloaded": Metric(*REJECTED, {"why": "overloaded"}),
     "requests.refused": Metric(*REJECTED, {"why": "refused"}),
     "requests.late": Metric(*REJECTED, {"why": "late"}),
+    "requests.clock_refused": Metric(*REJECTED, {"why": "clock"}),
     "requests.denied": Metric(*REJECTED, {"why": "denied"}),
     "requests.foreign": Metric(*REJECTED, {"why": "other_cluster"}),
     "requests.forwarded": Metric("requests_forwarded_total", "Requests passed on to a node that can coordinate them."),
@@ -91,6 +93,13 @@ METRICS: dict[str, Metric] = {
     "lww.conflicts": Metric("lww_conflicts_total", "Concurrent writes: the last one won, the other was dropped."),
     "replica.refused": Metric(*REFUSED, {"by": "this_node"}),
     "replica.refused_us": Metric(*REFUSED, {"by": "others"}),
+    "clock.measuring": Metric(*CLOCK, {"state": "measuring"}),
+    "clock.skewed": Metric(*CLOCK, {"state": "skewed"}),
+    "clock.holdover": Metric(*CLOCK, {"state": "holdover"}),
+    "clock.disputed": Metric(*CLOCK, {"state": "disputed"}),
+    "clock.offset_ms": Metric(
+        "clock_offset_seconds", "Absolute difference between the clocks of this node and its median peer.", per=1000
+    ),
     "peers.unreachable": Metric(*LOST, {"why": "lost"}),
     "peers.full": Metric(*LOST, {"why": "queue_full"}),
     "frames.taken": Metric(*RECEIVED, {"from": "peers"}),

@@ -59,16 +59,29 @@ class Refusal(Struct, array_like=True, tag=1, frozen=True):
     reason: str
 
 
+Milliseconds = Annotated[int, Meta(ge=0, lt=2**46)]  # A clock reading. The bound keeps hybrid times within 64 bits.
+
+
 class Ping(Struct, array_like=True, tag=2, frozen=True):
     """Answered at once by the processor: proves the data path."""
 
     sequence: int
+    sent_at_ms: Milliseconds | None = None  # The sender's monotonic clock. Release 0.2 omits it.
+
+
+class ClockReading(Struct, array_like=True, frozen=True):
+    """The responder's system clock at the time when it handled a ping."""
+
+    ping_sent_at_ms: Milliseconds  # Echoed from the ping, so that the sender can compute the round trip.
+    wall_ms: Milliseconds
+    is_confirmed: bool  # The clock matches the time that a majority of the members last agreed on.
 
 
 class Pong(Struct, array_like=True, tag=3, frozen=True):
     """The answer to the ping of that sequence."""
 
     sequence: int
+    clock: ClockReading | None = None  # Release 0.2 omits it.
 
 
 class Table(Struct, array_like=True, tag=4, frozen=True):
@@ -114,6 +127,7 @@ class ReplicaStored(Struct, array_like=True, tag=9, frozen=True):
 
     request: int
     beyond: tuple[Dot, ...] = ()  # the clock's entries of what the replica holds and the record does not cover
+    has_future: bool = False  # One of those uncovered siblings has a future timestamp.
 
 
 class FetchReplica(Struct, array_like=True, tag=10, frozen=True):

@@ -215,9 +215,9 @@ class ClientWrites:
         return self._settle(operation, longer, NOTHING_SEEN, read.round, placement, now)
 
     def _expires_ms(self, message: Put | Touch, rules: Bucket) -> int:
-        """Wall clock; 0: never."""
+        """Return the wall time at which the value expires, or 0 if it never does."""
         ttl_ms = rules.expiry_ms if message.ttl_ms < 0 else message.ttl_ms
-        return self._clock.wall_ms + ttl_ms if ttl_ms else 0
+        return self._clock.latest_wall_ms + ttl_ms if ttl_ms else 0
 
     def _read_first(self, operation: Write, r: int, then: Then, placement: Placement, now: Now) -> list[Effect]:
         """What is written over has to be all that was acknowledged: only owners that know count."""

@@ -125,7 +125,8 @@ class Writes:
             self._pending.forget_if_over(operation)
             return []
         operation.count(replica)
-        if message.beyond and operation.blind:
+        # In an lww bucket, a sibling with a future timestamp would hide the new sibling unless it is overwritten.
+        if message.beyond and (operation.blind or (message.has_future and operation.lww and operation.siblings)):
             operation.beyond = join(operation.beyond, Clock(message.beyond))
         elif message.beyond and operation.prolongs:
             operation.changed = False
@@ -211,7 +212,7 @@ class Writes:
         return effects
 
     def mint(self, copy: Copy, seen: Clock, draft: Sibling) -> tuple[Record, Sibling]:
-        """What a copy holds after a write over what `seen` covers; and what is written, under a new dot."""
+        """Give a draft its dot and time. Return the record after it supersedes `seen`, and the new sibling."""
         dot = self._dots.mint(copy.birth)
         if seen is not copy.record.clock and covers(seen, dot):
             dot = self._dots.mint(0)  # nobody can have seen it: a context of somebody's making must not eat the write
@@ -219,10 +220,12 @@ class Writes:
         for held in copy.record.siblings:
             if held.time > above:
                 above = held.time
+        time = self._clock.next(above)
+        if time <= above:  # A sibling with a future timestamp that survives this write must not outrank it.
+            time = max([time, *(held.time + 1 for held in copy.record.siblings if not covers(seen, held.dot))])
         sibling = Sibling(
-            dot, self._clock.next(above), draft.expires_ms, draft.tombstone, draft.content_type, draft.value,
-            draft.request, draft.gone,
-        )  # fmt: skip
+            dot, time, draft.expires_ms, draft.tombstone, draft.content_type, draft.value, draft.request, draft.gone
+        )
         return write(copy.record, seen, sibling), sibling
 
     def _choose(self, operation: Write, placement: Placement) -> DataAnswer | None:

@@ -23,7 +23,6 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.timers import Timer
 from zdynamo.errors import Malformed
-from zdynamo.protocol.cluster import Dot
 from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored
 
 UNBORN = bytes(BIRTH_BYTES)
@@ -189,7 +188,14 @@ class Replica:
                 return ReplicaRefused(request, "disk")
             new = encoded if merged is record else encode_record(merged)
             self._put(key, UNBORN if stored is None else stored[:BIRTH_BYTES], held, was, merged, new)
-        return ReplicaStored(request) if merged is record else ReplicaStored(request, _beyond(record, merged))
+        return ReplicaStored(request) if merged is record else self._acknowledge(request, record, merged)
+
+    def _acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
+        """Acknowledge a record, and report local siblings that it does not cover but that its writer may overwrite."""
+        beyond = [sibling for sibling in merged.siblings if not covers(record.clock, sibling.dot)]
+        if not beyond or any(is_later(held, new) for held in beyond for new in record.siblings):
+            return ReplicaStored(request)
+        return ReplicaStored(request, merged.clock.entries, any(self.clock.is_future(held.time) for held in beyond))
 
     def take_back(self, key: bytes, stored: bytes) -> None:
         """Stage the merge of a copy that was in quarantine, as it was stored."""
@@ -211,11 +217,3 @@ class Replica:
             if sibling.tombstone or sibling.expires_ms:
                 self.tombstones.note(key, record)
                 break
-
-
-def _beyond(record: Record, merged: Record) -> tuple[Dot, ...]:
-    """The clock of what is held here, if the record does not cover all that it may."""
-    beyond = [sibling for sibling in merged.siblings if not covers(record.clock, sibling.dot)]
-    if any(is_later(held, new) for held in beyond for new in record.siblings):
-        return ()
-    return merged.clock.entries if beyond else ()
