@@ -16,23 +16,31 @@ ALLOWED = {  # layer -> the layers it imports, besides itself
     "errors": set(),
     "keyspace": set(),
     "system": set(),
-    "compat": {"errors", "protocol", "core", "system"},
+    # Shims sit at the boundaries of other layers, so imports run both ways. Modules still form no cycle.
+    "compat": BOTTOM | {"core", "system", "config", "client", "stats", "simulation"},
     "protocol": {"errors"},
     "merge": {"errors"},
     "security": {"errors", "system"},
-    "config": BOTTOM | {"merge", "security", "system"},
+    "config": BOTTOM | {"merge", "security", "system", "compat"},
     "tracing": {"errors", "keyspace", "protocol", "config"},
     "core": BOTTOM,
     "storage": {"errors", "protocol", "core", "config", "system"},
     "server": BOTTOM | {"security", "core", "storage", "config", "tracing", "system", "compat"},
-    "client": BOTTOM | {"security", "merge", "tracing", "system"},
+    "client": BOTTOM | {"security", "merge", "tracing", "system", "compat"},
     "simulation": BOTTOM | {"core", "storage", "client", "system"},  # of the client what is pure, see below
-    "testkit": {"errors", "protocol", "core", "storage", "config", "server", "client", "simulation"},
+    "testkit": {"errors", "protocol", "core", "storage", "config", "server", "client", "simulation", "compat"},
     "stats": {"protocol", "core"},
     "backup": {"errors", "protocol", "core", "storage", "client", "server", "compat", "system"},
-    "http": {"errors", "keyspace", "protocol", "security", "client", "config", "stats", "tracing", "system"},
+    "http": {"errors", "keyspace", "protocol", "security", "client", "config", "stats", "tracing", "system", "compat"},
     "cli": BOTTOM
-    | {"security", "server", "client", "backup", "simulation", "http", "config", "merge", "stats", "tracing", "system"},
+    | {"security", "server", "client", "backup", "simulation", "http", "config", "merge", "stats", "tracing", "system"}
+    | {"compat"},
+    # Module names of 0.1, which only re-export.
+    "merges": {"merge"},
+    "merging": {"merge"},
+    "messages": {"protocol"},
+    "pytest_plugin": {"testkit"},
+    "testing": {"compat", "simulation"},
     "__main__": {"cli"},
     "__init__": {"client", "merge"},
 }
@@ -109,6 +117,10 @@ def test_nothing_is_allowed_that_nobody_uses() -> None:
 
     assert layers == ALLOWED
     assert rooms == ALLOWED_IN_CORE
+
+
+def test_the_core_and_the_layers_below_it_never_import_compat() -> None:
+    assert [layer for layer in ("core", *ALLOWED["core"]) if "compat" in ALLOWED[layer]] == []
 
 
 def layers_used(path: Path) -> set[str]:

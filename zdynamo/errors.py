@@ -13,6 +13,10 @@ class StoreError(ZdynamoError):
     """The storage engine cannot do what was asked."""
 
 
+class StoreFull(StoreError):
+    """Never raised; programs written against 0.1 may import it. A write to a full disk raises `Refused`."""
+
+
 class StoreFailed(StoreError):
     """The disk did not take a commit, or part of it alone: the node has to stop."""
 

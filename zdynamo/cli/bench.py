@@ -26,7 +26,8 @@ IN_FLIGHT = "1,16,64,256"
 NODES = 3
 START_SECONDS = 30.0
 CLEAN_UP_MS = 60_000
-BESIDE_CEILING = Path(__file__).parents[2] / "tools" / "beside_ceiling.py"  # of a clone; it is not installed
+BESIDE_CEILING = Path("tools", "beside_ceiling.py")  # In a clone; it is not installed.
+CLONES = (Path(__file__).parents[2], Path())
 
 
 def bench(
@@ -55,18 +56,15 @@ def bench(
     """
     levels = _levels(in_flight)
     nodes = _checked(node, storage)
-    if ceiling and (nodes or requests):
-        reason = "it starts nodes of its own, and measures by time: leave out --node and --requests"
-        raise typer.BadParameter(reason, param_hint="--ceiling")
     if ceiling:
         settings = {"seconds": seconds, "value-bytes": value_bytes, "keys": keys, "storage": storage or "memory"}
-        _compare(levels, settings, as_json=as_json)
+        _compare(levels, settings | {"requests": requests}, nodes, as_json=as_json)
     from zdynamo.cli.load_generator import LoadGenerator
 
     with (
         _nodes(nodes, storage or "memory") as addresses,
         LoadGenerator(_topology(addresses, value_bytes), keys=keys, value_bytes=value_bytes) as load,
-        _cleaned_up(nodes, load),
+        cleaned_up(nodes, load),
         progress_bar("measuring", len(OPERATIONS) * len(levels)) as update,
     ):
         warm_up_errors = load.fill()
@@ -86,8 +84,8 @@ def bench(
 
 
 @contextmanager
-def _cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
-    """Deletes in the end what has been put into a cluster that goes on."""
+def cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
+    """On exit, delete the benchmark's keys from the cluster at `nodes`, if any are given."""
     try:
         yield
     finally:
@@ -101,12 +99,13 @@ def _cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
                 note(f"{counted(left, 'key')} could not be deleted: zdynamo delete --all --bucket {BUCKET}")
 
 
-def _compare(levels: list[int], settings: dict[str, object], *, as_json: bool) -> NoReturn:
-    """Run the tool that compares three nodes with bare pyzmq in the place of this program."""
-    if not BESIDE_CEILING.exists():
+def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str], *, as_json: bool) -> NoReturn:
+    """Replace this process with the tool that compares a cluster with bare pyzmq."""
+    tool = next(filter(Path.exists, (clone / BESIDE_CEILING for clone in CLONES)), None)
+    if tool is None:
         raise typer.BadParameter(f"needs {BESIDE_CEILING.name}: run it in a clone of zdynamo", param_hint="--ceiling")
-    flags = [f"--{name}={value}" for name, value in settings.items()]
-    command = [sys.executable, str(BESIDE_CEILING), *flags, *["--json"] * as_json]
+    flags = [f"--{name}={value}" for name, value in settings.items()] + [f"--node={node}" for node in nodes]
+    command = [sys.executable, str(tool), *flags, *["--json"] * as_json]
     os.execv(sys.executable, [*command, "--in-flight", *map(str, levels)])
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from zdynamo.cli.output import as_usage
+from zdynamo.compat.names import ADDRESS_VARIABLE
 from zdynamo.errors import ConfigError, Unreachable
 from zdynamo.system.addresses import NODES_VARIABLE
 
@@ -23,7 +24,7 @@ NodesOption = Annotated[
     list[str],
     typer.Option(
         "--node",
-        envvar=NODES_VARIABLE,
+        envvar=[NODES_VARIABLE, ADDRESS_VARIABLE],
         metavar="HOST:PORT",
         help="The public address of any member; of several, with commas between, in case one is down.",
     ),

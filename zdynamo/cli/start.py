@@ -40,11 +40,11 @@ Text = str | None
 Number = int | None
 
 
-def _port(flag: str, about: str, least: int = 0) -> Any:
-    return Option(flag, metavar="N", min=least, max=PORT_MAX, help=about)
+def _port(flag: str, about: str) -> Any:
+    return Option(flag, metavar="N", min=0, max=PORT_MAX, help=about)
 
 
-Port = Annotated[Number, _port("--port", "The client port: HOST:PORT is the public address. Default: 7400.", 1)]
+Port = Annotated[Number, _port("--port", "The client port: HOST:PORT is the public address. Default: 7400.")]
 PeerPort = Annotated[Number, _port("--peer-port", "For requests between nodes. Default: the client port + 1.")]
 GossipPort = Annotated[Number, _port("--gossip-port", "For gossip between nodes. Default: the client port + 2.")]
 HttpPort = Annotated[Number, _port("--http-port", "For HTTP. Default: the client port + 3.")]

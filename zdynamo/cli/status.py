@@ -10,6 +10,8 @@ from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, N
 from zdynamo.cli.output import one_line, show_json, show_table
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.cli.tables import short_bytes, short_count, short_latency, short_span
+from zdynamo.compat.documents import with_former_status_fields
+from zdynamo.compat.names import without_former_counters
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import StoreSizes
@@ -55,7 +57,7 @@ def status(
         names = ", ".join(member.record.name for member in snapshot.members)
         raise typer.BadParameter(f"there is no node {only!r}: use one of {names}", param_hint="NODE")
     if as_json:
-        show_json([document(member, snapshot) for member in members])
+        show_json([with_former_status_fields(document(member, snapshot)) for member in members])
         return
     if only:
         for member in members:
@@ -143,4 +145,4 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
         size = f"{held.count:,} records, {short_bytes(held.bytes)}"
         since = f", since {short_span(held.held_ms)}" if held.held_ms >= 0 else ""
         yield f"held for {names.get(held.target, held.target)}", size + since
-    yield from sorted(node.counters.items())
+    yield from sorted(without_former_counters(node.counters).items())

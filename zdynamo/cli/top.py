@@ -12,6 +12,7 @@ from zdynamo.cli.options import DEFAULT_NODES, JsonOption, NodesOption, TimeoutO
 from zdynamo.cli.output import one_line, show_json
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.cli.tables import WIDTH_PIPED, lines_of, short_count, short_latency, table_of
+from zdynamo.compat.documents import with_former_top_fields
 from zdynamo.errors import RequestError
 from zdynamo.stats.changes import change_of, in_words
 from zdynamo.stats.documents import agreement, cluster_document
@@ -70,7 +71,7 @@ def _print(client: "Client", interval: float, timeout_ms: int, *, once: bool, as
         time.sleep(interval)
         after = take_snapshot(client, timeout_ms)
         if as_json:
-            show_json(cluster_document(before, after, time.time_ns() // 1_000_000))
+            show_json(with_former_top_fields(cluster_document(before, after, time.time_ns() // 1_000_000), after))
         else:
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else WIDTH_PIPED
             print("\n".join(lines(before, after, width)), flush=True)

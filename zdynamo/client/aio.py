@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from typing import Any, Concatenate, Self
 
+from msgspec import UNSET, UnsetType
+
 from zdynamo.client import operations
 from zdynamo.client.base import BaseClient
 from zdynamo.client.calls import Submission, T
@@ -14,7 +16,7 @@ from zdynamo.client.listing import Listing
 from zdynamo.client.loop_delivery import LoopDelivery
 from zdynamo.client.operations import Operation, P, documented
 from zdynamo.client.updates import Pause, Steps
-from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.compat import keys_argument
 
 Awaited = Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]
 
@@ -84,15 +86,18 @@ class AsyncClient(BaseClient):
 
     def keys(
         self,
-        prefix: str | bytes = b"",
+        first: str | bytes | UnsetType = UNSET,
+        /,
         *,
-        bucket: str = DEFAULT_BUCKET,
+        prefix: str | bytes | UnsetType = UNSET,
+        bucket: str | UnsetType = UNSET,
         after: str | None = None,
         r: int | None = None,
         deadline_ms: int | None = None,
     ) -> "AsyncKeys":
         """As `Client.keys`."""
-        return AsyncKeys(self, Listing(bucket, prefix, after, r, self._within_ms(deadline_ms)))
+        listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
+        return AsyncKeys(self, listing)
 
     async def close(self) -> None:
         """Calls in flight fail, in other loops too; later ones raise. Safe to repeat."""

@@ -7,6 +7,8 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Concatenate
 
+from msgspec import UNSET, UnsetType
+
 from zdynamo.client import operations
 from zdynamo.client.base import BaseClient
 from zdynamo.client.calls import Submission, T
@@ -16,7 +18,7 @@ from zdynamo.client.io_thread import IoThread
 from zdynamo.client.listing import Listing
 from zdynamo.client.operations import Operation, P, documented
 from zdynamo.client.updates import Pause, Steps
-from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.compat import keys_argument
 
 
 def blocking(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], T]:
@@ -94,20 +96,31 @@ class Client(BaseClient):
 
     def keys(
         self,
-        prefix: str | bytes = b"",
+        first: str | bytes | UnsetType = UNSET,
+        /,
         *,
-        bucket: str = DEFAULT_BUCKET,
+        prefix: str | bytes | UnsetType = UNSET,
+        bucket: str | UnsetType = UNSET,
         after: str | None = None,
         r: int | None = None,
         deadline_ms: int | None = None,
     ) -> "Keys":
-        """The keys that have a value, as bytes: partition by partition, in order within each; fetched as needed.
+        """Iterate over the keys that have a value, as bytes, partition by partition and in order within each.
 
-        `after` is the `.cursor` of an earlier iterator over the same: goes on behind the last key that it gave.
-        `deadline_ms` is for each fetch. Raises: Refused if `after` is not a cursor; `next` raises what a get would, and
-        may be called again.
+        Args:
+            first: The prefix. It is the bucket if `prefix` is given, or if `ZDYNAMO_COMPAT=0.1` is set and `bucket` is
+                not given. Prefer the keywords.
+            prefix: List only keys that start with this prefix.
+            bucket: The bucket to list. If omitted, the default bucket.
+            after: The `.cursor` of an earlier iterator over the same bucket and prefix, to resume from.
+            r: The number of replicas that must respond.
+            deadline_ms: The time limit for fetching each page.
+
+        Raises:
+            Refused: `after` is not a cursor. `next` raises the same errors as `get`, and can be retried.
         """
-        return Keys(self, Listing(bucket, prefix, after, r, self._within_ms(deadline_ms)))
+        listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
+        return Keys(self, listing)
 
     def close(self) -> None:
         """Calls in flight in other threads fail; later ones raise. Safe to repeat."""

@@ -85,6 +85,8 @@ def _quorum_problems(key: str, answers: int, n: int) -> Iterator[str]:
 
 
 def _port_problems(node: NodeSettings) -> Iterator[str]:
+    if not node.port and "://" not in node.host:
+        yield "node.port is 0, which no client can connect to: use 1 to 65535"
     taken: dict[int, str] = {}
     for step, key in enumerate(("port", "peer_port", "gossip_port", "http_port") if node.port else ()):
         port = getattr(node, key) or node.port + step

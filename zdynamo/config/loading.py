@@ -10,12 +10,13 @@ from typing import Any, Literal, TypeVar
 
 import msgspec
 
+from zdynamo.compat.names import ADDRESS_VARIABLE, COMPAT_VARIABLE
 from zdynamo.config.checks import problems_of, table_of
 from zdynamo.config.options import BUCKETS, BucketSettings, Config, is_list, kinds
 from zdynamo.errors import ConfigError
 
 ENVIRONMENT_PREFIX = "ZDYNAMO_"
-CLIENT_ENVIRONMENT = frozenset({"ZDYNAMO_NODES", "ZDYNAMO_TOKEN"})  # read by the verbs that are clients
+CLIENT_ENVIRONMENT = frozenset({"ZDYNAMO_NODES", "ZDYNAMO_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE})  # Ignored.
 UNKNOWN = "Object contains unknown field "  # as msgspec says it
 
 T = TypeVar("T")

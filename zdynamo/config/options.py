@@ -34,7 +34,7 @@ class NodeSettings(Section):
     host: str = "127.0.0.1"
     """The host that this node advertises: what clients and peers connect to, kept as it is given."""
 
-    port: Annotated[int, Meta(ge=1, le=65535)] = CLIENT_PORT
+    port: Port = CLIENT_PORT
     """The client port: the public address is HOST:PORT, the only one that users and seeds name."""
 
     peer_port: Port = 0
@@ -129,8 +129,9 @@ class StorageSettings(Section):
     flush_interval_ms: Positive = 1000
     """Milliseconds between fsyncs with `interval`."""
 
-    disk_free_min: Annotated[int, Meta(ge=128 * 2**20)] = 256 * 2**20
-    """Bytes that stay free on the disk: below, the node stores nothing but deletes."""
+    disk_free_min: Annotated[int, Meta(ge=0)] = 256 * 2**20
+    """Bytes that stay free on the disk: below, the node stores nothing but deletes.
+    A value below 128 MiB is raised to 128 MiB."""
 
     memory_bytes: Annotated[int, Meta(ge=32 * 2**20)] = 32 * 2**20
     """Bytes of memory that RocksDB takes: 24 MiB for writes on their way to its files, the rest for blocks of these and
@@ -275,6 +276,14 @@ class SecuritySettings(Section):
     """The PEM file with its private key. Empty: it is in the same file."""
 
 
+class CompatSettings(Section):
+    """Behaviour on which earlier releases conflict."""
+
+    short_topology: bool = True
+    """Whether a DescribeCluster request without a token field gets the Topology shape of 0.1. Disable it only for a
+    hand-written 0.2 client that omits the field; 0.1 clients then stop working."""
+
+
 class BucketSettings(Section):
     """The rules of one bucket, where they are not the cluster's. Every node needs the same tables."""
 
@@ -312,6 +321,7 @@ class Config(Section):
     log: LogSettings = field(default_factory=LogSettings)
     tracing: TracingSettings = field(default_factory=TracingSettings)
     security: SecuritySettings = field(default_factory=SecuritySettings)
+    compat: CompatSettings = field(default_factory=CompatSettings)
     buckets: dict[str, BucketSettings] = field(default_factory=dict)
 
 

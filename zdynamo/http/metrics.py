@@ -13,6 +13,8 @@ from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.core import HistogramMetricFamily
 from prometheus_client.core import Metric as Family
 
+from zdynamo.compat.metrics import with_former_metrics
+from zdynamo.compat.names import without_former_counters
 from zdynamo.http.health import short_of_quorum
 from zdynamo.http.metric_names import METRICS, Metric
 from zdynamo.protocol.client import NodeDescription, Topology
@@ -40,8 +42,11 @@ class _Collector(NamedTuple):
     node: NodeDescription
 
     def collect(self) -> Iterator[Family]:
+        return with_former_metrics(self._families())
+
+    def _families(self) -> Iterator[Family]:
         yield from _node(self.topology, self.node)
-        yield from _counters(self.node.counters)
+        yield from _counters(without_former_counters(self.node.counters))
         yield from _members(self.topology)
         yield from _hints(self.topology, self.node)
         yield from _requests(self.node.statistics)

@@ -22,6 +22,7 @@ class Health(Struct):
     """The answer when all is well; what is not is told as an error."""
 
     healthy: bool
+    well: bool = True  # The name of `healthy` in 0.1.
 
 
 @operation(

@@ -294,6 +294,11 @@ class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
     highest_level: int = OLDEST_LEVEL  # The highest feature level that the node supports.
     level: FeatureLevel = FeatureLevel()
 
+    @property
+    def figures(self) -> Statistics:
+        """The name of `statistics` in 0.1."""
+        return self.statistics
+
 
 class KeysListed(Struct, array_like=True, tag=9, frozen=True):
     """The keys that have a value. Go on after `last` for more, even if there are none."""

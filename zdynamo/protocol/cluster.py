@@ -46,6 +46,16 @@ class MemberRecord(Struct, array_like=True, frozen=True):
         """As far as ownership depends on it."""
         return LayoutMember(self.id, self.zone, self.weight)
 
+    @property
+    def epoch(self) -> int:
+        """The name of `generation` in 0.1."""
+        return self.generation
+
+    @property
+    def boot(self) -> str:
+        """The name of `process_id` in 0.1."""
+        return self.process_id
+
 
 class LayoutMember(Struct, array_like=True, frozen=True, order=True):
     """A member as far as ownership depends on it."""
@@ -110,6 +120,11 @@ class Constants(Struct, array_like=True, frozen=True):
     n: int
     hash_version: int
     min_members: int  # that have to join before data is taken
+
+    @property
+    def founder(self) -> NodeId:
+        """Always empty. Only in 0.1 did one member decide the layout."""
+        return ""
 
 
 MemberState = Literal["alive", "suspect", "unreachable", "down"]  # unreachable: others reach it, this node does not

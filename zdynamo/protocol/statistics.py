@@ -28,6 +28,11 @@ class RequestCounts(Struct, array_like=True, frozen=True):
     outcomes: dict[str, int]  # how they were answered, and how many
     durations: Histogram  # of those neither refused nor overloaded
 
+    @property
+    def took(self) -> Histogram:
+        """The name of `durations` in 0.1."""
+        return self.durations
+
 
 class StoreSizes(Struct, array_like=True, frozen=True):
     """What a store holds and has room for."""
@@ -43,6 +48,11 @@ class Digests(Struct, array_like=True, frozen=True):
     members: int  # of the table of members
     layout: int
     buckets: int
+
+    @property
+    def table(self) -> int:
+        """The name of `members` in 0.1."""
+        return self.members
 
 
 class Statistics(Struct, array_like=True, frozen=True):

@@ -6,6 +6,7 @@ import sys
 import time
 from contextlib import ExitStack, suppress
 
+from zdynamo.compat.settings import raise_disk_free_min
 from zdynamo.config.options import Config
 from zdynamo.errors import ConfigError
 from zdynamo.security.keys import readable_by_all
@@ -34,10 +35,13 @@ def run_node(config: Config, wake: socket.socket, http: Command | None = None) -
     if files_max() < FILES_MIN:
         raise ConfigError(f"only {files_max()} files may be open, and a node needs {FILES_MIN}: {MORE_FILES}")
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    raised = raise_disk_free_min(config.storage)
     with ExitStack() as stack:
         sockets: list[socket.socket] = []
         server = Server(config, bound=lambda: sockets.append(stack.enter_context(_listening(config))) if http else None)
         log = Log(config.node.name or server.addresses.client)
+        if raised:
+            log.note("warning", "setting.raised", raised)
         if TEST_CLOCK in os.environ:
             log.note("warning", "clock.may_be_wrong", {"by_the_file": os.environ[TEST_CLOCK]})
         token = {VARIABLE: server.visitor_token}  # not on the command line, which everybody on this machine can read

@@ -7,6 +7,7 @@ from typing import Any
 
 import structlog
 
+from zdynamo.compat.names import with_former_event
 from zdynamo.config.options import LogSettings
 
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
@@ -64,7 +65,8 @@ class Log:
         self._lost = 0  # lines that could not be written
 
     def note(self, level: str, name: str, fields: dict[str, object]) -> None:
-        """A line that cannot be written (nobody reads, the disk is full) is counted in `lost` of the next that can."""
+        """Log an event. Lines that cannot be written are counted in the `lost` field of the next line."""
+        fields = with_former_event(name, fields)
         try:
             getattr(self._log, level)(name, **({**fields, "lost": self._lost} if self._lost else fields))
         except (OSError, ValueError):  # ValueError: standard error is closed

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, TypeVar
 
 import zmq
 
+from zdynamo.compat.answers import ADAPTED, AnswerAdapter
 from zdynamo.core.events import Mailed, PeerUnreachable
 from zdynamo.core.node import Node
 from zdynamo.core.turn import Incoming, Outgoing, Turn
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, ClientRequest
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.local import View
 from zdynamo.protocol.peer import PeerMessage
@@ -56,12 +57,14 @@ class Processor:
         log: Log,
         gate: Gate | None = None,
         tracer: "Tracer | None" = None,
+        short_topology: bool = True,
     ) -> None:
         """`gate`: None if whoever connects may do anything."""
         self._node = node
         self._turn = Turn(node)
         self._clients = clients
         self._gate = gate
+        self._adapter = AnswerAdapter(short_topology=short_topology)
         self._inbox = channels.source("inbox")
         self._views = channels.source("views")
         self._mail = channels.source("mail")
@@ -197,6 +200,8 @@ class Processor:
                 taken += len(unknown)
                 if refusals := codec.refuse_unknown(unknown):
                     self._answer({client: refusals})
+            if DescribeCluster in map(type, requests):
+                self._adapter.on_frame(client, parts[-1])
             if self._gate is not None:
                 requests = self._allowed(self._gate, client, requests)
             arrived.requests.append((client, requests))
@@ -245,7 +250,8 @@ class Processor:
         sent_us = time.monotonic_ns() // 1_000
         for client, answers in to_clients.items():
             self._node.request_statistics.answered(answers, sent_us)
-            for some, frame in cut(answers, codec.encode):
+            adapted = answers if ADAPTED.isdisjoint(map(type, answers)) else self._adapter.adapt(client, answers)
+            for some, frame in cut(adapted, codec.encode):
                 try:
                     send(self._clients, [client, frame], NOW)
                 except zmq.ZMQError:  # it has gone, or does not read

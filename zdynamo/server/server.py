@@ -124,6 +124,7 @@ class Server:
         processor = Processor(
             node, channels, clients=clients, flush_interval_ms=config.storage.flush_interval_ms,
             log=self._log_of(self._name), gate=self._gate(), tracer=self._tracer(node, spans) if spans else None,
+            short_topology=config.compat.short_topology,
         )  # fmt: skip
         routing = Router(
             membership, channels, pub=pub, subs=subs,

@@ -55,6 +55,8 @@ class ReplicaSummary(Struct):
     siblings: list[str]  # by their dots
     waits: str
     hints: list[str]
+    reachable: bool  # This field and the next are the form of `state` in 0.1.
+    settled: bool
 
 
 class KeyExplanation(Struct):
@@ -120,6 +122,8 @@ def _replica(replica: ReplicaState, explained: Explained, names: dict[NodeId, st
         [_dot(sibling.dot) for sibling in replica.siblings],
         replica.waits,
         named(target for target in replica.hint.split(",") if target),
+        replica.reachable,
+        replica.settled,
     )
 
 

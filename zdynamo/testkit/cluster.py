@@ -125,6 +125,13 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._free(name)
         self._start(name)
 
+    def add(self) -> str:
+        """Start one more node, which serves requests but owns no keys, and return its name."""
+        name = next(name for name in map(chr, itertools.count(ord("a"))) if name not in self._disks)
+        self._free(name)
+        self._start(name, auto_join=False)
+        return name
+
     def leave(self, name: str, *, fewer_copies: bool = False) -> None:
         """Have a node hand over all that it has; then it ends by itself, which `wait_until_ready` waits for.
 
@@ -183,10 +190,11 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
             for client in self._clients:
                 stack.callback(client._shut)  # that of an AsyncClient needs no event loop
 
-    def _start(self, name: str, *, replace: str = "") -> None:
+    def _start(self, name: str, *, replace: str = "", auto_join: bool = True) -> None:
         seeds = tuple(self.address(other) for other in self._servers)
         found = not seeds and not self._disks
         config = self._config(name, seeds, found=found, replace=replace)
+        config.cluster.auto_join = auto_join
         disk = self._disks.setdefault(name, MemoryDisk())
         disk.store.reopen()
         server = self._servers[name] = self._bound(config, disk)

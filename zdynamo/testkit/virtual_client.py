@@ -6,6 +6,8 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from zdynamo.client import Client
 from zdynamo.client.calls import Call, Submission
 from zdynamo.client.completions import complete
@@ -13,6 +15,7 @@ from zdynamo.client.driver import Driver
 from zdynamo.client.futures import CallFuture
 from zdynamo.client.outcomes import answer_of
 from zdynamo.client.requests import DEADLINE_MS_MAX, UNSENT
+from zdynamo.compat.names import with_former_counters
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import DescribeNode, NodeDescription
 from zdynamo.simulation.simulator import Simulation
@@ -55,12 +58,13 @@ class VirtualClient(Client):
         self._chance = random.random
 
     def node_status(self, address: str, *, deadline_ms: int | None = None) -> NodeDescription:
-        """The figures of the node of this name."""
+        """Return the counters and statistics of the node with this name."""
         named = address if address.endswith(":client") else f"{address}:client"
         read = partial(answer_of, wanted=NodeDescription)
-        return self._wait(
+        description = self._wait(
             Call(DescribeNode(UNSENT, ""), only_at=named, read=read, deadline_ms=self._within_ms(deadline_ms))
         )
+        return replace(description, counters=with_former_counters(description.counters))
 
     def close(self) -> None:
         self._closed = True

@@ -1,0 +1,10 @@
+"""The client protocol under the module and class names of 0.1."""
+
+from zdynamo.protocol import statistics
+from zdynamo.protocol.client import *  # noqa: F403 - a re-export
+from zdynamo.protocol.cluster import *  # noqa: F403 - a re-export
+from zdynamo.protocol.statistics import *  # noqa: F403 - a re-export
+
+Figures = statistics.Statistics
+RequestsOf = statistics.RequestCounts
+Spread = statistics.Histogram

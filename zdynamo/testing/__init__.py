@@ -1,0 +1,1 @@
+"""The name of `zdynamo.simulation` in 0.1."""
