@@ -82,13 +82,13 @@ def test_what_is_not_for_a_node_in_the_environment_is_left_alone() -> None:
             "[nodes]\nport = 1",
             "{path}: [nodes] is not a section: there are "
             "[node], [cluster], [quorum], [storage], [repair], [membership], [limits], [log], [tracing], "
-            "[security], [buckets.NAME]",
+            "[security], [compat], [buckets.NAME]",
         ),
         (
             "port = 1",
             "{path}: port stands outside a section: put it under one of "
             "[node], [cluster], [quorum], [storage], [repair], [membership], [limits], [log], [tracing], "
-            "[security], [buckets.NAME]",
+            "[security], [compat], [buckets.NAME]",
         ),
         ("[node", "{path} is not valid TOML: Expected ']' at the end of a table declaration (at end of document)"),
         ("[cluster]\npartitions = 100", "{path}: cluster.partitions is 100: use a power of two, such as 256"),
@@ -193,7 +193,7 @@ def test_a_wrong_bucket_is_one_line_that_names_it(tmp_path: Path, text: str, lin
         form="MODULE:FUNCTION, such as zdynamo.merge:union",
         rules="r, w, pr, pw, expiry_ms, conflict",
         sections="[node], [cluster], [quorum], [storage], [repair], [membership], [limits], [log], [tracing], "
-        "[security], [buckets.NAME]",
+        "[security], [compat], [buckets.NAME]",
     )
 
 
@@ -245,7 +245,7 @@ def test_loopback_needs_no_permission(host: str) -> None:
             "ZDYNAMO_BUCKETS_CARTS_R: buckets are set in the file alone, in a table [buckets.NAME] each",
         ),
         ("ZDYNAMO_NODE_PORT", "x", "ZDYNAMO_NODE_PORT is 'x': expected `int`, got `str`, write it as 7400"),
-        ("ZDYNAMO_NODE_PORT", "-1", "ZDYNAMO_NODE_PORT is '-1': expected `int` >= 1, write it as 7400"),
+        ("ZDYNAMO_NODE_PORT", "-1", "ZDYNAMO_NODE_PORT is '-1': expected `int` >= 0, write it as 7400"),
         (
             "ZDYNAMO_CLUSTER_SEEDS",
             "bad",

@@ -52,8 +52,8 @@ def test_metrics_are_those_of_the_node_and_count_what_clients_ask(http: Http, cl
 
 
 def test_a_node_whose_cluster_is_well_is_alive_and_ready(http: Http) -> None:
-    assert (http.get("/healthz").status, http.get("/healthz").json) == (200, {"healthy": True})
-    assert (http.get("/readyz").status, http.get("/readyz").json) == (200, {"healthy": True})
+    assert (http.get("/healthz").status, http.get("/healthz").json) == (200, {"healthy": True, "well": True})
+    assert (http.get("/readyz").status, http.get("/readyz").json) == (200, {"healthy": True, "well": True})
 
 
 def test_a_node_without_a_quorum_is_alive_and_not_ready() -> None:
@@ -101,5 +101,5 @@ def test_a_node_that_has_not_joined_is_alive_and_not_ready(cluster: InProcessClu
 def test_a_gateway_is_alive_by_itself_ready_with_any_node_and_has_no_statistics(cluster: InProcessCluster) -> None:
     with over_http(cluster, gateway=True) as gateway:
         assert gateway.get("/healthz").status == 200
-        assert gateway.get("/readyz").json == {"healthy": True}
+        assert gateway.get("/readyz").json == {"healthy": True, "well": True}
         assert gateway.get("/metrics").said == (404, "no_node")
