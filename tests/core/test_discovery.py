@@ -2,15 +2,16 @@
 
 import pytest
 from msgspec.structs import replace
+from support.memberships import LoneMembership
 from support.nodes import layout_of
 
 from zdynamo.core.events import Noted
-from zdynamo.core.membership.discovery import OCCUPIED_MS, UNNAMED_MS, Discovery, Join
-from zdynamo.core.membership.events import AskSeed, Profile, StopNode
+from zdynamo.core.membership.discovery import NOT_JOINED, OCCUPIED_MS, UNNAMED_MS, Discovery, Join
+from zdynamo.core.membership.events import AskSeed, Profile, SeedAnswered, StopNode
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
-from zdynamo.protocol.client import Topology
+from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberState, MemberView
 
 TIMING = MembershipTiming(listen_ms=2000, seed_retry_max_ms=1600)
@@ -303,3 +304,42 @@ def test_nobody_ends_for_a_member_at_its_address_that_is_only_suspected() -> Non
     seen = topology(("b", "alive"), ("a", "suspect"))
 
     assert {tuple(node.decide(seen, ms)) for ms in range(0, 60_000, 100)} == {()}  # type: ignore[arg-type]
+
+
+def test_a_node_joins_the_cluster_of_its_seed_even_if_a_copy_responds_first():
+    node = LoneMembership(seeds=("b:1",), partitions=256)
+    copy = replace(topology(("a", "down"), ("b", "down")), cluster="copy")
+
+    node.step(SeedAnswered("x:1", copy))
+    node.step(SeedAnswered("b:1", topology(("a", "down"), ("b", "alive"))))
+
+    assert node.cluster == "cluster"
+
+
+@pytest.mark.parametrize("seeds", [("b:1",), ("a:1", "b:1")])
+@pytest.mark.parametrize(("reason", "follows"), [(NOT_JOINED, True), ("this node is stopping", False)])
+def test_a_greeting_counts_only_if_every_seed_is_empty(seeds, reason, follows):
+    node = discovery(*seeds)
+
+    node.on_answer("b:1", Refused(bytes(16), reason, retry=True))
+
+    assert (AskSeed("x:1") in node.on_greeting("x:1", "", 0)) == follows
+    assert node.may_join(topology(("a", "down"), ("b", "down"), ("x", "alive")), "") == follows
+
+
+def test_the_first_seed_creates_no_cluster_while_another_cluster_greets_it():
+    node = discovery("a:1", "b:1")
+
+    node.on_greeting("x:1", "", 1_500)
+
+    assert (node.may_found(3_499), node.may_found(3_500)) == (False, True)
+
+
+def test_a_replacement_ignores_the_newer_layout_of_another_cluster():
+    node = discovery("b:1", replaces="c")
+    own = topology(("b", "alive"), ("c", "down"), ("d", "alive"))
+
+    node.decide(replace(own, cluster="copy", layout=replace(LAYOUT, number=9)), 100)
+    node.decide(own, 101)
+
+    assert node.decide(replace(own, answered_by="d"), 102).topology.cluster == "cluster"

@@ -1,4 +1,8 @@
-"""How a node without a cluster finds one: by its seeds, by a member that knows its address, or by founding one."""
+"""Finds the cluster of a node that has no data, or decides to create one.
+
+A node joins only the cluster of its seeds. Any cluster may greet the node's address, including a restored copy of the
+right one, so a greeting counts only if the node has no seeds, or if all its seeds report that they have no data either.
+"""
 
 from collections.abc import Sequence
 
@@ -8,9 +12,10 @@ from zdynamo.core.events import Noted
 from zdynamo.core.membership.events import AskSeed, MembershipEffect, Profile, StopNode
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
-from zdynamo.protocol.client import Topology
+from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Constants, MemberRecord, MemberView, NodeId
 
+NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one"
 RETRY_FIRST_MS = 100
 SAY_AFTER_MS = 1000  # of seeds that do not answer
 ASK_ALL_MS = 1_000  # that members have to tell of the layout that they know, before one takes a place among them
@@ -23,6 +28,15 @@ class Join(Struct, frozen=True):
 
     topology: Topology
     replaced: MemberRecord | None
+
+
+class Survey(Struct):
+    """The newest state that the members of one cluster have reported to a node that is about to replace a member."""
+
+    started_at_ms: int
+    topology: Topology
+    replaced: MemberRecord
+    responded: set[NodeId] = set()
 
 
 class Discovery:
@@ -41,9 +55,37 @@ class Discovery:
         self._occupied_at_ms: int | None = None  # told last that a member lives at our address
         self._occupied_ms = 0  # for so long
         self._unnamed_since_ms: int | None = None  # nobody has told of the member that it is to replace
-        self._heard: set[NodeId] = set()  # this and the next two: who has told what, before a place is taken
-        self._newest: Topology | None = None
-        self._taking_since_ms = 0
+        self._surveys: dict[tuple[str, NodeId], Survey] = {}  # By cluster and replaced member.
+        self._seed_clusters: dict[str, str] = {}  # The cluster that each seed last reported; empty if it has none.
+        self._listens_until_ms = now_ms + timing.listen_ms
+
+    def on_greeting(self, address: str, own_cluster: str, now_ms: int) -> list[MembershipEffect]:
+        """Query the seeds after a node of another cluster greeted this address, and that node too if it may count."""
+        self._listens_until_ms = now_ms + self._timing.listen_ms
+        addresses = (*self.seeds, address) if self._are_seeds_empty(own_cluster) else self.seeds
+        return [AskSeed(each) for each in dict.fromkeys(addresses)]
+
+    def on_answer(self, address: str, answer: Topology | Refused) -> None:
+        """Record the cluster of a seed."""
+        if address not in self.seeds:
+            return
+        if isinstance(answer, Topology):
+            self._seed_clusters[address] = answer.cluster
+        elif answer.reason == NOT_JOINED:
+            self._seed_clusters[address] = ""
+        else:
+            self._seed_clusters.pop(address, None)
+
+    def may_join(self, topology: Topology, own_cluster: str) -> bool:
+        """Return True if a seed is in that cluster, or if all seeds are empty and this node has to choose for them."""
+        if topology.cluster in self._seed_clusters.values():
+            return True
+        lists_seed = any(member.record.addresses.client in self.seeds for member in topology.members)
+        return not self.seeds or (self._are_seeds_empty(own_cluster) and (self._founds or lists_seed))
+
+    def _are_seeds_empty(self, own_cluster: str) -> bool:
+        """Return True if every seed is in no cluster or in `own_cluster`, which is still forming."""
+        return all(self._seed_clusters.get(seed) in ("", own_cluster) for seed in self.seeds)
 
     def begin_again(self, known: str) -> None:
         """The cluster of this node is given up for that of the node at this address."""
@@ -52,10 +94,10 @@ class Discovery:
         self._occupied_at_ms, self._occupied_ms = None, 0
 
     def may_found(self, now_ms: int) -> bool:
-        """Nobody has been heard for long enough (or the operator says so), and this node is one that founds."""
+        """Return True if this node may create a cluster: no other has greeted it lately, or the operator insists."""
         if not self._founds or self._occupied_at_ms is not None:
             return False
-        return self._profile.found or now_ms - self._since_ms >= self._timing.listen_ms
+        return self._profile.found or now_ms >= self._listens_until_ms
 
     def ask(self, now_ms: int) -> list[MembershipEffect]:
         """Ask every seed again when it is time."""
@@ -120,18 +162,20 @@ class Discovery:
         return [StopNode(f"{address} is the address of member {name}, which answers: give this node another address")]
 
     def _take_place(self, replaced: MemberRecord, topology: Topology, now_ms: int) -> Join | list[MembershipEffect]:
-        """Ask all who are there first: an owner has to go by the newest layout, though the one before it did not."""
-        self._heard.add(topology.answered_by)
-        if self._newest is None or topology.layout.number >= self._newest.layout.number:
-            self._newest = topology
-        self._taking_since_ms = self._taking_since_ms or now_ms
+        """Query all live members before joining, because a seed's layout and member records may be outdated."""
+        survey = self._surveys.setdefault((topology.cluster, replaced.id), Survey(now_ms, topology, replaced))
+        survey.responded.add(topology.answered_by)
+        if topology.layout.number >= survey.topology.layout.number:
+            survey.topology = topology
+        survey.replaced = max(replaced, survey.replaced, key=lambda record: (record.generation, record.version))
         waits = [
             member.record.addresses.client
-            for member in self._newest.members
-            if member.state == "alive" and member.record.id not in self._heard
+            for member in survey.topology.members
+            if member.state == "alive" and member.record.id not in survey.responded
         ]
-        if not waits or now_ms - self._taking_since_ms >= ASK_ALL_MS:
-            return Join(self._newest, replaced)
+        if not waits or now_ms - survey.started_at_ms >= ASK_ALL_MS:
+            self._surveys.clear()
+            return Join(survey.topology, survey.replaced)
         return [AskSeed(address) for address in waits]
 
     def _occupants(self, topology: Topology) -> list[MemberView]:

@@ -95,7 +95,7 @@ class Membership:
                 if self.cluster.id and cluster == self.cluster.id:
                     effects += self._news(sender, message, now_ms)
                 else:
-                    effects += self._heard_stranger(message)
+                    effects += self._heard_stranger(message, now_ms)
             case SeedAnswered(address, answer):
                 effects += self._seed_answered(address, answer, now_ms)
         return effects
@@ -127,6 +127,7 @@ class Membership:
                     f"a node with the same id is alive at {address}: was the data folder copied, or this node replaced?"
                 )
             ]
+        self._discovery.on_answer(address, answer)
         if isinstance(answer, Refused):
             fields: dict[str, object] = {"seed": address, "reason": answer.reason}
             if cluster.id and not answer.retry:
@@ -136,6 +137,9 @@ class Membership:
             return [_removed(cluster.me)]
         if answer.cluster == cluster.id:
             return self._merge([member.record for member in answer.members], answer.layout, now_ms)
+        if not self._discovery.may_join(answer, cluster.id):
+            reason = f"no seed of this node belongs to cluster {answer.cluster}"
+            return [Noted("cluster.refused", {"seed": address, "reason": reason}, "warning")]
         if cluster.id:
             if not cluster.is_forming or not self._discovery.gives_way(cluster.id, len(cluster.table.members), answer):
                 reason = f"the seed is of cluster {answer.cluster}"
@@ -162,15 +166,15 @@ class Membership:
         """A node whose cluster has taken no data hears of others too."""
         return AskSeed(address, "" if self.cluster.is_forming else self.cluster.id)
 
-    def _heard_stranger(self, message: object) -> list[MembershipEffect]:
-        """A cluster that knows this address: whoever holds nothing may belong there."""
+    def _heard_stranger(self, message: object, now_ms: int) -> list[MembershipEffect]:
+        """Pass a greeting from another cluster to discovery, if this node has no data yet."""
         mine = self._profile.addresses.client
         if (
             isinstance(message, Hello)
             and message.to_address == mine
             and (not self.cluster.id or self.cluster.is_forming)
         ):
-            return [AskSeed(message.member.addresses.client)]
+            return self._discovery.on_greeting(message.member.addresses.client, self.cluster.id, now_ms)
         return []
 
     def _gossip(self, message: Gossip, now_ms: int) -> list[MembershipEffect]:
