@@ -16,6 +16,7 @@ MEMORY_BYTES_MIN = WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES + 8 * 2**20  # the res
 OPEN_FILES_MAX = 256  # or an eighth of what the process may have
 LOG_FILE_BYTES_MAX = 2**20
 LOG_FILES_MAX = 2
+TABLE_FORMAT = 6  # Pinned, so that a newer RocksDB cannot write tables that prevent a rollback.
 BLOOM_BITS = 10  # for each key: a get of an absent key reads no block, but for 1%
 METADATA_BLOCK_BYTES = 4096  # of indices and filters: whole, those of a large file would not stay in the cache
 BOOT_FILE = "BOOT"  # the boot of the machine in which the store was last opened
@@ -83,7 +84,14 @@ def _options(memory_bytes: int, *, rebooted: bool) -> Options:
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     options.set_wal_recovery_mode(_recovery(rebooted=rebooted))
+    options.set_block_based_table_factory(table_options(memory_bytes))
+    return options
+
+
+def table_options(memory_bytes: int = MEMORY_BYTES_MIN) -> BlockBasedOptions:
+    """Return the options with which table files are written and read."""
     blocks = BlockBasedOptions()
+    blocks.set_format_version(TABLE_FORMAT)
     blocks.set_block_cache(Cache(memory_bytes - WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES))
     blocks.set_cache_index_and_filter_blocks(True)
     blocks.set_bloom_filter(BLOOM_BITS, False)
@@ -91,8 +99,7 @@ def _options(memory_bytes: int, *, rebooted: bool) -> Options:
     blocks.set_partition_filters(True)
     blocks.set_metadata_block_size(METADATA_BLOCK_BYTES)
     blocks.set_pin_top_level_index_and_filter(True)
-    options.set_block_based_table_factory(blocks)
-    return options
+    return blocks
 
 
 def _recovery(*, rebooted: bool) -> DBRecoveryMode:

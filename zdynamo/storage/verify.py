@@ -9,7 +9,7 @@ from pathlib import Path
 from rocksdict import AccessType, Options, Rdict
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.rocksdb_folder import UNUSABLE
+from zdynamo.storage.rocksdb_folder import UNUSABLE, table_options
 
 OPEN_FILES_MAX = 64
 REWRITTEN_FILE = "rocksdict-config.json"  # rocksdict rewrites this file even when it opens a store read-only.
@@ -54,6 +54,7 @@ def _scan(directory: str) -> set[str]:
     options = Options(raw_mode=True)
     options.create_if_missing(False)
     options.set_max_open_files(OPEN_FILES_MAX)
+    options.set_block_based_table_factory(table_options())  # With the default options, filters would not be read.
     with closing(Rdict(directory, options, {"default": options}, AccessType.read_only(False))) as database:
         records = database.iter()
         records.seek_to_first()
