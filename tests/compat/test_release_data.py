@@ -1,0 +1,137 @@
+"""Real earlier releases and the current code take turns on the same data directories."""
+
+import json
+import random
+import re
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from golden_data import write_sample_data
+from harness import sample_data
+from harness.releases import ROOT, build_release
+from harness.sample_data import NAMES, address, start, wait_until
+from support.old_data import assert_data_is_whole, expectations, files_in, membership_in, open_node, running
+from support.programs import zdynamo
+
+from zdynamo.compat.directory_v1 import ROLLBACK
+from zdynamo.compat.ring_v1 import assign_owners
+from zdynamo.errors import ConfigError
+from zdynamo.protocol.cluster import LayoutMember
+from zdynamo.protocol.levels import NEWEST
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+READ_ALL = f"""
+import json, runpy, sys, zdynamo
+sample = runpy.run_path({sample_data.__file__!r})
+expected = json.load(sys.stdin)
+with zdynamo.Client({address("a")!r}) as client:
+    sample["wait_until"](lambda: sample["read_all"](client) == expected)
+"""
+ASSIGN_OWNERS = """
+import json, sys
+from zdynamo.core.owners.layout import LayoutMember, make_layout
+from zdynamo.core.owners.ring import owners
+cases = json.load(sys.stdin)
+print(json.dumps([owners(make_layout(1, [LayoutMember(*each) for each in members]), 256, n) for members, n in cases]))
+"""
+
+
+@pytest.fixture(autouse=True)
+def working_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run_program(version, program, argument):
+    return subprocess.check_output([build_release(version).python, "-c", program], input=json.dumps(argument).encode())
+
+
+def run_0_2(*arguments):
+    return subprocess.run(
+        [build_release("0.2").command, *arguments], capture_output=True, text=True, check=False, timeout=60
+    )
+
+
+def assert_release_serves(version, values, stack):
+    nodes = {name: start(name, stack, python=build_release(version).python) for name in NAMES}
+    run_program(version, READ_ALL, values)
+    assert [node.poll() for node in nodes.values()] == [None] * len(NAMES)
+    return nodes
+
+
+def run_current(*arguments):
+    return zdynamo(*arguments, ZDYNAMO_NODES=address("a"), ZDYNAMO_TOKEN=expectations()["token"])
+
+
+def finalize():
+    wait_until(lambda: run_current("upgrade", "finalize").returncode == 0)
+
+
+def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finalized():
+    (rollback,) = re.findall(r"```sh\n([^`]*rollback-0\.1[^`]*)```", (ROOT / "docs" / "upgrade.md").read_text())
+    write_sample_data("0.1", Path())
+
+    with running() as client:
+        assert not [name for name in NAMES if "partitions.recovering" in client.node_status(address(name)).counters]
+        assert_data_is_whole(client)
+
+    for name in NAMES:
+        subprocess.run(["sh", "-c", rollback], cwd=name, check=True)
+    with ExitStack() as stack:
+        nodes = assert_release_serves("0.1", expectations()["values"], stack)
+        for name in NAMES[:-1]:
+            nodes[name].kill()
+            nodes[name].wait()
+        before = files_in(Path("a"))
+        with pytest.raises(ConfigError, match=r"member 'e' .* still runs zdynamo 0\.1"):
+            open_node("a")
+        assert files_in(Path("a")) == before
+
+    with running() as client:
+        assert_data_is_whole(client)
+        assert len(list(Path().glob(f"*/{ROLLBACK}"))) == len(NAMES)
+        finalize()
+        wait_until(lambda: not any(Path().glob(f"*/{ROLLBACK}")))
+
+
+def test_0_2_opens_directories_and_backups_until_finalizing_and_refuses_them_afterwards(monkeypatch):
+    write_sample_data("0.2", Path())
+    monkeypatch.setenv("ZDYNAMO_TOKEN", expectations()["token"])
+
+    with running() as client:
+        assert_data_is_whole(client)
+        assert run_current("backup", "level-1", "--full-speed").returncode == 0
+    assert run_0_2("restore", "level-1", "--data=restored-by-0.2").returncode == 0
+    with ExitStack() as stack:
+        assert_release_serves("0.2", expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
+
+    with running():
+        finalize()
+        backup = json.loads(run_current("backup", "level-2", "--full-speed", "--json").stdout)["backup"]
+    assert "has format 2" in run_0_2("restore", backup, "--check").stderr
+    assert run_current("restore", backup, "--data=restored").returncode == 0
+    assert membership_in(Path("restored/a")).level == NEWEST
+    before = files_in(Path("a"))
+    assert "this folder needs zdynamo 0.3 or later" in run_0_2("start", "--config=a.toml").stderr
+    assert files_in(Path("a")) == before
+    Path("a/membership.json").unlink()
+    assert "membership.json is missing" in run_0_2("start", "--config=a.toml").stderr
+
+
+def test_the_frozen_ring_assigns_the_same_owners_as_0_1():
+    chance = random.Random(1)
+
+    def member(zones):
+        return f"{chance.getrandbits(64):016x}", chance.choice(zones), chance.choice([1, 1, 2, 7])
+
+    cases = [
+        (sorted(member(zones) for _ in range(size)), chance.randint(1, 5))
+        for size in (1, 2, 4, 5, 9, 20)
+        for zones in ([""], "xy", "wxyz")
+    ]
+
+    for (members, n), expected in zip(cases, json.loads(run_program("0.1", ASSIGN_OWNERS, cases)), strict=True):
+        places = assign_owners([LayoutMember(*each) for each in members], 256, n)
+        assert [[members[place][0] for place in owners] for owners in places] == expected

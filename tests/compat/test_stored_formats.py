@@ -1,0 +1,144 @@
+"""Format numbers, and the names and order of everything that is stored."""
+
+import json
+from contextlib import closing
+from pathlib import Path
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+from support.old_data import files_in, membership_in, open_node, opened_store, unpack
+
+from zdynamo import __version__
+from zdynamo.backup.manifest import BackedUpFile, Manifest
+from zdynamo.core.membership.events import SavedMembership, SavedVote
+from zdynamo.core.membership.restored import BackedUpCluster
+from zdynamo.core.records import dots
+from zdynamo.core.records.record import Clock, Record, Sibling
+from zdynamo.core.replica import hints, partition, partitions, quarantine, session, tombstones
+from zdynamo.errors import ConfigError
+from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, LayoutStep, MemberRecord, MemberStatus
+from zdynamo.protocol.layouts import Ballot
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.security.tokens import Grant
+from zdynamo.server.data_folder import DataFolder
+
+# Released fields never change. Before appending one, check that a rollback may safely erase it.
+STORED_FIELDS = {
+    SavedMembership: (
+        "node cluster generation constants records layout took_over old_copy vote votes_forgotten_to level"
+    ),
+    SavedVote: "promised voted layout recalled",
+    Ballot: "attempt process_id",
+    FeatureLevel: "active prepared",
+    Constants: "partitions n hash_version min_members",
+    MemberRecord: "id version name generation process_id started_ms addresses zone weight status",
+    Addresses: "client peer gossip http",
+    Layout: "number digest step members places others",
+    LayoutMember: "id zone weight",
+    Record: "clock siblings",
+    Clock: "entries cloud",
+    Sibling: "dot time expires_ms tombstone content_type value request gone",
+    partition.SavedPartition: "round state reason transfers quarantined_to told_round taken_under left_over unproven",
+    partition.Transfer: "after sure whole taken durable",
+    partitions._NodeState: "cluster layout owned reason rounds_lost",
+    session._SavedSession: "generation machine clean old_copy place",
+    Manifest: "format version made_at cluster files",
+    BackedUpCluster: "backup id constants members layout level",
+    BackedUpFile: "size digest",
+    Grant: "name reads writes until_s",
+}
+
+
+@pytest.fixture
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    unpack("0.2", tmp_path)
+    return Path("a")
+
+
+def save_level(directory, level):
+    with closing(DataFolder(directory)) as folder:
+        folder.save(replace(folder.load(), level=level))
+
+
+def loaded(directory):
+    with closing(DataFolder(directory)) as folder:
+        return folder.load()
+
+
+@pytest.mark.parametrize("struct", STORED_FIELDS)
+def test_stored_fields_keep_their_names_and_order(struct):
+    fields = struct._fields if issubclass(struct, tuple) else struct.__struct_encode_fields__
+
+    assert " ".join(fields) == STORED_FIELDS[struct]
+
+
+def test_internal_keys_and_stored_enums_keep_their_values():
+    keys = [dots.COUNTER_KEY, partitions.LAYOUT_KEY, hints.KEY, partition.KEY, quarantine.KEY, session.KEY]
+    names = [b"counter", b"layout", b"hint", b"partition", b"quarantine", b"session", b"dead"]
+
+    assert [*keys, tombstones.KEY] == [b"\xff\xff" + name for name in names]
+    assert " ".join(get_args(partition.State)) == "settled comparing quarantining quarantined dropping restoring"
+    assert " ".join(get_args(MemberStatus)) == "waiting member leaving removed"
+    assert " ".join(get_args(LayoutStep)) == "rest taking leaving"
+
+
+def test_tables_are_written_in_the_rocksdb_format_of_earlier_releases(directory):
+    def table_formats():
+        footers = [file.read_bytes()[-12:] for file in directory.glob("store/*.sst")]
+        return [int.from_bytes(footer[:4], "little") for footer in footers]
+
+    before = table_formats()
+
+    with opened_store(directory) as store:
+        store.put(b"key", b"value")
+        store.commit()
+        store.make_checkpoint()
+
+    assert set(table_formats()) == set(before) == {6}
+
+
+@pytest.mark.parametrize("level", [FeatureLevel(1, 2), FeatureLevel(2, 2)])
+def test_a_node_writes_format_3_once_it_has_prepared_level_2(directory, level):
+    saved = membership_in(directory)
+
+    save_level(directory, level)
+
+    document = json.loads((directory / "membership.json").read_text())
+    assert document.pop("state")["level"] == [level.active, 2]
+    assert document.pop("layout")[2] == "not damaged: this folder needs zdynamo 0.3 or later"
+    assert document == json.loads((directory / "store/FORMAT").read_text()) == {"format": 3, "version": __version__}
+    assert loaded(directory) == replace(saved, level=level)
+
+
+def test_a_node_that_abandons_its_empty_cluster_for_one_at_level_1_returns_to_format_2(directory):
+    saved = membership_in(directory)
+    save_level(directory, NEWEST)
+
+    save_level(directory, FeatureLevel())
+
+    assert "format" not in json.loads((directory / "membership.json").read_text())
+    assert loaded(directory) == saved
+
+
+def test_an_older_copy_of_the_membership_does_not_undo_finalizing(directory):
+    older = (directory / "membership.json").read_bytes()
+    save_level(directory, NEWEST)
+
+    (directory / "membership.json").write_bytes(older)
+
+    assert loaded(directory).level.prepared == 2
+
+
+@pytest.mark.parametrize("file", ["membership.json", "store/FORMAT"])
+@pytest.mark.parametrize(("version", "needed"), [("7.1.0", "zdynamo 7.1.0 or later"), ("", "a newer release")])
+def test_a_newer_format_is_refused_and_left_unchanged(directory, file, version, needed):
+    (directory / "membership.json").unlink()
+    (directory / file).write_text(json.dumps({"format": 9, "version": version, "node": ["an unknown shape"]}))
+    before = files_in(directory)
+
+    with pytest.raises(ConfigError, match=f"a has format 9, .* up to 3: use {needed}"):
+        open_node("a")
+
+    assert files_in(directory) == before
