@@ -1,0 +1,53 @@
+"""Verification detects damage to a checkpoint, and never modifies it."""
+
+import shutil
+
+import pytest
+from support.old_data import files_in, opened_store
+
+from zdynamo.errors import StoreDamaged
+from zdynamo.storage.verify import verify_checkpoint
+
+RECORDS = {b"key-%d" % number: b"value %d" % number for number in range(100)}
+
+
+@pytest.fixture
+def checkpoint(tmp_path):
+    with opened_store(tmp_path) as store:
+        for key, value in RECORDS.items():
+            store.put(key, value)
+        store.commit()
+        store.make_checkpoint()
+    return tmp_path / "checkpoint"
+
+
+def verify(checkpoint):
+    verify_checkpoint(checkpoint, [file.name for file in checkpoint.iterdir()], checkpoint.parent)
+
+
+def test_verification_modifies_no_file(checkpoint):
+    before = files_in(checkpoint)
+
+    verify(checkpoint)
+
+    assert files_in(checkpoint) == before
+
+
+@pytest.mark.parametrize("pattern", ["*.sst", "MANIFEST-*", "CURRENT"])
+@pytest.mark.parametrize("is_truncated", [False, True])
+def test_a_damaged_checkpoint_is_rejected_unless_every_record_is_readable(checkpoint, tmp_path, pattern, is_truncated):
+    (file,) = checkpoint.glob(pattern)
+    intact, rejected = file.read_bytes(), 0
+
+    for offset in range(0, len(intact), len(intact) // 40 + 1):
+        rest = b"" if is_truncated else bytes([intact[offset] ^ 0x10]) + intact[offset + 1 :]
+        file.write_bytes(intact[:offset] + rest)
+        try:
+            verify(checkpoint)
+        except StoreDamaged:
+            rejected += 1
+            continue
+        with opened_store(shutil.copytree(checkpoint, tmp_path / str(offset) / "store").parent) as store:
+            assert {key: store.get(key) for key in RECORDS} == RECORDS
+
+    assert rejected
