@@ -194,7 +194,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         seeds = tuple(self.address(other) for other in self._servers)
         found = not seeds and not self._disks
         config = self._config(name, seeds, found=found, replace=replace)
-        config.cluster.auto_join = auto_join
+        config.cluster.auto_join &= auto_join
         disk = self._disks.setdefault(name, MemoryDisk())
         disk.store.reopen()
         server = self._servers[name] = self._bound(config, disk)
