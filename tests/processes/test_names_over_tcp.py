@@ -19,7 +19,7 @@ def test_nodes_at_ipv6_addresses_serve_clients_http_and_the_command_line(nodes: 
     nodes.start("b", 1, "--host=[::1]", f"--seed={seed}", "--min-members=2", HTTP)
     http = f"http://[::1]:{nodes.port(1) + 3}"
 
-    wait_until(lambda: ask(f"{http}/readyz") == {"healthy": True})
+    wait_until(lambda: ask(f"{http}/readyz") == {"healthy": True, "well": True})
     with Client(seed) as client:
         client.put("k", "v")
 
@@ -33,7 +33,7 @@ def test_a_node_whose_own_name_and_that_of_a_seed_are_not_known_joins_by_another
     seeds = [f"--seed={address}" for address in ("nope.invalid:7400", first.address)]
     node = nodes.start("b", 1, "--host=b.invalid", "--bind=127.0.0.1", "--insecure", HTTP, *seeds)
 
-    wait_until(lambda: ask(f"{node.http}/healthz") == {"healthy": True})
+    wait_until(lambda: ask(f"{node.http}/healthz") == {"healthy": True, "well": True})
     wait_until(lambda: all(event in node.log.read_text() for event in ('"cluster.joined"', '"name.unknown"')))
     said = [json.loads(line) for line in node.log.read_text().splitlines() if '"name.unknown"' in line]
 
