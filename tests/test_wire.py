@@ -119,6 +119,7 @@ from zdynamo.protocol.peer import (
     ReplicaRefused,
     ReplicasAgreed,
     ReplicaStored,
+    SiblingSummary,
     StoreHint,
     StoreReplica,
     StoreReplicas,
@@ -154,8 +155,8 @@ REQUESTS: dict[ClientRequest, str] = {
         "0c0d0e0f10111213141516171801c400"
     ),
     PUT: (
-        "dc001001c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579c40576616c7565a17302c4"
-        "036374780301cdea60a9756e6368616e676564c4190102030405060708090a0b0c0d0e0f10111213141516171801c400"
+        "dc001201c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579c40576616c7565a17302c4"
+        "036374780301cdea60a9756e6368616e676564c4190102030405060708090a0b0c0d0e0f10111213141516171801c4000000"
     ),
     DELETE: (
         "9c02c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b657902c4036374780203c41901020304"
@@ -278,7 +279,9 @@ PEER: dict[PeerMessage, str] = {
     StoreReplica(
         78, 4000, 300, 3, b"\x00\x01\x07defaultkey", b"record"
     ): "97084ecd0fa0cd012c03c40d00010764656661756c746b6579c4067265636f7264",
-    ReplicaStored(78, ((1, 2, 300),)): "94094e91930102cd012cc2",
+    ReplicaStored(78, ((1, 2, 300),), False, (SiblingSummary((1, 2, 3), 4, b"r", (b"g",)),)): (
+        "95094e91930102cd012cc291949301020304c4017291c40167"
+    ),
     FetchReplica(79, 4000, 300, b"\x00\x01\x07defaultkey", 5): "960a4fcd0fa0cd012cc40d00010764656661756c746b657905",
     ReplicaFetched(79, True, 3, b"record"): "960b4fc303c4067265636f7264c2",
     ReplicaRefused(79, "stale layout", 5, 300): "950c4fac7374616c65206c61796f757405cd012c",

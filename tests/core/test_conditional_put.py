@@ -1,10 +1,22 @@
 """Conditional puts: written only over what the writer wants to find at R replicas; optimistic, not linearizable."""
 
 import pytest
-from support.nodes import PARTITIONS, WALL_MS, LoneNode, answers, delete, get, put, request_id, sent, view
+from support.nodes import (
+    PARTITIONS,
+    WALL_MS,
+    LoneNode,
+    answers,
+    delete,
+    get,
+    layout_owned_by,
+    put,
+    request_id,
+    sent,
+    view,
+)
 from support.records import merged
 
-from zdynamo.core.events import Effect
+from zdynamo.core.events import Effect, Tick
 from zdynamo.core.records.conditions import holds
 from zdynamo.core.records.context import clock_in, encode_context
 from zdynamo.core.records.record import (
@@ -18,12 +30,27 @@ from zdynamo.core.records.record import (
     encode_record,
 )
 from zdynamo.keyspace import partition_of_storage_key, storage_key
-from zdynamo.protocol.client import Absent, ConditionFailed, Done, Found, OutcomeUnknown, Put, QuorumNotMet, Refused
+from zdynamo.protocol.client import (
+    Absent,
+    ConditionFailed,
+    Done,
+    Found,
+    OutcomeUnknown,
+    Overloaded,
+    Put,
+    QuorumNotMet,
+    Refused,
+)
 from zdynamo.protocol.cluster import Bucket
-from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
+from zdynamo.protocol.peer import FetchReplica, Forward, Forwarded, ReplicaFetched, ReplicaStored, StoreReplica
 
 ANOTHER_CLIENT = 1 << 64
 KEY = storage_key(b"default", b"k", PARTITIONS)
+
+
+def owner(order="abc", *, down="", **options):
+    """Return node a of a cluster in which every partition has its owners in this order."""
+    return LoneNode(view(down=down, layout=layout_owned_by(*[order] * PARTITIONS)), **options)
 
 
 def if_absent(number: int, **fields: object) -> Put:
@@ -92,7 +119,7 @@ def test_an_attempt_that_its_client_has_written_over_since_comes_late() -> None:
 
 
 def test_if_r_replicas_have_nothing_the_value_is_written_to_w() -> None:
-    node = LoneNode()
+    node = owner()
 
     begun = node.asked(if_absent(1))
     written = node.hears("b", fetched(begun, EMPTY))
@@ -104,7 +131,7 @@ def test_if_r_replicas_have_nothing_the_value_is_written_to_w() -> None:
 
 
 def test_if_a_replica_has_a_value_nothing_is_written_and_the_context_covers_it() -> None:
-    node = LoneNode()
+    node = owner()
     held = merged(sibling(1))
 
     begun = node.asked(if_absent(1))
@@ -116,7 +143,7 @@ def test_if_a_replica_has_a_value_nothing_is_written_and_the_context_covers_it()
 
 
 def test_a_put_over_an_unchanged_key_replaces_what_was_read() -> None:
-    node = LoneNode()
+    node = owner()
     held = merged(sibling(1))
 
     begun = node.asked(unchanged(1, context_of(held)))
@@ -126,7 +153,7 @@ def test_a_put_over_an_unchanged_key_replaces_what_was_read() -> None:
 
 
 def test_a_put_over_a_changed_key_writes_nothing() -> None:
-    node = LoneNode()
+    node = owner()
     before, after = merged(sibling(1)), merged(sibling(1, 2))
 
     begun = node.asked(unchanged(1, context_of(before)))
@@ -137,7 +164,7 @@ def test_a_put_over_a_changed_key_writes_nothing() -> None:
 
 
 def test_a_reader_of_an_absent_key_can_put_if_it_is_unchanged() -> None:
-    node = LoneNode()
+    node = owner()
     (absent,) = answers(node.asked(get(9, r=1)))
     assert isinstance(absent, Absent)
 
@@ -148,7 +175,7 @@ def test_a_reader_of_an_absent_key_can_put_if_it_is_unchanged() -> None:
 
 
 def test_of_two_that_want_the_key_absent_and_meet_at_one_coordinator_one_wins() -> None:
-    node = LoneNode()
+    node = owner()
     first, second = node.asked(if_absent(1, value=b"one")), node.asked(if_absent(2 + ANOTHER_CLIENT, value=b"two"))
 
     won = node.hears("b", fetched(first, EMPTY))
@@ -159,7 +186,7 @@ def test_of_two_that_want_the_key_absent_and_meet_at_one_coordinator_one_wins() 
 
 
 def test_a_retry_of_what_was_written_is_done_and_writes_nothing_new() -> None:
-    node = LoneNode()
+    node = owner()
     first = merged(sibling(1, number=5))
 
     begun = node.asked(if_absent(5, attempt=2))
@@ -171,7 +198,7 @@ def test_a_retry_of_what_was_written_is_done_and_writes_nothing_new() -> None:
 
 
 def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() -> None:
-    node = LoneNode()
+    node = owner()
     mine, beside = sibling(1, number=5), sibling(2, 3)
 
     begun = node.asked(if_absent(5, attempt=2))
@@ -183,7 +210,7 @@ def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() ->
 
 
 def test_a_retry_that_finds_another_value_cannot_tell_whether_it_was_written_before() -> None:
-    node = LoneNode()
+    node = owner()
 
     begun = node.asked(if_absent(1, attempt=2))
     failed = node.hears("b", fetched(begun, merged(sibling(1))))
@@ -201,7 +228,7 @@ def test_without_r_replicas_nothing_is_written() -> None:
 
 
 def test_a_conditional_put_reads_as_many_replicas_as_its_bucket_says() -> None:
-    node = LoneNode(buckets=(Bucket("default", r=1, w=1),))
+    node = owner(buckets=(Bucket("default", r=1, w=1),))
 
     first, second = node.asked(if_absent(1)), node.asked(if_absent(2 + ANOTHER_CLIENT))
 
@@ -209,7 +236,7 @@ def test_a_conditional_put_reads_as_many_replicas_as_its_bucket_says() -> None:
 
 
 def test_a_conditional_put_is_not_written_over_what_other_replicas_hold_beyond_it() -> None:
-    node = LoneNode()
+    node = owner()
     begun = node.asked(if_absent(1))
     written = node.hears("b", fetched(begun, EMPTY))
 
@@ -231,11 +258,11 @@ def test_a_conditional_put_is_not_written_over_what_other_replicas_hold_beyond_i
     ],
 )
 def test_a_condition_and_a_context_that_do_not_go_together_are_refused(request_: Put, reason: str) -> None:
-    assert answers(LoneNode().asked(request_)) == [Refused(request_id(1), reason)]
+    assert answers(owner().asked(request_)) == [Refused(request_id(1), reason)]
 
 
 def test_what_was_read_before_the_previous_reaping_round_is_not_brought_to_anybody() -> None:
-    node = LoneNode()
+    node = owner()
     begun = node.asked(if_absent(5, attempt=2))
     node.node.replica.partitions[partition_of_storage_key(node.key(b"k"))].begin_round(2)
     node.store.commit()
@@ -249,7 +276,7 @@ def test_what_was_read_before_the_previous_reaping_round_is_not_brought_to_anybo
 
 
 def test_a_key_that_was_deleted_can_be_put_if_absent() -> None:
-    node = LoneNode(buckets=(Bucket("default", r=1, w=1),))
+    node = owner(buckets=(Bucket("default", r=1, w=1),))
     node.asked(put(1))
     node.asked(delete(2))
 
@@ -258,3 +285,47 @@ def test_a_key_that_was_deleted_can_be_put_if_absent() -> None:
 
     assert isinstance(found, Found)
     assert [value.value for value in found.siblings] == [b"again"]
+
+
+@pytest.mark.parametrize(("down", "coordinator"), [("", "b"), ("b", "c")])
+@pytest.mark.parametrize("attempt", [1, 2])
+def test_an_owner_forwards_a_conditional_put_to_the_first_live_owner(down, coordinator, attempt):
+    effects = owner("bca", down=down).asked(if_absent(1, attempt=attempt))
+
+    assert [(effect.to, type(effect.message)) for effect in effects] == [(coordinator, Forward)]
+
+
+def test_an_owner_coordinates_a_conditional_put_if_the_preceding_owners_are_down():
+    assert sent(owner("bac", down="b").asked(if_absent(1)), FetchReplica)
+
+
+def test_an_owner_does_not_forward_a_forwarded_conditional_put_again():
+    assert sent(owner("bac").hears("c", Forward(7, 1000, 1, if_absent(1))), FetchReplica)
+
+
+def test_an_owner_takes_over_from_an_unresponsive_first_owner_within_a_short_deadline():
+    node = owner("bac")
+    node.asked(if_absent(1, deadline_ms=200))
+
+    node.monotonic_ms += 100
+
+    assert sent(node.step(Tick()), FetchReplica)
+
+
+@pytest.mark.parametrize(
+    ("failure", "takes_over"),
+    [
+        (Refused(request_id(1), "disk full", retry=True), True),
+        (QuorumNotMet(request_id(1), 2, 1, ""), True),
+        (Overloaded(request_id(1), 50), False),
+        (ConditionFailed(request_id(1), b"context"), False),
+    ],
+)
+def test_an_owner_takes_over_only_if_the_first_owner_cannot_coordinate(failure, takes_over):
+    node = owner("bac")
+    ((_, forward),) = sent(node.asked(if_absent(1)), Forward)
+
+    effects = node.hears("b", Forwarded(forward.request, failure))
+
+    assert bool(sent(effects, FetchReplica)) == takes_over
+    assert answers(effects) == ([] if takes_over else [failure])

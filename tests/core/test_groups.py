@@ -1,7 +1,19 @@
 """Puts and gets that arrive together: one message to each owner, and everybody's answer as if he had been alone."""
 
 import pytest
-from support.nodes import LoneNode, answers, delete, get, layout_changing, put, request_id, sent, view
+from support.nodes import (
+    PARTITIONS,
+    LoneNode,
+    answers,
+    delete,
+    get,
+    layout_changing,
+    layout_owned_by,
+    put,
+    request_id,
+    sent,
+    view,
+)
 
 from zdynamo.core.coordinator.groups import GROUP_BYTES_MAX
 from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick, ViewChanged
@@ -250,7 +262,7 @@ def test_an_agreement_under_the_old_layout_is_none_of_the_new_owners() -> None:
     ids=["a delete", "a second attempt", "a condition", "traced", "large"],
 )
 def test_what_is_not_plain_goes_alone_and_after_what_came_before_it(other: ClientRequest) -> None:
-    node = LoneNode()
+    node = LoneNode(view(layout=layout_owned_by(*["abc"] * PARTITIONS)))
 
     begun = node.asked(*puts(b"one", b"two"), other)
 

@@ -7,7 +7,7 @@ from support import nodes
 from support.nodes import CLUSTER, LoneNode, answers, delete, request_id, sent, view
 
 from zdynamo.core.coordinator.admission import LATE
-from zdynamo.core.coordinator.forwards import HOPS_MAX, PATIENCE, REMEMBERED, Arrivals
+from zdynamo.core.coordinator.forwards import CONDITIONAL_PATIENCE, HOPS_MAX, PATIENCE, REMEMBERED, Arrivals
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Reply, Send, Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
@@ -182,8 +182,8 @@ def test_with_all_owners_down_a_node_outside_the_layout_refuses_a_put_and_names_
 def test_a_request_is_forwarded_no_further_than_the_limit() -> None:
     node, key = one_of_five()
 
-    below = node.hears("b", Forward(7, 1000, HOPS_MAX - 1, put(1, key)))
-    beyond = node.hears("b", Forward(8, 1000, HOPS_MAX, put(2, key)))
+    below = node.hears("b", Forward(7, 5000, HOPS_MAX - 1, put(1, key)))
+    beyond = node.hears("b", Forward(8, 5000, HOPS_MAX, put(2, key)))
 
     assert [forward.hops for _, forward in forwards(below)] == [HOPS_MAX]
     assert beyond == [
@@ -206,7 +206,7 @@ def test_a_forwarded_request_that_comes_too_late_is_refused_and_another_may_take
 def test_of_a_forward_that_comes_twice_one_copy_is_done() -> None:
     """The other could be refused and the client be told so, while this one writes."""
     node = LoneNode()
-    forward = Forward(7, 1000, 1, put(w=1))
+    forward = Forward(7, 5000, 1, put(w=1))
 
     once = node.hears("b", forward)
     again = node.hears("b", forward)
@@ -228,7 +228,7 @@ def test_forwards_are_remembered_for_long_but_not_for_ever() -> None:
 def test_an_owner_answers_whoever_forwarded_to_it() -> None:
     node = LoneNode()
 
-    effects = node.hears("b", Forward(7, 1000, 1, put(w=1)))
+    effects = node.hears("b", Forward(7, 5000, 1, put(w=1)))
 
     ((to, forwarded),) = sent(effects, Forwarded)
     assert to == "b"
@@ -292,7 +292,8 @@ def test_with_too_few_replicas_up_nothing_is_written() -> None:
 
 def test_a_forwarded_request_ages_while_it_waits_to_be_taken() -> None:
     node = LoneNode()
-    first, second = (Frame(CLUSTER, "b", 1, "a", 1, (Forward(number, 300, 1, put()),)) for number in (7, 8))
+    request = put(deadline_ms=400)
+    first, second = (Frame(CLUSTER, "b", 1, "a", 1, (Forward(number, 300, 1, request),)) for number in (7, 8))
 
     in_time = node.step(FromPeer(first, waited_ms=299))
     late = node.step(FromPeer(second, waited_ms=300))
@@ -333,7 +334,7 @@ def test_a_condition_that_failed_after_an_attempt_that_may_have_been_written_lea
 def test_a_condition_that_failed_because_a_slow_attempt_was_written_is_not_the_answer() -> None:
     node, key = one_of_five()
     ((first, _),) = forwards(node.asked(put(key=key, condition="absent")))
-    ((second, forward),) = forwards(after(node, PATIENCE_MS))
+    ((second, forward),) = forwards(after(node, CONDITIONAL_PATIENCE * PATIENCE_MS))
 
     failed = node.hears(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
     done = node.hears(first, Forwarded(forward.request, Done(request_id(1), b"mine")))

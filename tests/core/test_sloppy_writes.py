@@ -9,6 +9,7 @@ from zdynamo.core.coordinator.forwards import PATIENCE
 from zdynamo.core.coordinator.pending import SCAN_MS
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.peer_timeouts import SAVED_MAX, TIMEOUTS
+from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Delete, Done, OutcomeUnknown, Overloaded, Put, QuorumNotMet, Refused
@@ -584,8 +585,7 @@ def test_a_fallback_takes_over_what_no_owner_answers_as_a_further_attempt() -> N
     ((_, message), *_) = sent(taken_over, StoreReplica)
     assert set(to_store(taken_over)) == set(node.others)
     assert set(node.held) == set(node.others)
-    assert b"v" in message.record  # type: ignore[attr-defined]
-    assert b"w" in message.record  # type: ignore[attr-defined]
+    assert [(each.value, each.gone) for each in decode_record(message.record).siblings] == [(b"w", (request_id(1),))]
 
 
 @pytest.mark.parametrize("limits", [NodeLimits(hint_count_max=0), NodeLimits(peer_bytes_max=1)])

@@ -3,6 +3,7 @@
 import os
 import random
 import sys
+import time
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
@@ -151,7 +152,11 @@ class BaseClient:
 
 
 def _new_core(addresses: Sequence[str], cluster: str, hedge_after_ms: int) -> ClientCore:
-    return ClientCore(addresses, client=os.urandom(8), cluster=cluster, hedge_after_ms=hedge_after_ms)
+    return ClientCore(addresses, client=os.urandom(8), cluster=cluster, hedge_after_ms=hedge_after_ms, wall_ms=_wall_ms)
+
+
+def _wall_ms() -> int:
+    return time.time_ns() // 1_000_000
 
 
 def _check_installed() -> None:

@@ -19,6 +19,7 @@ from zdynamo.protocol.client import (
     DescribeNode,
     OutcomeUnknown,
     Overloaded,
+    Put,
     QuorumNotMet,
     ReadCheckpoint,
     Refused,
@@ -91,13 +92,16 @@ class Call(Submission[T], Generic[T], eq=False):
         self.tried = [*(link for link in self.tried if link is not self.link), self.link]
         self.link = None
 
-    def message(self, cluster: str, now_ms: int) -> ClientRequest:
-        """The request as it goes out now."""
+    def message(self, cluster: str, now_ms: int, wall_ms: Callable[[], int] | None) -> ClientRequest:
+        """Return the message for the next attempt. Only the retry of a put reads the wall clock."""
         request = self.request
         if type(request) in WITHOUT_DEADLINE:
             return replace(request, request=self.id, cluster=cluster)
         left_ms = self.due_ms - now_ms
         left_ms = min(NODE_DEADLINE_MS_MAX, max(1, left_ms - min(MARGIN_MS, left_ms // 10)))
+        if self.attempts_open > 1 and type(request) is Put and wall_ms:
+            elapsed_ms = now_ms - (self.due_ms - self.deadline_ms)
+            request = replace(request, started_at_ms=wall_ms() - elapsed_ms, elapsed_ms=elapsed_ms)
         if self.is_write:
             return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms, attempt=self.attempts_open)
         return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms)

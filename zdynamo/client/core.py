@@ -90,13 +90,16 @@ class ClientCore:
         in_flight_max: int = IN_FLIGHT_MAX,
         in_flight_bytes_max: int = IN_FLIGHT_BYTES_MAX,
         routes: Callable[[Iterable[str]], Routes] = Routes,
+        wall_ms: Callable[[], int] | None = None,
     ) -> None:
         """`client` is 8 random bytes, never used by another core; `cluster` the id to insist on, "" to take any.
 
         `hedge_after_ms`: a get without an answer by then is sent to another node as well; 0: only if a node is silent.
+        `wall_ms` returns the Unix time, which lets a retried put replace the values written before its call.
         """
         assert len(client) == 8, f"a client id has 8 bytes, not {len(client)}"
         self._client = client
+        self._wall_ms = wall_ms
         self._cluster = cluster
         self._hedge_after_ms = hedge_after_ms
         self._hedges = HEDGES_SAVED_MAX  # that may be sent now
@@ -286,7 +289,7 @@ class ClientCore:
         call.attempts += 1
         call.attempts_open += 1
         link.outstanding[call.id] = now_ms
-        return Send(link.address, call.message(self._cluster, now_ms))
+        return Send(link.address, call.message(self._cluster, now_ms, self._wall_ms))
 
     def _hedge(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
         """Ask another node as well. Whichever finds an answer first ends the call; a no of the other one is ignored."""

@@ -44,7 +44,7 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     key: bytes
     value: bytes
     content_type: str
-    attempt: int = 1  # from the second on, only what the context names is covered
+    attempt: int = 1  # from the second on, only `context` or `started_at_ms` selects the values to replace
     context: bytes = b""  # from a read; b"" overwrites what the coordinator knows
     w: int = 0
     pw: int = 0
@@ -52,6 +52,8 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     condition: Literal["", "absent", "unchanged"] = ""  # unchanged: there is nothing that the context has not seen
     trace: bytes = b""  # as of a get
     token: bytes = b""
+    started_at_ms: int = 0  # on a retry, the Unix time at which the call started; 0 if unknown
+    elapsed_ms: int = 0  # on a retry, the time since the call started
 
 
 class Delete(Struct, array_like=True, tag=2, frozen=True):

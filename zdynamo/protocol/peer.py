@@ -122,12 +122,22 @@ class StoreReplica(Struct, array_like=True, tag=8, frozen=True):
     record: bytes
 
 
+class SiblingSummary(Struct, array_like=True, frozen=True):
+    """The fields of a stored sibling that order it relative to a request."""
+
+    dot: Dot
+    time: int
+    request: bytes
+    gone: tuple[bytes, ...]
+
+
 class ReplicaStored(Struct, array_like=True, tag=9, frozen=True):
     """The record is merged and as durable as configured."""
 
     request: int
     beyond: tuple[Dot, ...] = ()  # the clock's entries of what the replica holds and the record does not cover
     has_future: bool = False  # One of those uncovered siblings has a future timestamp.
+    siblings: tuple[SiblingSummary, ...] = ()  # with `beyond`, all siblings after the merge; release 0.2 omits them
 
 
 class FetchReplica(Struct, array_like=True, tag=10, frozen=True):

@@ -20,7 +20,7 @@ from zdynamo.client.routes import Routes
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.simulation.node import SimulatedNode
-from zdynamo.simulation.simulator import Simulation
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.system.addresses import endpoint
 
 LOOK_MS = 10  # between looks at the connections, while there are calls in flight
@@ -47,6 +47,7 @@ class VirtualDriver(Driver):
             ClientCore(
                 (address_of(name) for name in names),
                 client=id,
+                wall_ms=lambda: START_WALL_MS + simulation.time_ms,
                 routes=routes,
                 hedge_after_ms=random.choice((0, HEDGE_AFTER_MS)),
             )

@@ -16,11 +16,15 @@ from zdynamo.protocol.client import (
     Put,
     Refused,
     Touch,
+    WriteRequest,
 )
 
 SURELY_FITS = BUCKET_BYTES_MAX // 4  # characters of a bucket's name, whatever they are
 RETRY_AFTER_MS = 50  # told to clients whose request would not fit; about the time to work off a full budget
-LATE = "it may have waited here past its deadline, while this node stood still: ask again"
+LATE = "the request may have waited too long while this node was paused: send it again"
+# A write that may have waited this long is refused. Its client may have completed it on another node, and the local
+# copy may be too stale to show that. A client that is still waiting retries.
+WRITE_WAIT_MS_MAX = 1_000
 ATTEMPTS_MAX = 1_000_000  # forwarding raises it, and it has to stay a number that can be sent
 PAGE_KEYS_MAX = 1000
 ANY_KEY = b"-"
@@ -50,7 +54,8 @@ class Admission:
         if reason:
             self._counters["requests.refused"] += 1
             return Refused(request.request, reason)
-        if deadline_ms <= 0:  # who still waits asks again
+        waited_ms = request.deadline_ms - deadline_ms
+        if deadline_ms <= 0 or (waited_ms >= WRITE_WAIT_MS_MAX and isinstance(request, WriteRequest)):
             self._counters["requests.late"] += 1
             return Refused(request.request, LATE, retry=True)
         return now.monotonic_ms + min(deadline_ms, limits.deadline_ms_max)

@@ -6,6 +6,7 @@ from functools import partial
 
 from zdynamo.core.coordinator.operation import Origin, Quorum, answer, quorum_of, turned_down
 from zdynamo.core.coordinator.reads import Read, ReadResult, Reads, Then
+from zdynamo.core.coordinator.retries import call_start_ms
 from zdynamo.core.coordinator.write import Write, context_after
 from zdynamo.core.coordinator.write_groups import GroupedPut, WriteGroups
 from zdynamo.core.coordinator.writes import Writes
@@ -124,6 +125,8 @@ class ClientWrites:
         sibling = self._draft(message, rules)
         operation.want(quorum_of(message.w or rules.w, message.pw or rules.pw))
         if not message.condition:
+            if operation.again and not message.context:
+                operation.started_at_ms = call_start_ms(message, self._clock.wall_ms)
             return self._writes.begin(operation, sibling, seen, placement, now)
         then = partial(self._put_if, operation, message.condition, sibling, seen or NOTHING_SEEN)
         return self._read_first(operation, rules.r, then, placement, now)
@@ -167,9 +170,13 @@ class ClientWrites:
     def _delete_read(
         self, operation: Write, tombstone: Sibling, read: ReadResult, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Over what was read. What is absent is left alone."""
+        """Write a tombstone over the versions that were read.
+
+        A first attempt leaves an absent key alone. A retry always writes its tombstone, which stops a delayed earlier
+        attempt from deleting a later value.
+        """
         record, request = read.record, operation.request
-        if not record.siblings:
+        if not record.siblings and not operation.again:
             return [answer(operation.origin, Done(request, b"", changed=False))]
         held = written_by(record, request)
         operation.changed = held is not None or bool(shown(record, self._clock.wall_ms, lww=operation.lww))
@@ -177,7 +184,7 @@ class ClientWrites:
             context = context_after(record, held, NOTHING_SEEN, request)
             return self._settle(operation, record, context, read.round, placement, now)
         # What only the clock says is dead, is dead if that is right; what the last write hides is deleted as well.
-        if is_dead(record, wall_ms=0, lww=False):
+        if is_dead(record, wall_ms=0, lww=False) and not operation.again:
             return self._settle(operation, record, record.clock, read.round, placement, now)
         covering = carrying(tombstone, record.siblings)
         return self._writes.begin(operation, covering, record.clock, placement, now)

@@ -1,7 +1,8 @@
 """A client's request, from admission to whoever coordinates it (paper 4.5).
 
 A write is coordinated by an owner of the key, or by this node in the place of one when no owner can be
-reached; a get is coordinated where it arrives.
+reached; a get is coordinated where it arrives. A conditional put is coordinated by the first live owner, so that
+competing puts are checked against one copy.
 """
 
 from zdynamo.core.coordinator.admission import Admission
@@ -204,6 +205,11 @@ class Requests:
             if not gone or placement.me not in placement.layout_members:
                 to = (*owners, *placement.fallbacks_of(key)) if gone else owners
                 return self._hand_on(Forwarding(origin, message, hops, due_ms), to, placement, now)
+        elif not hops and type(message) is Put and message.condition:  # A forwarding node has already chosen in order.
+            preceding = owners[: owners.index(placement.me)]
+            if not self._all_gone(preceding, placement):
+                to = (*preceding, placement.me)
+                return self._hand_on(Forwarding(origin, message, hops, due_ms), to, placement, now)
         return self._client_writes.begin(origin, message, key, due_ms, placement, now)
 
     def _stand_in(self, handed_on: Forwarding, placement: Placement, now: Now) -> list[Effect]:
@@ -230,8 +236,7 @@ class Requests:
                 reason = "the nodes do not agree yet on who owns the key"
             return [answer(operation.origin, Refused(message.request, reason, retry=True))]
         self._counters["requests.forwarded"] += 1
-        in_order = isinstance(message, Put) and message.condition  # where such meet, one of them fails
-        start = 0 if in_order else self._counters["requests.forwarded"] % len(up)
+        start = 0 if operation.is_conditional else self._counters["requests.forwarded"] % len(up)
         candidates = sorted(up[start:] + up[:start], key=self._peer_timeouts.lost.__contains__)
         operation.stands_in = not isinstance(message, Get) and placement.me in placement.layout_members
-        return self._forwards.begin(operation, candidates, now)
+        return self._forwards.begin(operation, candidates, placement, now)

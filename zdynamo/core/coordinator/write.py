@@ -3,9 +3,21 @@
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
+from zdynamo.core.coordinator.admission import WRITE_WAIT_MS_MAX
 from zdynamo.core.coordinator.operation import DataOperation, Origin, Quorum
+from zdynamo.core.coordinator.retries import Version, is_superseded, predecessors
 from zdynamo.core.events import Noted, fields_of_key
-from zdynamo.core.records.record import NOTHING_SEEN, Clock, Record, Sibling, covers, join, with_dots
+from zdynamo.core.records.record import (
+    GONE_MAX,
+    NOTHING_SEEN,
+    Clock,
+    Record,
+    Sibling,
+    carrying,
+    covers,
+    join,
+    with_dots,
+)
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaStored
 
@@ -30,6 +42,7 @@ class Write(DataOperation):
     sets: tuple[tuple[NodeId, ...], ...] = ()  # its owners until now, and those to be: W of each are needed
     sibling: Sibling
     blind = False  # written over what the coordinator knew: once more if the replicas know more
+    started_at_ms = 0  # If not zero, this is a retry without a context, and it replaces values up to this wall time.
     rewritten = False
     resent: tuple[NodeId, ...] = ()  # to whom it had to be sent again under a later reaping round
     changed = True
@@ -65,6 +78,29 @@ class Write(DataOperation):
     def is_in(self, record: Record) -> bool:
         """Whether a record has seen it. A copy may have gone away since, and another client's be there by now."""
         return join(record.clock, self.clock) is record.clock
+
+    def plan_overwrite(self, versions: Sequence[Version], clock: Clock, *, is_hidden: bool = False) -> None:
+        """Record which versions the write has yet to replace, given a copy that has received the write.
+
+        A replica of release 0.2 reports its clock without any versions. If `is_hidden` is set, a version with a future
+        timestamp hides the write, so even a retry replaces all versions.
+        """
+        if versions and is_superseded(versions, self.sibling):
+            self.blind, self.beyond = False, NOTHING_SEEN
+            return
+        if self.again and not is_hidden:
+            versions = predecessors(versions, self.request, self.started_at_ms)
+            clock = with_dots(NOTHING_SEEN, (version.dot for version in versions))
+        self.beyond = join(self.beyond, clock)
+        self.sibling = carrying(self.sibling, versions)
+
+    def is_too_late_to_rewrite(self, now_ms: int) -> bool:
+        """Return True if writing again could replace a value that was written after the client's call ended.
+
+        This is possible after the deadline, and for a slow first attempt whose retry the record may have forgotten.
+        """
+        may_be_forgotten = not self.again and len(self.sibling.gone) >= GONE_MAX
+        return now_ms >= self.deadline_at_ms or (may_be_forgotten and now_ms - self.began_ms >= WRITE_WAIT_MS_MAX)
 
     def count(self, replica: NodeId) -> None:
         """It has acknowledged, and `got` says so; it may be no copy of its own, or more than that."""

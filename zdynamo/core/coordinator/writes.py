@@ -1,7 +1,8 @@
 """Coordinating a write: mint a dot, store it here, send the record to the other owners, answer at W (paper 4.5, 4.6).
 
 A put without a context overwrites what its coordinator knows. Replicas say what they hold beyond it; if the first W
-name anything, the coordinator writes once more over that before it answers.
+name anything, the coordinator writes once more over that before it answers. `retries` limits what an attempt of a
+retried put may overwrite.
 
 An owner that is down, or silent for longer than its replica timeout, is replaced by a fallback that holds the record
 for it. Where an owner drops out after the client has its answer, the coordinator keeps the hint itself.
@@ -12,6 +13,7 @@ from zdynamo.core.coordinator.evidence import timed_out
 from zdynamo.core.coordinator.operation import answer, turned_down
 from zdynamo.core.coordinator.pending import Pending
 from zdynamo.core.coordinator.preference_list import PreferenceList
+from zdynamo.core.coordinator.retries import is_superseded, predecessors
 from zdynamo.core.coordinator.write import Write, context_after, large
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peer_timeouts import PeerTimeouts
@@ -27,6 +29,7 @@ from zdynamo.core.records.record import (
     is_later,
     join,
     merge,
+    with_dots,
     write,
     written_by,
 )
@@ -72,19 +75,24 @@ class Writes:
     def begin(
         self, operation: Write, sibling: Sibling, seen: Clock | None, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Write a sibling (its dot and time are set here) over what `seen` covers; None: over what is known here."""
+        """Write a sibling over the versions that `seen` covers, or over all local versions if `seen` is None."""
         refusal: DataAnswer | None = self._choose(operation, placement)
         if refusal is not None:
             return turned_down(operation, refusal)
         copy = self._replica.load(operation.key)
         held = written_by(copy.record, operation.request) if copy.encoded else None
+        operation.sibling = sibling
+        operation.blind = operation.started_at_ms != 0 or (seen is None and held is None)
         if held is not None:
             operation.unsure = True
             operation.context = context_after(copy.record, held, seen or NOTHING_SEEN, operation.request)
             operation.clock = copy.record.clock
+            if operation.blind:
+                operation.plan_overwrite(copy.record.siblings, copy.record.clock)
             return self.send(operation, copy.encoded, placement, now)
-        operation.sibling = sibling
-        operation.blind = seen is None
+        if operation.started_at_ms:
+            earlier = predecessors(copy.record.siblings, operation.request, operation.started_at_ms)
+            seen = with_dots(NOTHING_SEEN, (version.dot for version in earlier))
         if seen is None:
             seen = copy.record.clock
         elif operation.lww:
@@ -126,8 +134,9 @@ class Writes:
             return []
         operation.count(replica)
         # In an lww bucket, a sibling with a future timestamp would hide the new sibling unless it is overwritten.
-        if message.beyond and (operation.blind or (message.has_future and operation.lww and operation.siblings)):
-            operation.beyond = join(operation.beyond, Clock(message.beyond))
+        is_hidden = message.has_future and operation.lww and operation.siblings > 0
+        if message.beyond and (operation.blind or is_hidden):
+            operation.plan_overwrite(message.siblings, Clock(message.beyond), is_hidden=is_hidden)
         elif message.beyond and operation.prolongs:
             operation.changed = False
         elif message.beyond and operation.lww:
@@ -368,22 +377,27 @@ class Writes:
         if not operation.is_enough:
             return self._give_up(operation) if operation.lost else []
         if operation.beyond is not NOTHING_SEEN and not operation.rewritten:
-            return self._write_over(operation, placement, now)
+            copy = self._replica.load(operation.key)
+            if not is_superseded(copy.record.siblings, operation.sibling):
+                return self._write_over(operation, copy, placement, now)
         self._pending.succeeded(operation)
         context = encode_context(operation.context, operation.key)
         return [answer(operation.origin, Done(operation.request, context, operation.changed))]
 
-    def _write_over(self, operation: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Once more, as a new dot, over what the first W were found to hold beyond it."""
+    def _write_over(self, operation: Write, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
+        """Write the value again under a new dot, replacing the versions that the first W replicas reported."""
         unknown = OutcomeUnknown(operation.request, operation.needed, operation.got)
-        copy = self._replica.load(operation.key)
         self._pending.drop(operation)
         operation.answered = False
         operation.rewritten = operation.unsure = True
         operation.forget_answers()
-        if self._choose(operation, placement) is not None:
+        if operation.is_too_late_to_rewrite(now.monotonic_ms) or self._choose(operation, placement) is not None:
             return [answer(operation.origin, unknown)]
-        encoded = self._mint(operation, copy, join(operation.clock, operation.beyond))
+        written = operation.clock
+        if operation.again:  # The clock also covers the later values that the retry has kept.
+            attempts = (each.dot for each in copy.record.siblings if each.request == operation.request)
+            written = with_dots(NOTHING_SEEN, attempts)
+        encoded = self._mint(operation, copy, join(written, operation.beyond))
         return self.send(operation, encoded, placement, now)
 
     def _give_up(self, operation: Write) -> list[Effect]:

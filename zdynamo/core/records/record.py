@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from zdynamo.errors import Malformed
 from zdynamo.protocol.cluster import Dot
+from zdynamo.protocol.peer import SiblingSummary
 
 
 class Sibling(Struct, array_like=True, frozen=True):
@@ -158,7 +159,7 @@ def write(record: Record, seen: Clock, sibling: Sibling) -> Record:
     return Record(raised, tuple(sorted((*kept, written), key=_by_dot)) if kept else (written,))
 
 
-def carrying(sibling: Sibling, covered: Iterable[Sibling]) -> Sibling:
+def carrying(sibling: Sibling, covered: Iterable[Sibling | SiblingSummary]) -> Sibling:
     """The sibling, remembering what those that it covers remember.
 
     An attempt whose coordinator died at once may come to light when that node is back, long after another attempt has

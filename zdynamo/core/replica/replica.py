@@ -23,7 +23,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.timers import Timer
 from zdynamo.errors import Malformed
-from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored
+from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored, SiblingSummary
 
 UNBORN = bytes(BIRTH_BYTES)
 
@@ -195,7 +195,9 @@ class Replica:
         beyond = [sibling for sibling in merged.siblings if not covers(record.clock, sibling.dot)]
         if not beyond or any(is_later(held, new) for held in beyond for new in record.siblings):
             return ReplicaStored(request)
-        return ReplicaStored(request, merged.clock.entries, any(self.clock.is_future(held.time) for held in beyond))
+        has_future = any(self.clock.is_future(held.time) for held in beyond)
+        siblings = tuple(SiblingSummary(each.dot, each.time, each.request, each.gone) for each in merged.siblings)
+        return ReplicaStored(request, merged.clock.entries, has_future, siblings)
 
     def take_back(self, key: bytes, stored: bytes) -> None:
         """Stage the merge of a copy that was in quarantine, as it was stored."""
