@@ -95,13 +95,18 @@ def test_a_returning_node_receives_a_future_timestamp(limits):
 
 
 @pytest.mark.parametrize("coordinator", ["a", "c"], ids=["has-it", "missed-it"])
-@pytest.mark.parametrize("kind", ["blind", "retried", "stale-context"])
+@pytest.mark.parametrize("kind", ["blind", "retried", "retried-by-another-client", "stale-context"])
 def test_a_new_lww_write_wins_over_a_future_timestamp(coordinator, kind):
     simulation = all_ahead(conflict="lww", limits=NO_ANTI_ENTROPY)
     stale = put(simulation, "a", b"k", b"first", w=3).context
     put_missed_by_c(simulation)
     correct_clocks(simulation)
-    fields = {"blind": {}, "retried": {"attempt": 2}, "stale-context": {"context": stale}}[kind]
+    fields = {
+        "blind": {},
+        "retried": {"attempt": 2},
+        "retried-by-another-client": {"attempt": 2, "request": bytes(16), "started_at_ms": simulation.now("a").wall_ms},
+        "stale-context": {"context": stale},
+    }[kind]
 
     put(simulation, coordinator, b"k", b"new", **fields)
 

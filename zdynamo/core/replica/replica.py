@@ -12,7 +12,17 @@ from msgspec import Struct
 from zdynamo.core.records.buckets import Buckets
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.hybrid_clock import TIME_MAX, HybridClock
-from zdynamo.core.records.record import EMPTY, Record, covers, decode_record, digest_of, encode_record, is_later, merge
+from zdynamo.core.records.record import (
+    EMPTY,
+    Record,
+    covers,
+    decode_record,
+    digest_of,
+    encode_record,
+    is_later,
+    last_written,
+    merge,
+)
 from zdynamo.core.replica.hash_tree import TreeBuilder
 from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.partitions import Partitions
@@ -193,9 +203,11 @@ class Replica:
     def _acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
         """Acknowledge a record, and report local siblings that it does not cover but that its writer may overwrite."""
         beyond = [sibling for sibling in merged.siblings if not covers(record.clock, sibling.dot)]
-        if not beyond or any(is_later(held, new) for held in beyond for new in record.siblings):
-            return ReplicaStored(request)
         has_future = any(self.clock.is_future(held.time) for held in beyond)
+        # A retry also carries older siblings. They must not keep it from overwriting a future timestamp.
+        written = (last_written(record),) if has_future else record.siblings
+        if not beyond or any(is_later(held, new) for held in beyond for new in written):
+            return ReplicaStored(request)
         siblings = tuple(SiblingSummary(each.dot, each.time, each.request, each.gone) for each in merged.siblings)
         return ReplicaStored(request, merged.clock.entries, has_future, siblings)
 
