@@ -64,6 +64,7 @@ ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
     "anti_entropy": KEPT | {"throttle", "replica"},
     "reaping": KEPT | {"replica"},
     "recovery": KEPT | {"throttle", "replica", "coordinator"},
+    "clock_monitor": {"events", "records", "ring"},
     "checkpoints": {"events", "ring", "timers", "store", "replica"},
     "handshakes": {"events", "ring", "credibility"},
     "upgrades": {"events", "ring", "handshakes"},
@@ -72,7 +73,8 @@ ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
     "node": KEPT
     | {"settings", "store", "throttle", "peer_timeouts", "request_statistics", "replica", "coordinator", "handoff"}
     | {"upgrades"}
-    | {"fence", "anti_entropy", "reaping", "recovery", "checkpoints", "handshakes", "wishes", "describe"},
+    | {"fence", "anti_entropy", "reaping", "recovery", "checkpoints", "handshakes", "wishes", "describe"}
+    | {"clock_monitor"},
     "turn": {"events", "store", "handshakes", "node"},
 }
 PURE_CLIENT = {"calls", "core", "driver", "events", "outcomes", "requests", "routes"}

@@ -34,7 +34,15 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} requests a second end without a quorum"
-          action: See who is down, and whether clocks are wrong (record.refused in the logs).
+          action: Run zdynamo status to see which members are down.
+
+      - alert: ZdynamoClockWrong
+        expr: zdynamo_clock_state{state=~"skewed|holdover|disputed"} > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the clock of {{ $labels.instance }} disagrees with its peers ({{ $labels.state }})"
+          action: Check NTP. A skewed node coordinates no requests until its clock is corrected.
 
       - alert: ZdynamoOverloaded
         expr: sum by (instance) (rate(zdynamo_requests_total{outcome="overloaded"}[5m])) > 1
@@ -65,7 +73,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has differed from another owner for {{ $value | humanizeDuration }}"
-          action: See whether a clock is wrong or a disk is full.
+          action: Check whether a disk is full.
 
       - alert: ZdynamoHintsStay
         expr: max by (instance, target_name) (zdynamo_hints_held_seconds) > 3600
@@ -95,7 +103,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} sees records refused"
-          action: Set the clocks (NTP); record.refused in the log gives the reason.
+          action: Check for a full disk; otherwise record.refused in the log has the reason.
 
       - alert: ZdynamoLoopBusy
         expr: rate(zdynamo_loop_turn_seconds_sum[5m]) > 0.9

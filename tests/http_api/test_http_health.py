@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, answers, layout_changing, layout_owned_by, request_id, view
 
-from zdynamo.http.health import readiness_problems
+from zdynamo.http.health import clock_problems, readiness_problems
 from zdynamo.protocol.client import DescribeCluster, DescribeNode, NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberState
 from zdynamo.protocol.local import View
@@ -36,6 +36,17 @@ def test_once_enough_have_joined_a_member_that_is_removed_takes_no_other_out_of_
     later = view(min_members=4, layout=layout_owned_by(*["abc"] * PARTITIONS, number=2))
 
     assert readiness_problems(*described(later)) == []
+
+
+def test_a_node_whose_clock_disagrees_with_its_peers_is_not_ready() -> None:
+    node = LoneNode()
+    node.confirm_clock()
+    before = clock_problems(node.describes())
+
+    node.wall_ms -= 5_000
+
+    assert before == []
+    assert clock_problems(node.describes()) == ["this node's clock differs from its peers by 5.0 s: check NTP"]
 
 
 def test_a_node_that_may_lack_records_is_not_ready() -> None:

@@ -134,3 +134,12 @@ def test_so_much_is_remembered_and_then_all_is_looked_at_anew() -> None:
 
     assert all(may)
     assert len(gate._allowed) == 2
+
+
+@pytest.mark.parametrize("until_s", [NOW_S - 60, NOW_S + 60])
+def test_a_token_with_an_expiry_is_retried_until_the_node_knows_the_time(until_s: int) -> None:
+    expiring, permanent = (replace(REQUESTS[DescribeNode], token=shown(token(until_s=each))) for each in (until_s, 0))
+
+    served, (refusal,) = Gate((KEY,), ()).judge([expiring, permanent], NOW_S, is_time_known=False)
+
+    assert (served, refusal.retry, refusal.denied) == ([permanent], True, "")

@@ -128,6 +128,12 @@ PANELS: dict[str, tuple[Panel, ...]] = {
             ),
         ),
     ),
+    "Clocks": (
+        Panel(
+            "Clock offset", "Beyond limits.clock_skew_ms, a node stops coordinating requests.", "s",
+            ((f"zdynamo_clock_offset_seconds{{{NODE}}}", "{{instance}}"),),
+        ),
+    ),
     "Node": (
         Panel(
             "Process loop", "Share of its time that it is at work; and how long a turn takes.", "percentunit",

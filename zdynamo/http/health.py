@@ -27,6 +27,14 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
     return problems
 
 
+def clock_problems(description: NodeDescription) -> list[str]:
+    """Return the reason, if any, why the node's clock prevents it from coordinating requests."""
+    counters = description.counters
+    if counters.get("clock.skewed"):
+        return [f"this node's clock differs from its peers by {counters['clock.offset_ms'] / 1000:.1f} s: check NTP"]
+    return ["this node has not yet compared its clock with its peers"] if counters.get("clock.measuring") else []
+
+
 def short_of_quorum(topology: Topology, needed: int) -> int:
     """Partitions of which fewer owners are reached than are needed, as far as there are owners."""
     reached = {member.record.id for member in topology.members if member.state in REACHED}

@@ -6,7 +6,7 @@ from starlette.responses import Response
 from zdynamo.client.outcomes import DeadlinePassed, NoNodeReached
 from zdynamo.client.requests import UNSENT
 from zdynamo.errors import RequestError
-from zdynamo.http.health import readiness_problems
+from zdynamo.http.health import clock_problems, readiness_problems
 from zdynamo.http.metrics import CONTENT_TYPE, exposition
 from zdynamo.http.operation import Answer, operation
 from zdynamo.http.problems import Problem
@@ -60,9 +60,12 @@ async def alive(request: Request) -> Response:
     is_open=True,
 )
 async def ready(request: Request) -> Response:
-    """Whether the node has joined, has its data and reaches enough members for R and W."""
+    """Whether the node has joined, has its data and a correct clock, and reaches enough members for R and W."""
     try:
-        problems = readiness_problems(*await _described(request))
+        topology, description = await _described(request)
+        problems = readiness_problems(topology, description)
+        if request.state.node:  # A gateway routes around a node with a wrong clock.
+            problems += clock_problems(description)
     except RequestError:
         problems = ["the node has not joined a cluster, or does not answer"]
     if problems:

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 from typing import Literal
 
+from zdynamo.core.clock_monitor import MEASURING
 from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.client import (
     ChangeMember,
@@ -53,19 +54,25 @@ class Gate:
         self._revoked = frozenset(revoked)
         self._allowed: dict[tuple[bytes, type, str], int] = {}  # what was, by token, kind and bucket, and until when
 
-    def judge(self, requests: Iterable[ClientRequest], now_s: int) -> tuple[list[ClientRequest], list[Refused]]:
-        """Those that may be served, and the answers to the others. `now_s`: seconds since 1970."""
+    def judge(
+        self, requests: Iterable[ClientRequest], now_s: int, *, is_time_known: bool = True
+    ) -> tuple[list[ClientRequest], list[Refused]]:
+        """Return the authorized requests, and refusals for the others.
+
+        `now_s` is in seconds since 1970. Until the time is known, a token with an expiry gets a retryable refusal.
+        """
         allowed: list[ClientRequest] = []
         refused: list[Refused] = []
+        known_s = now_s if is_time_known else None
         for request in requests:
             asked = request.token, type(request), getattr(request, "bucket", "")
-            if self._allowed.get(asked, 0) > now_s or (refusal := self._refusal(request, now_s)) is None:
+            if self._allowed.get(asked, 0) > now_s or (refusal := self._refusal(request, known_s)) is None:
                 allowed.append(request)
             else:
                 refused.append(refusal)
         return allowed, refused
 
-    def _refusal(self, request: ClientRequest, now_s: int) -> Refused | None:
+    def _refusal(self, request: ClientRequest, now_s: int | None) -> Refused | None:
         token = request.token
         if self._open and not token:
             return None
@@ -75,7 +82,9 @@ class Gate:
             return Refused(request.request, reason, denied="token")
         if grant.name in self._revoked:
             return Refused(request.request, f"the token {grant.name} has been revoked", denied="token")
-        if 0 < grant.until_s <= now_s:
+        if now_s is None and grant.until_s:
+            return Refused(request.request, MEASURING, retry=True)
+        if now_s is not None and 0 < grant.until_s <= now_s:
             return Refused(request.request, f"the token {grant.name} has expired", denied="token")
         if against := _against(grant, request):
             return Refused(request.request, f"the token {grant.name} {against}", denied="rights")

@@ -218,8 +218,9 @@ class Processor:
         self._log.seldom("warning", "message.unknown", {"sender": sender_id, "messages": len(unknown)})
 
     def _allowed(self, gate: Gate, client: bytes, requests: list[ClientRequest]) -> list[ClientRequest]:
-        """Those that the client may make; the others are answered at once."""
-        allowed, refused = gate.judge(requests, now().wall_ms // 1_000)
+        """Return the authorized requests, and refuse the others immediately. Tokens expire by the agreed time."""
+        clock = self._node.clock_monitor
+        allowed, refused = gate.judge(requests, clock.wall_ms(now()) // 1_000, is_time_known=clock.state != "measuring")
         if refused:
             self._node.counters["requests.denied"] += len(refused)
             fields: dict[str, object] = {"client": client.hex(), "reason": refused[-1].reason}
