@@ -267,9 +267,7 @@ def test_a_dead_member_is_replaced_at_another_address_and_its_old_machine_ends()
 
     assert simulation.nodes["d"].view.layout == before  # type: ignore[union-attr]
     assert all(held_values(simulation, "d", b"%d" % number) == {b"value"} for number in range(50))
-    assert old.failed == (
-        "a node with the same id is alive at d:client: was the data folder copied, or this node replaced?"
-    )
+    assert old.failed.startswith("this node was replaced by d at d:client")
 
 
 def test_a_lost_store_is_not_forgotten_when_the_node_dies_again_at_once() -> None:

@@ -1,5 +1,6 @@
 """Which records of members are believed, whoever brings them."""
 
+from zdynamo.core.epochs import epoch_of, starts_of
 from zdynamo.protocol.cluster import MemberRecord
 
 NUMBER_MAX = 2**53  # of versions and generations, which their owner must be able to raise, and of times
@@ -8,7 +9,7 @@ WEIGHT_MAX = 1_000
 
 
 def is_credible(record: MemberRecord, known: MemberRecord | None) -> bool:
-    """Whether its owner can have said that: numbers rise by one at a time, and must leave room for the next."""
+    """Return True if the numbers of a record are in range, and not implausibly far ahead of the known record."""
     version, generation = (known.version, known.generation) if known else (0, 0)
     return (
         0 < record.version < NUMBER_MAX
@@ -16,5 +17,6 @@ def is_credible(record: MemberRecord, known: MemberRecord | None) -> bool:
         and 0 <= record.started_ms < NUMBER_MAX
         and 0 < record.weight <= WEIGHT_MAX
         and record.version <= version + LEAP_MAX
-        and record.generation <= generation + LEAP_MAX
+        and 0 < starts_of(record.generation) <= starts_of(generation) + LEAP_MAX
+        and epoch_of(record.generation) <= epoch_of(generation) + LEAP_MAX
     )

@@ -7,6 +7,7 @@ process, drops it and says Hello; who is of another cluster, or speaks no common
 from dataclasses import dataclass
 
 from zdynamo.core.credibility import is_credible
+from zdynamo.core.epochs import is_replaced
 from zdynamo.core.events import Effect, News, Noted, Now, Send, SendStranger
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
@@ -25,6 +26,7 @@ from zdynamo.protocol.peer import (
 
 HELLO_EVERY_MS = 100  # to one peer that does not know us
 REFUSAL_EVERY_MS = 5_000  # to one stranger, and in the log
+FENCED = "the node was removed from the cluster or replaced"
 CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
 HANDSHAKES_MAX = 4096  # remembered; beyond, the Hello of one who is no member yet is forgotten
 REFUSED_MAX = 256  # strangers remembered; beyond, the oldest may be told again
@@ -78,6 +80,8 @@ class Handshakes:
             if peer != placement.me:
                 handshake, generation = self._by_peer.setdefault(peer, Handshake()), member.record.generation
                 handshake.latest = max(handshake.latest, generation)
+                if is_replaced(handshake.heard, by=generation):
+                    handshake.heard = 0
                 if handshake.highest_level < placement.view.level.prepared:
                     handshake.heard = 0  # The peer runs an older release, so its next Hello is refused.
                 if handshake.connected < generation or handshake.greeted < handshake.latest:
@@ -115,7 +119,18 @@ class Handshakes:
             and frame.to == me.id
         ):
             return frame.messages, []
+        return self._accept_without_handshake(frame, placement, now_ms)
+
+    def _accept_without_handshake(
+        self, frame: Frame, placement: Placement, now_ms: int
+    ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
+        """Accept a frame only if it contains a valid Hello and its sender is not fenced."""
+        sender, handshake = frame.sender, self._by_peer.get(frame.sender)
         hello = next((message for message in frame.messages if isinstance(message, Hello)), None)
+        if sender in placement.view.removed or is_replaced(frame.sender_generation, by=self.generation_of(sender)):
+            return (), self._refuse(frame, hello, FENCED, now_ms) if hello else []
+        if frame.messages == (Refusal(FENCED),):
+            return (), [News(frame.cluster, sender, Refusal(FENCED))]
         if hello is not None:
             if problem := _mismatch(hello, placement):
                 return (), self._refuse(frame, hello, problem, now_ms)

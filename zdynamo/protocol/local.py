@@ -7,7 +7,7 @@ from msgspec import Struct
 from zdynamo.protocol.cluster import Constants, Layout, MemberRecord, MemberView, NodeId
 from zdynamo.protocol.layouts import AgreementMessage, LayoutTold, MemberWish
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
-from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Pong, Table
+from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Pong, Refusal, Table
 
 
 class View(Struct, array_like=True, frozen=True):
@@ -52,6 +52,7 @@ MembershipMessage = (
     Hello
     | Pong
     | Table
+    | Refusal
     | IndirectPing
     | IndirectPong
     | PathLost

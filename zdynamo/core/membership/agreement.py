@@ -161,6 +161,7 @@ class Agreement:
         cluster = self._cluster
         cluster.votes_forgotten_to = min(cluster.votes_forgotten_to, number + 1)
         cluster.vote = SavedVote(max(promised, cluster.vote.promised), voted, layout, recalled=number)
+        cluster.is_rejoining = False  # Enough peers have accepted this node's epoch.
         self._proposal = None
         return [Persist(cluster.saved)]
 

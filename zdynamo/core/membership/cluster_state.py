@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from zdynamo.core.credibility import LEAP_MAX, is_credible
+from zdynamo.core.epochs import EPOCH_LEVEL, GENERATIONS_PER_EPOCH, is_replaced
 from zdynamo.core.events import Noted, Now, Randomness
 from zdynamo.core.membership.events import Profile, SavedMembership, SavedVote
 from zdynamo.core.membership.member_table import MemberTable
@@ -26,6 +27,9 @@ class ClusterState:
         self.vote = saved.vote  # this and the next belong to `Agreement`
         self.votes_forgotten_to = saved.votes_forgotten_to
         self.level = saved.level
+        self.fenced = saved.fenced
+        self.is_rejoining = saved.is_rejoining
+        self._replaces = profile.replaces
         self._bootstrap_level = profile.bootstrap_level
         me = saved.node or random_id(random)
         known = self.table.get(me)
@@ -39,7 +43,7 @@ class ClusterState:
     def saved(self) -> SavedMembership:
         return SavedMembership(
             self.me.id, self.id, self.me.generation, self.constants, self.table.records, self.layout, self.took_over,
-            self.old_copy, self.vote, self.votes_forgotten_to, self.level,
+            self.old_copy, self.vote, self.votes_forgotten_to, self.level, self.fenced, self.is_rejoining,
         )  # fmt: skip
 
     @property
@@ -74,7 +78,7 @@ class ClusterState:
         self.level = FeatureLevel()
 
     def join(self, topology: Topology, replaced: MemberRecord | None) -> None:
-        """`replaced`: the member whose place this node takes, without its data."""
+        """Join a cluster. If `replaced` is given, take over the ID of that member, without its data."""
         self.id, self.constants = topology.cluster, topology.constants
         self.layout, self.level = topology.layout, topology.level
         self.table.merge(member.record for member in topology.members)
@@ -85,6 +89,19 @@ class ClusterState:
                 self.me, id=replaced.id, version=replaced.version, generation=replaced.generation + 1,
                 status=replaced.status,
             )  # fmt: skip
+            if self._replaces:
+                self._supersede(replaced)
+
+    def _supersede(self, replaced: MemberRecord) -> None:
+        """Fence the replaced node. Level 1 has no epochs, so there this process only wins an `IdConflict` with it."""
+        if self.level.active >= EPOCH_LEVEL:
+            self.me = replace(self.me, generation=self.me.generation + GENERATIONS_PER_EPOCH)
+        else:
+            self.me = replace(self.me, started_ms=max(0, min(self.me.started_ms, replaced.started_ms - 1)))
+
+    def is_replaced_by(self, claim: MemberRecord) -> bool:
+        """Return True if a record with this node's ID belongs to its replacement."""
+        return is_replaced(self.me.generation, by=claim.generation) and not self.is_rejoining
 
     def take_layout(self, layout: Layout | None) -> bool:
         """Whether it is a later one. What was said about it is over."""
@@ -107,8 +124,10 @@ class ClusterState:
         return changed
 
     def contradicts(self, claim: MemberRecord) -> bool:
-        """Whether a record of this node, as others tell it, is news: only this node raises its version."""
+        """Return True if peers might prefer `claim` to this node's own record."""
         me = self.me
+        if is_replaced(claim.generation, by=me.generation):
+            return False
         later_start = claim.process_id != me.process_id and claim.generation >= me.generation
         return claim != me and is_credible(claim, me) and (claim.version >= me.version or later_start)
 

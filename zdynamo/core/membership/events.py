@@ -52,6 +52,8 @@ class SavedMembership(Struct, frozen=True):
     vote: SavedVote = SavedVote()
     votes_forgotten_to: int = 0  # on layouts up to this number it may have voted, and not know it any more
     level: FeatureLevel = FeatureLevel()
+    fenced: str = ""  # If not empty, the reason why this data directory must never serve again.
+    is_rejoining: bool = False  # An operator restored this directory, so it may adopt a later replacement epoch.
 
     def may_wait_since(self, before: "SavedMembership") -> bool:
         """Whether all that is new is what members will tell again, or a vote that nobody has heard of yet."""

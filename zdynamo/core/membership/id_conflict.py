@@ -1,6 +1,7 @@
-"""Does another process use this node's id? Its data folder was copied, or an old one was started beside the new.
+"""Detects a second process that runs on a copy of this node's data directory.
 
-Nobody ends for what others say: the other process is asked itself.
+Copies share a replacement epoch (see `core/epochs.py`), so the process that started later stops. It stops only after
+the other process has responded directly, never because of gossip alone.
 """
 
 from zdynamo.core.membership.events import AskSeed

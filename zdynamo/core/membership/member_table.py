@@ -6,6 +6,7 @@ import msgspec
 import xxhash
 
 from zdynamo.core.credibility import is_credible
+from zdynamo.core.epochs import epoch_of, is_replaced
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 
 MEMBERS_MAX = 1_000  # beyond, nobody new is taken in
@@ -51,6 +52,11 @@ class MemberTable:
     def get(self, node: NodeId) -> MemberRecord | None:
         return self._by_id.get(node)
 
+    def is_fenced(self, record: MemberRecord) -> bool:
+        """Return True if the record belongs to a node that was removed or replaced."""
+        known = self._by_id.get(record.id, record)
+        return known.status == "removed" or is_replaced(record.generation, by=known.generation)
+
     def may_be_old_copy(self, node: NodeId) -> bool:
         """Whether the node's process may go on from an old copy of its folder, and has to hear of its later start."""
         return node in self._outrun
@@ -81,14 +87,18 @@ class MemberTable:
         self.records = tuple(self._by_id[node] for node in sorted(self._by_id))
         self.members = tuple(record for record in self.records if record.status != "removed")
         self.removed = tuple(record.id for record in self.records if record.status == "removed")
-        self.digest = xxhash.xxh3_64_intdigest(msgspec.msgpack.encode([_rank(record) for record in self.records]))
+        self.digest = xxhash.xxh3_64_intdigest(msgspec.msgpack.encode([_summary(record) for record in self.records]))
 
 
-def _rank(record: MemberRecord) -> tuple[bool, int, int, int, str, str]:
-    """A total order of the records of one id; removal is for ever.
+def _rank(record: MemberRecord) -> tuple[object, ...]:
+    """Return a sort key for the records of one member. Removal outranks any epoch, and an epoch any version."""
+    return record.status == "removed", epoch_of(record.generation), _summary(record)
 
-    Of two processes that say the same version the earlier is believed: the later hears of it, and that its data folder
-    is an old copy.
+
+def _summary(record: MemberRecord) -> tuple[bool, int, int, int, str, str]:
+    """Return the fields that order records within an epoch. The table digest covers them, so they must not change.
+
+    If two processes announce the same version, the earlier one wins, and the later one learns that it is a stale copy.
     """
     removed, started_ms = record.status == "removed", record.started_ms
     return removed, record.version, record.generation, -started_ms, record.process_id, record.id

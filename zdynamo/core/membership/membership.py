@@ -26,6 +26,7 @@ from zdynamo.core.membership.events import (
     StopNode,
 )
 from zdynamo.core.membership.failure_detector import FailureDetector, Findings
+from zdynamo.core.membership.fencing import removed_reason, replaced_reason
 from zdynamo.core.membership.gossiper import Gossiper
 from zdynamo.core.membership.id_conflict import IdConflict
 from zdynamo.core.membership.level_upgrade import LevelUpgrade
@@ -38,7 +39,7 @@ from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
 from zdynamo.protocol.layouts import BidHeard, LayoutBid, LayoutTold, LayoutVote, LayoutVoted, MemberWish
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.local import LayoutOutdated, PathLost, PrepareLevel, View
-from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Ping, Pong, Table
+from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Ping, Pong, Refusal, Table
 
 JOINING_MS = 50  # between two ticks while there is no cluster
 LOOK_MS = 250  # between two ticks at most: a node that stood still notices all but so much of it
@@ -74,11 +75,11 @@ class Membership:
         self._exchange_due_ms = now.monotonic_ms + timing.exchange_ms
 
     def start(self, now: Now) -> list[MembershipEffect]:
-        """A node that has been a member goes on where it was; another looks for a cluster."""
+        """Resume the saved membership, unless the node has none or is fenced."""
         cluster = self.cluster
         if not cluster.id:
             return [Persist(cluster.saved)]
-        if problem := self._discovery.mismatch(cluster.constants):
+        if problem := cluster.fenced or self._discovery.mismatch(cluster.constants):
             return [StopNode(problem)]
         return self._publish_me(now.monotonic_ms) + [self._ask(seed) for seed in self._discovery.seeds]
 
@@ -133,10 +134,8 @@ class Membership:
             if cluster.id and not answer.retry:
                 return [Noted("cluster.refused", fields, "warning")]
             return [Noted("seed.refused", fields, "warning")]
-        if answer.cluster == cluster.id and cluster.me.id in answer.removed:
-            return [_removed(cluster.me)]
         if answer.cluster == cluster.id:
-            return self._merge([member.record for member in answer.members], answer.layout, now_ms)
+            return self._merge_topology(answer, now_ms)
         if not self._discovery.may_join(answer, cluster.id):
             reason = f"no seed of this node belongs to cluster {answer.cluster}"
             return [Noted("cluster.refused", {"seed": address, "reason": reason}, "warning")]
@@ -149,6 +148,24 @@ class Membership:
             self._discovery.begin_again(address)
         decided = self._discovery.decide(answer, now_ms)
         return self._join(address, decided, now_ms) if isinstance(decided, Join) else decided
+
+    def _merge_topology(self, topology: Topology, now_ms: int) -> list[MembershipEffect]:
+        """Merge a topology of this node's cluster, unless a fenced node reported it."""
+        records = [member.record for member in topology.members]
+        if any(self.cluster.table.is_fenced(record) for record in records if record.id == topology.answered_by):
+            return []
+        if self.cluster.me.id in topology.removed:
+            return self._stop_as_removed()
+        return self._merge(records, topology.layout, now_ms)
+
+    def _stop_as_removed(self) -> list[MembershipEffect]:
+        if self.cluster.me.status == "leaving":
+            return [StopNode("this node has left the cluster", has_left=True)]
+        return self._stop_permanently(removed_reason(self.cluster.me))
+
+    def _stop_permanently(self, reason: str) -> list[MembershipEffect]:
+        self.cluster.fenced = reason
+        return [Persist(self.cluster.saved), StopNode(reason)]
 
     def _join(self, address: str, join: Join, now_ms: int) -> list[MembershipEffect]:
         cluster, topology = self.cluster, join.topology
@@ -182,7 +199,7 @@ class Membership:
         if not cluster.id or message.cluster != cluster.id or message.id == cluster.me.id:
             return []
         if isinstance(message, Rumor):
-            return self._merge(message.members, message.layout, now_ms)
+            return [] if message.id in cluster.table.removed else self._merge(message.members, message.layout, now_ms)
         record = cluster.table.get(message.id)
         return self._heartbeat(message, record, now_ms) if record and message.id in self.detector else []
 
@@ -210,6 +227,8 @@ class Membership:
                 return self._adopt_level(message.level, now_ms) + self._merge([message.member], None, now_ms)
             case PrepareLevel(level) if mine:
                 return self._adopt_level(FeatureLevel(prepared=level), now_ms)
+            case Refusal() if record := self.cluster.table.get(sender):
+                return [self._ask(record.addresses.client)]  # The topology shows whether this node is fenced.
             case Table():
                 return self._table(sender, message, now_ms)
             case MemberWish(member, status):
@@ -276,12 +295,14 @@ class Membership:
         return effects
 
     def _heard_of_myself(self, claim: MemberRecord, now_ms: int) -> list[MembershipEffect]:
-        """It comes from an earlier process of this node, or from one that has the same id, or from nobody."""
+        """Handle a record with this node's ID: stop if it fences this node, and refute it if it is wrong."""
         cluster = self.cluster
         if claim.status == "removed" and is_credible(claim, cluster.me):
-            return [_removed(cluster.me)]
+            return self._stop_as_removed()
         if not cluster.contradicts(claim):
             return []
+        if cluster.is_replaced_by(claim):
+            return self._stop_permanently(replaced_reason(claim))
         if claim.process_id != cluster.me.process_id:
             asked = self._id_conflict.sighted(claim, cluster.me, now_ms)
             if asked is not None:
@@ -343,7 +364,7 @@ class Membership:
             assert self.cluster.layout is not None
             table = Table(tuple(gone), self.cluster.layout, answer=False)
             return told + [Send(each.id, table) for each in self.cluster.others]
-        return [_removed(self.cluster.me)] if now_ms >= self._leaves_at_ms else []
+        return self._stop_as_removed() if now_ms >= self._leaves_at_ms else []
 
     def _listens(self, now_ms: int) -> bool:
         """Whether a node that goes on from its data folder may be a copy from when nobody else owned anything."""
@@ -387,13 +408,3 @@ class Membership:
 
     def _among_members(self, nodes: set[NodeId]) -> tuple[NodeId, ...]:
         return tuple(record.id for record in self.cluster.table.members if record.id in nodes)
-
-
-def _removed(me: MemberRecord) -> StopNode:
-    """Others say that this node is no member any more, and they are right: that is for ever."""
-    if me.status == "leaving":
-        return StopNode("this node has left the cluster", has_left=True)
-    return StopNode(
-        f"this node was removed from the cluster (zdynamo remove {me.name}): to have it back, start it with an empty "
-        "data folder, and it joins as a new one"
-    )

@@ -30,6 +30,7 @@ class BackedUpCluster(Struct, frozen=True):
         return SavedMembership(
             node.id, cluster, node.generation, self.constants, self.members, self.layout,
             votes_forgotten_to=NUMBER_MAX if cluster == self.id else 0, level=self.level,
+            is_rejoining=cluster == self.id,
         )  # fmt: skip
 
     def is_current(self, topology: Topology) -> bool:

@@ -1,0 +1,21 @@
+"""The messages with which a removed or replaced node stops. The node persists its message and never starts again."""
+
+from zdynamo.protocol.cluster import MemberRecord
+
+REPLACED = "this node was replaced"
+
+
+def removed_reason(me: MemberRecord) -> str:
+    """Return the message of a node that an operator has removed."""
+    return (
+        f"this node was removed from the cluster (zdynamo remove {me.name}): to have it back, start it with an empty "
+        "data folder, and it joins as a new one"
+    )
+
+
+def replaced_reason(replacement: MemberRecord) -> str:
+    """Return the message of a node whose member ID now belongs to `replacement`."""
+    return (
+        f"{REPLACED} by {replacement.name} at {replacement.addresses.client}: to use this machine again, start it "
+        "with an empty data directory"
+    )
