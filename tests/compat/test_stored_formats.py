@@ -26,7 +26,8 @@ from zdynamo.server.data_folder import DataFolder
 # Released fields never change. Before appending one, check that a rollback may safely erase it.
 STORED_FIELDS = {
     SavedMembership: (
-        "node cluster generation constants records layout took_over old_copy vote votes_forgotten_to level"
+        "node cluster generation constants records layout took_over old_copy vote votes_forgotten_to level "
+        "fenced is_rejoining"
     ),
     SavedVote: "promised voted layout recalled",
     Ballot: "attempt process_id",

@@ -9,6 +9,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.network import OneWayLink, between
+from zdynamo.simulation.replacement_faults import replaced_node_wakes
 
 REJOINS = 0.5  # how often an old copy is restored as by `zdynamo restore --rejoin`, and not as a folder
 MEMBERS_MAX = 10  # nodes that have joined, at most
@@ -368,6 +369,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "leave": _leave,
     "remove": _remove,
     "replace": _replace,
+    "replaced-wakes": replaced_node_wakes,
     "reweigh": _reweigh,
     "loss": partial(_disturb, setting="loss", values=(0.01, 0.05, 0.2), what="{:.0%} of messages"),
     "duplicate": partial(_disturb, setting="duplication", values=(0.05, 0.2, 0.5), what="{:.0%} of messages"),
