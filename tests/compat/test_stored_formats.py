@@ -29,7 +29,7 @@ STORED_FIELDS = {
         "node cluster generation constants records layout took_over old_copy vote votes_forgotten_to level "
         "fenced is_rejoining"
     ),
-    SavedVote: "promised voted layout recalled",
+    SavedVote: "promised voted layout recalled recalls",
     Ballot: "attempt process_id",
     FeatureLevel: "active prepared",
     Constants: "partitions n hash_version min_members",

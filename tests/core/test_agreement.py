@@ -4,17 +4,19 @@ from collections.abc import Callable
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import PARTITIONS, WALL_MS, layout_of, member
 
+from zdynamo.core.epochs import GENERATIONS_PER_EPOCH
 from zdynamo.core.events import Now, Send
 from zdynamo.core.membership.agreement import RECALL_MS, Agreement
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, Profile, SavedMembership
-from zdynamo.core.ring.layout import signed_layout
+from zdynamo.core.ring.layout import NUMBER_MAX, signed_layout
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Constants, Layout, MemberView, NodeId
-from zdynamo.protocol.layouts import AgreementMessage, Ballot, LayoutBid, LayoutVote, LayoutVoted
+from zdynamo.protocol.layouts import AgreementMessage, Ballot, LayoutBid, LayoutVote
 from zdynamo.protocol.peer import Table
 
 CONSTANTS = Constants(PARTITIONS, 3, HASH_VERSION, 1)
@@ -213,7 +215,7 @@ def test_a_vote_that_is_refused_is_not_taken_for_one_about_a_later_proposal() ->
 
     effects = a.hears("b", LayoutVote(Ballot(1, process), signed_layout(2, "rest", LAYOUT.members, LAYOUT.places)))
 
-    assert Send("b", LayoutVoted(2, Ballot(2, process))) not in effects
+    assert effects == []
 
 
 def test_owners_agree_after_two_of_three_have_lost_their_disks_one_after_the_other() -> None:
@@ -227,3 +229,50 @@ def test_owners_agree_after_two_of_three_have_lost_their_disks_one_after_the_oth
     voters.talk("abc")
 
     assert {voters.number(name) for name in "abc"} == {2}
+
+
+def talk_without_gossip(voters, *groups):
+    """Deliver only Paxos messages, in order, within each group in turn."""
+    for names in groups:
+        while mail := next((each for each in voters.on_the_way if {*each[:2]} <= {*names}), None):
+            voters.on_the_way.remove(mail)
+            if not isinstance(mail[2], Table):
+                voters.hears(mail[1], mail[0], mail[2])
+
+
+@pytest.mark.parametrize("forgets", [Voters.lose_disk, Voters.restore])
+def test_a_promise_that_was_lost_with_a_disk_does_not_count(forgets):
+    voters = Voters("abcde", 1)
+    voters.talk("abcde")
+    for _ in range(5):  # The other voters never see these ballots, so theirs stay lower.
+        voters.on_the_way.clear()
+        voters.propose("a")
+    voters.talk("ab")
+    forgets(voters, "b")
+    voters.talk("bcde")
+    voters.talk("bcde")
+
+    voters.propose("d")
+    talk_without_gossip(voters, "bde", "ac", "ace")
+
+    assert voters.number("a") == voters.number("d") == 2
+    assert len(voters.decided[2]) == 1
+
+
+def test_a_replaced_voter_that_still_runs_does_not_count():
+    voters = Voters("abcde", 1)
+    voters.talk("abcde")
+    old = voters.clusters["b"], voters.agreements["b"]
+    voters.start(
+        "b", replace(voters.kept["b"][-1], generation=GENERATIONS_PER_EPOCH + 2, votes_forgotten_to=NUMBER_MAX)
+    )
+    voters.talk("bcde")
+    voters.propose("d")
+    talk_without_gossip(voters, "bde")
+
+    voters.clusters["b"], voters.agreements["b"] = old
+    for _ in range(3):
+        voters.propose("a")
+        talk_without_gossip(voters, "abc")
+
+    assert (voters.number("a"), len(voters.decided[2])) == (1, 1)

@@ -17,12 +17,21 @@ class Ballot(NamedTuple):
     process_id: str = ""  # of who proposes: after a restart no ballot is used again
 
 
+class Recall(NamedTuple):
+    """A voter's process that lost its promises and votes, and asked the other voters for theirs."""
+
+    member: NodeId
+    generation: int
+    process_id: str
+
+
 class LayoutBid(Struct, array_like=True, tag=38, frozen=True):
     """Will you hear no lower ballot about the layout of this number?"""
 
     number: int
     ballot: Ballot
     recalls: bool = False  # the sender has forgotten what it has voted for, and proposes nothing
+    generation: int = 0  # The sender's generation.
 
 
 class BidHeard(Struct, array_like=True, tag=39, frozen=True):
@@ -33,6 +42,8 @@ class BidHeard(Struct, array_like=True, tag=39, frozen=True):
     voted: Ballot
     layout: Layout | None  # that it has voted for
     forgot: bool = False  # it may have voted, and does not know it
+    generation: int = 0  # The sender's generation.
+    recalls: tuple[Recall, ...] = ()  # The recalls for this layout number that the sender knows.
 
 
 class LayoutVote(Struct, array_like=True, tag=40, frozen=True):
@@ -47,6 +58,7 @@ class LayoutVoted(Struct, array_like=True, tag=41, frozen=True):
 
     number: int
     ballot: Ballot
+    generation: int = 0  # The sender's generation.
 
 
 class LayoutAsked(Struct, array_like=True, tag=42, frozen=True):

@@ -1,21 +1,27 @@
-"""The owners agree on the next layout: one vote for each number (Lamport, Paxos Made Simple, 2001).
+"""Decides each layout number with one instance of Paxos (Lamport, Paxos Made Simple, 2001).
 
-The voters are those who answer reads under the present layout. What a voter has promised and voted for is on its disk
-before it answers. One that has lost its disk, or runs on an old copy, has forgotten that. So it first has others
-promise a ballot of its own, so many that no majority is without one of them, and takes over what they have voted for.
-If too few of them remember, all together have to do: then nobody is left who could know more.
+The voters are the nodes that serve reads under the current layout. A voter persists its promise or vote before it
+responds. A voter with a lost or stale disk first performs a recall: it obtains promises from enough voters to intersect
+every majority, and adopts their highest vote. If too few voters have intact disks, it needs a response from all.
+
+A recall cannot recover a promise that only its proposer knows. Voters therefore persist the recalls that they serve,
+and report them with every promise. A proposer that learns of a recall starts a new ballot, which discards the lost
+promise. It also ignores the node that the recalling process replaced, because that node may still be running.
 """
+
+from collections.abc import Iterable
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.core.credibility import LEAP_MAX
+from zdynamo.core.epochs import is_replaced
 from zdynamo.core.events import Send
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, SavedVote
 from zdynamo.core.ring.layout import is_genuine
 from zdynamo.protocol.cluster import Layout, NodeId
-from zdynamo.protocol.layouts import AgreementMessage, Ballot, BidHeard, LayoutBid, LayoutVote, LayoutVoted
+from zdynamo.protocol.layouts import AgreementMessage, Ballot, BidHeard, LayoutBid, LayoutVote, LayoutVoted, Recall
 
 NOBODY = Ballot()
 RECALL_MS = 1_000  # after which the others are asked again
@@ -24,9 +30,11 @@ RECALL_MS = 1_000  # after which the others are asked again
 class Proposal(Struct):
     """What this node has the others vote on."""
 
+    number: int
     ballot: Ballot
     layout: Layout | None  # None: it only wants to know what they have voted for
     heard: dict[NodeId, BidHeard] = {}
+    is_voting: bool = False  # A quorum has promised, so the layout is fixed for this ballot.
     votes: set[NodeId] = set()
 
 
@@ -38,6 +46,7 @@ class Agreement:
         self._proposal: Proposal | None = None
         self._voters: tuple[Layout | None, set[NodeId]] = None, set()  # of the layout for which it was worked out
         self._attempts = 0  # the highest of any ballot that was heard of
+        self._recalls: set[Recall] = set()  # All were known before the current ballot began.
         self._recall_due_ms = 0
         self._may_outbid = False  # once each time: those who propose would else always be ahead
         self._told: set[NodeId] = set()  # who has told its table since this process began: it may run on an old copy
@@ -82,6 +91,8 @@ class Agreement:
             asks = isinstance(message, LayoutBid | LayoutVote) and number <= cluster.layout.number
             return [Send(sender, cluster.table_for(sender, answer=False))] if asks and sender != cluster.me.id else []
         match message:
+            case BidHeard() | LayoutVoted() if self._is_replaced(sender, message.generation):
+                return []
             case LayoutBid():
                 return self._bid_heard(sender, message)
             case BidHeard():
@@ -90,6 +101,9 @@ class Agreement:
                 return self._vote(sender, message)
             case LayoutVoted():
                 return self._voted(sender, message)
+
+    def _is_replaced(self, voter: NodeId, generation: int) -> bool:
+        return any(each.member == voter and is_replaced(generation, by=each.generation) for each in self._recalls)
 
     @property
     def _has_forgotten(self) -> bool:
@@ -123,8 +137,14 @@ class Agreement:
         cluster = self._cluster
         assert cluster.layout is not None
         self._attempts = max(self._attempts, cluster.vote.promised.attempt) + 1
-        self._proposal = Proposal(Ballot(self._attempts, cluster.me.process_id), layout)
-        return self._tell_voters(LayoutBid(cluster.layout.number + 1, self._proposal.ballot, recalls=layout is None))
+        number, ballot = cluster.layout.number + 1, Ballot(self._attempts, cluster.me.process_id)
+        if self._proposal is not None and self._proposal.number != number:
+            self._recalls.clear()
+        self._recalls.update(cluster.vote.recalls)
+        if layout is None:
+            self._recalls.add(Recall(cluster.me.id, cluster.me.generation, cluster.me.process_id))
+        self._proposal = Proposal(number, ballot, layout)
+        return self._tell_voters(LayoutBid(number, ballot, layout is None, cluster.me.generation))
 
     def _tell_voters(self, message: LayoutBid | LayoutVote) -> list[MembershipEffect]:
         effects: list[MembershipEffect] = []
@@ -148,29 +168,36 @@ class Agreement:
         return self._promise(sender, message, forgot=False)
 
     def _promise(self, sender: NodeId, message: LayoutBid, *, forgot: bool) -> list[MembershipEffect]:
-        """To hear no lower ballot; and tell what this node has voted for."""
+        """Promise to reject lower ballots, and report this node's vote and the recalls that it knows."""
         cluster = self._cluster
         if message.ballot > cluster.vote.promised:
             cluster.vote = replace(cluster.vote, promised=message.ballot)
-        vote = cluster.vote
-        heard = BidHeard(message.number, vote.promised, vote.voted, vote.layout, forgot)
+        if message.recalls:
+            recall = Recall(sender, message.generation, message.ballot.process_id)
+            cluster.vote = replace(cluster.vote, recalls=_add_recalls(cluster.vote.recalls, [recall]))
+        vote, generation = cluster.vote, cluster.me.generation
+        heard = BidHeard(message.number, vote.promised, vote.voted, vote.layout, forgot, generation, vote.recalls)
         return [Persist(cluster.saved), *self._tell(sender, heard)]
 
     def _recalled(self, number: int, promised: Ballot, voted: Ballot, layout: Layout | None) -> list[MembershipEffect]:
-        """A layout of a later number cannot have been voted on, but for the next: others would know this one."""
+        """Complete a recall. A lost vote can concern at most the next number, or peers would know a later layout."""
         cluster = self._cluster
         cluster.votes_forgotten_to = min(cluster.votes_forgotten_to, number + 1)
-        cluster.vote = SavedVote(max(promised, cluster.vote.promised), voted, layout, recalled=number)
+        recalls = _add_recalls(cluster.vote.recalls, self._recalls)
+        cluster.vote = SavedVote(max(promised, cluster.vote.promised), voted, layout, number, recalls)
         cluster.is_rejoining = False  # Enough peers have accepted this node's epoch.
         self._proposal = None
         return [Persist(cluster.saved)]
 
     def _promised(self, sender: NodeId, message: BidHeard) -> list[MembershipEffect]:
-        """With enough promises, go on with what may have been decided already, or else with the proposal."""
+        """Count a promise. With a quorum, request votes for the highest reported vote, or else for the proposal."""
         proposal = self._proposal
         self._attempts = max(self._attempts, message.promised.attempt)
-        if proposal is None or sender in proposal.heard:
+        if proposal is None or proposal.number != message.number or proposal.is_voting or sender in proposal.heard:
             return []
+        if not self._recalls.issuperset(message.recalls):
+            self._recalls.update(message.recalls)
+            return self._bid(proposal.layout)
         if message.promised != proposal.ballot:  # it has heard a higher one: of that, all know by now
             again, self._may_outbid = self._may_outbid and proposal.layout is None, False
             return self._bid(None) if again else []
@@ -182,6 +209,7 @@ class Agreement:
             return self._recalled(message.number, proposal.ballot, best.voted, best.layout)
         if len(proposal.heard) != self._majority:
             return []
+        proposal.is_voting = True
         proposal.layout = best.layout or proposal.layout
         return self._tell_voters(LayoutVote(proposal.ballot, proposal.layout))
 
@@ -192,9 +220,17 @@ class Agreement:
         if message.ballot < cluster.vote.promised:
             return []
         cluster.vote = replace(cluster.vote, promised=message.ballot, voted=message.ballot, layout=message.layout)
-        return [Persist(cluster.saved), *self._tell(sender, LayoutVoted(number, message.ballot))]
+        return [Persist(cluster.saved), *self._tell(sender, LayoutVoted(number, message.ballot, cluster.me.generation))]
 
     def _voted(self, sender: NodeId, message: LayoutVoted) -> list[MembershipEffect]:
         if self._proposal is not None and message.ballot == self._proposal.ballot:
             self._proposal.votes.add(sender)
         return []
+
+
+def _add_recalls(known: Iterable[Recall], added: Iterable[Recall]) -> tuple[Recall, ...]:
+    """Return the union. To bound its size, an added recall supersedes its member's recalls of earlier generations."""
+    recalls = set(known)
+    for new in sorted(added):
+        recalls = {old for old in recalls if old.member != new.member or old.generation >= new.generation} | {new}
+    return tuple(sorted(recalls))

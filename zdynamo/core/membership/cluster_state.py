@@ -132,14 +132,14 @@ class ClusterState:
         return claim != me and is_credible(claim, me) and (claim.version >= me.version or later_start)
 
     def outdo(self, claim: MemberRecord) -> list[Noted]:
-        """Be ahead of a record that this process has not told."""
+        """Raise this node's record above `claim`. A later generation proves that the data directory is stale."""
         me, generation = self.me, self.me.generation
         noted: list[Noted] = []
         if claim.process_id != me.process_id and claim.generation >= generation:  # a clock would prove nothing
             told: dict[str, object] = {"generation": generation, "remembered": claim.generation}
             noted.append(Noted("member.old_copy", told, "warning"))
             generation = self.old_copy = claim.generation + 1
-            self.votes_forgotten_to = NUMBER_MAX
+            self.votes_forgotten_to, self.vote = NUMBER_MAX, replace(self.vote, recalled=0)
         self.me = replace(me, version=max(me.version, claim.version), generation=generation)
         return noted
 

@@ -7,7 +7,7 @@ from zdynamo.core.events import News, Noted, Send, Tick
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip
-from zdynamo.protocol.layouts import Ballot
+from zdynamo.protocol.layouts import Ballot, Recall
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.local import View
 
@@ -36,6 +36,7 @@ class SavedVote(Struct, frozen=True):
     voted: Ballot = Ballot()
     layout: Layout | None = None  # that it has voted for
     recalled: int = 0  # the number of the layout about which it has got back what it had forgotten
+    recalls: tuple[Recall, ...] = ()  # The recalls that this node reports with each promise.
 
 
 class SavedMembership(Struct, frozen=True):
