@@ -1,0 +1,151 @@
+"""The examples and installed clients of each release work against the current code. Only addresses are replaced."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from harness.releases import COMMITS, ROOT, build_release
+from server.test_docs_examples import run as run_python_example
+from support.local import local
+from support.programs import ENVIRONMENT
+
+from zdynamo import Client
+from zdynamo.cli.cluster import free_ports
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # The first test builds the release.
+
+NODE_VARIABLES = {"0.1": "ZDYNAMO_ADDRESS"}
+# The commands of these blocks print process-specific tables, or stop a node.
+INTERACTIVE = re.compile(r"^\$ (zdynamo members|kill ).*", re.DOTALL | re.MULTILINE)
+
+
+@pytest.fixture(params=COMMITS)
+def release(request):
+    return build_release(request.param)
+
+
+@pytest.fixture
+def cluster():
+    settings = {"ZDYNAMO_CLUSTER_PARTITIONS": "16", "ZDYNAMO_STORAGE_DISK_FREE_MIN": "0", "ZDYNAMO_COMPAT": "0.1"}
+    with local("--memory", "--port", str(free_ports(3)), http=True, **settings) as started:
+        yield started
+
+
+def run(*command, cwd=None, **variables):
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    environment = ENVIRONMENT | {"PATH": path} | variables
+    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, timeout=100, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done
+
+
+def examples(release, page, language, cluster=None):
+    """Return the code blocks of a release's page, with the ports of the test cluster."""
+    text = (release.source / page).read_text()
+    if cluster:
+        first = int(cluster.addresses[0].rpartition(":")[2])
+        text = re.sub(r"\b74([012]\d)\b", lambda port: str(first + int(port[1])), text)
+    blocks = re.findall(rf"^```{language}\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
+    assert blocks
+    return blocks
+
+
+def without_wording(output):
+    """Remove line breaks and the text of error messages, which are not public."""
+    return re.sub(r'"message":"(\\.|[^"])*"', "", output).replace("\n", "")
+
+
+@pytest.mark.parametrize(
+    "page", ["README.md", *(f"docs/{name}.md" for name in ("client", "consistency", "quickstart", "testing"))]
+)
+def test_the_python_examples_return_the_documented_values(release, page, zdynamo_cluster):
+    names = {"cluster": zdynamo_cluster}
+
+    for block in examples(release, page, "python"):
+        connected = re.sub(
+            r'Client\(("127[^"]*"(, )?)+\)', "Client(*cluster.addresses, context=cluster.context)", block
+        )
+        run_python_example(connected, names)
+
+    for client in names.values():
+        if isinstance(client, Client):
+            client.close()
+
+
+def test_the_pytest_examples_pass(release, tmp_path):
+    for block in examples(release, "docs/pytest.md", "python"):
+        (tmp_path / block.split()[1]).write_text(block)  # The first line is a comment with the file name.
+
+    assert " passed" in run(sys.executable, "-m", "pytest", "-p", "no:schemathesis", cwd=tmp_path).stdout
+
+
+@pytest.mark.parametrize(
+    "flags",
+    ["", "-p zdynamo.pytest_plugin", "-p no:zdynamo", "--disable-plugin-autoload"],
+)
+def test_the_plugin_loads_once_under_its_name_of_0_1(flags, tmp_path):
+    (tmp_path / "conftest.py").write_text('pytest_plugins = ["zdynamo.pytest_plugin"]')
+    (tmp_path / "test_seed.py").write_text("def test_seed(zdynamo_seed): assert zdynamo_seed < 2")
+
+    done = run("pytest", "-p", "no:schemathesis", "-Werror", "--zdynamo-seeds=2", *flags.split(), cwd=tmp_path)
+
+    assert "2 passed" in done.stdout
+
+
+@pytest.mark.parametrize("page", ["docs/quickstart.md", "docs/http.md"])
+def test_the_shell_examples_print_the_documented_output(release, page, cluster, tmp_path):
+    lines = "".join(INTERACTIVE.sub("", block) for block in examples(release, page, "bash", cluster)).splitlines()
+    script = "\n".join(line.removeprefix("$ ") for line in lines if line.startswith("$ "))
+    expected = without_wording("".join(line for line in lines if not line.startswith("$ ")))
+    variable = NODE_VARIABLES.get(release.version, "ZDYNAMO_NODES")
+
+    output = without_wording(run("bash", "-ec", script, cwd=tmp_path, **{variable: cluster.addresses[0]}).stdout)
+
+    assert re.fullmatch(re.escape(expected).replace(r"\.\.\.", r"[\w-]*"), output), f"{expected}\n{output}"
+
+
+def test_the_installed_clients_and_commands_work_against_current_nodes(release, cluster):
+    node = cluster.addresses[0]
+
+    def command(line):
+        return json.loads(run(release.command, *line.split(), "--json", "--node", node).stdout.splitlines()[0])
+
+    minimal = run(release.python, release.source / "docs" / "examples" / "minimal_client.py", node)
+    assert minimal.stdout == "[b'hello']\n[b'hello again'] True []\n"
+    run(release.python, "-c", "\n".join(examples(release, "docs/client.md", "python", cluster)))
+    assert command("put only value --bucket old")["written"]
+    assert command("get only --bucket old")["value"] == "value"
+    assert command("keys --bucket old") == {"key": "only"}
+    assert len(command("explain only --bucket old")["replicas"]) == 3
+    assert [member["owns"] for member in command("members") + command("ring")["members"]] == [16] * 6
+    nodes = command("status") + command("top --once --interval 0.1")["nodes"] + command("repair")
+    assert [node["name"] for node in nodes if not node.get("error")] == list("abc" * 3)
+    assert command("delete only --bucket old")["deleted"]
+
+
+def test_the_dump_example_of_0_1_saves_a_file_that_the_current_one_loads(cluster, tmp_path):
+    old, current = (source / "docs" / "examples" / "dump.py" for source in (build_release("0.1").source, ROOT))
+    node, file = cluster.addresses[0], tmp_path / "dump"
+    with Client(node) as db:
+        db.put_many({"ann": 1, "bob": 2}, bucket="users")
+
+        assert "ZDYNAMO_COMPAT=0.1" in run(sys.executable, old, "save", node, "users", file).stderr
+        assert run(sys.executable, current, "save", node, "users", file).stdout == "2 keys\n"
+        assert run(sys.executable, old, "save", node, "users", file, ZDYNAMO_COMPAT="0.1").stdout == "2 keys\n"
+        run(sys.executable, current, "load", node, "copy", file)
+
+        assert db.get("bob", bucket="copy").value == 2
+
+
+def test_bench_compares_a_running_cluster_with_the_ceiling(cluster):
+    flags = ["--ceiling", "--requests=20", "--keys=10", "--in-flight=2", "--json", f"--node={cluster.addresses[0]}"]
+
+    document = json.loads(run("zdynamo", "bench", *flags).stdout)
+
+    assert (document["nodes"], document["keys"], document["warm_up_errors"]) == (cluster.addresses[:1], 10, {})
+    assert [(row["requests"], row["ratio"] > 0) for row in document["results"]] == [(100, True)] * 2
+    assert cluster.run("keys", "--bucket", "bench").stdout == b""
