@@ -58,6 +58,7 @@ nav:
   - Run:
       - Operations: operations.md
       - Upgrade: upgrade.md
+      - Compatibility: compatibility.md
       - Security: security.md
       - systemd, Docker, Kubernetes: deploy.md
       - Options: options.md

@@ -46,7 +46,7 @@ class MinimalClient:
             left_ms = int((due - time.monotonic()) * 1000)
             if left_ms <= 0:
                 break
-            message = [*tag, request, self.cluster, *([left_ms, *rest] if rest else [])]
+            message = [*tag, request, self.cluster, *([left_ms, *rest] if rest else [b""])]  # b"": no token
             address = at or self.owner_of(bucket.encode(), key, attempt)
             answer = self.exchange(address, message, left_ms)
             if answer and answer[0] in (OVERLOADED, REFUSED) and (answer[0] == OVERLOADED or answer[3]):
