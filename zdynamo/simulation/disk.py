@@ -27,11 +27,14 @@ class SimulatedStore(MemoryStore):
         self.place = place
         self.breaks: Random | None = None  # the next commit fails, and chance says whether anything of it is kept
         self.watch: Watch | None = None
+        self.on_replaced: Callable[[bytes, bytes], None] | None = None  # Receives entries replaced before their commit.
         self.checkpoint: SimulatedStore | None = None
         self._unsynced: list[dict[bytes, bytes | None]] = []  # what each commit since the last fsync has replaced
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         assert self.room != "none" or key >= OWN_KEYS, "a record is stored where there is no room"
+        if self.on_replaced and (replaced := self._staged.get(key)):
+            self.on_replaced(key, replaced)
         super().put(key, value, synced=synced)
 
     def commit(self) -> None:
@@ -93,7 +96,7 @@ class SimulatedStore(MemoryStore):
         """A copy of all that is committed, at the same place if no other is given."""
         copied = SimulatedStore(place or self.place)
         copied.durability = self.durability
-        copied.watch = self.watch
+        copied.watch, copied.on_replaced = self.watch, self.on_replaced
         copied._staged.update(self.scan(b"", BEHIND_ALL))
         MemoryStore.commit(copied)
         return copied

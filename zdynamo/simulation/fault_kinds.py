@@ -9,6 +9,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.network import OneWayLink, between
+from zdynamo.simulation.pauses import pause_in_turn
 from zdynamo.simulation.replacement_faults import replaced_node_wakes
 
 REJOINS = 0.5  # how often an old copy is restored as by `zdynamo restore --rejoin`, and not as a folder
@@ -362,6 +363,7 @@ def _clock(faults: FaultSchedule, off_ms: tuple[int, ...], for_ms: tuple[int, in
 KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "kill": _kill,
     "pause": _pause,
+    "pause-in-turn": pause_in_turn,
     "pause-all": _pause_all,
     "outage": _outage,
     "restart": _restart,

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Literal, Protocol, TypeVar
 
 from zdynamo.core.events import Mailed, Noted, Now, PeerUnreachable, Send, Tick
 from zdynamo.core.membership.events import (
@@ -42,6 +42,7 @@ BUFFERED_MS = 50  # within which a node that goes on is handed what was sent to 
 QUEUE_MAX = 10_000  # messages of a kind that wait for a node that does not look; beyond, they are lost
 
 T = TypeVar("T")
+PausePoint = Literal["commit", "send", "reply"]  # The stages of a turn that follow the step, in order.
 
 
 class World(Protocol):
@@ -74,6 +75,9 @@ class SimulatedNode:
         self.failed = ""  # why it has stopped itself
         self.alive = True
         self.paused = False
+        self.pause_before: PausePoint | None = None  # Pause at this stage of the next turn with a client write.
+        self._is_writing = False  # The current turn has read a request and staged a change.
+        self._rest_of_turn: Callable[[], None] | None = None  # The stages that a pause has interrupted.
         self.view: View | None = None
         self.members: dict[NodeId, str] = {}  # names by id, of the view
         random = Random(world.random.getrandbits(64))
@@ -151,6 +155,9 @@ class SimulatedNode:
     def resume(self) -> None:
         """As by SIGCONT: what was sent to it meanwhile comes by and by, and looks as if it were new."""
         self.paused = False
+        rest, self._rest_of_turn = self._rest_of_turn, None
+        if rest is not None:
+            rest()
         buffered, self._buffered = self._buffered, []
         for take in buffered:
             self._world.at(self._world.time_ms + self._world.random.randint(0, BUFFERED_MS), take)
@@ -183,7 +190,9 @@ class SimulatedNode:
         now = world.now(self.name)
         since_ms, self._held_up_since_ms = self._held_up_since_ms, None
         waited_ms = self._backlog.waited_ms(now.monotonic_ms if since_ms is None else since_ms, now.monotonic_ms)
-        self._turn.begin(self._arrived(waited_ms), now)
+        arrived = self._arrived(waited_ms)
+        self._turn.begin(arrived, now)
+        self._is_writing = bool(arrived.requests) and self.disk.store.has_staged
         low, high = self.disk.slow_ms
         if not high or not self.disk.store.has_staged:
             self._finish()
@@ -215,8 +224,16 @@ class SimulatedNode:
         self._finish()
         self._wake()
 
+    def _interrupt(self, rest: Callable[[], None]) -> None:
+        """Pause inside a turn, and run the rest of the turn on resume."""
+        self.pause_before, self._rest_of_turn = None, rest
+        self.pause()
+
     def _finish(self) -> None:
-        """Commit, then carry out what follows."""
+        """Commit the turn and execute its effects."""
+        if self.pause_before == "commit" and self._is_writing:
+            self._interrupt(self._finish)
+            return
         try:
             outgoing = self._turn.end()
         except StoreFailed as error:
@@ -248,6 +265,9 @@ class SimulatedNode:
             self._wake()
 
     def _carry_out(self, outgoing: Outgoing) -> None:
+        if self.pause_before == "send" and self._is_writing:
+            self._interrupt(partial(self._carry_out, outgoing))
+            return
         world, name = self._world, self.name
         for news in outgoing.to_router:
             self._router_takes(news)
@@ -260,6 +280,9 @@ class SimulatedNode:
             target = self.members.get(peer)
             if target is not None:
                 world.send(name, target, codec.encode(self.node.frame(peer, tuple(messages))), messages)
+        if self.pause_before == "reply" and self._is_writing:
+            self._interrupt(partial(self._carry_out, Outgoing([], to_clients=outgoing.to_clients)))
+            return
         for client, answers in outgoing.to_clients.items():
             world.answered(name, client, codec.encode(answers))
 

@@ -16,6 +16,7 @@ from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
 from zdynamo.simulation import audits
+from zdynamo.simulation.acknowledgements import CommitLog, puts_overwrite
 from zdynamo.simulation.audits import Audit, DotRegistry
 from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.disk import Disk, SimulatedStore
@@ -80,6 +81,8 @@ class RandomRun:
         simulation.make_disk = self._make_disk
         self._durability = random.choice(("interval", "interval", "always"))
         self.dots = DotRegistry()
+        self._commits = CommitLog()
+        simulation.on_answer = self._commits.on_answer
         load = WorkloadPlan(think_ms=random.choice((300, 600, 1_200)), keys=random.choice((1, 3)))
         self.workload = Workload(simulation, Random(random.getrandbits(64)), load)
         kinds = {name: KINDS[name] for name in plan.faults}
@@ -96,7 +99,7 @@ class RandomRun:
                 self.stay_quiet()
             self.violations += [*self._told_late(), *self.dots.violations, *audits.answered_once(self.simulation)]
             self.violations += audits.goes_on(self.simulation)
-            self.violations += check(self.history())
+            self.violations += self._check_history()
             if self.backup.made and not self.violations:
                 self.begin_from_backup()
         except Exception as error:
@@ -187,6 +190,13 @@ class RandomRun:
             answers_late_ms=0,  # clients have timers that are never late
         )
 
+    def _check_history(self) -> Iterator[Violation]:
+        history, w = self.history(), self.simulation.limits.w
+        yield from check(history)
+        yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions)
+        if 2 * w > self.simulation.n:
+            yield from puts_overwrite(history, self.faults.log)
+
     def _untold(self) -> list[tuple[str, int, float]]:
         """Nodes that were put back to a snapshot, since when, and until when they had not been told of it.
 
@@ -229,11 +239,13 @@ class RandomRun:
     def _make_disk(self, name: str) -> Disk:
         store = SimulatedStore(f"made at {self.simulation.time_ms}")
         store.durability = self._durability
+        store.on_replaced = self._commits.on_replaced
         store.watch = partial(self._committing, name)
         return Disk(store)
 
     def _committing(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         self.dots.watch(staged)
+        self._commits.on_commit(name, staged)
         if self.versions is not None:
             self.versions.stored(name, self.simulation.time_ms, staged)
 

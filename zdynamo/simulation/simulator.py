@@ -43,6 +43,7 @@ class Simulation:
         self.timing = MembershipTiming()
         self.bootstrap_level = NEWEST
         self.on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
+        self.on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
         self.tick_ms = 10  # between two looks of `run_until`
         self.clock_skew_ms: dict[str, int] = {}
         self._replaces: dict[str, str] = {}  # as in the configuration of each node
@@ -203,6 +204,8 @@ class Simulation:
     def answered(self, node: str, client: bytes, frame: bytes) -> None:
         """A node has answered whoever asked it."""
         for answer in codec.decode_answers(frame):
+            if self.on_answer:
+                self.on_answer(answer)
             if client.startswith(ASKING):
                 asker, seed = client.removeprefix(ASKING).decode(), f"{node}:client"
                 self.network.carry(node, asker, self._hand, asker, SimulatedNode.take_seed_answer, seed, answer)

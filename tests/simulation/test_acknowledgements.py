@@ -1,0 +1,44 @@
+"""The invariants of acknowledged puts reject histories that violate them."""
+
+import pytest
+from support.records import merged
+
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import Sibling, encode_record
+from zdynamo.keyspace import storage_key
+from zdynamo.protocol.client import Done
+from zdynamo.simulation.acknowledgements import CommitLog, puts_overwrite
+from zdynamo.simulation.faults import FaultRecord
+from zdynamo.simulation.history import History, Operation
+
+
+def operation(kind, at_ms, **fields):
+    times = {"begin_ms": at_ms, "end_ms": at_ms + 10, "deadline_ms": 100}
+    return Operation(client="c", kind=kind, bucket="b", key=b"k", strict=True, outcome="ok", **times, **fields)
+
+
+@pytest.mark.parametrize(("before_reply", "violations"), [("ab", 0), ("a", 1), ("aa", 1), ("", 1)])
+def test_a_reply_requires_earlier_commits_on_w_disks(before_reply, violations):
+    log, history = CommitLog(), History(operations=[operation("put", 0, request=b"r")], ended_ms=1_000)
+    record = merged(Sibling((1, 1, 1), 0, 0, False, "", b"v", b"r"))
+    staged = {storage_key(b"b", b"k", 16): bytes(BIRTH_BYTES) + encode_record(record)}
+
+    for node in before_reply:
+        log.on_commit(node, staged)
+    log.on_answer(Done(b"r", b""))
+    log.on_commit("c", staged)
+
+    assert len(list(log.durable_at_reply(history, w=2, partitions=16))) == violations
+
+
+@pytest.mark.parametrize(("at_ms", "fault", "violations"), [(100, "pause", 1), (5, "pause", 0), (100, "lost-disk", 0)])
+def test_a_retried_put_must_replace_a_value_acknowledged_before_it(at_ms, fault, violations):
+    operations = [
+        operation("put", 0, value=b"old"),
+        operation("put", at_ms, value=b"new", doubled=True),
+        operation("get", 200, siblings=(b"old", b"new")),
+    ]
+
+    found = puts_overwrite(History(operations=operations, ended_ms=1_000), [FaultRecord(fault, "a", 50)])
+
+    assert len(list(found)) == violations
