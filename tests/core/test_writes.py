@@ -16,7 +16,7 @@ from zdynamo.core.records.record import (
     write,
 )
 from zdynamo.core.settings import NodeLimits
-from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.keyspace import hash_of, partition_of_storage_key
 from zdynamo.protocol.client import Absent, Done, Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaRefused, ReplicaStored, StoreReplica
 
@@ -440,9 +440,9 @@ def test_a_value_or_a_number_of_siblings_that_is_large_is_told_of_with_its_key_a
 
     assert [notes(effects) for effects in (small, large, second, third)] == [
         [],
-        [{"bucket": "default", "key": "k", "siblings": 1, "bytes": 100}],
+        [{"bucket": "default", "key": f"{hash_of(b'default', b'k'):016x}", "siblings": 1, "bytes": 100}],
         [],
-        [{"bucket": "default", "key": "k", "siblings": 3, "bytes": 1}],
+        [{"bucket": "default", "key": f"{hash_of(b'default', b'k'):016x}", "siblings": 3, "bytes": 1}],
     ]
 
 

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from zdynamo.keyspace import split_storage_key
+from zdynamo.keyspace import hash_of_storage_key, split_storage_key
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.local import MembershipMessage, View
@@ -103,9 +103,9 @@ class Noted(Struct, frozen=True):
 
 
 def fields_of_key(key: bytes) -> dict[str, object]:
-    """Where a storage key lies, for the log."""
-    _, bucket, name = split_storage_key(key)
-    return {"bucket": bucket.decode(errors="backslashreplace"), "key": name[:64].decode(errors="backslashreplace")}
+    """Return the log fields that identify a storage key. Keys can be secrets, so only their hash is logged."""
+    _, bucket, _ = split_storage_key(key)
+    return {"bucket": bucket.decode(errors="backslashreplace"), "key": f"{hash_of_storage_key(key):016x}"}
 
 
 Event = FromPeer | FromClients | Mailed | ViewChanged | PeerUnreachable | Tick
