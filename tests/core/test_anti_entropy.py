@@ -14,6 +14,7 @@ from zdynamo.core.anti_entropy.exchange import AGAIN_MS, ANSWER_MS
 from zdynamo.core.anti_entropy.exchanges import EXCHANGES_MAX, QUIET_MS
 from zdynamo.core.anti_entropy.hashes import ALL, digest_of, root_of, roots_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, LOOK_RECORDS, SWAP_KEYS
+from zdynamo.core.anti_entropy.repair_sessions import RECORDS_REFUSED
 from zdynamo.core.anti_entropy.scheduler import SESSION_INTERVAL_MS
 from zdynamo.core.events import Effect, Noted, Send, Tick, ViewChanged
 from zdynamo.core.records.record import Clock, Record, Sibling, decode_record, encode_record
@@ -801,3 +802,14 @@ def test_a_node_alone_has_repaired_all_at_once() -> None:
     node.waits(0)
 
     assert progress_of(node, run) == RepairProgress(request_id(2), run, True, 0, 0, 0, 0, 0, ())
+
+
+def test_a_repair_fails_if_a_replica_has_no_space_for_a_record():
+    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
+    other.store.room = "little"
+    run = begun(node).run
+
+    node.hears("b", asked_by(other.hears("a", to_the_swap(node, other)), "a"))
+    node.waits(0)
+
+    assert progress_of(node, run).failed == ((RECORDS_REFUSED, 1),)

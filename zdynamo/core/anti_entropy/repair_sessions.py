@@ -19,6 +19,7 @@ SESSIONS_MAX = 4  # in progress; beyond, overloaded
 SESSIONS_KEPT = 16  # those that are over are forgotten first, the oldest first
 RETRY_AFTER_MS = 1_000
 FORGOTTEN = "this node knows nothing of that repair, it may have been restarted: begin again"
+RECORDS_REFUSED = "a replica refused records: check its disk space and clock (zdynamo status), then repair again"
 NOT_AN_OWNER = "this node does not own the partition: ask one that does (zdynamo ring --json)"
 
 Place = tuple[NodeId, int]  # a partition, compared with this owner
@@ -97,7 +98,8 @@ class RepairSessions:
                 session.compared_with(place, began_ms, why=why)
 
     def ended(self, exchange: Exchange, why: str) -> None:
-        """`why` it failed; "": it did not."""
+        """Count a finished exchange. It has failed if `why` gives a reason, or if either replica refused a record."""
+        why = why or (RECORDS_REFUSED if exchange.refused else "")
         for session in self.in_progress:
             if session.compared_with((exchange.peer, exchange.partition), exchange.began_ms, why=why):
                 session.differing += exchange.differs
