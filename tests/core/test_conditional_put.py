@@ -329,3 +329,11 @@ def test_an_owner_takes_over_only_if_the_first_owner_cannot_coordinate(failure, 
 
     assert bool(sent(effects, FetchReplica)) == takes_over
     assert answers(effects) == ([] if takes_over else [failure])
+
+
+def test_a_conditional_put_waits_for_the_pr_of_its_bucket():
+    node = owner(buckets=(Bucket("default", r=1, pr=2),))
+
+    effects = node.hears("b", fetched(node.asked(if_absent(1)), merged(sibling(1))))
+
+    assert [type(answer) for answer in answers(effects)] == [ConditionFailed]

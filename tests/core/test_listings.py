@@ -704,3 +704,11 @@ def test_a_range_that_is_none_is_refused(start: bytes, limit: int) -> None:
     effects = LoneNode().hears("b", ListReplica(7, 1000, start, b"\xff", limit, 1))
 
     assert effects == [Send("b", ReplicaRefused(7, "malformed"))]
+
+
+def test_a_listing_waits_for_the_pr_of_its_bucket():
+    node = LoneNode(buckets=(Bucket("default", r=1, pr=2),))
+
+    begun = node.asked(list_keys())
+
+    assert (answers(begun), len(sent(begun, ListReplica))) == ([], 2)

@@ -129,7 +129,7 @@ class ClientWrites:
                 operation.started_at_ms = call_start_ms(message, self._clock.wall_ms)
             return self._writes.begin(operation, sibling, seen, placement, now)
         then = partial(self._put_if, operation, message.condition, sibling, seen or NOTHING_SEEN)
-        return self._read_first(operation, rules.r, then, placement, now)
+        return self._read_first(operation, max(rules.r, rules.pr), then, placement, now)
 
     def _put_if(
         self,

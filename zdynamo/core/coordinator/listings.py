@@ -106,11 +106,12 @@ class Listings:
         return [] if listing.answered else self._give_up(listing)
 
     def _ask(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
-        """Ask all owners that are up; what this node has itself is counted first."""
+        """Request the page from every live owner, counting the local copy first."""
         request, keys_in = listing.request, listing.range
         number, me = partition_of_storage_key(keys_in.start), placement.me
         owners, others = placement.readers[number], placement.readers_up[number]
-        listing.needed = min(request.r or self._buckets.of(request.bucket).r, len(owners))
+        rules = self._buckets.of(request.bucket)
+        listing.needed = min(request.r or max(rules.r, rules.pr), len(owners))
         listing.waiting = {me, *others} if me in owners else set(others)
         asked = len(listing.waiting)
         if asked < listing.needed:
