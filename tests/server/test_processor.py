@@ -1,6 +1,7 @@
 """The process thread: what it sends goes in frames that are not too large, and its last words are heard."""
 
 import threading
+import time
 from collections import Counter
 from random import Random
 
@@ -53,9 +54,11 @@ class Watched(Node):
     def __init__(self) -> None:
         super().__init__(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=now())
         self.requests_by_turn: Counter[Now] = Counter()
+        self.waited_ms = 0
 
     def step(self, event: Event, now: Now) -> list[Effect]:
         if isinstance(event, FromClients):
+            self.waited_ms = event.waited_ms
             self.requests_by_turn[now] += sum(len(requests) for _, requests in event.requests)
         return super().step(event, now)
 
@@ -114,3 +117,29 @@ def test_the_threads_behind_hear_the_end_though_their_channels_are_full(monkeypa
 
     assert {name: len(messages) for name, messages in heard.items()} == {"outbox": CAPACITY + 1, "news": CAPACITY + 1}
     assert (heard["outbox"][-1], heard["news"][-1]) == ([b""], [router.STOP])
+
+
+def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
+    real_clock = time.clock_gettime_ns
+
+    class BlockingLog(Log):
+        def seldom(self, level, name, fields):
+            monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: real_clock(clock) + 60 * 10**9)
+
+    with own_context() as context:
+        channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
+        clients.bind("inproc://clients")
+        sources = [channels.source(name) for name in ("drained", "outbox", "news")]
+        process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=BlockingLog("a"))
+        client = border(context, zmq.DEALER)
+        client.connect("inproc://clients")
+        client.send(b"a malformed frame, which is logged")
+        client.send(codec.encode([Get(bytes(16), "", 1000, "default", b"key")]))
+        offer(channels.sink("orders"), [END])
+
+        process.run()
+        for socket in (*sources, client):
+            socket.close(0)
+        channels.close()
+
+    assert node.waited_ms >= 60_000

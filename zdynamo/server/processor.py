@@ -28,6 +28,7 @@ from zdynamo.server.clock import now
 from zdynamo.server.gate import Gate
 from zdynamo.server.log import Log
 from zdynamo.server.readiness import Readiness
+from zdynamo.system import monotonic
 from zdynamo.system.backlog import Backlog
 
 if TYPE_CHECKING:
@@ -116,12 +117,11 @@ class Processor:
             offer(self._drained, [b""])
 
     def _take_turn(self) -> None:
-        before_ms = now().monotonic_ms
+        before_ms = monotonic.now_ms()
         due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
         wait_ms = max(0, min(LOOK_MS, due_ms - before_ms))
         ready = self._readiness.wait(wait_ms)
-        moment, self._woken_us = now(), time.monotonic_ns() // 1_000
-        woken_ms = moment.monotonic_ms
+        woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # nothing was there: what is now has just come
         arrived = Incoming(self._backlog.waited_ms(self._looked_at_ms, woken_ms, fresh=fresh))
         self._looked_at_ms = woken_ms
@@ -136,6 +136,9 @@ class Processor:
             self._take_frames(arrived, woken_ms)
         if self._clients in ready:
             self._take_requests(arrived, woken_ms)
+        moment = now()
+        if moment.monotonic_ms - woken_ms > LATE_MS:  # The process may have been paused while it read the sockets.
+            arrived.waited_ms += moment.monotonic_ms - woken_ms
         self._turn.begin(arrived, moment)
         self._carry_out(self._turn.end())
         if woken_ms >= self._flush_due_ms:
