@@ -1,10 +1,11 @@
-# `make run` and `make test` need Python 3.11 or later, git and make; everything else goes into .venv.
+# `make run` and `make test` need Python 3.11 to 3.14, git and make; everything else goes into .venv.
 
-PYTHON ?= $(shell for python in python3.11 python3 python3.12 python3.13 python; do \
-	$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
+PYTHON ?= $(shell for python in python3.11 python3 python3.12 python3.13 python3.14 python; do \
+	$$python -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null && echo $$python && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/pytest -n auto --dist worksteal
+RUNTIME_INSTALLED := $(VENV)/.runtime-installed
 INSTALLED := $(VENV)/.installed
 DOCS_INSTALLED := $(VENV)/.docs-installed
 
@@ -12,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of programs, each of wh
 
 .PHONY: run test test-slow test-all lint bench docs options metrics protocol clean
 
-run: $(INSTALLED)
+run: $(RUNTIME_INSTALLED)
 	$(BIN)/zdynamo local --nodes 3 --data data
 
 test: $(INSTALLED)
@@ -53,10 +54,15 @@ protocol: $(INSTALLED)
 clean:
 	rm -rf $(VENV) site .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
-$(INSTALLED): pyproject.toml constraints.txt
-	@test -n "$(PYTHON)" || { echo "zdynamo needs Python 3.11 or later: install it, or run make PYTHON=/path/to/python" >&2; exit 1; }
+$(RUNTIME_INSTALLED): pyproject.toml constraints.txt
+	@test -n "$(PYTHON)" || { echo "zdynamo needs Python 3.11 to 3.14: install it, or run make PYTHON=/path/to/python" >&2; exit 1; }
 	@echo "installing into $(VENV) with $(PYTHON)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e .
+	@touch $@
+
+$(INSTALLED): $(RUNTIME_INSTALLED)
+	@echo "installing development tools into $(VENV)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[dev]'
 	@touch $@
 

@@ -12,6 +12,7 @@ import typer
 import yaml
 
 from zdynamo.cli.main import app
+from zdynamo.cli.output import USAGE
 from zdynamo.config.loading import load
 from zdynamo.config.options import CLIENT_PORT, Config
 from zdynamo.http.app import OPERATIONS
@@ -69,7 +70,12 @@ def test_the_unit_for_backups_makes_one_where_it_may_write() -> None:
 
     made = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
 
-    assert str(made.params["folder"]) == parser["Service"]["ReadWritePaths"]
+    assert str(made.params["folder"]) == parser["Service"]["ReadWritePaths"].removeprefix("-")
+    assert parser["Service"]["ExecStartPre"].endswith(f" {made.params['folder']}")
+
+
+def test_the_unit_does_not_restart_a_node_with_invalid_settings(unit):
+    assert int(unit["Service"]["RestartPreventExitStatus"]) == USAGE
 
 
 # Docker
@@ -107,11 +113,8 @@ def test_the_image_starts_a_node_as_a_user_of_its_own(dockerfile: list[tuple[str
 
 def test_the_image_asks_for_health_where_http_is(dockerfile: list[tuple[str, str]]) -> None:
     _, program = dict(dockerfile)["HEALTHCHECK"].split("CMD ", 1)
-    *python, code = json.loads(program)
 
-    assert python == ["python", "-P", "-c"]
-    compile(code, "HEALTHCHECK", "exec")
-    assert re.findall(r"http://[^']+", code) == [f"http://127.0.0.1:{HTTP_PORT}/healthz"]
+    assert json.loads(program) == ["zdynamo", "health"]
 
 
 # Compose
@@ -204,6 +207,18 @@ def test_the_job_for_backups_makes_one_in_its_volume() -> None:
     made = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
 
     assert [str(made.params["folder"])] == [volume["mountPath"] for volume in container["volumeMounts"]]
+
+
+def test_the_backup_volume_holds_two_copies_of_all_data_volumes(cluster):
+    claim, _ = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
+    nodes = cluster["StatefulSet/zdynamo"]
+
+    backups, data = (
+        int(each["spec"]["resources"]["requests"]["storage"].removesuffix("Gi"))
+        for each in (claim, *nodes["volumeClaimTemplates"])
+    )
+
+    assert backups >= 2 * nodes["replicas"] * data
 
 
 def test_the_pods_make_one_cluster(cluster: dict[str, Any], pod: dict[str, Any]) -> None:

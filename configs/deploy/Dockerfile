@@ -22,7 +22,6 @@ WORKDIR /data
 # For clients, for requests between nodes, for gossip, for HTTP.
 EXPOSE 7400 7401 7402 7403
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-    CMD ["python", "-P", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:7403/healthz', timeout=4)"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["zdynamo", "health"]
 ENTRYPOINT ["zdynamo"]
 CMD ["start"]

@@ -12,6 +12,23 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           action: Start it again. With an empty disk it gets its data from the others, at the same address.
 
+      # These two rules use no metric that a node serves, so they also fire when every node is down.
+      - alert: ZdynamoNodesGone
+        expr: count(up{job="zdynamo"} == 0) > 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} nodes do not respond"
+          action: Restart the nodes. Requests may fail to reach their quorum.
+
+      - alert: ZdynamoClusterDown
+        expr: absent(up{job="zdynamo"} == 1)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: No node responds
+          action: Restart the nodes. If they are running, check the scrape targets and the token of Prometheus.
+
       - alert: ZdynamoMembersDown
         expr: max(zdynamo_members{state="down"}) > 1
         for: 1m

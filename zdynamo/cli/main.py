@@ -20,7 +20,8 @@ VERBS = {
     "start": "start", "local": "local", "gateway": "gateway",
     "put": "data", "get": "data", "delete": "data", "touch": "data", "keys": "keys", "explain": "explain",
     "dump": "dump", "load": "dump",
-    "members": "views", "ring": "views", "status": "status", "top": "top", "repair": "repair",
+    "members": "views", "ring": "views", "status": "status", "health": "health",
+    "top": "top", "repair": "repair",
     "backup": "backup", "restore": "backup", "upgrade": "upgrade",
     "join": "membership", "leave": "membership", "remove": "membership", "plan": "plan", "safe": "safe",
     "keygen": "secrets", "token": "secrets",
@@ -38,6 +39,11 @@ CALLED_ELSEWHERE = {
 SEVERAL = {"join", "plan"}  # nodes, behind the first as what is left over: typer shows lists as Python has them
 KEYED = {"key", "value"}  # arguments that may begin with a dash
 UNTIL_TOLD = {"start", "local", "gateway", "top"}  # verbs that are meant to be interrupted
+
+NO_ROCKSDB = (
+    "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
+    "install zdynamo[rocksdb] with one of those versions, or start nodes with --memory"
+)
 
 PLAIN: dict[str, Any] = {"rich_markup_mode": None, "pretty_exceptions_enable": False}
 
@@ -141,6 +147,8 @@ def _explain(error: Exception, arguments: list[str]) -> tuple[str, int]:
         return one_line(error), QUORUM_NOT_MET
     if isinstance(error, ZdynamoError):
         return one_line(error), USAGE if isinstance(error, WrongUsage) else FAILED
+    if isinstance(error, ModuleNotFoundError) and error.name == "rocksdict":
+        return NO_ROCKSDB, FAILED
     if isinstance(error, OSError):
         where = f"{error.filename}: " if error.filename else ""
         return f"{where}{error.strerror or one_line(error)}", FAILED

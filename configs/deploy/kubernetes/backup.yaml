@@ -9,7 +9,8 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 50Gi}
+    # Twice the data volumes: a backup copies every node, and is complete before an older one is deleted.
+    requests: {storage: 120Gi}
 ---
 apiVersion: batch/v1
 kind: CronJob
@@ -39,6 +40,7 @@ spec:
           containers:
             - name: backup
               image: zdynamo:latest
+              imagePullPolicy: IfNotPresent
               args: [backup, /backups, --keep, "14"]
               env:
                 - name: ZDYNAMO_NODES

@@ -76,9 +76,6 @@ spec:
   template:
     metadata:
       labels: {app: zdynamo}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "7403"
     spec:
       # Else Kubernetes sets variables such as ZDYNAMO_HTTP_SERVICE_HOST, and a node refuses variables that it does not know.
       enableServiceLinks: false
@@ -106,6 +103,7 @@ spec:
       containers:
         - name: zdynamo
           image: zdynamo:latest
+          imagePullPolicy: IfNotPresent
           args: [start]
           env:
             - name: POD_NAMESPACE

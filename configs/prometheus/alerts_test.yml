@@ -1,0 +1,53 @@
+# Run with: promtool test rules configs/prometheus/alerts_test.yml
+
+rule_files: [alerts.yml]
+
+tests:
+  - name: one node down does not page
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 0x5}
+      - {series: 'up{job="zdynamo", instance="b"}', values: 1x5}
+      - {series: 'up{job="zdynamo", instance="c"}', values: 1x5}
+    promql_expr_test:
+      - expr: &firing count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoNodeGone", severity="ticket"}', value: 1}
+
+  - name: two nodes down page
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 0x5}
+      - {series: 'up{job="zdynamo", instance="b"}', values: 0x5}
+      - {series: 'up{job="zdynamo", instance="c"}', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoNodeGone", severity="ticket"}', value: 2}
+          - {labels: '{alertname="ZdynamoNodesGone", severity="page"}', value: 1}
+
+  - name: all nodes down page
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 0x5}
+      - {series: 'up{job="zdynamo", instance="b"}', values: 0x5}
+      - {series: 'up{job="zdynamo", instance="c"}', values: 0x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoNodeGone", severity="ticket"}', value: 3}
+          - {labels: '{alertname="ZdynamoNodesGone", severity="page"}', value: 1}
+          - {labels: '{alertname="ZdynamoClusterDown", severity="page"}', value: 1}
+
+  - name: targets that disappear from service discovery page
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoClusterDown", severity="page"}', value: 1}
