@@ -49,7 +49,7 @@ def test_events_tell_who_owns_what_once_and_each_second_what_nodes_are_like(http
 
     answer = http.get("/v1/events?limit=2")
 
-    layout, first, second = events_in(answer.body)
+    layout, first, _, second, _ = events_in(answer.body)
     assert answer.headers["content-type"].startswith("text/event-stream")
     assert answer.body.startswith(b"retry: ")
     assert (layout.name, first.name, second.name) == ("layout", "snapshot", "snapshot")
@@ -122,7 +122,7 @@ def test_who_comes_later_is_told_the_layout_too(http: Http) -> None:
             http.state.broadcaster.unsubscribe(subscriber)
         return told
 
-    assert [event.name for event in http.run(watch())] == ["layout", "snapshot"]
+    assert [event.name for event in http.run(watch())] == ["layout", "snapshot", "moment"]
 
 
 def test_who_reads_slowly_misses_moments_but_no_layout(http: Http) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from zdynamo.client.io_loop import LoopClient
+from zdynamo.compat.documents import moment_document
 from zdynamo.errors import RequestError
 from zdynamo.http.problems import Problem
 from zdynamo.http.topology import topology_at
@@ -138,9 +139,10 @@ class Broadcaster:
             await asyncio.sleep(due_s - loop.time())
 
     def _take(self, after: ClusterSnapshot) -> bytes:
-        """Makes events of a snapshot. Returns: that of its layout if it is a new one, else nothing."""
+        """Build the events for a snapshot. Return the `layout` event if the layout changed, or else empty bytes."""
         before = self._snapshot
-        self._event = _event("snapshot", cluster_document(before, after, _wall_ms()))
+        document = cluster_document(before, after, _wall_ms())
+        self._event = _event("snapshot", document) + _event("moment", moment_document(document))
         self._snapshot = keep_descriptions(before, after)
         if before and before.topology.layout == after.topology.layout:
             return b""
