@@ -7,6 +7,7 @@ from typing import Any, Literal
 from zdynamo.protocol.client import ChangeMember
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.simulation.backups import as_rejoining
+from zdynamo.simulation.clock_faults import all_clocks, one_clock, set_clock
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.network import OneWayLink, between
 from zdynamo.simulation.pauses import pause_in_turn
@@ -336,28 +337,19 @@ def _snapshot(faults: FaultSchedule) -> ActiveFault:
         simulation.kill(name)
         simulation.disks[name] = snapshot
         if faults.random.random() < 0.5:
-            simulation.clock_skew_ms[name] = began_ms - simulation.time_ms
+            set_clock(faults, name, began_ms - simulation.time_ms)
         faults.put_back.append((name, simulation.time_ms))
         faults.up(name)
         faults.losing.add(name)
 
     def end() -> None:
-        simulation.clock_skew_ms.pop(name, None)
+        set_clock(faults, name, 0)
         simulation.at(simulation.time_ms + TOLD_WITHIN_MS, faults.losing.discard, name)
 
     for_ms = faults.span(1_000, 8_000)
     faults.later(for_ms, put_back)
     what = f"{name}, of {at_ms} ms"
     return ActiveFault(what, for_ms + TOLD_WITHIN_MS, end)
-
-
-def _clock(faults: FaultSchedule, off_ms: tuple[int, ...], for_ms: tuple[int, int]) -> ActiveFault:
-    """The wall clock of a node is wrong by one of these, for so long."""
-    by_ms, lasts_ms = faults.random.choice(off_ms), faults.span(*for_ms)
-    name = faults.random.choice(sorted(faults.simulation.disks))
-    faults.claim(f"clock of {name}")
-    faults.simulation.clock_skew_ms[name] = by_ms
-    return ActiveFault(f"{name} by {by_ms} ms", lasts_ms, partial(faults.simulation.clock_skew_ms.update, {name: 0}))
 
 
 KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
@@ -390,6 +382,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "lost-disk": _lost_disk,
     "old-copy": _old_copy,
     "snapshot": _snapshot,
-    "skew": partial(_clock, off_ms=(-200, -50, 50, 200), for_ms=(1_000, 10_000)),
-    "jump": partial(_clock, off_ms=(-3_600_000, -5_000, -600, 600, 5_000, 3_600_000), for_ms=(100, 8_000)),
+    "skew": partial(one_clock, offsets_ms=(-200, -50, 50, 200), for_ms=(1_000, 10_000)),
+    "jump": partial(one_clock, offsets_ms=(-3_600_000, -5_000, -600, 600, 5_000, 3_600_000), for_ms=(100, 8_000)),
+    "all-clocks": all_clocks,
 }

@@ -12,12 +12,12 @@ from msgspec import Struct
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.simulation.audits import all_own
 from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.history import ClockError
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 
 LANES = 2  # faults at a time
 LOOK_MS = 500  # between looks for processes that have stopped by themselves
-AHEAD_MAX_MS = 20_000  # of the clock of a node that starts
 EARLY = 0.3  # how often a backup of the founder is one that knows only the first layout
 AGAIN_MS = 200  # after which a lane that found nothing to break looks again
 
@@ -56,6 +56,7 @@ class FaultSchedule:
         self.simulation = simulation
         self.random = random
         self.log: list[FaultRecord] = []
+        self.clock_errors: list[ClockError] = []
         self.down: set[str] = set()  # kept down by a fault
         self.put_back: list[tuple[str, int]] = []  # nodes whose machine was put back to a snapshot, and when
         self.early: dict[str, tuple[int, Disk]] = {}  # as they were under the first layout, and when that was
@@ -94,15 +95,9 @@ class FaultSchedule:
                 self.up(name)
 
     def up(self, name: str, *, first: bool = False) -> None:
-        """Start a node again. `first`: it is the first of its own seeds.
-
-        A machine sets its clock before it starts a node, or at least not far ahead: what such a node writes, nobody
-        takes before that time has come.
-        """
+        """Restart a node. If `first` is true, the node is the first of its own seeds."""
         self.down.discard(name)
         self.losing.discard(name)
-        off = self.simulation.clock_skew_ms
-        off[name] = min(off.get(name, 0), AHEAD_MAX_MS)
         if name in self.simulation.nodes:
             return
         if name in self.leaving and self._has_left(name):  # and its disk broke with its last words

@@ -4,6 +4,7 @@ Whoever writes a history sees to it that no two puts of one key have the same va
 clock. The promises are checked on it by `promises`.
 """
 
+import math
 from typing import Literal
 
 from msgspec import Struct
@@ -67,6 +68,15 @@ class Operation(Struct, kw_only=True):
         return self.begin_ms + self.deadline_ms + LATE_MS
 
 
+class ClockError(Struct):
+    """A period during which a wall clock was wrong."""
+
+    offset_ms: int  # Positive if the clock was ahead.
+    begin_ms: int
+    end_ms: float = math.inf
+    node: str = ""  # Empty if all clocks were wrong together.
+
+
 class History(Struct, kw_only=True):
     """What was done, and what was there in the end."""
 
@@ -74,7 +84,8 @@ class History(Struct, kw_only=True):
     ended_ms: int  # when `final` was read
     final: dict[Key, dict[str, tuple[bytes, ...]]] = {}  # by replica, the values of all siblings; () if there are none
     lww: frozenset[str] = frozenset()  # buckets that keep only the last write, by design
-    clocks_off_ms: int = 1_000  # by which a value may expire early, or late
+    clock_skew_ms: int = 500  # A value may always expire this much early or late.
+    clock_errors: list[ClockError] = []  # Errors that the nodes could not detect. They add to the skew.
     answers_late_ms: int = 200  # by which an answer may come after its deadline
 
     def as_of_backup(self, began_ms: float, ended_ms: float) -> list[Operation]:

@@ -18,7 +18,8 @@ class KeyHistory:
         self.final = history.final.get(key, {})  # by replica, the values in the end
         self.lww = key[0] in history.lww
         self.ended_ms = history.ended_ms
-        self.clocks_off_ms = history.clocks_off_ms
+        self._skew_ms = history.clock_skew_ms
+        self._clock_errors = history.clock_errors
         self.reads = [read for read in operations if read.kind == "get" and read.outcome == "ok"]
         self.puts = [operation for operation in operations if operation.kind == "put"]
         self.deletes = [operation for operation in operations if operation.kind == "delete" and operation.has_written]
@@ -30,7 +31,7 @@ class KeyHistory:
             if operation.is_write:
                 self._see(operation)
         self._possibly = [self._may_cover(put) for put in self.puts]
-        self._blind = self.bits(put.value for put in self.puts if put.context_values is None)
+        self._blind = self.bits(put.value for put in self.puts if put.context_values is None or self.lww)
         self._deleted = [(delete.begin_ms, self._may_cover(delete)) for delete in self.deletes]
 
     def bits(self, values: Iterable[bytes]) -> int:
@@ -64,17 +65,23 @@ class KeyHistory:
         return self._surely[write.request]
 
     def expired(self, by_ms: int) -> int:
-        """The puts whose values may have expired by then."""
+        """Return the puts that may have expired by the given time, for a slow writer and a fast reader."""
+        latest_ms = by_ms + self._ahead_ms(by_ms) + self._skew_ms
         return self.bits(
             put.value
             for put in self.puts
-            if put.ttl_ms and put.has_written and self._expires_ms(put) - self.clocks_off_ms <= by_ms
+            if put.ttl_ms and put.has_written and put.begin_ms <= by_ms and self._expires_ms(put) <= latest_ms
         )
 
-    def gone_ms(self, put: Operation) -> int:
-        """From when on the value that it has put can be nowhere."""
-        ends = (each.at_work_until_ms + each.ttl_ms for each in (put, *self._touches))
-        return max(ends) + self.clocks_off_ms
+    def has_surely_expired(self, put: Operation, by_ms: int) -> bool:
+        """Return True if the put has expired by the given time, even for a fast writer and a slow reader."""
+        if not put.ttl_ms:
+            return False
+        expires_ms = max(
+            each.at_work_until_ms + self._ahead_ms(each.at_work_until_ms) + each.ttl_ms
+            for each in (put, *self._touches)
+        )
+        return expires_ms < by_ms - self._behind_ms(by_ms) - self._skew_ms
 
     def accounted(self, there: int, until_ms: int) -> int:
         """The puts that are there, or may have been replaced by one that is, or by a delete begun by then, and so on.
@@ -95,12 +102,18 @@ class KeyHistory:
         return found
 
     def _expires_ms(self, put: Operation) -> int:
-        """When it may, at first: what has been touched lives on, where there is nothing else that was touched."""
-        ends_ms = put.begin_ms + put.ttl_ms
-        if len(self.puts) > 1 or self.deletes:
-            return ends_ms
-        touched = (each.begin_ms + each.ttl_ms for each in self._touches if each.outcome == "ok" and each.strict)
-        return max(ends_ms, *touched, 0)
+        """Return the earliest expiry that a put may have. A touch counts only if it can have met no other write."""
+        deciding = [put]
+        if len(self.puts) == 1 and not self.deletes:
+            deciding += [each for each in self._touches if each.outcome == "ok" and each.strict]
+        return max(each.begin_ms - self._behind_ms(each.at_work_until_ms) + each.ttl_ms for each in deciding)
+
+    def _ahead_ms(self, by_ms: int) -> int:
+        """Return how far ahead a node's time may have been. An isolated node keeps a wrong time after a correction."""
+        return sum(max(0, error.offset_ms) for error in self._clock_errors if error.begin_ms <= by_ms)
+
+    def _behind_ms(self, by_ms: int) -> int:
+        return sum(max(0, -error.offset_ms) for error in self._clock_errors if error.begin_ms <= by_ms)
 
     def _met_by(self, write: Operation) -> Iterator[bytes]:
         """The values that a write without a context has met: a strict delete reads first, a put does not."""
@@ -124,12 +137,18 @@ class KeyHistory:
         self._seen[write.request], self._surely[write.request] = seen, surely
 
     def _may_cover(self, write: Operation) -> int:
-        """The puts that a write may have replaced: what it has seen; without a context, all that nodes knew."""
+        """Return the puts that a write may have replaced.
+
+        These are the puts in its context, or all earlier puts if it has none. In an lww bucket, a write also hides
+        every put that may have a lower timestamp.
+        """
         if not write.has_written:
             return 0
         covered = self._seen[write.request]
-        if write.context_values is None:
+        if write.context_values is None or self.lww:
             until_ms = write.at_work_until_ms
+            if self.lww:
+                until_ms += self._ahead_ms(until_ms) + self._behind_ms(self.ended_ms) + self._skew_ms
             for number, put in enumerate(self.puts):
                 if put.begin_ms > until_ms:
                     break

@@ -63,13 +63,9 @@ def only_what_was_put(history: KeyHistory) -> Iterator[Violation]:
 
 
 def no_lost_write(history: KeyHistory) -> Iterator[Violation]:
-    """An acknowledged value is in the end with every replica, or covered by what had seen it."""
-    if history.lww and (history.deletes or any(put.has_written and put.ttl_ms for put in history.puts)):
-        return  # what the last write hides goes with it
+    """At the end, every replica stores each acknowledged value that was not replaced and has not truly expired."""
     acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok")
     for replica, values in history.final.items():
-        if history.lww and values:
-            continue  # the last write, which hides the others
         there = history.bits(values) | history.expired(history.ended_ms)
         for put in history.named(acknowledged & ~history.accounted(there, history.ended_ms)):
             what = f"{name(put)} was acknowledged; {replica} does not have it, nor anything that has seen it"
@@ -91,10 +87,16 @@ def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
             yield from _back(name(read), read.siblings, earlier, history)
     for replica, values in history.final.items():
         yield from _back(f"{replica} in the end", values, over, history)
+
+
+def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
+    """No read returns a value after its expiry, and no replica would return it at the end."""
+    reads = [(name(read), read.siblings, read.begin_ms) for read in history.reads]
+    final = [(f"{replica} in the end", values, history.ended_ms) for replica, values in history.final.items()]
+    for reader, values, at_ms in reads + final:
         for put in history.named(history.bits(values)):
-            if put.ttl_ms and history.gone_ms(put) < history.ended_ms:
-                what = f"{replica} in the end shows {text(put.value)}, which has expired"
-                yield Violation("no-resurrection", what, history.key)
+            if history.has_surely_expired(put, at_ms):
+                yield Violation("no-resurrection", f"{reader} shows {text(put.value)}, which has expired", history.key)
 
 
 def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
@@ -113,13 +115,11 @@ def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
 
 
 def regular_reads(history: KeyHistory) -> Iterator[Violation]:
-    """A strict read shows what strict writes were acknowledged before it, or what is concurrent with it or later.
+    """A strict read returns each strict write acknowledged before it, until that is replaced or truly expires.
 
-    So does every read that finds nothing: *absent* needs R owners that know. An ordinary one may be stale otherwise,
-    and so may one in which a node took part that could not know yet that it was put back to a snapshot.
+    The same applies to any read that finds nothing, because *absent* requires R settled owners. Other reads may be
+    stale, as may a read served by a node that has not yet learned that it was reverted to a snapshot.
     """
-    if history.lww:
-        return
     acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok" and put.strict)
     for read in history.reads:
         if not read.vouched or (read.siblings and not read.strict):
@@ -132,7 +132,7 @@ def regular_reads(history: KeyHistory) -> Iterator[Violation]:
 
 
 OF_A_KEY: tuple[Callable[[KeyHistory], Iterator[Violation]], ...] = (
-    only_what_was_put, no_lost_write, no_resurrection, no_needless_siblings, regular_reads,
+    only_what_was_put, no_lost_write, no_resurrection, no_expired_value, no_needless_siblings, regular_reads,
 )  # fmt: skip
 
 

@@ -19,6 +19,7 @@ from zdynamo.simulation import audits
 from zdynamo.simulation.acknowledgements import CommitLog, puts_overwrite
 from zdynamo.simulation.audits import Audit, DotRegistry
 from zdynamo.simulation.backups import SimulatedBackup
+from zdynamo.simulation.clock_faults import undetectable_errors
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.fault_kinds import KINDS, TOLD_WITHIN_MS
 from zdynamo.simulation.faults import FaultRecord, FaultSchedule
@@ -30,7 +31,6 @@ from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
 from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
 
 NODES = (3, 9)
-CLOCKS_OFF_MS = {"jump": 4_000_000, "snapshot": 30_000}  # by which a value may expire early, or late, after these
 QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
 TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4}  # limits so low that they are reached
 TIGHTENED = 0.3  # how often each of them is
@@ -186,7 +186,8 @@ class RandomRun:
             ended_ms=self.simulation.time_ms,
             final=audits.final_values(self.simulation, {operation.place for operation in self.workload.operations}),
             lww=frozenset({LATEST}),
-            clocks_off_ms=max([1_000, *(CLOCKS_OFF_MS.get(fault.name, 0) for fault in self.faults.log)]),
+            clock_skew_ms=self.simulation.limits.clock_skew_ms,
+            clock_errors=undetectable_errors(self.faults),
             answers_late_ms=0,  # clients have timers that are never late
         )
 

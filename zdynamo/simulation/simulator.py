@@ -46,6 +46,7 @@ class Simulation:
         self.on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
         self.tick_ms = 10  # between two looks of `run_until`
         self.clock_skew_ms: dict[str, int] = {}
+        self.shared_clock_offset_ms = 0  # Added to the clock of every node.
         self._replaces: dict[str, str] = {}  # as in the configuration of each node
         self.weights: dict[str, int] = {}  # of nodes that are started from now on, if not 1
         self.buckets: tuple[Bucket, ...] = ()  # the table of every node that is started from now on
@@ -156,7 +157,7 @@ class Simulation:
 
     def now(self, name: str) -> Now:
         time_ms = self._agenda.time_ms
-        return Now(time_ms, START_WALL_MS + time_ms + self.clock_skew_ms.get(name, 0))
+        return Now(time_ms, START_WALL_MS + time_ms + self.shared_clock_offset_ms + self.clock_skew_ms.get(name, 0))
 
     def request(self, node: str, request: ClientRequest, then: Callable[[ClientAnswer], None]) -> None:
         """Send a client's request to a node; `then` gets the answer if one comes."""

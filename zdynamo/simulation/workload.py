@@ -23,6 +23,7 @@ STRICT, LATEST, SHORT, OPEN = "strict", "latest", "short", "default"
 SHORT_TTL_MS = 4_000
 MANY = 6  # registers, and as many other keys, that are written or read at a time
 TTLS_MS = (1_000, 5_000, 20_000)  # of single puts
+LONG_TTL_MS = 3_000_000  # Longer than a run, and shorter than the largest clock step.
 
 
 class Observation(NamedTuple):
@@ -146,7 +147,8 @@ class Session:
     def _put_new(self) -> Steps:
         """Put a key that nobody touches again."""
         bucket = self._random.choice((OPEN, OPEN, STRICT, SHORT))
-        yield [self._put((bucket, b"new-%d" % len(self._workload.operations)), None)]
+        ttl_ms = self._random.choice((None, LONG_TTL_MS))
+        yield [self._put((bucket, b"new-%d" % len(self._workload.operations)), None, ttl_ms=ttl_ms)]
 
     def _put_many(self) -> Steps:
         """As `Client.put_many`: new keys and registers at a time, some of them with what was seen last."""
