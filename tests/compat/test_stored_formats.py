@@ -27,7 +27,7 @@ from zdynamo.server.data_folder import DataFolder
 STORED_FIELDS = {
     SavedMembership: (
         "node cluster generation constants records layout took_over old_copy vote votes_forgotten_to level "
-        "fenced is_rejoining"
+        "fenced is_rejoining keeps_replicas"
     ),
     SavedVote: "promised voted layout recalled recalls",
     Ballot: "attempt process_id",

@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import PARTITIONS, WALL_MS, layout_of, member
 
-from zdynamo.core.epochs import GENERATIONS_PER_EPOCH
 from zdynamo.core.events import Now, Send
 from zdynamo.core.membership.agreement import RECALL_MS, Agreement
 from zdynamo.core.membership.cluster_state import ClusterState
@@ -16,6 +15,7 @@ from zdynamo.core.ring.layout import NUMBER_MAX, signed_layout
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Constants, Layout, MemberView, NodeId
+from zdynamo.protocol.epochs import GENERATIONS_PER_EPOCH
 from zdynamo.protocol.layouts import AgreementMessage, Ballot, LayoutBid, LayoutVote
 from zdynamo.protocol.peer import Table
 

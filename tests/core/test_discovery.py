@@ -6,12 +6,12 @@ from support.memberships import LoneMembership
 from support.nodes import layout_of
 
 from zdynamo.core.events import Noted
-from zdynamo.core.membership.discovery import NOT_JOINED, OCCUPIED_MS, UNNAMED_MS, Discovery, Join
+from zdynamo.core.membership.discovery import OCCUPIED_MS, UNNAMED_MS, Discovery, Join
 from zdynamo.core.membership.events import AskSeed, Profile, SeedAnswered, StopNode
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
-from zdynamo.protocol.client import Refused, Topology
+from zdynamo.protocol.client import NOT_JOINED, Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberState, MemberView
 
 TIMING = MembershipTiming(listen_ms=2000, seed_retry_max_ms=1600)

@@ -97,3 +97,9 @@ def test_in_the_place_of_a_removed_member_others_take_over() -> None:
 
     assert said(seen(LEAVING, *others, d="removed")) == "12 of 12 partitions taken over; a, b and c take over"
     assert said(seen(layout_of("abcd"), *others, d="removed")) == "the owners are about to change"
+
+
+def test_a_live_receiver_that_is_stuck_is_named_with_the_reason():
+    nodes = all_of(JOINING, partitions__taking_over=5, rebalance__lacks_space=1)
+
+    assert said(seen(JOINING, *nodes)).endswith("waits for d (disk full)")

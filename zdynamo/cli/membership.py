@@ -144,12 +144,14 @@ def _wish(
     *,
     force: bool = False,
 ) -> None:
-    """Say it to a member until all know. Raises: Refused with the reason, Unreachable."""
+    """Repeat a request until the member's status reflects it. Raises: Refused, Unreachable."""
     from zdynamo.cli.ask import answer_of
 
     id, cluster = member.record.id, topology.cluster
     give_up_s = time.monotonic() + timeout_ms / 1000
-    while _status(id, topology) not in HEARD[wish]:
+    must_send = force  # The status does not show whether a pending leave has the override.
+    while must_send or _status(id, topology) not in HEARD[wish]:
+        must_send = False
         if time.monotonic() > give_up_s:
             raise Unreachable(
                 f"{member.record.name} has not heard within {timeout_ms} ms that it is to {wish}: try again"

@@ -1,7 +1,7 @@
 """Which records of members are believed, whoever brings them."""
 
-from zdynamo.core.epochs import epoch_of, starts_of
 from zdynamo.protocol.cluster import MemberRecord
+from zdynamo.protocol.epochs import epoch_of, starts_of
 
 NUMBER_MAX = 2**53  # of versions and generations, which their owner must be able to raise, and of times
 LEAP_MAX = 2**20  # starts and changes of a member that another may have missed

@@ -7,10 +7,10 @@ process, drops it and says Hello; who is of another cluster, or speaks no common
 from dataclasses import dataclass
 
 from zdynamo.core.credibility import is_credible
-from zdynamo.core.epochs import is_replaced
 from zdynamo.core.events import Effect, News, Noted, Now, Send, SendStranger
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.epochs import is_replaced
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import (
     Frame,

@@ -60,6 +60,7 @@ from zdynamo.core.upgrades import finalize_upgrade, upgrade_notices
 from zdynamo.core.wishes import change_member
 from zdynamo.protocol import background, layouts, peer
 from zdynamo.protocol.client import (
+    NOT_JOINED,
     ChangeMember,
     CheckpointRequest,
     ClientRequest,
@@ -78,7 +79,6 @@ from zdynamo.protocol.local import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
 
 STOPPING = "this node is stopping: ask another"
-NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one"
 ANSWERS = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed, peer.Inspected)
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
 ANSWERS_TO_ROUTER = (peer.Pong, layouts.LayoutTold)
@@ -129,6 +129,7 @@ class Node:
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
         self._build(random)
+        self._progress = LayoutProgress(self._transfers, self._leftovers, self.replica, self.counters)
         self._steps = self._steps_by_event()
         self._handlers = self._handlers_with_room()
         self._handlers_without_room = self._handlers | dict.fromkeys(NEED_ROOM, lambda *_: [])  # who waits asks again
@@ -213,7 +214,7 @@ class Node:
             background.RoundsTold: self._hint_eligibility.told,
             background.CompareRecords: self._leftovers.compare,
             background.RecordsCompared: self._leftovers.compared,
-            layouts.LayoutAsked: LayoutProgress(self._transfers, self._leftovers, self.replica.hints).asked,
+            layouts.LayoutAsked: self._progress.asked,
             **dict.fromkeys(background.IN_PASSES, self._reaper.hears),
             background.CompareHashes: responder.hashes_wanted,
             background.Hashes: self._anti_entropy.hashes,
@@ -411,9 +412,11 @@ class Node:
         counters = self.counters | self._anti_entropy.statistics(now) | self._pending.statistics()
         counters |= {"reads.with_siblings": served.siblings, "tombstones.waiting": self._reaper.waiting}
         counters |= self._leftovers.statistics(placement) | self.clock_monitor.statistics()
+        counters |= self._progress.statistics(placement, now)
         told = (*notices(placement), *self._transfers.notices(placement), *self._hint_eligibility.notices(placement))
         told += (*self._leftovers.notices(placement), *self._anti_entropy.notices(placement, now))
         told += (*self._buckets.notices(now.monotonic_ms), *self.clock_monitor.notices(), *upgrade_notices(placement))
+        told += tuple(self._progress.notices(placement, now))
         uptime_ms, hints = now.monotonic_ms - self._started_ms, self._handoff.describe(now)
         statistics = statistics_of(placement, self.replica, self._buckets, self._limits, served, self.turns)
         me, cluster, store = placement.view.me, placement.view.cluster, self.store

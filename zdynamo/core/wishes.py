@@ -14,12 +14,12 @@ STATUS: dict[str, MemberStatus] = {"join": "member", "leave": "leaving", "remove
 
 
 def change_member(client: bytes, request: ChangeMember, placement: Placement) -> list[Effect]:
-    """Tell the router, or refuse."""
+    """Pass the request to the router thread, or refuse it."""
     reason = refusal(request, placement)
     if reason:
         return [Reply(client, Refused(request.request, reason))]
-    wish = News(placement.view.cluster, placement.me, MemberWish(request.member, STATUS[request.wish]))
-    return [wish, Reply(client, MemberChanged(request.request))]
+    wish = MemberWish(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
+    return [News(placement.view.cluster, placement.me, wish), Reply(client, MemberChanged(request.request))]
 
 
 def refusal(request: ChangeMember, placement: Placement) -> str:

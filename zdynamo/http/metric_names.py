@@ -84,6 +84,9 @@ METRICS: dict[str, Metric] = {
     "partitions.given_up": Metric(
         "partitions_given_up", "Partitions that get fewer owners, and that this node has still to bring to those."
     ),
+    "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
+    "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
+    "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if this node's leave waits to keep N replicas."),
     "partitions.quarantined": Metric("partitions_quarantined_total", "Old copies of partitions that were quarantined."),
     "transfers.pages": Metric("transfer_pages_total", "Pages of records that other owners sent for recovering ones."),
     "transfers.records": Metric("transfer_records_total", "Records in those pages of which this node had less."),

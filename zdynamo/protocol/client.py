@@ -242,6 +242,10 @@ class Overloaded(Struct, array_like=True, tag=5, frozen=True):
     retry_after_ms: int
 
 
+# Joining nodes recognize an empty seed by this reason, also across releases, so its text must not change.
+NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one"
+
+
 class Refused(Struct, array_like=True, tag=6, frozen=True):
     """The request cannot be served as it is; nothing was done. `retry` says that another node or a later try may."""
 

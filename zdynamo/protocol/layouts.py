@@ -74,6 +74,9 @@ class LayoutTold(Struct, array_like=True, tag=43, frozen=True):
     lacking: int  # partitions of which it does not have all yet, or has not brought all to the owners that stay
     left: int  # partitions of which it may hold something though it does not own them
     hints: int  # records that it holds for others
+    lacks_space: bool = False  # The sender's disk is too full to receive partitions.
+    is_stalled: bool = False  # The sender's transfers make no progress.
+    keeps_replicas: bool = False  # False if the sender may leave even if fewer than N owners remain.
 
 
 class MemberWish(Struct, array_like=True, tag=46, frozen=True):
@@ -81,6 +84,7 @@ class MemberWish(Struct, array_like=True, tag=46, frozen=True):
 
     member: NodeId
     status: MemberStatus
+    keeps_replicas: bool = False  # The member may leave only if N owners remain.
 
 
 TO_ROUTER = (LayoutBid, BidHeard, LayoutVote, LayoutVoted, LayoutTold, MemberWish)

@@ -27,6 +27,7 @@ class View(Struct, array_like=True, frozen=True):
     removed: tuple[NodeId, ...] = ()  # who was a member, and is so never again
     listens: bool = False  # the node has started again and knows nobody: others may know of members since, and of data
     level: FeatureLevel = NEWEST
+    keeps_replicas: bool = True  # False only while this node leaves with permission to reduce the replicas.
 
 
 class LayoutOutdated(Struct, array_like=True, tag=5, frozen=True):

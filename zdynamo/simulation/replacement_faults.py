@@ -1,7 +1,7 @@
 """The fault in which a frozen machine is replaced and then wakes up."""
 
-from zdynamo.core.epochs import EPOCH_LEVEL
 from zdynamo.core.membership.fencing import REPLACED
+from zdynamo.protocol.epochs import EPOCH_LEVEL
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
 
 REPLACE_AFTER_MS = 1_000

@@ -1,4 +1,4 @@
-"""Whom a change of owners waits for: members without whom it does not go on, and who are not there."""
+"""Finds the members that delay a layout change, because they are unavailable or report an obstacle."""
 
 from collections.abc import Iterator
 
@@ -8,23 +8,36 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.stats.ownership import leavers, owners_before_and_after, wanted_owners
 from zdynamo.stats.snapshot import ClusterSnapshot, by_name
 
+OBSTACLES = {
+    "rebalance.leave_waits": "needed to keep N replicas",
+    "rebalance.lacks_space": "disk full",
+    "rebalance.stalled": "no progress",
+}
+
 
 class Absentee(Struct):
     """Somebody who is waited for."""
 
     name: str
-    state: str  # as the member's; "silent": alive, and without an answer
+    state: str  # The member's state, "silent" if it is alive but did not respond, or a value of `OBSTACLES`.
     for_ms: int | None  # for about so long; None: not known
 
 
 def absentees(snapshot: ClusterSnapshot, busy: set[NodeId]) -> Iterator[Absentee]:
-    """`busy`: who has still to take something over."""
+    """Yield the members that delay the change. `busy` contains the members with unfinished transfers."""
     needed = busy | leavers(snapshot.topology) | _voters(snapshot) | _takers_to_be(snapshot) | _former_owners(snapshot)
     needed |= _targets_of_leavers(snapshot)
     for member in by_name(snapshot.topology):
         id, state = member.record.id, member.state
         if id in needed and (state != "alive" or id in snapshot.errors):
             yield Absentee(member.record.name, state if state != "alive" else "silent", _away_ms(id, snapshot))
+        elif (id in needed or snapshot.topology.layout.step == "rest") and (obstacle := _obstacle(id, snapshot)):
+            yield Absentee(member.record.name, obstacle, None)
+
+
+def _obstacle(node: NodeId, snapshot: ClusterSnapshot) -> str:
+    counters = snapshot.descriptions[node].counters if node in snapshot.descriptions else {}
+    return next((reason for gauge, reason in OBSTACLES.items() if counters.get(gauge)), "")
 
 
 def _voters(snapshot: ClusterSnapshot) -> set[NodeId]:

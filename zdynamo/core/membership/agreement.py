@@ -15,12 +15,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.core.credibility import LEAP_MAX
-from zdynamo.core.epochs import is_replaced
 from zdynamo.core.events import Send
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, SavedVote
 from zdynamo.core.ring.layout import is_genuine
 from zdynamo.protocol.cluster import Layout, NodeId
+from zdynamo.protocol.epochs import is_replaced
 from zdynamo.protocol.layouts import AgreementMessage, Ballot, BidHeard, LayoutBid, LayoutVote, LayoutVoted, Recall
 
 NOBODY = Ballot()

@@ -3,13 +3,13 @@
 from msgspec.structs import replace
 
 from zdynamo.core.credibility import LEAP_MAX, is_credible
-from zdynamo.core.epochs import EPOCH_LEVEL, GENERATIONS_PER_EPOCH, is_replaced
 from zdynamo.core.events import Noted, Now, Randomness
 from zdynamo.core.membership.events import Profile, SavedMembership, SavedVote
 from zdynamo.core.membership.member_table import MemberTable
 from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_genuine
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
+from zdynamo.protocol.epochs import EPOCH_LEVEL, GENERATIONS_PER_EPOCH, is_replaced
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.peer import Table
 
@@ -29,6 +29,7 @@ class ClusterState:
         self.level = saved.level
         self.fenced = saved.fenced
         self.is_rejoining = saved.is_rejoining
+        self.keeps_replicas = saved.keeps_replicas
         self._replaces = profile.replaces
         self._bootstrap_level = profile.bootstrap_level
         me = saved.node or random_id(random)
@@ -44,6 +45,7 @@ class ClusterState:
         return SavedMembership(
             self.me.id, self.id, self.me.generation, self.constants, self.table.records, self.layout, self.took_over,
             self.old_copy, self.vote, self.votes_forgotten_to, self.level, self.fenced, self.is_rejoining,
+            self.keeps_replicas,
         )  # fmt: skip
 
     @property
@@ -85,6 +87,7 @@ class ClusterState:
         self.me = replace(self.me, version=0)
         if replaced is not None:
             self.took_over, self.votes_forgotten_to = True, NUMBER_MAX
+            self.keeps_replicas = True  # An override of a pending leave was lost with the disk.
             self.me = replace(
                 self.me, id=replaced.id, version=replaced.version, generation=replaced.generation + 1,
                 status=replaced.status,
@@ -117,10 +120,10 @@ class ClusterState:
         self.table.put(self.me)
         return self.me
 
-    def become(self, status: MemberStatus) -> bool:
-        """Somebody wishes this node to have that status. Whether that is news; who is leaving may stay after all."""
-        changed = self.me.status != status
-        self.me = replace(self.me, status=status)
+    def become(self, status: MemberStatus, *, keeps_replicas: bool = False) -> bool:
+        """Apply an operator's request to join or leave. Return True if it changes anything."""
+        changed = (self.me.status, self.keeps_replicas) != (status, keeps_replicas)
+        self.me, self.keeps_replicas = replace(self.me, status=status), keeps_replicas
         return changed
 
     def contradicts(self, claim: MemberRecord) -> bool:

@@ -12,10 +12,9 @@ from zdynamo.core.events import Noted
 from zdynamo.core.membership.events import AskSeed, MembershipEffect, Profile, StopNode
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
-from zdynamo.protocol.client import Refused, Topology
+from zdynamo.protocol.client import NOT_JOINED, Refused, Topology
 from zdynamo.protocol.cluster import Constants, MemberRecord, MemberView, NodeId
 
-NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one"
 RETRY_FIRST_MS = 100
 SAY_AFTER_MS = 1000  # of seeds that do not answer
 ASK_ALL_MS = 1_000  # that members have to tell of the layout that they know, before one takes a place among them

@@ -55,6 +55,7 @@ class SavedMembership(Struct, frozen=True):
     level: FeatureLevel = FeatureLevel()
     fenced: str = ""  # If not empty, the reason why this data directory must never serve again.
     is_rejoining: bool = False  # An operator restored this directory, so it may adopt a later replacement epoch.
+    keeps_replicas: bool = False  # See `MemberWish`.
 
     def may_wait_since(self, before: "SavedMembership") -> bool:
         """Whether all that is new is what members will tell again, or a vote that nobody has heard of yet."""

@@ -6,8 +6,8 @@ import msgspec
 import xxhash
 
 from zdynamo.core.credibility import is_credible
-from zdynamo.core.epochs import epoch_of, is_replaced
 from zdynamo.protocol.cluster import MemberRecord, NodeId
+from zdynamo.protocol.epochs import epoch_of, is_replaced
 
 MEMBERS_MAX = 1_000  # beyond, nobody new is taken in
 REMOVED_MAX = 500  # who are remembered, those that were started last

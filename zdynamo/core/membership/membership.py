@@ -34,7 +34,7 @@ from zdynamo.core.membership.steward import Steward
 from zdynamo.core.ring.layout import is_genuine
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.client import Refused, Topology
-from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
+from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
 from zdynamo.protocol.layouts import BidHeard, LayoutBid, LayoutTold, LayoutVote, LayoutVoted, MemberWish
 from zdynamo.protocol.levels import FeatureLevel
@@ -117,7 +117,7 @@ class Membership:
             self._view_number, cluster.id, cluster.constants, cluster.me, members, cluster.layout, cluster.table.digest,
             cluster.took_over, cluster.old_copy, self._among_members(self._buckets.members),
             self._among_members(self._views.members), cluster.table.removed,
-            self._listens(now_ms), cluster.level,
+            self._listens(now_ms), cluster.level, cluster.keeps_replicas or cluster.me.status != "leaving",
         )  # fmt: skip
 
     def _seed_answered(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
@@ -231,8 +231,8 @@ class Membership:
                 return [self._ask(record.addresses.client)]  # The topology shows whether this node is fenced.
             case Table():
                 return self._table(sender, message, now_ms)
-            case MemberWish(member, status):
-                return self._wished(member, status, now_ms)
+            case MemberWish():
+                return self._wished(message, now_ms)
             case LayoutOutdated(member) if mine and member in detector:
                 return [*self._gossiper.exchange(member, now_ms)]
             case LayoutTold() if mine or sender in detector:
@@ -256,14 +256,15 @@ class Membership:
         raised = Noted("level.raised", asdict(self.cluster.level))
         return [*self._changed([], now_ms), raised, *self._gossiper.heartbeat(now_ms)]
 
-    def _wished(self, member: NodeId, status: MemberStatus, now_ms: int) -> list[MembershipEffect]:
-        """Each member changes its own record, but for who is dead."""
-        cluster = self.cluster
+    def _wished(self, wish: MemberWish, now_ms: int) -> list[MembershipEffect]:
+        """Apply a removal or a change of this node's status. Forward any other change to the member concerned."""
+        cluster, member, status = self.cluster, wish.member, wish.status
         if member == cluster.me.id:
-            return self._publish_me(now_ms) if status != "removed" and cluster.become(status) else []
+            changed = status != "removed" and cluster.become(status, keeps_replicas=wish.keeps_replicas)
+            return self._publish_me(now_ms) if changed else []
         if member not in self.detector:
             return []
-        return self._remove(member, now_ms) if status == "removed" else [Send(member, MemberWish(member, status))]
+        return self._remove(member, now_ms) if status == "removed" else [Send(member, wish)]
 
     def _remove(self, member: NodeId, now_ms: int) -> list[MembershipEffect]:
         """For ever: whoever comes back with its data folder is refused."""

@@ -12,6 +12,7 @@ from zdynamo.core.membership.agreement import Agreement
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect
 from zdynamo.core.membership.failure_detector import FailureDetector
+from zdynamo.core.membership.obstacles import Obstacles
 from zdynamo.core.ring.layout import at_rest, change_to, first_layout, turned_back, with_reads_moved, without
 from zdynamo.core.ring.placement import NOT_THERE
 from zdynamo.core.ring.ring import Ring, ring_of
@@ -19,6 +20,7 @@ from zdynamo.protocol.cluster import FIRST, Layout, LayoutMember, MemberRecord, 
 from zdynamo.protocol.layouts import LayoutAsked, LayoutTold
 
 ASK_MS = 100  # between two questions to a member that is not done
+POLL_MS = 500  # The interval between queries to a member that is stuck, or whose leave waits.
 STEADY_MS = 1_000  # that the members have to stay as they are, so that those who join together are one change
 PROPOSE_MS = 1_000  # after which a layout that was not decided is proposed again
 TURN_MS = 5_000  # without progress, after which the next takes over
@@ -41,6 +43,10 @@ class Steward:
         self._quorums = [(r, w) for r, w in quorums if r + w > n]  # of the others nobody expects to read what is new
         self._told: dict[NodeId, LayoutTold] = {}  # under the present layout
         self._down_since_ms: dict[NodeId, int] = {}
+        self._obstacles = Obstacles()
+        self._planned_around: tuple[set[NodeId], set[NodeId]] = set(), set()  # The stuck and the stalled members.
+        self._retained: list[MemberRecord] = []  # Leaving members that are needed to keep N replicas.
+        self._poll_due_ms = now_ms
         self._wanted: tuple[LayoutMember, ...] = ()
         self._wanted_since_ms = now_ms
         self._progress_ms = now_ms  # the last layout came, or members changed
@@ -56,13 +62,15 @@ class Steward:
         self._progress_ms = self._ask_due_ms = self._propose_due_ms = now_ms
 
     def member_changed(self, member: NodeId) -> None:
-        """It may be another process, on another disk."""
+        """Discard the member's reports, which may come from a previous process or request."""
+        self._obstacles.forget(member)
         self._told.pop(member, None)
 
     def told(self, member: NodeId, message: LayoutTold, now_ms: int) -> list[MembershipEffect]:
         if message.number != self._layout.number:
             return []
         self._told[member] = message
+        self._obstacles.on_report(member, message, now_ms)
         return self.tick(now_ms)
 
     @property
@@ -96,16 +104,27 @@ class Steward:
         following, concerned = self._next(now_ms)
         if following is not None:
             return self._propose(following, now_ms)
-        return self._ask(concerned, now_ms) if concerned else []
+        return self._poll(now_ms) + (self._ask(concerned, now_ms) if concerned else [])
+
+    def _poll(self, now_ms: int) -> list[MembershipEffect]:
+        """Ask stuck and retained members whether their obstacle still applies."""
+        members = self._obstacles.stuck.union(record.id for record in self._retained)
+        if not members or now_ms < self._poll_due_ms:
+            return []
+        self._poll_due_ms = now_ms + POLL_MS
+        return self._query(members)
+
+    def _query(self, members: set[NodeId]) -> list[MembershipEffect]:
+        asked = LayoutAsked(self._layout.number)
+        return [Send(member, asked) for member in sorted(members) if self._state(member) not in NOT_THERE]
 
     def _ask(self, concerned: set[NodeId], now_ms: int) -> list[MembershipEffect]:
-        """How far those are that the next layout waits for."""
+        """Query the progress of the members that the next layout waits for."""
         asks = now_ms >= self._ask_due_ms
         if asks:
             self._ask_due_ms = now_ms + ASK_MS
         self._due_ms = self._ask_due_ms
-        asked = LayoutAsked(self._layout.number)
-        return [Send(member, asked) for member in sorted(concerned) if asks and self._state(member) not in NOT_THERE]
+        return self._query(concerned) if asks else []
 
     @property
     def _layout(self) -> Layout:
@@ -127,9 +146,8 @@ class Steward:
         return self._agreement.propose(layout) if proposes else []
 
     def _look(self, now_ms: int) -> None:
-        """Who is to own the data, as far as is known now, and since when it is so."""
+        """Update the desired owners, and plan the change once they have been stable for `STEADY_MS`."""
         layout, owners = self._layout, self._agreement.voters
-        taking_part = owners if layout.step == "rest" else {member.id for member in layout.members}
         for record in self._cluster.table.members:
             if self._state(record.id) not in NOT_THERE:
                 if self._down_since_ms.pop(record.id, None) is not None:
@@ -137,22 +155,44 @@ class Steward:
             elif record.id not in self._down_since_ms:
                 self._down_since_ms[record.id] = now_ms
                 self._plan = None
-        wanted = tuple(
-            record.in_layout
-            for record in self._cluster.table.members
-            if record.status == "member" and (record.id in taking_part or self._state(record.id) == "alive")
-        )
+        if self._planned_around != (obstacles := (self._obstacles.stuck, set(self._obstacles.stalled))):
+            self._planned_around, self._plan, self._fitting = obstacles, None, ()
+        wanted = self._choose_owners()
         if wanted != self._wanted:
             self._wanted, self._wanted_since_ms = wanted, now_ms
             self._plan, self._progress_ms = None, now_ms
         steady = now_ms - self._wanted_since_ms >= STEADY_MS
         present = tuple(member for member in layout.members if member.id in owners)
         if self._plan is None and layout.step == "rest" and steady and wanted not in ((), present, self._fitting):
-            plan = change_to(wanted, layout, self._cluster.constants, away=self._down_since_ms)
+            plan = self._plan_change(wanted)
             if (plan.members, plan.places, plan.others) == (layout.members, layout.places, ()):
                 self._fitting = wanted
             else:
                 self._plan = plan
+
+    def _choose_owners(self) -> tuple[LayoutMember, ...]:
+        """Return the desired owners, including as many leaving members as are needed to keep N replicas."""
+        layout, owners, stuck = self._layout, self._agreement.voters, self._obstacles.stuck
+        in_layout = {member.id for member in layout.members}
+        taking_part = owners if layout.step == "rest" else in_layout
+        able = [
+            record
+            for record in self._cluster.table.members
+            if record.id in taking_part or (self._state(record.id) == "alive" and record.id not in stuck)
+        ]
+        staying = [record for record in able if record.status == "member"]
+        retainable = in_layout - self._obstacles.may_reduce_replicas
+        leaving = [record for record in able if record.status == "leaving" and record.id in retainable]
+        leaving.sort(key=lambda record: record.id not in owners)
+        self._retained = leaving[: max(0, self._cluster.constants.n - len(staying))]
+        return tuple(record.in_layout for record in able if record.status == "member" or record in self._retained)
+
+    def _plan_change(self, wanted: tuple[LayoutMember, ...]) -> Layout:
+        """Return the first layout of the change, without the moves that depend on a stuck member."""
+        stuck = self._obstacles.stuck
+        plan = change_to(wanted, self._layout, self._cluster.constants, away=stuck.union(self._down_since_ms))
+        blocked = _moves_involving(ring_of(plan), stuck, self._obstacles.stalled)
+        return turned_back(blocked, plan, plan.number) if blocked else plan
 
     def _has_turn(self, now_ms: int) -> bool:
         there = [voter for voter in sorted(self._agreement.voters) if self._state(voter) not in NOT_THERE]
@@ -177,21 +217,29 @@ class Steward:
         return (None, waits_for) if waits_for else (layout, set())
 
     def _after_taking(self, layout: Layout, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
-        """The new owners answer reads when they have all.
+        """Move reads to the new owners once they have all data, or roll back the moves that cannot complete.
 
-        What was to go to somebody who is gone, or is to own nothing by now, stays where it is. So does at once what too
-        few others would take writes of: the owners until now can do without those who are down.
+        A stalled transfer might still recover, so it is rolled back only if another change is waiting.
         """
         ring = ring_of(layout)
         takers = _entering(ring)
         gone = takers - {member.id for member in self._wanted}
         gone |= {taker for taker in takers if now_ms - self._down_since_ms.get(taker, now_ms) > GIVE_UP_MS}
-        stay = {at for at, new in ring.changing.items() if gone.intersection(new).difference(ring.owners[at])}
-        if stay := stay | self._held_up(ring):
+        busy = {member for member, told in self._told.items() if told.lacking}
+        stalled = self._obstacles.stalled & busy
+        if stalled and not self._is_change_waiting(ring):
+            stalled = set()
+        gone |= stalled | (self._obstacles.persistently_full(now_ms) & busy)
+        if stay := _moves_involving(ring, gone, stalled) | self._held_up(ring):
             return turned_back(stay, layout), set()
         members = {record.id for record in self._cluster.table.members}
         concerned = takers | (_given_up(ring) & members)  # who was removed brings nothing any more
         return self._when(with_reads_moved(layout), {node for node in concerned if not self._has_all(node)})
+
+    def _is_change_waiting(self, ring: Ring) -> bool:
+        """Return True if the desired owners differ from the result of the current change."""
+        after = {node for at, owners in enumerate(ring.owners) for node in ring.changing.get(at, owners)}
+        return self._wanted != tuple(member for member in self._layout.members if member.id in after)
 
     def _held_up(self, ring: Ring) -> set[int]:
         """Partitions of which W of the new owners are not there, and W of the old ones are."""
@@ -240,6 +288,16 @@ class Steward:
     def _state(self, member: NodeId) -> MemberState:
         record = self._cluster.table.get(member)
         return "down" if record is None or record.status == "removed" else self._detector.state(member)
+
+
+def _moves_involving(ring: Ring, receivers: set[NodeId], senders: set[NodeId]) -> set[int]:
+    """Return the partitions that move to one of `receivers`, or that one of `senders` leaves without a successor."""
+    return {
+        partition
+        for partition, new in ring.changing.items()
+        if receivers.intersection(new).difference(ring.owners[partition])
+        or (len(new) < len(ring.owners[partition]) and senders.intersection(ring.owners[partition]).difference(new))
+    }
 
 
 def _entering(ring: Ring) -> set[NodeId]:

@@ -81,6 +81,7 @@ class Leftovers:
         self._timer = timer
         timer.ring = self.tick
         self._linked = linked
+        self.pages_completed = 0
         self._numbers = 0
         self._page: Page | None = None
         self._returning = 0  # records of that page that are on their way
@@ -257,6 +258,7 @@ class Leftovers:
                 self._replica.drop(key)
                 self._counters["leftovers.dropped"] += 1
         if complete:
+            self.pages_completed += 1
             self._after[partition.number] = next(reversed(page.digests))
         else:
             self._rests_until_ms[partition.number] = now.monotonic_ms + AGAIN_MS

@@ -61,12 +61,13 @@ def at_rest(layout: Layout) -> Layout:
     return signed_layout(layout.number + 1, "rest", layout.members, layout.places)
 
 
-def turned_back(partitions: Collection[int], layout: Layout) -> Layout:
-    """Of these, which were to be taken over, the owners stay; the others go on changing hands, if there are any."""
+def turned_back(partitions: Collection[int], layout: Layout, number: int = 0) -> Layout:
+    """Return the layout without the moves of these partitions. By default it has the next number."""
     others = tuple(() if at in partitions else new for at, new in enumerate(layout.others))
+    number = number or layout.number + 1
     if not any(others):
-        return at_rest(layout)
-    return signed_layout(layout.number + 1, "taking", layout.members, layout.places, others)
+        return signed_layout(number, "rest", layout.members, layout.places)
+    return signed_layout(number, "taking", layout.members, layout.places, others)
 
 
 def without(gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
