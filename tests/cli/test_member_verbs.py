@@ -61,8 +61,7 @@ def test_who_is_dead_is_removed_and_others_have_its_copies() -> None:
         assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
 
 
-def test_nobody_is_removed_while_too_few_others_are_up_to_take_its_place() -> None:
-    """It could never come back, and its partitions would have no other owner for ever."""
+def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
     with reachable(3) as cluster:
         cluster.client("a").put_many(KEYS)
         for name in "bc":
@@ -74,6 +73,15 @@ def test_nobody_is_removed_while_too_few_others_are_up_to_take_its_place() -> No
         assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
         assert "a majority of the owners has to be up" in done.stderr
         assert {member["name"]: member["status"] for member in told(cluster, "members")}["c"] == "member"
+
+        unconfirmed = cluster.run("remove", "c", "--force")
+        first, second = (cluster.run("remove", name, "--force", "--yes") for name in "cb")
+
+        assert (unconfirmed.returncode, first.returncode, second.returncode) == (2, 0, 0)
+        assert "lost permanently" in unconfirmed.stderr
+        assert "still down: b" in first.stderr
+        assert owned(cluster) == {"a": 16}
+        cluster.client("a").put("after", 1)
 
 
 def test_a_node_that_waits_owns_data_when_it_is_told_to_join() -> None:
@@ -101,3 +109,5 @@ def test_a_script_learns_whether_a_node_may_be_stopped() -> None:
         assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
         assert "16 partitions" in done.stderr
         assert told(cluster, "safe", "remove", "c") == {"safe": True, "dangers": []}
+        verdict = cluster.run("safe", "remove", "c").stdout
+        assert verdict == "safe to remove c: every partition keeps at least 2 of 3 replicas\n"

@@ -1,9 +1,11 @@
-"""Membership changes keep N replicas, and continue around members that are alive but stuck."""
+"""Membership changes keep N replicas, and continue around members that are stuck or lost."""
 
-from scenarios.scenes import all_own, ask, cluster, get, put, request_id, values
+import pytest
+
+from scenarios.scenes import all_own, ask, cluster, get, held_values, put, request_id, values
 from zdynamo.core.recovery.progress import STALL_MS
 from zdynamo.protocol.background import PartitionPage
-from zdynamo.protocol.client import ChangeMember, DescribeNode, MemberChanged
+from zdynamo.protocol.client import ChangeMember, DescribeNode, MemberChanged, Refused
 
 KEYS = [b"key-%d" % number for number in range(20)]
 
@@ -125,3 +127,30 @@ def test_a_stalled_joiner_is_rolled_back_only_when_another_change_waits():
     simulation.run_until(lambda: owners(simulation) == "abce", 20_000)
 
     assert has_all_keys(simulation)
+
+
+@pytest.mark.parametrize(("survivors", "lost"), [("a", "b"), ("a", "bc"), ("ab", "cd"), ("ab", "cde")])
+def test_survivors_serve_again_after_a_forced_removal_and_the_lost_nodes_are_fenced(survivors, lost):
+    simulation = filled(survivors + lost)
+    surviving_keys = [key for key in KEYS if any(held_values(simulation, name, key) for name in survivors)]
+    for name in lost:
+        simulation.kill(name)
+    simulation.run_until(lambda: simulation.all_see(lost, "down"))
+
+    for name in lost:
+        assert isinstance(ask(simulation, "a", change(simulation, "remove", name, force=True)), Refused)
+        ask(simulation, "a", change(simulation, "remove", name, accept_data_loss=True))
+    simulation.run_until(lambda: owners(simulation) == survivors)
+    returned = [simulation.start(name) for name in lost]
+    simulation.run(1_000)
+
+    assert all("was removed" in node.failed for node in returned)
+    assert [key for key in KEYS if values(get(simulation, "a", key))] == surviving_keys
+    for key in KEYS:
+        put(simulation, "a", key, b"after")
+
+
+def test_a_forced_removal_of_a_live_member_is_refused():
+    simulation = cluster()
+
+    assert isinstance(ask(simulation, "a", change(simulation, "remove", "b", accept_data_loss=True)), Refused)

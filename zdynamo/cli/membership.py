@@ -28,7 +28,8 @@ from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
 from zdynamo.stats.documents import member_document
 from zdynamo.stats.ownership import partitions_owned
-from zdynamo.stats.safety import bars_to_removal
+from zdynamo.stats.safety import bars_to_removal, surviving_replicas
+from zdynamo.stats.snapshot import ClusterSnapshot
 
 if TYPE_CHECKING:
     from zdynamo.client import Client
@@ -44,6 +45,9 @@ LeaveArgument = Annotated[
 ]
 RemoveArgument = Annotated[str, typer.Argument(metavar="NODE", help="A dead member, by its name, id or address.")]
 FewerOption = Annotated[bool, typer.Option("--fewer-copies", help="Also if fewer than N members are left then.")]
+ForceOption = Annotated[
+    bool, typer.Option("--force", help="Remove even if half of the owners or more are down. This can lose data.")
+]
 
 
 def join(
@@ -104,11 +108,15 @@ def remove(
     yes: YesOption = False,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
+    *,
+    force: ForceOption = False,
 ) -> None:
-    """Give what a dead member owned to others, for ever.
+    """Remove a dead member permanently.
 
-    They get them from the other owners. Should it come back, it ends at once and says why. To put another machine in
-    its place, which moves less: zdynamo start --replace NODE. Ctrl-C ends the watching, not the change.
+    Other nodes copy its partitions from the remaining owners. If the member returns, it stops with an error. Replacing
+    it with zdynamo start --replace NODE moves less data. Ctrl-C stops the progress display, not the removal.
+
+    If half of the owners or more are lost, switch their machines off and remove each one with --force.
 
     Example: zdynamo remove c
     """
@@ -117,14 +125,35 @@ def remove(
         topology = snapshot.topology
         member = member_called(name, topology)
         name, id = member.record.name, member.record.id
-        if member.state == "down" and (bars := bars_to_removal(id, snapshot)):
-            raise Refused(f"{name} cannot be removed, {in_words(bars)}: start others first, or zdynamo start --replace")
+        bars = bars_to_removal(id, snapshot) if member.state == "down" else []
+        if bars:
+            if not force:
+                raise Refused(
+                    f"{name} cannot be removed, {in_words(bars)}: start other nodes, use zdynamo start --replace, "
+                    "or accept data loss with --force"
+                )
+            note(_data_loss_warning(member, snapshot))
         if not yes:
             _ask_first(f"{name} ({member.record.addresses.client})")
-        _wish("remove", member, topology, client, timeout_ms)
-        with _going_on(f"{name} is removed, and others take its partitions over: see zdynamo status"):
-            topology = watch(client, lambda seen: _is_rid_of(id, seen), f"{name} is removed", timeout_ms)
+        _wish("remove", member, topology, client, timeout_ms, accept_data_loss=bool(bars))
+        up = {each.record.id for each in topology.members if each.state != "down"}
+        if bars and (dead := topology.layout.voters.difference(up, topology.removed, [id])):
+            names = ", ".join(sorted(each.record.name for each in topology.members if each.record.id in dead))
+            note(f"still down: {names}; start or remove each to complete the recovery")
+            topology = client.topology(deadline_ms=timeout_ms)
+        else:
+            with _going_on(f"{name} is removed, and others take its partitions over: see zdynamo status"):
+                topology = watch(client, lambda seen: _is_rid_of(id, seen), f"{name} is removed", timeout_ms)
     _show("is removed", [member], topology, as_json=as_json)
+
+
+def _data_loss_warning(member: MemberView, snapshot: ClusterSnapshot) -> str:
+    replicas = surviving_replicas(member.record.id, snapshot)
+    return (
+        "warning: writes and deletes that only removed nodes stored are lost permanently. "
+        f"{replicas.count(0)} of {len(replicas)} partitions have no surviving replica. "
+        f"Make sure that {member.record.name} is switched off: if it is only disconnected, the cluster splits in two"
+    )
 
 
 def _ask_first(whom: str) -> None:
@@ -143,6 +172,7 @@ def _wish(
     timeout_ms: int,
     *,
     force: bool = False,
+    accept_data_loss: bool = False,
 ) -> None:
     """Repeat a request until the member's status reflects it. Raises: Refused, Unreachable."""
     from zdynamo.cli.ask import answer_of
@@ -158,7 +188,11 @@ def _wish(
             )
         told = next(each for each in topology.members if each.record.id == topology.answered_by)
         address = told.record.addresses.client
-        answer = answer_of(address, lambda request: ChangeMember(request, cluster, id, wish, force), timeout_ms)
+        answer = answer_of(
+            address,
+            lambda request: ChangeMember(request, cluster, id, wish, force, accept_data_loss=accept_data_loss),
+            timeout_ms,
+        )
         if not isinstance(answer, MemberChanged):
             raise Refused(getattr(answer, "reason", str(answer)))
         again_s = time.monotonic() + AGAIN_SECONDS

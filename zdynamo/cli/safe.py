@@ -16,7 +16,7 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.output import FAILED, counted, note, show_json
 from zdynamo.cli.snapshot import take_snapshot
-from zdynamo.stats.safety import Danger, dangers
+from zdynamo.stats.safety import Danger, dangers, surviving_replicas
 
 NAMED_MAX = 5  # partitions in a line for people
 
@@ -31,12 +31,12 @@ def safe(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Say whether the cluster can do without a node.
+    """Check whether a node can be stopped or removed safely.
 
-    Exit code 0: it can; 1: it cannot, and why.
+    Prints the verdict. Exits with 0 if it is safe, and with 1 otherwise.
 
-    To stop: without it each partition has as many owners as reads and writes need, that are up and have all their data.
-    To remove: a majority of the owners is up, too, to give what it owned to others.
+    Stopping is safe if every partition keeps enough up-to-date owners for reads and writes. Removing also requires a
+    majority of the owners to be up.
 
     Example: zdynamo safe stop b; to wait for it: until zdynamo safe stop b; do sleep 1; done
     """
@@ -50,6 +50,9 @@ def safe(
         show_json({"safe": not found, "dangers": to_builtins(found)})
     elif found:
         note(f"{member.record.name} is needed by {in_words(found)}")
+    else:
+        replicas = f"{min(surviving_replicas(member.record.id, snapshot))} of {snapshot.topology.constants.n} replicas"
+        print(f"safe to {loss} {member.record.name}: every partition keeps at least {replicas}")
     if found:
         raise typer.Exit(FAILED)
 

@@ -23,7 +23,7 @@ def change_member(client: bytes, request: ChangeMember, placement: Placement) ->
 
 
 def refusal(request: ChangeMember, placement: Placement) -> str:
-    """Why it is not done; "": it is."""
+    """Return the reason to refuse the request, or an empty string."""
     member = placement.members.get(request.member)
     if request.cluster and request.cluster != placement.view.cluster:
         return placement.other_cluster(request.cluster)
@@ -36,7 +36,7 @@ def refusal(request: ChangeMember, placement: Placement) -> str:
     if not others:
         return f"{name} is the only member that owns data: let others join first"
     if request.wish == "remove":
-        return _against_removal(request.member, name, placement)
+        return _against_removal(request, name, placement)
     if placement.is_down(request.member):
         return f"{name} is down: start it, so that it hands over what it has, or remove it (zdynamo remove {name})"
     copies = placement.view.constants.n
@@ -45,14 +45,18 @@ def refusal(request: ChangeMember, placement: Placement) -> str:
     return ""
 
 
-def _against_removal(node: NodeId, name: str, placement: Placement) -> str:
+def _against_removal(request: ChangeMember, name: str, placement: Placement) -> str:
+    node, layout, up = request.member, placement.view.layout, placement.members.keys() - placement.down
     if not placement.is_down(node):
         return f"{name} answers: to hand over what it has, it leaves (zdynamo leave {name})"
+    if request.accept_data_loss:
+        if placement.members[node].state != "down":
+            return f"other members still reach {name}: repair the network, or stop {name} first"
+        return "" if layout.voters & up else "no owner is up: start one, or restore a backup"
     lost = partitions_without(node, placement)
     if lost:
         return f"nobody else who is up owns {_listed(lost)}: start {name}, or another owner of them"
-    layout = placement.view.layout
-    if not layout.may_change(placement.members.keys() - placement.down):
+    if not layout.may_change(up, placement.view.removed):
         down = placement.names_of_down(sorted(layout.voters))
         return f"more than half of the owners have to be up to change who owns the data; down: {down}"
     return ""

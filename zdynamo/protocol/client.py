@@ -140,6 +140,7 @@ class ChangeMember(Struct, array_like=True, tag=8, frozen=True):
     wish: Literal["join", "leave", "remove"]
     force: bool = False  # also if there are fewer copies then
     token: bytes = b""
+    accept_data_loss: bool = False  # Remove the member even without a majority of owners or another replica.
 
 
 class Repair(Struct, array_like=True, tag=7, frozen=True):

@@ -4,7 +4,7 @@ In this package each struct is a MessagePack array on the wire, a message one th
 are only ever added at the end.
 """
 
-from collections.abc import Set
+from collections.abc import Collection, Set
 from typing import Literal
 
 from msgspec import Struct
@@ -99,10 +99,9 @@ class Layout(Struct, array_like=True, frozen=True):
         """All who answer reads. They vote on the next layout."""
         return {owner for owners in self.owners for owner in owners}
 
-    def may_change(self, there: Set[NodeId]) -> bool:
-        """Whether enough of the voters are there to decide on the next layout: more than half."""
-        voters = self.voters
-        return len(voters & there) * 2 > len(voters)
+    def may_change(self, there: Set[NodeId], removed: Collection[NodeId] = ()) -> bool:
+        """Return True if the nodes in `there` can decide the next layout."""
+        return is_quorum(there, self.voters, removed)
 
     def is_forming(self, constants: "Constants") -> bool:
         """Whether no data is taken yet: the founder owns all until enough members have joined."""
@@ -111,6 +110,15 @@ class Layout(Struct, array_like=True, frozen=True):
     def _named(self, table: tuple[tuple[int, ...], ...]) -> Owners:
         ids = {place: member.id for place, member in enumerate(self.members)}
         return tuple(tuple(ids[place] for place in places if place in ids) for places in table)
+
+
+def is_quorum(nodes: Set[NodeId], voters: set[NodeId], removed: Collection[NodeId]) -> bool:
+    """Return True if `nodes` contains a majority of the voters, or every voter that was not removed.
+
+    The second case differs from the first only after the forced removal of at least half of the voters.
+    """
+    survivors = voters.difference(removed)
+    return len(voters & nodes) * 2 > len(voters) or (bool(survivors) and survivors <= nodes)
 
 
 class Constants(Struct, array_like=True, frozen=True):

@@ -43,7 +43,7 @@ def _obstacle(node: NodeId, snapshot: ClusterSnapshot) -> str:
 def _voters(snapshot: ClusterSnapshot) -> set[NodeId]:
     """The owners, if too few are there to decide on the next layout."""
     layout = snapshot.topology.layout
-    return set() if layout.may_change(_alive(snapshot)) else layout.voters
+    return set() if layout.may_change(_alive(snapshot), snapshot.topology.removed) else layout.voters
 
 
 def _takers_to_be(snapshot: ClusterSnapshot) -> set[NodeId]:

@@ -39,11 +39,17 @@ def bars_to_removal(node: NodeId, snapshot: ClusterSnapshot) -> list[Danger]:
     readers, found = layout.owners, []
     if last := [at for at in _short(readers, up - _behind(snapshot), 1) if node in readers[at]]:
         found.append(Danger("no other owner is up and has all its data", last))
-    if not layout.may_change(up):
+    if not layout.may_change(up, snapshot.topology.removed):
         found.append(
             Danger("a majority of the owners has to be up to give its partitions to others", [*range(len(readers))])
         )
     return found
+
+
+def surviving_replicas(node: NodeId, snapshot: ClusterSnapshot) -> list[int]:
+    """Return the number of responding owners other than `node` for each partition."""
+    up = _up_without(node, snapshot)
+    return [len(up.intersection(owners)) for owners in snapshot.topology.owners]
 
 
 def _up_without(node: NodeId, snapshot: ClusterSnapshot) -> set[NodeId]:

@@ -9,7 +9,7 @@ and report them with every promise. A proposer that learns of a recall starts a 
 promise. It also ignores the node that the recalling process replaced, because that node may still be running.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from zdynamo.core.events import Send
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, SavedVote
 from zdynamo.core.ring.layout import is_genuine
-from zdynamo.protocol.cluster import Layout, NodeId
+from zdynamo.protocol.cluster import Layout, NodeId, is_quorum
 from zdynamo.protocol.epochs import is_replaced
 from zdynamo.protocol.layouts import AgreementMessage, Ballot, BidHeard, LayoutBid, LayoutVote, LayoutVoted, Recall
 
@@ -115,13 +115,12 @@ class Agreement:
 
     @property
     def decided(self) -> Layout | None:
-        """The next layout, if a majority has voted for what this node has proposed."""
+        """The layout that this node proposed, once a quorum has voted for it."""
         proposal = self._proposal
-        return proposal.layout if proposal and len(proposal.votes) >= self._majority else None
+        return proposal.layout if proposal and self._is_quorum(proposal.votes) else None
 
-    @property
-    def _majority(self) -> int:
-        return len(self.voters) // 2 + 1
+    def _is_quorum(self, nodes: Set[NodeId]) -> bool:
+        return is_quorum(nodes, self.voters, self._cluster.table.removed)
 
     @property
     def _others(self) -> set[NodeId]:
@@ -129,9 +128,9 @@ class Agreement:
         return {record.id for record in self._cluster.others if record.id in self.voters}
 
     def _is_whole(self, heard: dict[NodeId, BidHeard]) -> bool:
-        """Whether these others know all that this node has forgotten: every majority with it has one that remembers."""
+        """Return True if a recall is complete: all responded, or the intact responders intersect every majority."""
         remember = sum(not each.forgot for each in heard.values())
-        return remember > len(self.voters) - self._majority or heard.keys() == self._others
+        return remember * 2 >= len(self.voters) or heard.keys() == self._others
 
     def _bid(self, layout: Layout | None) -> list[MembershipEffect]:
         cluster = self._cluster
@@ -207,7 +206,7 @@ class Agreement:
             if not self._is_whole(proposal.heard):
                 return []
             return self._recalled(message.number, proposal.ballot, best.voted, best.layout)
-        if len(proposal.heard) != self._majority:
+        if not self._is_quorum(proposal.heard.keys()):
             return []
         proposal.is_voting = True
         proposal.layout = best.layout or proposal.layout

@@ -1,6 +1,6 @@
 """Detects a second process that runs on a copy of this node's data directory.
 
-Copies share a replacement epoch (see `protocol/epochs.py`), so the process that started later stops. It stops only after
+Copies share a replacement epoch (see `protocol/epochs.py`), so the later process stops. It stops only after
 the other process has responded directly, never because of gossip alone.
 """
 
