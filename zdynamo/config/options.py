@@ -213,7 +213,7 @@ class LimitSettings(Section):
     """Milliseconds of the longest deadline that a request may have."""
 
     clock_skew_ms: Positive = 500
-    """Milliseconds that a peer's clock may be ahead; records from further in the future are refused."""
+    """Milliseconds by which a node's clock may differ from most members before it stops coordinating requests."""
 
     hint_count_max: Annotated[int, Meta(ge=0)] = 1_000_000
     """Records that a node holds for one member that is away (hints); what is beyond is not taken for it, and made up by

@@ -186,9 +186,9 @@ class SimulatedCluster:
         self.simulation.start(by, *self.names, replaces=name)
 
     def skew_clock(self, name: str, ms: int) -> None:
-        """Set the wall clock of a node so far ahead of true time, or behind.
+        """Set a node's wall clock `ms` ahead of the true time, or behind it if `ms` is negative.
 
-        A node follows a jump back at once, and one ahead of more than 250 ms a minute after it has noticed.
+        A node whose clock is more than 500 ms off most other nodes stops coordinating requests.
         """
         self._befell(f"skew clock of {self._known(name)} by {ms} ms")
         self.simulation.clock_skew_ms[name] = ms
