@@ -3,7 +3,8 @@
 import pytest
 
 from zdynamo.core.records.dots import Dots
-from zdynamo.core.replica.session import COPIED, LOST_DISK, OLD_STORE, POWER_CUT, Session
+from zdynamo.core.replica.session import COPIED, LOST_DISK, LOST_WRITES, OLD_STORE, POWER_CUT, Session
+from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.simulation.disk import SimulatedStore
 
 
@@ -47,6 +48,21 @@ def test_after_a_clean_stop_the_machine_may_be_started_again() -> None:
     assert start(store_of(clean=True), machine="two").doubt == ""
 
 
+def test_the_durability_before_a_power_cut_counts_and_not_the_one_after():
+    store = store_of()
+    store.durability = "always"
+
+    assert start(store, machine="two").doubt == POWER_CUT
+
+
+@pytest.mark.parametrize("machine", ["one", "two"])
+def test_lost_writes_are_reported_once(machine):
+    store = store_of()
+    store.put(LOST_WRITES_KEY, b"")
+
+    assert [start(store, machine=machine).doubt for _ in range(2)] == [LOST_WRITES, ""]
+
+
 def test_a_clean_stop_counts_once() -> None:
     store = store_of(clean=True)
     start(store)
@@ -71,8 +87,9 @@ def test_where_the_boot_is_not_known_only_a_clean_stop_is_safe(before: str, afte
 
 
 def test_with_every_commit_fsynced_a_power_cut_takes_nothing() -> None:
-    store = store_of()
+    store = SimulatedStore()
     store.durability = "always"
+    start(store, had_data=False, generation=0)
 
     assert start(store, machine="two").doubt == ""
 

@@ -1,10 +1,12 @@
 """Both engines keep the store protocol; the one on disk keeps it across kills, full disks and damage."""
 
+import os
 import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -13,13 +15,14 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from zdynamo.config.options import StorageSettings
-from zdynamo.core.store import OWN_KEYS, Room, Store
+from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Room, Store
 from zdynamo.errors import ConfigError, StoreDamaged, StoreFailed
 from zdynamo.storage import open_store
 from zdynamo.storage.memory import MemoryStore
 from zdynamo.storage.rocksdb import WRITE_FREE_MIN, RocksStore
 from zdynamo.storage.rocksdb_folder import open_database
 from zdynamo.storage.space import FreeSpace, free_bytes
+from zdynamo.storage.watermark import Watermark
 
 MIB = 2**20
 
@@ -457,6 +460,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
     "no manifest": lambda folder: one(folder, "MANIFEST*").unlink(),
     "no table": lambda folder: one(folder, "*.sst").unlink(),
     "short table": lambda folder: one(folder, "*.sst").write_bytes(b""),
+    "bad block checksum": lambda folder: overwrite(one(folder, "*.sst"), -100, 1),
     "bad log": lambda folder: overwrite(one(folder, "*.log"), 5000, 50),
 }
 
@@ -487,7 +491,11 @@ def test_a_table_that_cannot_be_read_is_an_error_and_not_an_absent_key(tmp_path:
 
 
 def test_a_last_write_torn_by_a_kill_is_dropped(tmp_path: Path) -> None:
-    log = one(filled(tmp_path / "store"), "*.log")
+    commit_and_be_killed(tmp_path / "store", "interval", 0, 1999)
+    watermark = (tmp_path / "store" / "WATERMARK").read_bytes()
+    commit_and_be_killed(tmp_path / "store", "interval", 1999, 2000)
+    (tmp_path / "store" / "WATERMARK").write_bytes(watermark)
+    log = one(tmp_path / "store", "*.log")
     log.write_bytes(log.read_bytes()[:-30])
 
     store = on_disk(tmp_path / "store")
@@ -503,10 +511,56 @@ def test_a_log_torn_by_a_crash_of_the_machine_is_taken_up_to_the_tear(tmp_path: 
 
     store = on_disk(folder)
 
-    found = [key for key, _ in kept(store)]
+    found = [key for key, _ in store.scan(b"", OWN_KEYS)]
     assert found == numbered(len(found))
     assert 1900 < len(found) < 2000
     store.close()
+
+
+LOSSES = {
+    "truncated log": lambda folder: os.truncate(one(folder, "*.log"), 1000),
+    "last commit": lambda folder: os.truncate(log := one(folder, "*.log"), log.stat().st_size - 1),
+    "deleted log": lambda folder: one(folder, "*.log").unlink(),
+    "empty watermark": lambda folder: os.truncate(folder / "WATERMARK", 0),
+}
+
+
+def is_marked(folder):
+    with closing(on_disk(folder)) as store:
+        return store.get(LOST_WRITES_KEY) is not None
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+def test_a_store_that_lost_commits_stays_marked_across_restarts(tmp_path, loss):
+    folder = tmp_path / "store"
+    commit_and_be_killed(folder, "never", 0, 50)
+
+    LOSSES[loss](folder)
+
+    assert [is_marked(folder), is_marked(folder)] == [True, True]
+
+
+@pytest.mark.parametrize(("boot", "required"), [("one", 9), ("two", 5), ("", 5)])
+def test_after_a_reboot_the_watermark_requires_only_fsynced_commits(tmp_path, boot, required):
+    with closing(Watermark(tmp_path, "one")) as watermark:
+        watermark.record(5, is_synced=True)
+        watermark.record(9, is_synced=False)
+
+    with closing(Watermark(tmp_path, boot)) as watermark:
+        assert [watermark.check(required - 1), watermark.check(required)] == [False, True]
+
+
+def test_neither_a_checkpoint_nor_a_writer_that_ignores_the_watermark_looks_like_a_loss(tmp_path):
+    with closing(on_disk(tmp_path / "store")) as store:
+        store.make_checkpoint()
+        store.put(b"key", b"value")
+        store.commit()
+
+    with closing(open_database(tmp_path / "store", 32 * MIB)) as database:
+        database.delete(b"key")
+        database.compact_range(None, None)
+
+    assert [is_marked(tmp_path / "store"), is_marked(tmp_path / "checkpoint")] == [False, False]
 
 
 def test_a_store_whose_making_was_cut_short_is_made_anew(tmp_path: Path) -> None:

@@ -71,3 +71,5 @@ class Store(Protocol):
 
 
 OWN_KEYS = b"\xff\xff"  # keys of the node itself start with this; no partition does
+# An engine stores this key when it finds that committed writes are missing. `Session` removes it and starts a recovery.
+LOST_WRITES_KEY = OWN_KEYS + b"lost writes"

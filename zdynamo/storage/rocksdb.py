@@ -12,11 +12,14 @@ from pathlib import Path
 
 from rocksdict import Checkpoint, ReadOptions, WriteBatch
 
+from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import CheckpointFailed, StoreDamaged, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.rocksdb_folder import MEMORY_BYTES_MIN, open_database, remedy
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
+from zdynamo.storage.watermark import Watermark
+from zdynamo.system.machine import machine_boot
 
 WRITE_FREE_MIN = 48 * 2**20  # bytes: below, RocksDB might fail to flush its write buffers, which stops it for good
 
@@ -40,7 +43,7 @@ class RocksStore(StagingStore):
         memory_bytes: int = MEMORY_BYTES_MIN,
         space: FreeSpace | None = None,
     ) -> None:
-        """`space`: of the folder's disk. Raises: ConfigError, StoreDamaged."""
+        """Open or create the store, and mark it if it has lost writes. Raises ConfigError or StoreError."""
         super().__init__()
         self.durability = durability
         self._folder = folder
@@ -49,7 +52,15 @@ class RocksStore(StagingStore):
         self._database = open_database(folder, memory_bytes)
         self._space = space or FreeSpace(partial(free_bytes, folder))
         self._look_for_room()
-        self._dirty = False  # something committed waits for one
+        self._dirty = False  # A commit has not been fsynced yet.
+        try:
+            self._watermark = Watermark(folder, machine_boot())
+            has_lost_writes = not self._watermark.check(self._database.latest_sequence_number())
+        except OSError as error:
+            raise self._write_failed(error) from None
+        if has_lost_writes:
+            self.put(LOST_WRITES_KEY, b"", synced=True)
+            self.commit()
 
     def commit(self) -> None:
         """Raises: StoreFailed."""
@@ -70,9 +81,14 @@ class RocksStore(StagingStore):
         self._look_for_room()  # also if nothing was written: others use the disk, too
 
     def sync(self) -> None:
-        """Raises: StoreFailed."""
+        """Fsync the log as configured. Raises StoreFailed."""
         if self._dirty and self.durability != "never":
             self._fsync()
+        if self.durability == "always":  # In the other modes a node recovers after every power cut anyway.
+            try:
+                self._watermark.sync()
+            except OSError as error:
+                raise self._write_failed(error) from None
 
     def sizes(self) -> tuple[int, int]:
         """The write-ahead log is as large as what RocksDB keeps for the tables in memory."""
@@ -112,9 +128,11 @@ class RocksStore(StagingStore):
         shutil.rmtree(self._checkpoint, ignore_errors=True)
 
     def close(self) -> None:
-        """What is staged is dropped; what is committed is with the operating system already."""
-        with contextlib.suppress(Exception):  # a failed write repeats its error here
+        """Close the store and discard staged writes. A failure here loses nothing: every commit is in the log."""
+        with contextlib.suppress(Exception):  # RocksDB repeats the error of an earlier write here.
             self._database.close()
+        with contextlib.suppress(OSError):
+            self._watermark.close()
 
     def _get(self, key: bytes) -> bytes | None:
         """Raises: StoreDamaged."""
@@ -142,8 +160,9 @@ class RocksStore(StagingStore):
         size = batch.size_in_bytes()  # it is no batch any more once it is written
         try:
             self._database.write(batch)
+            self._watermark.record(self._database.latest_sequence_number(), is_synced=False)
         except Exception as error:
-            raise StoreFailed(f"{self._folder} could not be written ({error}): free space or mend the disk") from None
+            raise self._write_failed(error) from None
         self._dirty = True
         self._space.spend(size)
 
@@ -154,9 +173,13 @@ class RocksStore(StagingStore):
     def _fsync(self) -> None:
         try:
             self._database.flush_wal(sync=True)
+            self._watermark.record(self._database.latest_sequence_number(), is_synced=True)
         except Exception as error:
             raise StoreFailed(f"{self._folder} could not be synced ({error}): mend the disk") from None
         self._dirty = False
+
+    def _write_failed(self, error: Exception) -> StoreFailed:
+        return StoreFailed(f"{self._folder} could not be written ({error}): free space or repair the disk")
 
     def _damaged(self, error: Exception) -> StoreDamaged:
         return StoreDamaged(f"{self._folder} cannot be read ({error}): {remedy(self._folder)}")

@@ -20,7 +20,7 @@ TABLE_FORMAT = 6  # Pinned, so that a newer RocksDB cannot write tables that pre
 BLOOM_BITS = 10  # for each key: a get of an absent key reads no block, but for 1%
 METADATA_BLOCK_BYTES = 4096  # of indices and filters: whole, those of a large file would not stay in the cache
 BOOT_FILE = "BOOT"  # the boot of the machine in which the store was last opened
-UNUSABLE = ("lock", "Permission denied", "Read-only file system", "No space left", "Too many open files")
+UNUSABLE = ("/LOCK:", "Permission denied", "Read-only file system", "No space left", "Too many open files")
 
 
 def open_database(folder: Path, memory_bytes: int) -> Rdict:
@@ -35,6 +35,11 @@ def open_database(folder: Path, memory_bytes: int) -> Rdict:
     except OSError as error:
         raise _unusable(folder, error.strerror or str(error)) from None
     return database
+
+
+def is_environment_error(message: str) -> bool:
+    """Return True if a RocksDB error is caused by a lock, permissions or resource limits, and not by damage."""
+    return not message.startswith("Corruption") and any(cause in message for cause in UNUSABLE)
 
 
 def remedy(folder: Path) -> str:
@@ -67,7 +72,7 @@ def _open(folder: Path, options: Options) -> Rdict:
         return Rdict(str(folder), options, {"default": options}, AccessType.read_write())
     except Exception as error:  # rocksdict raises nothing narrower
         reason = " ".join(str(error).split())
-        if any(cause in reason for cause in UNUSABLE):
+        if is_environment_error(reason):
             raise _unusable(folder, reason) from None
         raise StoreDamaged(f"{folder} is damaged ({reason}): {remedy(folder)}") from None
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from rocksdict import AccessType, Options, Rdict
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.rocksdb_folder import UNUSABLE, table_options
+from zdynamo.storage.rocksdb_folder import is_environment_error, table_options
 
 OPEN_FILES_MAX = 64
 REWRITTEN_FILE = "rocksdict-config.json"  # rocksdict rewrites this file even when it opens a store read-only.
@@ -35,8 +35,7 @@ def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -
             listed = _scan(links)
         except Exception as error:  # rocksdict raises nothing narrower.
             cause = " ".join(str(error).replace(f"{links}/", "").split())
-            is_environment = cause.startswith("IO error") and any(text in cause for text in UNUSABLE)
-            raise (OSError if is_environment else StoreDamaged)(cause) from None
+            raise (OSError if is_environment_error(cause) else StoreDamaged)(cause) from None
     # A checkpoint contains only live tables. RocksDB accepts a truncated MANIFEST, and ignores the tables it lacks.
     if unlisted := {name for name in files if name.endswith(".sst")} - listed:
         raise StoreDamaged(f"its MANIFEST does not list {min(unlisted)}")

@@ -1,24 +1,24 @@
-"""What the last process with this store left behind: is the store all that this node has ever acknowledged?
+"""Decide at startup whether the store still contains every write that this node has acknowledged.
 
-Kept in the store, fsynced: the generation of the start, the boot of the machine, the place of the store, and at a clean
-stop a mark. The store's generation is written before the membership keeps its own, so that a smaller one is a copy from
-before a later start. A copy from after the last start tells by its place that it is one, and may be as old as that
-start. A process that was killed has lost nothing; a machine that went down may have lost what was not yet fsynced.
+Each process fsyncs its generation, the machine's boot ID, the location of the store and, on shutdown, a clean-stop
+mark. The store's generation is written before the membership's, so a lower one identifies a copy from before a later
+start. A more recent copy is identified by its location. A killed process loses nothing, but a power cut can lose writes
+that were not fsynced. The engine itself reports a truncated log.
 
-What nobody notices: a copy from after the last start that is put back at the same place as far as the machine can tell,
-such as a snapshot of the whole disk, or files that are written over those in place.
+One case is not detected: a copy from after the last start that is restored in place, such as a disk snapshot.
 """
 
 from msgspec import Struct, msgpack
 
 from zdynamo.core.records.dots import COUNTER_KEY
-from zdynamo.core.store import OWN_KEYS, Store
+from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store
 
 KEY = OWN_KEYS + b"session"
 LOST_DISK = "its disk was lost"
 OLD_STORE = "its store is an old copy"
 OLD_FOLDER = "its data folder is an old copy"
 COPIED = "its store was copied or moved: it may be an old copy"
+LOST_WRITES = "its store lost committed writes: check the disk"
 POWER_CUT = "its machine went down before all was on disk"
 
 
@@ -28,6 +28,7 @@ class _SavedSession(Struct, array_like=True):
     clean: bool = False  # the process has stopped in order, with all on disk
     old_copy: int = 0  # the last one that members have told of
     place: str = ""  # of the store at the last start at which that was known
+    fsyncs_always: bool = False  # The process fsynced every commit. Release 0.2 ignores and erases this field.
 
 
 class Session:
@@ -44,6 +45,8 @@ class Session:
         self._left.generation = max(self._left.generation, generation + 1)
         self._left.machine, self._left.clean = machine, False
         self._left.place = place or self._left.place
+        self._left.fsyncs_always = store.durability == "always"
+        store.delete(LOST_WRITES_KEY)  # `Partitions` stores the reason for the recovery in the same commit.
         self._stage()
 
     def generation_seen(self, generation: int) -> None:
@@ -73,8 +76,10 @@ class Session:
             return OLD_STORE
         if place and left.place and place != left.place:
             return COPIED
+        if store.get(LOST_WRITES_KEY) is not None:
+            return LOST_WRITES
         rebooted = not machine or machine != left.machine
-        unsynced = store.durable and store.durability != "always"
+        unsynced = store.durable and not left.fsyncs_always
         return POWER_CUT if rebooted and unsynced and not left.clean else ""
 
     def _stage(self) -> None:

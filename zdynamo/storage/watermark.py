@@ -1,0 +1,63 @@
+"""A record, outside RocksDB's own files, of how many writes the store must contain.
+
+RocksDB opens a store whose write-ahead log is truncated or missing without reporting an error. Its sequence number is
+then below the one recorded here. The file is written after the log, so it is never ahead of an intact store: not after
+kill -9, and not after a release that ignores the file has used the store.
+"""
+
+import os
+import struct
+from pathlib import Path
+
+from xxhash import xxh3_64_digest
+
+from zdynamo.system.durable import write_atomically
+
+FILE = "WATERMARK"
+FIELDS = struct.Struct(">QQ8s")  # Committed sequence number, fsynced sequence number, boot ID hash. A checksum follows.
+
+
+class Watermark:
+    """The watermark file of an open store. All methods raise OSError."""
+
+    def __init__(self, folder: Path, boot: str) -> None:
+        """Open the file. `boot` is the machine's boot ID, or empty if it is unknown."""
+        self._is_boot_known = bool(boot)
+        self._boot = xxh3_64_digest(boot.encode())
+        self._synced = 0
+        self._is_dirty = False
+        if not (folder / FILE).exists():  # The store is new, restored, or from an earlier release.
+            fields = FIELDS.pack(0, 0, self._boot)
+            write_atomically(folder / FILE, fields + xxh3_64_digest(fields))
+        self._file = (folder / FILE).open("r+b", buffering=0)
+
+    def check(self, sequence: int) -> bool:
+        """Load the file. Return True if it is intact and a store that opened at this sequence number is complete.
+
+        After a reboot only fsynced writes are expected. `Session` handles the loss of the others as a power cut.
+        """
+        fields = os.pread(self._file.fileno(), FIELDS.size, 0)
+        if os.pread(self._file.fileno(), 8, FIELDS.size) != xxh3_64_digest(fields):
+            return False
+        committed, self._synced, boot = FIELDS.unpack(fields)
+        expected: int = committed if self._is_boot_known and boot == self._boot else self._synced
+        return sequence >= expected
+
+    def record(self, sequence: int, *, is_synced: bool) -> None:
+        """Record the sequence number of the latest commit. The write fits in one sector, so it cannot be torn."""
+        if is_synced:
+            self._synced = sequence
+        fields = FIELDS.pack(sequence, self._synced, self._boot)
+        os.pwrite(self._file.fileno(), fields + xxh3_64_digest(fields), 0)
+        self._is_dirty = True
+
+    def sync(self) -> None:
+        if self._is_dirty:
+            self._is_dirty = False
+            os.fsync(self._file.fileno())
+
+    def close(self) -> None:
+        try:
+            self.sync()
+        finally:
+            self._file.close()
