@@ -43,7 +43,7 @@ STORED_FIELDS = {
     partition.SavedPartition: "round state reason transfers quarantined_to told_round taken_under left_over unproven",
     partition.Transfer: "after sure whole taken durable",
     partitions._NodeState: "cluster layout owned reason rounds_lost",
-    session._SavedSession: "generation machine clean old_copy place",
+    session._SavedSession: "generation machine clean old_copy place fsyncs_always",
     Manifest: "format version made_at cluster files",
     BackedUpCluster: "backup id constants members layout level",
     BackedUpFile: "size digest",

@@ -9,6 +9,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.clock_faults import all_clocks, one_clock, set_clock
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
+from zdynamo.simulation.log_faults import truncate_log
 from zdynamo.simulation.network import OneWayLink, between
 from zdynamo.simulation.pauses import pause_in_turn
 from zdynamo.simulation.replacement_faults import replaced_node_wakes
@@ -379,6 +380,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "full-disk": _full_disk,
     "broken-disk": _broken_disk,
     "power-cut": _power,
+    "truncated-log": truncate_log,
     "lost-disk": _lost_disk,
     "old-copy": _old_copy,
     "snapshot": _snapshot,
