@@ -1,13 +1,27 @@
 """What the core needs of a storage engine."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Literal, Protocol
+
+from msgspec import Struct
 
 from zdynamo.protocol.cluster import CheckpointFile
 
 # enough: all is taken. little: below `disk_free_min`, what takes room is refused; the reserve is for deletes and for
 # what the node keeps for itself. none: the reserve is nearly used up, and nothing is written.
 Room = Literal["enough", "little", "none"]
+
+
+class CompactionStatus(Struct):
+    """The progress of an engine in reclaiming disk space, since the process started."""
+
+    compactions: int = 0  # Key ranges compacted, automatically or on request.
+    error: str = ""  # Why a range of the latest plan was not compacted.
+    manual: Literal["never", "requested", "running", "finished"] = "never"  # The state of the latest `Store.compact`.
+    ranges_done: int = 0  # This and the following fields describe that manual compaction.
+    ranges_total: int = 0
+    manual_error: str = ""
 
 
 class Store(Protocol):
@@ -18,6 +32,10 @@ class Store(Protocol):
     durable: bool  # false: nothing outlives the process, and a restart is a lost disk
     room: Room  # on its disk, as of the last commit or sync
     commits: int  # so far: what was staged before the last of them is as durable as configured
+    # Obsolete bytes by two-byte key prefix. Code that replaces or deletes a record adds the size of the old value,
+    # which the engine does not know without a read. The engine subtracts the bytes that it has reclaimed.
+    garbage: defaultdict[bytes, int]
+    compaction: CompactionStatus
 
     def get(self, key: bytes) -> bytes | None: ...
 
@@ -49,6 +67,10 @@ class Store(Protocol):
 
     def sizes(self) -> tuple[int, int]:
         """Bytes on its disk, and bytes that are free there; 0 and -1 if it has none."""
+        ...
+
+    def compact(self) -> None:
+        """Start to compact the whole store in the background. A manual compaction in progress starts over."""
         ...
 
     def begin_checkpoint(self) -> None:

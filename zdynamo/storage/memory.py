@@ -36,6 +36,10 @@ class MemoryStore(StagingStore):
     def sizes(self) -> tuple[int, int]:
         return 0, -1
 
+    def compact(self) -> None:
+        """Finish immediately: a dictionary keeps no obsolete values."""
+        self.compaction.manual = "finished"
+
     def begin_checkpoint(self) -> None:
         """There is nothing to write out."""
 

@@ -6,7 +6,8 @@ survives the process. An fsync is left to `flush_wal`, which gives up the GIL me
 
 import contextlib
 import shutil
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from rocksdict import Checkpoint, ReadOptions, WriteBatch
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import CheckpointFailed, StoreDamaged, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
+from zdynamo.storage.compactor import Compactor
 from zdynamo.storage.rocksdb_folder import MEMORY_BYTES_MIN, open_database, remedy
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
@@ -42,6 +44,7 @@ class RocksStore(StagingStore):
         disk_free_min: int,
         memory_bytes: int = MEMORY_BYTES_MIN,
         space: FreeSpace | None = None,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Open or create the store, and mark it if it has lost writes. Raises ConfigError or StoreError."""
         super().__init__()
@@ -58,12 +61,14 @@ class RocksStore(StagingStore):
             has_lost_writes = not self._watermark.check(self._database.latest_sequence_number())
         except OSError as error:
             raise self._write_failed(error) from None
+        self._clock = clock
+        self._compactor = Compactor(self, self._database, self._checkpoint)
         if has_lost_writes:
             self.put(LOST_WRITES_KEY, b"", synced=True)
             self.commit()
 
     def commit(self) -> None:
-        """Raises: StoreFailed."""
+        """Write the staged changes as one batch, and advance compaction. Raises StoreFailed."""
         self.commits += 1
         synced, self._synced = self._synced, False
         if self._staged:
@@ -71,6 +76,7 @@ class RocksStore(StagingStore):
             for key, value in self._staged.items():
                 if value is None:
                     batch.delete(key)
+                    self.garbage[key[:2]] += len(key)
                 else:
                     batch.put(key, value)
             self._staged = {}
@@ -79,6 +85,11 @@ class RocksStore(StagingStore):
         if synced and self._dirty:
             self._fsync()
         self._look_for_room()  # also if nothing was written: others use the disk, too
+        if (now_s := self._clock()) >= self._compactor.poll_at_s:
+            self._compactor.poll(now_s)
+
+    def compact(self) -> None:
+        self._compactor.request()
 
     def sync(self) -> None:
         """Fsync the log as configured. Raises StoreFailed."""
@@ -129,6 +140,7 @@ class RocksStore(StagingStore):
 
     def close(self) -> None:
         """Close the store and discard staged writes. A failure here loses nothing: every commit is in the log."""
+        self._compactor.close()
         with contextlib.suppress(Exception):  # RocksDB repeats the error of an earlier write here.
             self._database.close()
         with contextlib.suppress(OSError):

@@ -14,6 +14,9 @@ WRITE_BUFFER_BYTES = 8 * 2**20
 WRITE_BUFFERS_MAX = 3  # one being written, others being flushed: at the bound writes wait
 MEMORY_BYTES_MIN = WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES + 8 * 2**20  # the rest caches blocks, indices and filters
 OPEN_FILES_MAX = 256  # or an eighth of what the process may have
+# A compaction needs free space for its output. These two sizes keep it within the default `storage.disk_free_min`.
+BASE_LEVEL_BYTES = 64 * 2**20
+COMPACTION_BYTES_MAX = 128 * 2**20
 LOG_FILE_BYTES_MAX = 2**20
 LOG_FILES_MAX = 2
 TABLE_FORMAT = 6  # Pinned, so that a newer RocksDB cannot write tables that prevent a rollback.
@@ -39,7 +42,7 @@ def open_database(folder: Path, memory_bytes: int) -> Rdict:
 
 def is_environment_error(message: str) -> bool:
     """Return True if a RocksDB error is caused by a lock, permissions or resource limits, and not by damage."""
-    return not message.startswith("Corruption") and any(cause in message for cause in UNUSABLE)
+    return any(cause in message for cause in UNUSABLE)
 
 
 def remedy(folder: Path) -> str:
@@ -83,6 +86,8 @@ def _options(memory_bytes: int, *, rebooted: bool) -> Options:
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(WRITE_BUFFERS_MAX)
     options.set_max_background_jobs(2)  # one flush, one compaction
+    options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES)
+    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
     options.set_max_open_files(min(OPEN_FILES_MAX, files_max() // 8))
     options.set_keep_log_file_num(LOG_FILES_MAX)
     options.set_max_log_file_size(LOG_FILE_BYTES_MAX)

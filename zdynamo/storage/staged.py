@@ -1,11 +1,12 @@
 """Writes that wait for the next commit, and how reads see them already."""
 
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import Iterator
 from heapq import merge
 from operator import itemgetter
 
-from zdynamo.core.store import OWN_KEYS, Room
+from zdynamo.core.store import OWN_KEYS, CompactionStatus, Room
 
 
 class StagingStore(ABC):
@@ -14,6 +15,8 @@ class StagingStore(ABC):
     def __init__(self) -> None:
         self.room: Room = "enough"
         self.commits = 0
+        self.garbage = defaultdict[bytes, int](int)
+        self.compaction = CompactionStatus()
         self._staged: dict[bytes, bytes | None] = {}  # None: deleted
         self._synced = False  # a staged write asks for an fsync
 

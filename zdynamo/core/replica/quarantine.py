@@ -54,7 +54,7 @@ class Quarantine:
         partition.go_on("quarantined")
 
     def take(self, partition: Partition) -> list[tuple[bytes, bytes]]:
-        """A slice of what is in quarantine, as it was stored, by storage key; it is no more. []: nothing is."""
+        """Remove and return one batch of quarantined (storage key, stored copy) pairs, or [] if none remain."""
         start, end = stretch(partition.number)
         taken: list[tuple[bytes, bytes]] = []
         size = 0
@@ -64,10 +64,11 @@ class Quarantine:
             taken.append((key[len(KEY) :], stored[ROUND_BYTES:]))
             size += len(stored)
             self._store.delete(key)
+            self._store.garbage[OWN_KEYS] += len(stored)
         return taken
 
     def _move(self, partition: Partition, key: bytes) -> None:
-        """Unless that has been done in this round."""
+        """Move a copy into quarantine, unless it was already moved in this round."""
         round = partition.told_round.to_bytes(ROUND_BYTES, "big")
         moved = self._store.get(KEY + key) or b""
         if moved.startswith(round):
@@ -78,6 +79,7 @@ class Quarantine:
             return
         self._store.put(KEY + key, round + (_merged(before, stored) if before else stored))
         self._store.delete(key)
+        self._store.garbage[key[:2]] += len(stored)
         self._tombstones.forget(key)
         if partition.tree is not None:
             encoded = stored[BIRTH_BYTES:]

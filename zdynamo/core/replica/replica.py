@@ -147,11 +147,12 @@ class Replica:
         return encoded
 
     def drop(self, key: bytes) -> None:
-        """Stage the end of a copy, and of its birth."""
+        """Stage the removal of a copy, including its birth."""
         tree = self.partitions.of(key).tree
+        held = self.load(key)
         if tree is not None:
-            held = self.load(key)
             tree.replace(key, held.record, held.encoded, EMPTY, b"")
+        self.store.garbage[key[:2]] += len(held.encoded)
         self.store.delete(key)
         self.tombstones.forget(key)
 
@@ -224,6 +225,7 @@ class Replica:
 
     def _put(self, key: bytes, birth: bytes, held: Record, was: bytes, record: Record, encoded: bytes) -> None:
         self.store.put(key, birth + encoded)
+        self.store.garbage[key[:2]] += len(was)
         tree = self.partitions[key[0] << 8 | key[1]].tree
         if tree is not None:
             tree.replace(key, held, was, record, encoded)

@@ -1,0 +1,135 @@
+"""The RocksDB engine returns the space of obsolete records without further writes."""
+
+from contextlib import closing
+from itertools import count
+from random import Random
+
+import pytest
+from harness.cluster import wait_until
+
+from zdynamo.storage.compaction_plan import END, Table, space_needed, split
+from zdynamo.storage.rocksdb import RocksStore
+from zdynamo.storage.space import FreeSpace
+
+MIB = 2**20
+VALUE_BYTES = 20_000
+KEYS = [bytes([0, number]) + b"key" for number in range(200)]
+
+
+def open_store(folder, free=1024 * MIB):
+    """Open a store whose clock advances by ten seconds with each commit."""
+    space, clock = FreeSpace(lambda: free), count(step=10).__next__
+    return closing(RocksStore(folder, durability="never", disk_free_min=256 * MIB, space=space, clock=clock))
+
+
+@pytest.fixture
+def folder(tmp_path):
+    with open_store(tmp_path / "store") as store:
+        for key in KEYS:
+            store.put(key, Random(key).randbytes(VALUE_BYTES))
+        store.commit()
+    return tmp_path / "store"
+
+
+def overwrite(store, keys, *, counted=True):
+    for key in keys:
+        store.put(key, b"tombstone")
+        store.garbage[key[:2]] += VALUE_BYTES * counted
+    store.commit()
+
+
+def commit_until(store, condition):
+    wait_until(lambda: store.commit() or condition())
+
+
+def values_on_disk(folder):
+    return sum(file.stat().st_size for file in folder.glob("*.sst")) // VALUE_BYTES
+
+
+@pytest.mark.parametrize("free", [1024 * MIB, 60 * MIB])
+@pytest.mark.parametrize("deleted", [16, 200])
+def test_obsolete_bytes_are_reclaimed_once_and_live_values_remain(folder, free, deleted):
+    with open_store(folder, free) as store:
+        overwrite(store, KEYS[:deleted])
+
+        commit_until(store, lambda: store.compaction.compactions)
+
+        assert all(store.get(key) == Random(key).randbytes(VALUE_BYTES) for key in KEYS[deleted:])
+        assert not any(store.garbage.values())
+    assert values_on_disk(folder) == len(KEYS) - deleted
+
+
+def test_a_compaction_that_lacks_space_is_reported_and_runs_after_a_restart_with_space(folder):
+    with open_store(folder, free=33 * MIB) as store:
+        overwrite(store, KEYS[:50])
+        store.compact()
+        commit_until(store, lambda: store.compaction.manual == "finished")
+        assert store.compaction.manual_error.startswith("2 MiB more free space")
+    assert values_on_disk(folder) == 200
+
+    with open_store(folder) as store:
+        commit_until(store, lambda: store.compaction.compactions)
+
+    assert values_on_disk(folder) == 150
+
+
+def test_compaction_waits_for_a_backup(folder):
+    with open_store(folder) as store:
+        store.make_checkpoint()
+        overwrite(store, KEYS)
+        assert "backup" in store.compaction.error
+
+        store.drop_checkpoint()
+        commit_until(store, lambda: store.compaction.compactions)
+
+        assert store.compaction.error == ""
+
+
+def test_a_manual_compaction_reclaims_garbage_that_was_never_counted(folder):
+    with open_store(folder) as store:
+        overwrite(store, KEYS, counted=False)
+
+        store.compact()
+        commit_until(store, lambda: store.compaction.manual == "finished")
+
+        status = store.compaction
+    assert (status.ranges_done, status.ranges_total, status.manual_error, values_on_disk(folder)) == (1, 1, "", 0)
+
+
+def test_a_compaction_that_meets_a_damaged_table_does_not_report_success(folder):
+    with next(folder.glob("*.sst")).open("r+b") as table:
+        table.seek(MIB)
+        table.write(b"damage")
+    with open_store(folder) as store:
+        overwrite(store, KEYS, counted=False)
+
+        store.compact()
+        commit_until(store, lambda: store.compaction.manual == "finished")
+
+        assert "RocksDB reported an error" in store.compaction.manual_error
+
+
+def test_closing_during_a_compaction_loses_nothing(folder):
+    with open_store(folder) as store:
+        overwrite(store, KEYS[:100])
+
+    with open_store(folder) as store:
+        assert [len(store.get(key)) for key in KEYS] == [9] * 100 + [VALUE_BYTES] * 100
+
+
+LOWEST = [Table(6, b"aa", b"bb1", 100, 200), Table(6, b"bb2", b"cc", 100, 200), Table(6, b"dd", b"ee", 100, 200)]
+
+
+def test_ranges_cover_all_keys_and_share_the_garbage_of_a_prefix():
+    assert split(LOWEST, {b"bb": 100, b"zz": 7}, range_bytes=100) == [
+        (b"", b"bb1", 200, {b"bb": 50}),
+        (b"bb1\0", b"cc", 200, {b"bb": 50}),
+        (b"cc\0", END, 200, {b"zz": 7}),
+    ]
+
+
+def test_the_space_needed_includes_every_table_that_an_upper_table_overlaps():
+    half_garbage, *_ = split(LOWEST, {b"aa": 100}, range_bytes=100)
+
+    assert space_needed(half_garbage, LOWEST) == 50
+    assert space_needed(half_garbage, [*LOWEST, Table(5, b"aa", b"cc", 20, 20)]) == 110

@@ -1,0 +1,156 @@
+"""Reclaim the disk space of deleted and overwritten records.
+
+RocksDB compacts only in response to new writes, which an idle node does not receive and a full node refuses. So the
+core counts the bytes that it makes obsolete, and the compactor rewrites the key ranges that contain enough of them.
+
+All state belongs to the store's thread. A worker thread makes only the blocking call, which releases the GIL.
+"""
+
+from collections import deque
+from pathlib import Path
+from threading import Thread
+from typing import NamedTuple
+
+from msgspec import msgpack
+from rocksdict import CompactOptions, Rdict
+
+from zdynamo.core.store import OWN_KEYS, Store
+from zdynamo.storage.compaction_plan import KeyRange, Table, space_needed, split
+
+GARBAGE_KEY = OWN_KEYS + b"garbage"  # `Store.garbage`, saved so that a restart does not forget it.
+POLL_S = 0.1
+PLAN_S = 5.0
+GARBAGE_BYTES_MIN = 256 * 2**10  # Less garbage is not worth compacting or saving.
+BUSY_SHARE = 0.1  # While garbage keeps growing, a range is compacted once this share of it is garbage.
+IDLE_SHARE = 0.01  # The share that applies when garbage has stopped growing or the disk is nearly full.
+REST_FACTOR = 3  # While garbage keeps growing, the worker rests for this multiple of the time that it worked.
+RANGE_BYTES_MAX = 256 * 2**20  # RocksDB's own compactions wait while a range is compacted.
+RESERVE_BYTES = 32 * 2**20  # Stays free for flushing the write buffers.
+
+
+class _Job(NamedTuple):
+    keys: KeyRange
+    worker: Thread
+    started_at_s: float
+    errors_before: int
+
+
+class Compactor:
+    """Compacts one key range at a time, and reports its progress in `Store.compaction`."""
+
+    def __init__(self, store: Store, database: Rdict, checkpoint: Path) -> None:
+        """Load the garbage counts. `checkpoint` is the directory that exists while a backup is being copied."""
+        self._store = store
+        self._database = database
+        self._checkpoint = checkpoint
+        self._status = store.compaction
+        if saved := store.get(GARBAGE_KEY):
+            store.garbage.update(msgpack.decode(saved, type=dict[bytes, int]))
+        self._saved_bytes = sum(store.garbage.values())
+        self._queue: deque[KeyRange] = deque()
+        self._job: _Job | None = None
+        self.poll_at_s = 0.0
+        self._plan_at_s = self._rest_until_s = self._busy_until_s = 0.0
+
+    def request(self) -> None:
+        """Compact every range, starting as soon as the worker is free."""
+        status = self._status
+        status.manual, status.ranges_done, status.ranges_total, status.manual_error = "requested", 0, 0, ""
+
+    def poll(self, now_s: float) -> None:
+        """Finish and start work without blocking. Call it after a commit, once `poll_at_s` has passed."""
+        self.poll_at_s = now_s + POLL_S
+        self._save_garbage(now_s)
+        if self._job is not None:
+            if self._job.worker.is_alive():
+                return
+            self._finish(self._job, now_s)
+        status = self._status
+        if status.manual == "requested":
+            self._queue = deque(self._ranges())
+            status.manual, status.ranges_total, status.error = "running", len(self._queue), ""
+        is_eager = status.manual == "running" or self._store.room != "enough" or now_s >= self._busy_until_s
+        if not is_eager and now_s < self._rest_until_s:
+            return
+        if not self._queue and status.manual != "running" and now_s >= self._plan_at_s:
+            self._plan_at_s = now_s + PLAN_S
+            self._plan(IDLE_SHARE if is_eager else BUSY_SHARE)
+        if self._queue:
+            self._start(self._queue.popleft(), now_s)
+        elif status.manual == "running":
+            status.manual, status.manual_error = "finished", status.error
+
+    def close(self) -> None:
+        """Abort a running compaction. Afterwards the database can only be closed."""
+        if self._job is not None and self._job.worker.is_alive():
+            self._database.cancel_all_background(False)
+            self._job.worker.join()
+
+    def _save_garbage(self, now_s: float) -> None:
+        change = sum(self._store.garbage.values()) - self._saved_bytes
+        if abs(change) >= GARBAGE_BYTES_MIN:
+            self._store.put(GARBAGE_KEY, msgpack.encode(self._store.garbage))
+            self._saved_bytes += change
+            if change > 0:
+                self._busy_until_s = now_s + PLAN_S
+
+    def _plan(self, share: float) -> None:
+        if self._saved_bytes >= GARBAGE_BYTES_MIN:
+            self._queue.extend(keys for keys in self._ranges() if keys.garbage_share >= share)
+        self._status.error = ""
+
+    def _ranges(self) -> list[KeyRange]:
+        _, free = self._store.sizes()
+        return split(self._tables(), self._store.garbage, min(RANGE_BYTES_MAX, max(free, RESERVE_BYTES) // 4))
+
+    def _start(self, keys: KeyRange, now_s: float) -> None:
+        """Start to compact a range, or report why it is skipped. Its garbage then remains for the next plan."""
+        _, free = self._store.sizes()
+        missing = space_needed(keys, self._tables()) + RESERVE_BYTES - free
+        if self._checkpoint.exists():  # Its hard links would keep the old tables on disk in addition to the new ones.
+            self._status.error = "a backup is being copied: wait until it has finished"
+        elif missing > 0:
+            self._status.error = (
+                f"{missing // 2**20 + 1} MiB more free space is needed: delete other files or more keys"
+            )
+        else:
+            options = CompactOptions()
+            options.set_exclusive_manual_compaction(False)
+            arguments = keys.first, keys.last, options
+            worker = Thread(target=self._database.compact_range, args=arguments, name="compact", daemon=True)
+            self._job = _Job(keys, worker, now_s, self._errors())
+            worker.start()
+
+    def _finish(self, job: _Job, now_s: float) -> None:
+        self._job = None
+        self._rest_until_s = now_s + REST_FACTOR * (now_s - job.started_at_s)
+        if self._errors() > job.errors_before:  # `compact_range` does not report failures.
+            self._status.error = "RocksDB reported an error: read store/LOG in the data directory"
+            self._queue.clear()
+            return
+        for prefix, count in job.keys.garbage.items():
+            self._store.garbage[prefix] -= count
+        self._save_garbage(now_s)
+        self._status.compactions += 1
+        if self._status.manual == "running":
+            self._status.ranges_done += 1
+
+    def _errors(self) -> int:
+        return self._database.property_int_value("rocksdb.background-errors") or 0
+
+    def _tables(self) -> list[Table]:
+        files = self._database.live_files()
+        ratios = {
+            level: max(1.0, float(self._database.property_value(f"rocksdb.compression-ratio-at-level{level}") or 1))
+            for level in {file["level"] for file in files}
+        }
+        return [
+            Table(
+                file["level"],
+                file["start_key"],
+                file["end_key"],
+                file["size"],
+                int(file["size"] * ratios[file["level"]]),
+            )
+            for file in files
+        ]
