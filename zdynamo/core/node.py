@@ -261,7 +261,7 @@ class Node:
         effects += self._transfers.view_changed(placement, before, now)
         self._hint_eligibility.view_changed(placement, now)
         self._anti_entropy.view_changed(placement, now)
-        self._reaper.plan()
+        self._reaper.on_view_changed(placement)
         self._handoff.view_changed(placement, now)
         self._leftovers.view_changed(placement, now)
         if before is not None and before.layout != placement.layout:

@@ -13,7 +13,7 @@ from zdynamo.core.coordinator.reads import HEALS_MAX, LINGERING_MAX
 from zdynamo.core.reaping.reaper import KEYS_IN_PROGRESS_MAX, PASSES_MAX
 from zdynamo.core.records.buckets import Buckets
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import Sibling, decode_record, shown
+from zdynamo.core.records.record import Sibling, decode_record, shown, strip
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.core.replica.tombstones import is_dead
@@ -32,7 +32,7 @@ Audit = Callable[[Simulation], Iterator[Violation]]
 
 
 class DotRegistry:
-    """Sees every commit of every disk: a dot never appears with two different writes. Only its end may be put off."""
+    """Checks on every commit that a dot identifies one write. The write may be extended or stripped."""
 
     def __init__(self) -> None:
         self.violations: list[Violation] = []
@@ -55,7 +55,8 @@ class DotRegistry:
                     self._known[sibling.dot] = (key, sibling)
                     self._of.setdefault(sibling.request, set()).add(sibling.dot)
                     continue
-                if known != (key, sibling):
+                is_stripped = stored_sibling.tombstone and stored_sibling.expires_ms
+                if (known[0], strip(known[1]) if is_stripped else known[1]) != (key, sibling):
                     what = f"{sibling.dot} is of {known[1].value[:40]!r} and of {sibling.value[:40]!r}"
                     self.violations.append(Violation("dots-are-unique", what, place_of(key)))
 

@@ -22,6 +22,7 @@ from zdynamo.core.records.record import (
     Sibling,
     carrying,
     covers,
+    is_deleted,
     join,
     merge,
     prolonged,
@@ -29,7 +30,6 @@ from zdynamo.core.records.record import (
     written_by,
 )
 from zdynamo.core.replica.replica import Replica
-from zdynamo.core.replica.tombstones import is_dead
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import ConditionFailed, Delete, Done, OutcomeUnknown, Put, Refused, Touch, WriteRequest
@@ -183,8 +183,8 @@ class ClientWrites:
         if held is not None:
             context = context_after(record, held, NOTHING_SEEN, request)
             return self._settle(operation, record, context, read.round, placement, now)
-        # What only the clock says is dead, is dead if that is right; what the last write hides is deleted as well.
-        if is_dead(record, wall_ms=0, lww=False) and not operation.again:
+        # Expired values, and values that the last write hides, still need a tombstone.
+        if is_deleted(record) and not operation.again:
             return self._settle(operation, record, record.clock, read.round, placement, now)
         covering = carrying(tombstone, record.siblings)
         return self._writes.begin(operation, covering, record.clock, placement, now)

@@ -20,6 +20,7 @@ from zdynamo.core.events import Effect, Now, Randomness, Send
 from zdynamo.core.reaping.participant import BACKED_UP, KEYS_MAX, RECOVERING, Item, Participant
 from zdynamo.core.reaping.scan import Work, dead_records
 from zdynamo.core.reaping.schedule import SOON_MS, TombstoneSchedule
+from zdynamo.core.reaping.stripping import Stripper
 from zdynamo.core.replica.incoming import HeardRound
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
@@ -86,6 +87,7 @@ class Reaper:
         self._number = random.getrandbits(48)
         self._free_at_ms = 0  # the next looks may begin
         self._participant = Participant(replica, counters)
+        self._stripper = Stripper(replica, counters)
         self._handlers: dict[type, Callable[..., list[Effect]]] = {
             ReapAsk: self._asked,
             ReapHeld: self._held,
@@ -95,12 +97,16 @@ class Reaper:
             Reaped: self._reaped,
         }
 
+    def on_view_changed(self, placement: Placement) -> None:
+        self._stripper.on_view_changed(placement)
+        self.plan()
+
     def plan(self) -> None:
-        """When there is something to do: anew after each step, and when the view has changed."""
+        """Set the timer to the earliest pending work."""
         due_ms = NEVER if self._full else max(self._schedule.next_due_ms, self._free_at_ms)
         if self._passes:
             due_ms = min(due_ms, next(iter(self._passes.values())).due_ms)
-        self._timer.set(min(due_ms, self._schedule.fresh_due_ms))
+        self._timer.set(min(due_ms, self._schedule.fresh_due_ms, self._stripper.due_ms))
 
     @property
     def waiting(self) -> int:
@@ -111,6 +117,8 @@ class Reaper:
         return {"passes": len(self._passes), "keys in passes": self._keys_in_progress}
 
     def tick(self, placement: Placement, now: Now) -> list[Effect]:
+        if now.monotonic_ms >= self._stripper.due_ms:
+            self._stripper.step(placement, now.monotonic_ms)
         effects = self._begin_passes(placement, now)
         self.plan()
         return effects

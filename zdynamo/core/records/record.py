@@ -5,6 +5,9 @@ to the counter. `cloud` holds dots seen beyond the clock, when a client's contex
 not received. Merge keeps a sibling if the other side has it too or has not seen its dot, so that it is commutative,
 associative and idempotent, and never drops a sibling for any reason but a clock that covers it. Of a sibling only the
 time to live may change, and only grow: whoever prolongs it writes nothing that could compete with another write.
+
+An expired sibling may be *stripped*: it becomes a tombstone that keeps its expiry time. A stripped copy replaces a full
+copy with the same expiry time, and is replaced by one with a later time.
 """
 
 from collections.abc import Iterable
@@ -228,8 +231,23 @@ def deciding(record: Record, *, lww: bool) -> tuple[Sibling, ...]:
 
 
 def has_ended(sibling: Sibling, wall_ms: int) -> bool:
-    """Whether it is a tombstone, or expired by that time."""
+    """Return True if the sibling is a tombstone or has expired by that time."""
     return sibling.tombstone or 0 < sibling.expires_ms <= wall_ms
+
+
+def is_deleted(record: Record) -> bool:
+    """Return True if only deletes remain. A stripped value is not a delete: `touch` may have extended another copy."""
+    return all(sibling.tombstone and not sibling.expires_ms for sibling in current(record))
+
+
+def strip(sibling: Sibling) -> Sibling:
+    """Return the sibling without its value."""
+    return msgspec.structs.replace(sibling, tombstone=True, content_type="", value=b"")
+
+
+def strip_expired(record: Record, wall_ms: int) -> Record:
+    """Return the record without the values that have expired by that time."""
+    return Record(record.clock, tuple(strip(each) if has_ended(each, wall_ms) else each for each in record.siblings))
 
 
 def prolonged(record: Record, expires_ms: int, wall_ms: int, *, lww: bool) -> Record:
@@ -248,7 +266,9 @@ def last_written(record: Record) -> Sibling:
 
 
 def _longest(one: Sibling, same: Sibling) -> Sibling:
-    """Which of two copies of a sibling lives longer; `one` if they are alike."""
+    """Return the copy of a sibling that expires later. On a tie, prefer a stripped copy."""
+    if one.expires_ms == same.expires_ms:
+        return same if same.tombstone else one
     return same if one.expires_ms and (not same.expires_ms or same.expires_ms > one.expires_ms) else one
 
 

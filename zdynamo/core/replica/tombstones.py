@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from zdynamo.core.records.buckets import Buckets
 from zdynamo.core.records.record import Record, deciding, has_ended
 from zdynamo.core.store import OWN_KEYS, Store
-from zdynamo.core.timers import Timer
+from zdynamo.core.timers import NEVER, Timer
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
 
 KEY = OWN_KEYS + b"dead"
@@ -37,19 +37,20 @@ class Tombstones:
             partition = partition_of_storage_key(found[0][len(KEY) :])
             self.fresh.add(partition)
             start = KEY + (partition + 1).to_bytes(PREFIX_BYTES, "big")
+        self.expiring = dict.fromkeys(self.fresh, 0)  # By partition, a wall time before which no value expires.
 
     def note(self, key: bytes, record: Record) -> None:
         """A record is being stored under that storage key: stage an entry if it is, or will be, dead."""
         due_ms = ends_ms(record, lww=self._buckets.is_lww(key))
         if due_ms is not None:
-            self._stage(key, due_ms.to_bytes(8, "big"))
+            self._stage(key, due_ms)
 
     def found(self, key: bytes, record: Record) -> None:
         """A record lies there, and is not found again: stage its entry, if its bucket had another rule till now."""
         if len(record.siblings) > 1 and self._buckets.is_lww(key):
             due_ms = ends_ms(record, lww=True)
-            if due_ms is not None and self._store.get(KEY + key) != (due := due_ms.to_bytes(8, "big")):
-                self._stage(key, due)
+            if due_ms is not None and self._store.get(KEY + key) != due_ms.to_bytes(8, "big"):
+                self._stage(key, due_ms)
 
     def owned(self, partition: int) -> None:
         """This node has come to own it, and may have entries that nobody has wanted to see until now."""
@@ -68,11 +69,14 @@ class Tombstones:
         else:
             self.note(key, record)
 
-    def _stage(self, key: bytes, due: bytes) -> None:
-        self._store.put(KEY + key, due)
+    def _stage(self, key: bytes, due_ms: int) -> None:
+        self._store.put(KEY + key, due_ms.to_bytes(8, "big"))
         if not self.fresh:
             self._timer.by(0)
-        self.fresh.add(partition_of_storage_key(key))
+        partition = partition_of_storage_key(key)
+        self.fresh.add(partition)
+        if 0 < due_ms < self.expiring.get(partition, NEVER):
+            self.expiring[partition] = due_ms
 
     def entries(self, partition: int, after: bytes) -> Iterator[tuple[bytes, int]]:
         """Entries behind a storage key (b"": all), in order: storage key, and when its record is dead."""

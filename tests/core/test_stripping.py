@@ -1,0 +1,127 @@
+"""Expired values lose their bodies while reaping is blocked, and every obsolete byte is reported to the store."""
+
+from itertools import product
+
+import pytest
+from msgspec.structs import replace
+from support.nodes import WALL_MS, LoneNode, answers, delete, get, view
+from support.records import merged, record, sibling
+
+from zdynamo.core.events import Tick, ViewChanged
+from zdynamo.core.records.record import decode_record, merge, shown, strip_expired
+from zdynamo.core.store import OWN_KEYS
+from zdynamo.protocol.client import Absent
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
+
+BODY = b"body" * 1000
+EXPIRING = record(BODY, expires_ms=WALL_MS + 1000)
+TOUCHED = record(BODY, expires_ms=WALL_MS + 100_000)
+
+
+def node_with(encoded=EXPIRING, *, level=NEWEST, down="c", **options):
+    node = LoneNode(replace(view(down=down, **options), level=level))
+    node.node.replica.merge(0, node.key(b"k"), encoded, 0)
+    return node, node.key(b"k")
+
+
+def run(node, for_ms, *, confirmed=True):
+    for _ in range(for_ms // 250):
+        node.monotonic_ms += 250
+        node.wall_ms += 250
+        if confirmed:
+            node.confirm_clock()
+        node.step(Tick())
+
+
+@pytest.mark.parametrize(("down", "kept_ms"), [("c", 1250), ("", 21_000)])
+def test_an_expired_value_that_is_not_reaped_loses_its_body_and_keeps_its_version(down, kept_ms):
+    node, key = node_with(down=down)
+    run(node, kept_ms)
+    assert node.record(key) == EXPIRING
+
+    run(node, 3000)
+
+    assert BODY not in node.record(key)
+    assert decode_record(node.record(key)).clock == decode_record(EXPIRING).clock
+    assert [type(answer) for answer in answers(node.asked(get(r=1)))] == [Absent]
+    assert node.store.garbage[key[:2]] == len(EXPIRING)
+
+
+def test_a_hint_is_stripped_and_frees_its_quota():
+    node, key = node_with(others="bcd", layout="bcd")
+    node.node.replica.hints.add("c", key, len(EXPIRING))
+
+    run(node, 4000)
+
+    assert 0 < node.node.replica.hints.held["c"].bytes == len(node.record(key)) < 100
+
+
+def test_after_a_restart_a_sweep_of_several_steps_strips_only_expired_values():
+    before, _ = node_with(TOUCHED)
+    for number in range(600):
+        before.node.replica.merge(0, before.key(b"%d" % number), EXPIRING, 0)
+    node = LoneNode(before.seen, store=before.store)
+
+    run(node, 5000)
+
+    assert (node.counted("expired.stripped"), node.record(node.key(b"k"))) == (600, TOUCHED)
+
+
+def test_an_unconfirmed_clock_strips_nothing():
+    node, key = node_with()
+
+    run(node, 5000, confirmed=False)
+
+    assert node.record(key) == EXPIRING
+
+
+def test_nothing_is_stripped_until_the_upgrade_is_finalized():
+    node, key = node_with(level=FeatureLevel())
+    run(node, 5000)
+    assert node.record(key) == EXPIRING
+
+    node.step(ViewChanged(replace(node.seen, number=2, level=NEWEST)))
+    run(node, 250)
+
+    assert BODY not in node.record(key)
+
+
+@pytest.mark.parametrize(("is_deleted", "expected"), [(False, [BODY]), (True, [])])
+def test_a_touched_copy_restores_a_stripped_value_unless_the_key_was_deleted(is_deleted, expected):
+    node, key = node_with()
+    run(node, 4000)
+    if is_deleted:
+        node.asked(delete(r=1, w=1))
+
+    node.node.replica.merge(0, key, TOUCHED, 0)
+
+    assert [each.value for each in shown(decode_record(node.record(key)), node.wall_ms)] == expected
+
+
+def test_full_and_stripped_copies_converge_in_any_order():
+    full = [merged(sibling(expires_ms=expires_ms)) for expires_ms in (1, 2, 0)]
+    ascending = [full[0], strip_expired(full[0], 9), full[1], strip_expired(full[1], 9), full[2]]
+
+    for one, other in product(ascending, repeat=2):
+        assert merge(one, other) == max(one, other, key=ascending.index)
+
+
+@pytest.mark.parametrize("layout", ["abc", "bcd"], ids=["reaped", "hint or leftover"])
+def test_a_dropped_copy_counts_as_garbage(layout):
+    node, key = node_with(others="bcd", layout=layout)
+
+    node.node.replica.drop(key)
+
+    assert node.store.garbage == {key[:2]: len(EXPIRING)}
+
+
+def test_a_quarantined_copy_counts_as_garbage_in_both_locations():
+    node, key = node_with()
+    replica = node.node.replica
+    partition = replica.partitions.of(key)
+    partition.quarantine(2, "old copy")
+
+    replica.quarantine.move(partition)
+    replica.quarantine.take(partition)
+
+    assert min(node.store.garbage[key[:2]], node.store.garbage[OWN_KEYS]) > len(BODY)
