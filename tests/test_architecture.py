@@ -68,11 +68,12 @@ ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
     "checkpoints": {"events", "ring", "timers", "store", "replica"},
     "handshakes": {"events", "ring", "credibility"},
     "upgrades": {"events", "ring", "handshakes"},
+    "compaction": {"events", "ring", "store"},
     "wishes": {"events", "ring"},
     "describe": {"events", "records", "replica", "ring", "settings", "request_statistics"},
     "node": KEPT
     | {"settings", "store", "throttle", "peer_timeouts", "request_statistics", "replica", "coordinator", "handoff"}
-    | {"upgrades"}
+    | {"compaction", "upgrades"}
     | {"fence", "anti_entropy", "reaping", "recovery", "checkpoints", "handshakes", "wishes", "describe"}
     | {"clock_monitor"},
     "turn": {"events", "store", "handshakes", "node"},

@@ -43,6 +43,8 @@ from zdynamo.protocol.client import (
     ClientAnswer,
     ClientLimits,
     ClientRequest,
+    Compact,
+    CompactionProgress,
     ConditionFailed,
     Delete,
     DescribeCluster,
@@ -176,6 +178,7 @@ REQUESTS: dict[ClientRequest, str] = {
     ChangeMember(
         REQUEST, "cl", "fedcba9876543210", "leave", True
     ): "9808c410000102030405060708090a0b0c0d0e0fa2636cb066656463626139383736353433323130a56c65617665c3c400c2",
+    Compact(REQUEST, "cl", True): "950dc410000102030405060708090a0b0c0d0e0fa2636cc3c400",
     FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
     Repair(REQUEST, "cl", 7, 300): "9607c410000102030405060708090a0b0c0d0e0fa2636c07cd012cc400",
     Checkpoint(
@@ -227,6 +230,7 @@ ANSWERS: dict[ClientAnswer, str] = {
         "ffff91930102cd012c91930708099197930102cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b"
         "0c0d0e0fa96220697320646f776ea163"
     ),
+    CompactionProgress(REQUEST, False, 1, 2, 3, ""): "9711c410000102030405060708090a0b0c0d0e0fc2010203a0",
     FinalizeStarted(REQUEST): "9210c410000102030405060708090a0b0c0d0e0f",
     MemberChanged(REQUEST): "920dc410000102030405060708090a0b0c0d0e0f",
     CheckpointStepped(
@@ -464,12 +468,13 @@ def test_tags_never_change() -> None:
         "ClientRequest": {
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
+            "Compact": 13,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
-            "FinalizeStarted": 16,
+            "FinalizeStarted": 16, "CompactionProgress": 17,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,

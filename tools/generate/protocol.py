@@ -25,6 +25,8 @@ from zdynamo.protocol.client import (
     ClientAnswer,
     ClientLimits,
     ClientRequest,
+    Compact,
+    CompactionProgress,
     ConditionFailed,
     Delete,
     DescribeCluster,
@@ -116,6 +118,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("that a member is to leave", ChangeMember(ID, "", B, "leave")),
     ("to let go of nothing, for a backup", Checkpoint(ID, "", "nightly", "hold")),
     ("for a part of a backup", ReadCheckpoint(ID, "", "nightly", "000012.sst", 524_288)),
+    ("start a compaction", Compact(ID, "", True)),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
 ]  # fmt: skip
 MEMBER = MemberRecord(
@@ -164,6 +167,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("the members know of it", MemberChanged(ID)),
     ("the checkpoint is made", CheckpointStepped(ID, (CheckpointFile("000012.sst", 4096, 1_800_000_000_000_000_000),))),
     ("a part of a file", CheckpointPart(ID, b"\x00\xff")),
+    ("progress of a compaction", CompactionProgress(ID, False, 1, 4, 2**30, "")),
     ("finalizing has started", FinalizeStarted(ID)),
 ]  # fmt: skip
 

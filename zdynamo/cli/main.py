@@ -22,7 +22,7 @@ VERBS = {
     "dump": "dump", "load": "dump",
     "members": "views", "ring": "views", "status": "status", "health": "health",
     "top": "top", "repair": "repair",
-    "backup": "backup", "restore": "backup", "upgrade": "upgrade",
+    "compact": "compact", "backup": "backup", "restore": "backup", "upgrade": "upgrade",
     "join": "membership", "leave": "membership", "remove": "membership", "plan": "plan", "safe": "safe",
     "keygen": "secrets", "token": "secrets",
     "check-merge": "check_merge", "bench": "bench", "simulate": "simulate",

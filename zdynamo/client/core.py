@@ -35,6 +35,7 @@ from zdynamo.protocol.client import (
     CheckpointPart,
     CheckpointStepped,
     ClientRequest,
+    CompactionProgress,
     DescribeCluster,
     DescribeNode,
     Done,
@@ -72,7 +73,7 @@ TRY_AGAIN_MS = 5  # a call with less time left than this is not tried once more
 
 FINAL = (
     Found, Absent, Done, NodeDescription, KeysListed, Explained, RepairProgress, MemberChanged,
-    CheckpointStepped, CheckpointPart, FinalizeStarted,
+    CheckpointStepped, CheckpointPart, FinalizeStarted, CompactionProgress,
 )  # fmt: skip
 OWN_REQUESTS = (1 << 63) + 1  # request counters from here on are the core's own questions
 

@@ -13,6 +13,7 @@ from zdynamo import __version__
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
 from zdynamo.core.checkpoints import Checkpoints
 from zdynamo.core.clock_monitor import ClockMonitor
+from zdynamo.core.compaction import compact, compaction_notices, compaction_statistics
 from zdynamo.core.coordinator.evidence import path_lost
 from zdynamo.core.coordinator.explanations import Explanations
 from zdynamo.core.coordinator.listings import Listings
@@ -64,6 +65,7 @@ from zdynamo.protocol.client import (
     ChangeMember,
     CheckpointRequest,
     ClientRequest,
+    Compact,
     DataRequest,
     DescribeCluster,
     DescribeNode,
@@ -395,6 +397,8 @@ class Node:
             return self._describe_node(client, request, placement, now)
         if isinstance(request, ChangeMember):
             return change_member(client, request, placement)
+        if isinstance(request, Compact):
+            return compact(client, request, placement, self.store)
         if isinstance(request, Repair):
             return self._anti_entropy.repair(client, request, placement, now)
         if isinstance(request, CheckpointRequest):
@@ -413,10 +417,12 @@ class Node:
         counters |= {"reads.with_siblings": served.siblings, "tombstones.waiting": self._reaper.waiting}
         counters |= self._leftovers.statistics(placement) | self.clock_monitor.statistics()
         counters |= self._progress.statistics(placement, now)
+        counters |= compaction_statistics(self.store)
         told = (*notices(placement), *self._transfers.notices(placement), *self._hint_eligibility.notices(placement))
         told += (*self._leftovers.notices(placement), *self._anti_entropy.notices(placement, now))
         told += (*self._buckets.notices(now.monotonic_ms), *self.clock_monitor.notices(), *upgrade_notices(placement))
         told += tuple(self._progress.notices(placement, now))
+        told += compaction_notices(self.store)
         uptime_ms, hints = now.monotonic_ms - self._started_ms, self._handoff.describe(now)
         statistics = statistics_of(placement, self.replica, self._buckets, self._limits, served, self.turns)
         me, cluster, store = placement.view.me, placement.view.cluster, self.store

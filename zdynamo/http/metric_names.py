@@ -72,6 +72,12 @@ METRICS: dict[str, Metric] = {
         "tombstones_waiting", "Tombstones and values with an expiry, when the index was last looked through."
     ),
     "tombstones.reaped": Metric("tombstones_reaped_total", "Tombstones and expired values removed."),
+    "expired.stripped": Metric("expired_stripped_total", "Expired records whose values were dropped before reaping."),
+    "store.garbage_bytes": Metric("store_garbage_bytes", "Estimated obsolete bytes that are waiting for compaction."),
+    "store.compactions": Metric("store_compactions_total", "Key ranges compacted to reclaim disk space."),
+    "store.compaction_blocked": Metric(
+        "store_compaction_blocked", "1 if low free space, a backup or an error prevents a compaction."
+    ),
     "reap.passes": Metric(*REAPING, {"outcome": "done"}),
     "reap.blocked": Metric(*REAPING, {"outcome": "blocked"}),
     "partitions.recovering": Metric("partitions_recovering", "Partitions of which this node may lack records."),

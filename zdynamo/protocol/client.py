@@ -153,6 +153,15 @@ class Repair(Struct, array_like=True, tag=7, frozen=True):
     token: bytes = b""
 
 
+class Compact(Struct, array_like=True, tag=13, frozen=True):
+    """Start a compaction of this node's whole store, or poll its progress. Requires feature level 2."""
+
+    request: RequestId
+    cluster: str
+    start: bool  # if false, only report the progress
+    token: bytes = b""
+
+
 class Checkpoint(Struct, array_like=True, tag=9, frozen=True):
     """For a backup: let go of nothing from now on; make a checkpoint of your store, and go on; or drop it again."""
 
@@ -402,6 +411,17 @@ class FinalizeStarted(Struct, array_like=True, tag=16, frozen=True):
     request: RequestId
 
 
+class CompactionProgress(Struct, array_like=True, tag=17, frozen=True):
+    """The progress of the latest compaction that a client started."""
+
+    request: RequestId
+    done: bool
+    ranges_done: int
+    ranges_total: int  # key ranges to compact; 0 until they are planned
+    store_bytes: int  # the current size of the store
+    error: str  # why a range was not compacted, or empty
+
+
 WriteRequest = Put | Delete | Touch
 DataRequest = Get | WriteRequest
 CheckpointRequest = Checkpoint | ReadCheckpoint
@@ -415,6 +435,7 @@ ClientRequest = (
     | ChangeMember
     | CheckpointRequest
     | FinalizeUpgrade
+    | Compact
 )
 ClientAnswer = (
     Found
@@ -434,4 +455,5 @@ ClientAnswer = (
     | CheckpointStepped
     | CheckpointPart
     | FinalizeStarted
+    | CompactionProgress
 )

@@ -11,7 +11,10 @@ NEWEST_LEVEL = 2
 RELEASES = {1: "0.2", 2: "0.3"}  # The first release that supports each level.
 
 # The level that introduced each message, by class name. Messages that are not listed belong to level 1.
-MESSAGE_LEVELS: dict[str, int] = {}
+MESSAGE_LEVELS: dict[str, int] = {
+    "Compact": 2,
+    "CompactionProgress": 2,
+}
 
 
 class FeatureLevel(Struct, array_like=True, frozen=True):
