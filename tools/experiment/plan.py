@@ -67,6 +67,7 @@ class LoadPlan(Struct, forbid_unknown_fields=True):
     keys: Annotated[int, Meta(ge=1)] = 200  # that all workers of a bucket write
     sets: Annotated[int, Meta(ge=1)] = 20
     value_bytes: Annotated[int, Meta(ge=64, le=2**20)] = 100
+    ttl_ms: Annotated[int, Meta(ge=0)] = 0  # Of every put. It must outlast the run: an expired value counts as lost.
     preload: Annotated[int, Meta(ge=0)] = 0  # keys put before the first fault
     mix: OperationMix = field(default_factory=OperationMix)
 

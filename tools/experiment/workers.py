@@ -135,7 +135,8 @@ class Worker(threading.Thread):
         self._sequence += 1
         value = f"{self._number}.{self._sequence}{data}"
         filled, context = self._filled(value), over.context if over else None
-        put = partial(self._client.client.put, key, filled, bucket=self.bucket, context=context)
+        ttl_ms = self._load.ttl_ms or None
+        put = partial(self._client.client.put, key, filled, bucket=self.bucket, context=context, ttl_ms=ttl_ms)
         written, call = self._call("put", key, put, value, over)
         if written is not None:
             self._observe(key, Observation(written, (value,), math.ceil(call.end_ms)))

@@ -1,6 +1,8 @@
 """Faults of whole processes and of their clocks."""
 
-from typing import ClassVar
+from typing import Annotated, ClassVar
+
+from msgspec import Meta
 
 from faults.cluster import Need
 from faults.fault import ActiveFault, Fault, Positive, Share, Targets
@@ -44,17 +46,21 @@ class Blink(Fault):
         return ActiveFault(f"{victim} blinks", targets.cluster.blink(victim, self.stopped_s, self.every_s))
 
 
+ClockOffset = Annotated[float, Meta(gt=0, le=1e11)]  # Milliseconds, up to about three years.
+
+
 class ClockShift(Fault):
     """The wall clock of a node is wrong, ahead or behind."""
 
     needs: ClassVar[Need | None] = "clocks"
 
-    offset_ms: tuple[Positive, Positive] = (100.0, 3_000.0)
+    offset_ms: tuple[ClockOffset, ClockOffset] = (100.0, 3_000.0)
     ahead: Share = 0.5  # how often it is ahead
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, cluster, chance = targets.victim(), targets.cluster, targets.chance
         sign = 1 if chance.random() < self.ahead else -1
-        shift_ms = sign * round(chance.uniform(*self.offset_ms))
+        low_ms, high_ms = self.offset_ms
+        shift_ms = sign * round(low_ms * (high_ms / low_ms) ** chance.random())  # Each magnitude is equally likely.
         cluster.shift_clock(victim, shift_ms)
         return ActiveFault(f"clock of {victim} {shift_ms:+} ms", lambda: cluster.shift_clock(victim, 0))
