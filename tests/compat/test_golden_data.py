@@ -25,10 +25,11 @@ def working_directory(tmp_path, monkeypatch):
 @pytest.mark.parametrize("version", COMMITS)
 def test_a_cluster_serves_the_values_contexts_and_cursors_of_a_release(version):
     unpack(version, Path())
+    level = FeatureLevel(1, 1) if version in ("0.1", "0.2") else membership_in(Path("a")).level
 
     with running() as client:
         assert_data_is_whole(client)
-        assert client.topology().level == FeatureLevel(1, 1)
+        assert client.topology().level == level
 
 
 @pytest.mark.parametrize("version", COMMITS)
