@@ -1,5 +1,6 @@
 """A backup that is reported as complete can be restored: it is verified, durable, and never silently skipped."""
 
+import errno
 import json
 import os
 import shutil
@@ -160,6 +161,17 @@ def test_a_new_key_is_synced_with_its_directory(syncs):
     run("keygen", "cluster.key")
 
     assert {inode for inode, _ in syncs} == inodes(Path())
+
+
+@pytest.mark.parametrize(("error", "exit_code"), [(errno.EINVAL, 0), (errno.EIO, 1)])
+def test_a_failed_directory_sync_is_an_error_unless_it_is_unsupported(backup, monkeypatch, error, exit_code):
+    def fail_for_directories(descriptor):
+        if os.path.isdir(descriptor):
+            raise OSError(error, os.strerror(error))
+
+    monkeypatch.setattr(os, "fsync", fail_for_directories)
+
+    assert run("restore", "backups", "a", "--as=new", "--data=restored").returncode == exit_code
 
 
 def test_a_restored_node_has_the_level_of_its_backup(client):

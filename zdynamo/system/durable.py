@@ -1,5 +1,6 @@
 """File operations whose results survive a power failure. All of them raise OSError."""
 
+import errno
 import os
 from pathlib import Path
 
@@ -9,6 +10,9 @@ def sync_path(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
+    except OSError as error:
+        if error.errno != errno.EINVAL or not path.is_dir():  # Some network file systems cannot sync a directory.
+            raise
     finally:
         os.close(descriptor)
 
