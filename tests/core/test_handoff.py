@@ -371,3 +371,13 @@ def test_a_copy_is_not_left_with_a_node_that_does_not_own_it() -> None:
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(9, "stale layout", layout=1))]
     assert node.store.get(node.key) is None
+
+
+def test_a_hint_is_kept_while_all_owners_of_its_key_are_removed():
+    node = holding()
+    remaining = "".join(name for name in "bcde" if name not in node.others)
+
+    node.step(ViewChanged(view(others=remaining, layout=node.seen.layout, number=2)))
+    node.after(AGAIN_MS)
+
+    assert list(node.held) == [node.others[0]]

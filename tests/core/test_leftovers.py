@@ -165,3 +165,13 @@ def lacking(node: LoneNode) -> int:
     ((_, told),) = sent(node.hears("b", LayoutAsked(2)), LayoutTold)
     assert isinstance(told, LayoutTold)
     return told.lacking
+
+
+def test_a_record_is_kept_if_all_its_owners_are_removed_before_they_confirm_it():
+    node = FormerOwner()
+    node.compared()
+
+    node.step(ViewChanged(view(others="", layout=REST, number=REST.number + 1)))
+    node.after(ANSWER_MS)
+
+    assert node.record(node.left) == RECORD

@@ -179,9 +179,9 @@ class Handoff:
         self._revised_to = ("", b"") if waits else None
 
     def _hold_for(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
-        """Whether there is room for that; else it is held as before for now."""
+        """Retarget a hint to the owners. Return False and keep the hint if there is no owner or no capacity."""
         others = [owner for owner in owners if owner != placement.me]
-        if not all(self._hints.has_room(owner, key) for owner in others):
+        if not owners or not all(self._hints.has_room(owner, key) for owner in others):
             return False
         size = len(self._replica.fetch(key))
         for owner in others:

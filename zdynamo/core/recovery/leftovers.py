@@ -245,14 +245,14 @@ class Leftovers:
         return [] if page.waiting or self._returning else self._end(page, placement, now)
 
     def _end(self, page: Page, placement: Placement, now: Now) -> list[Effect]:
-        """Drop what enough owners hold, and go on; if some is not there yet, the page is tried again."""
+        """Drop the records that enough owners have stored. Retry the page later if any record remains unconfirmed."""
         self._page = None
         partition = page.partition
         owners, complete = sum(owner in placement.members for owner in _home(partition.number, placement)), True
         unchanged = page.taken == self._replica.hints.taken[partition.number]
         keeps = partition.owned or self._replica.keeps_all
         for key, digest in page.digests.items():
-            if len(page.shown[key]) < min(self._buckets.of_key(key).w, owners):
+            if len(page.shown[key]) < min(self._buckets.of_key(key).w, max(owners, 1)):
                 complete = False
             elif not keeps and (unchanged or self._is_as_before(key, digest)):
                 self._replica.drop(key)
