@@ -77,7 +77,7 @@ def test_what_has_waited_counts_for_the_deadline_of_requests() -> None:
     turn.begin(Incoming(waited_ms=1000, requests=[(b"client", [get(1, r=1, deadline_ms=1000)])]), node.now)
 
     ((refused,),) = turn.end().to_clients.values()
-    assert refused.request == request_id(1) and "past its deadline" in refused.reason  # type: ignore[union-attr]
+    assert refused.request == request_id(1) and "waited too long" in refused.reason  # type: ignore[union-attr]
 
 
 def test_all_of_a_turn_is_committed_at_once_before_anything_is_told() -> None:

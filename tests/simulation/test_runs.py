@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from zdynamo.core.membership.events import SavedMembership
-from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.simulation.fault_kinds import KINDS
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.promises import check
@@ -106,7 +106,7 @@ def test_a_node_put_back_to_before_it_had_joined_takes_over_its_place_and_needs_
     simulation = run.simulation
 
     def put_back() -> None:
-        before = Disk(SimulatedStore())
+        before = simulation.make_disk("c")
         before.kept = SavedMembership(node=simulation.disks["c"].kept.node)
         simulation.kill("c")
         simulation.disks["c"] = before
