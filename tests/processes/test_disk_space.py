@@ -23,7 +23,7 @@ def test_compact_keeps_live_values_and_deleted_values_leave_the_disk_without_it(
     values = {f"k{number}": Random(number).randbytes(100_000) for number in range(50)}
     with (
         local(f"--data={tmp_path}", f"--port={free_ports(1)}", nodes=1) as cluster,
-        Client(cluster.addresses) as client,
+        Client(*cluster.addresses) as client,
     ):
         client.put_many(values)
 
