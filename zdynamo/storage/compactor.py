@@ -20,9 +20,11 @@ from zdynamo.storage.compaction_plan import KeyRange, Table, space_needed, split
 GARBAGE_KEY = OWN_KEYS + b"garbage"  # `Store.garbage`, saved so that a restart does not forget it.
 POLL_S = 0.1
 PLAN_S = 5.0
+IDLE_S = 15.0  # Garbage has stopped growing if it grew by less than `GARBAGE_BYTES_MIN` in this time.
 GARBAGE_BYTES_MIN = 256 * 2**10  # Less garbage is not worth compacting or saving.
 BUSY_SHARE = 0.1  # While garbage keeps growing, a range is compacted once this share of it is garbage.
-IDLE_SHARE = 0.01  # The share that applies when garbage has stopped growing or the disk is nearly full.
+IDLE_SHARE = 0.03  # A lower share frees more space, but rewrites more live bytes for each byte freed.
+NEARLY_FULL_SHARE = 0.01
 REST_FACTOR = 3  # While garbage keeps growing, the worker rests for this multiple of the time that it worked.
 RANGE_BYTES_MAX = 256 * 2**20  # RocksDB's own compactions wait while a range is compacted.
 RESERVE_BYTES = 32 * 2**20  # Stays free for flushing the write buffers.
@@ -69,12 +71,12 @@ class Compactor:
         if status.manual == "requested":
             self._queue = deque(self._ranges())
             status.manual, status.ranges_total, status.error = "running", len(self._queue), ""
-        is_eager = status.manual == "running" or self._store.room != "enough" or now_s >= self._busy_until_s
-        if not is_eager and now_s < self._rest_until_s:
+        share = self._share(now_s)
+        if share == BUSY_SHARE and status.manual != "running" and now_s < self._rest_until_s:
             return
         if not self._queue and status.manual != "running" and now_s >= self._plan_at_s:
             self._plan_at_s = now_s + PLAN_S
-            self._plan(IDLE_SHARE if is_eager else BUSY_SHARE)
+            self._plan(share)
         if self._queue:
             self._start(self._queue.popleft(), now_s)
         elif status.manual == "running":
@@ -92,7 +94,13 @@ class Compactor:
             self._store.put(GARBAGE_KEY, msgpack.encode(self._store.garbage))
             self._saved_bytes += change
             if change > 0:
-                self._busy_until_s = now_s + PLAN_S
+                self._busy_until_s = now_s + IDLE_S
+
+    def _share(self, now_s: float) -> float:
+        """Return the share of garbage from which a range is worth compacting."""
+        if self._store.room != "enough":
+            return NEARLY_FULL_SHARE
+        return BUSY_SHARE if now_s < self._busy_until_s else IDLE_SHARE
 
     def _plan(self, share: float) -> None:
         if self._saved_bytes >= GARBAGE_BYTES_MIN:
