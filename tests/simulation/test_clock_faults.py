@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from simulation.histories import broken, delete, get, put
 from zdynamo.simulation.clock_faults import ALL_NODES, set_clock, undetectable_errors
@@ -35,6 +36,15 @@ def test_a_value_is_readable_until_its_true_expiry_and_no_longer(shown, at_ms, e
     violations = check(History(operations=operations, ended_ms=100_000, clock_errors=errors))
 
     assert [violation.promise for violation in violations] == expected
+
+
+def test_a_touch_before_a_backup_extends_the_value_in_the_restored_cluster():
+    operations = [put("a", 0, 5, ttl_ms=1_000), replace(get("", 10, 15), kind="touch", ttl_ms=HOUR_MS)]
+
+    restored = History(operations=operations, ended_ms=0).as_of_backup(100, 200)
+
+    assert broken(*restored, final="a") == []
+    assert broken(*restored, final="") == ["no-lost-write"]
 
 
 def test_an_lww_write_does_not_hide_a_clearly_later_write():

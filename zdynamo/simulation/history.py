@@ -89,14 +89,14 @@ class History(Struct, kw_only=True):
     answers_late_ms: int = 200  # by which an answer may come after its deadline
 
     def as_of_backup(self, began_ms: float, ended_ms: float) -> list[Operation]:
-        """What a cluster that begins from a backup has to have: writes that had ended before that was begun.
+        """Return the writes and touches that a cluster restored from a backup is checked against.
 
-        Those that had begun before its last checkpoint was made it may have.
+        An operation that ended before the backup began must be present. One that overlaps the backup may be present.
         """
         return [
             each if each.end_ms < began_ms or each.outcome == "nothing" else replace(each, outcome="unknown")
             for each in self.operations
-            if each.is_write and each.begin_ms <= ended_ms
+            if each.kind != "get" and each.begin_ms <= ended_ms
         ]
 
     def by_key(self) -> dict[Key, list[Operation]]:
