@@ -1,11 +1,15 @@
 """Values as JSON and contexts as words."""
 
 import re
+import sys
 from datetime import UTC, datetime
 
 import pytest
+from support.programs import zdynamo
+from support.screens import terminal_of
 
 from zdynamo.cli.output import counted, one_line, show_table
+from zdynamo.cli.tables import format_table
 from zdynamo.stats.json_values import decode_context, encode_context, json_value
 
 
@@ -51,6 +55,37 @@ def test_a_table_that_is_not_for_a_terminal_has_no_blanks_at_the_ends_of_its_lin
     show_table(("NAME", "SIZE", "ZONE"), [("a", 1, ""), ("long name", 1000, "x")], right=("SIZE",))
 
     assert capsys.readouterr().out == "NAME       SIZE  ZONE\na             1\nlong name  1000  x\n"
+
+
+def test_a_wide_table_is_split_and_repeats_its_first_column():
+    lines = format_table(("NAME", "STATE", "KEYS"), [("zdynamo-0", "unreachable", 12345)], ("KEYS",), width=24)
+
+    assert list(map(str, lines)) == [
+        "NAME       STATE",
+        "zdynamo-0  unreachable",
+        "",
+        "NAME        KEYS",
+        "zdynamo-0  12345",
+    ]
+
+
+def test_a_cell_wider_than_the_terminal_is_not_truncated():
+    assert str(format_table(("NAME", "KEYS"), [("n" * 300, 1)], width=80)[1]) == "n" * 300 + "  1"
+
+
+@pytest.mark.parametrize(
+    "call", ["show_line(t)", "note(t)", "show_value(t)", "show_value(t.encode())", "show_table('A', [[t]])"]
+)
+def test_control_characters_do_not_reach_a_terminal(call):
+    text = r"a\x1b]0;title\x07\x9b\u202e[red]"
+
+    shown = terminal_of([sys.executable, "-c", f"from zdynamo.cli.output import *; t = '{text}'; {call}"])
+
+    assert text in shown
+
+
+def test_help_groups_the_commands():
+    assert re.search(rb"\nSecurity:\n  keygen .*\n  token ", zdynamo("--help").stdout)
 
 
 def test_one_is_not_many() -> None:

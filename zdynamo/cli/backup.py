@@ -16,7 +16,7 @@ from zdynamo.cli.options import (
     TimeoutOption,
     addresses_in,
 )
-from zdynamo.cli.output import WrongUsage, counted, progress_bar, show_json
+from zdynamo.cli.output import WrongUsage, counted, progress_bar, show_json, show_line
 from zdynamo.cli.tables import short_bytes
 from zdynamo.errors import BackupError
 
@@ -77,7 +77,7 @@ def backup(
         f"{made.path}: {counted(len(manifest.there), 'node')}, {short_bytes(size)}, {short_bytes(made.copied)} copied"
     )
     if missing:
-        print(f"without {', '.join(missing)}, whose keys the others have as well")
+        show_line(f"without {', '.join(missing)}, whose keys the others have as well")
 
 
 def restore(
@@ -122,7 +122,8 @@ def restore(
     if as_json:
         show_json(document)
     else:
-        print(said)
+        for line in said.splitlines():
+            show_line(line)
 
 
 def _check(path: Path, manifest: "Manifest", nodes: "list[MemberRecord]") -> None:

@@ -17,7 +17,7 @@ from zdynamo.cli.options import (
     TimeoutOption,
     connect,
 )
-from zdynamo.cli.output import show_json, show_table
+from zdynamo.cli.output import show_json, show_line, show_table
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.stats.explanations import KeyExplanation, ReplicaSummary, SiblingSummary, explanation
 
@@ -60,15 +60,16 @@ def show(key: str, shown: KeyExplanation) -> None:
     rules = shown.rules
     strict = "".join(f" {name}={number}" for name, number in (("pr", rules.pr), ("pw", rules.pw)) if number)
     expiry = f"values expire after {rules.expiry_ms} ms" if rules.expiry_ms else "values do not expire"
-    print(f"key        {key}, in partition {shown.partition}")
-    print(f"bucket     {shown.bucket}: r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}")
-    print(f"owners     {_listed(owner.name for owner in shown.owners)}")
+    show_line(f"key        {key}, in partition {shown.partition}")
+    show_line(f"bucket     {shown.bucket}: r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}")
+    show_line(f"owners     {_listed(owner.name for owner in shown.owners)}")
     if shown.takes_over or shown.leaves:
         change = [f"{node.name} takes over" for node in shown.takes_over] + [
             f"{node.name} leaves" for node in shown.leaves
         ]
-        print(f"change     {_listed(change)}")
-    print(f"fallbacks  {_listed(fallback.name for fallback in shown.fallbacks)}\n", flush=True)
+        show_line(f"change     {_listed(change)}")
+    show_line(f"fallbacks  {_listed(fallback.name for fallback in shown.fallbacks)}")
+    print()
     numbers = {sibling.dot: str(number) for number, sibling in enumerate(shown.siblings, 1)}
     show_table(
         ("NODE", "STATE", "ROUND", "RECORD", "SIBLINGS", "DIFFERS FROM", "CLOCK"),

@@ -15,18 +15,25 @@ from zdynamo.cli.output import DONE, FAILED, INTERRUPTED, QUORUM_NOT_MET, USAGE,
 from zdynamo.errors import QuorumNotMet, ZdynamoError
 from zdynamo.system.processes import end_as_interrupted
 
-# in the order in which help shows them, each with its module, which is loaded when the verb is used
-VERBS = {
-    "start": "start", "local": "local", "gateway": "gateway",
-    "put": "data", "get": "data", "delete": "data", "touch": "data", "keys": "keys", "explain": "explain",
-    "dump": "dump", "load": "dump",
-    "members": "views", "ring": "views", "status": "status", "health": "health",
-    "top": "top", "repair": "repair",
-    "compact": "compact", "backup": "backup", "restore": "backup", "upgrade": "upgrade",
-    "join": "membership", "leave": "membership", "remove": "membership", "plan": "plan", "safe": "safe",
-    "keygen": "secrets", "token": "secrets",
-    "check-merge": "check_merge", "bench": "bench", "simulate": "simulate",
+# The sections of the help text. Each maps a command to its module, which is imported when the command is used.
+SECTIONS = {
+    "Run nodes": {"start": "start", "local": "local", "gateway": "gateway"},
+    "Read and write data": {
+        "put": "data", "get": "data", "delete": "data", "touch": "data", "keys": "keys", "dump": "dump", "load": "dump",
+    },
+    "Inspect the cluster": {
+        "members": "views", "ring": "views", "status": "status", "top": "top", "health": "health", "explain": "explain",
+    },
+    "Change membership": {
+        "join": "membership", "leave": "membership", "remove": "membership", "plan": "plan", "safe": "safe",
+    },
+    "Maintenance": {
+        "backup": "backup", "restore": "backup", "repair": "repair", "compact": "compact", "upgrade": "upgrade",
+    },
+    "Security": {"keygen": "secrets", "token": "secrets"},
+    "Test and measure": {"check-merge": "check_merge", "bench": "bench", "simulate": "simulate"},
 }  # fmt: skip
+VERBS = {command: module for commands in SECTIONS.values() for command, module in commands.items()}
 CALLED_ELSEWHERE = {
     "set": "put",
     "del": "delete",
@@ -67,6 +74,13 @@ class Verbs(TyperGroup):
         if cmd_name in CALLED_ELSEWHERE:
             raise WrongUsage(f"there is no verb {cmd_name}: use {CALLED_ELSEWHERE[cmd_name]}")
         return self.commands.get(cmd_name)
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        name_width = max(map(len, VERBS))
+        for title, commands in SECTIONS.items():
+            summaries = {name: self.get_command(ctx, name).help.partition("\n")[0] for name in commands}
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(name_width), summary) for name, summary in summaries.items()])
 
 
 app = typer.Typer(

@@ -20,7 +20,7 @@ from zdynamo.cli.options import (
     connect,
     member_called,
 )
-from zdynamo.cli.output import WrongUsage, note, show_json
+from zdynamo.cli.output import WrongUsage, note, one_line, show_json, show_line
 from zdynamo.cli.safe import in_words
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.errors import Refused, Unreachable
@@ -160,7 +160,7 @@ def _ask_first(whom: str) -> None:
     """Raises: WrongUsage where nobody can be asked, Refused if the answer is no."""
     if not sys.stdin.isatty():
         raise WrongUsage(f"{whom} would be removed for ever: to do that without being asked, say --yes")
-    if not typer.confirm(f"Remove {whom} for ever?", err=True):
+    if not typer.confirm(one_line(f"Remove {whom} permanently?"), err=True):
         raise Refused("nothing was changed")
 
 
@@ -239,4 +239,4 @@ def _show(done: str, members: Sequence[MemberView], topology: Topology, *, as_js
         show_json(documents)
         return
     for document in documents:
-        print(f"{document['name']} {done.format(**document)}")
+        show_line(f"{document['name']} {done.format(**document)}")

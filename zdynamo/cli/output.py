@@ -4,9 +4,8 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 
-from zdynamo.cli.tables import lines_of, table_of
+from zdynamo.cli.tables import escape_controls, format_table
 from zdynamo.errors import ZdynamoError
 from zdynamo.stats.json_values import json_text
 
@@ -32,8 +31,8 @@ def as_usage(kind: type[ZdynamoError]) -> Iterator[None]:
 
 
 def one_line(text: object) -> str:
-    """Any text without line breaks."""
-    return " ".join(str(text).split())
+    """Collapse whitespace and escape control characters."""
+    return escape_controls(" ".join(str(text).split()))
 
 
 def counted(count: int, noun: str) -> str:
@@ -47,30 +46,36 @@ def note(text: str) -> None:
         print(f"zdynamo: {one_line(text)}", file=sys.stderr, flush=True)
 
 
+def show_line(text: str) -> None:
+    """Print a line that may contain keys or names, with control characters escaped."""
+    print(escape_controls(text), flush=True)
+
+
 def show_json(document: object) -> None:
     """Print one JSON document; over several lines only on a terminal."""
     print(json.dumps(document, indent=2 if sys.stdout.isatty() else None), flush=True)
 
 
 def show_value(value: object) -> None:
-    """Print text with a newline, bytes exactly as they are (a newline only on a terminal), other data as JSON."""
+    """Print bytes unchanged, text with a newline, and other data as JSON. On a terminal, escape control characters."""
     raw = value if isinstance(value, bytes) else json_text(value).encode("utf-8", "surrogateescape") + b"\n"
-    if isinstance(value, bytes) and sys.stdout.isatty():
-        raw += b"\n"
+    if sys.stdout.isatty():
+        text = escape_controls(raw.decode(errors="backslashreplace"), keep="\n\t")
+        raw = text.encode() + b"\n" * isinstance(value, bytes)
     sys.stdout.flush()
     sys.stdout.buffer.write(raw)
     sys.stdout.buffer.flush()
 
 
 def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]], right: Sequence[str] = ()) -> None:
-    """Print a table; with colours and cut to the width only on a terminal. `right`: columns of numbers."""
+    """Print a table, coloured and split to fit if the output is a terminal. Columns in `right` are right-aligned."""
+    if not sys.stdout.isatty():
+        print(*format_table(columns, rows, right), sep="\n", flush=True)
+        return
     from rich.console import Console
 
-    table = table_of(columns, rows, right)
-    if sys.stdout.isatty():
-        Console(highlight=False).print(table)
-    else:
-        print("\n".join(lines_of(table)), flush=True)
+    console = Console(highlight=False)
+    console.print(*format_table(columns, rows, right, console.width), sep="\n", soft_wrap=True)
 
 
 @contextmanager
@@ -82,6 +87,9 @@ def progress_bar(description: str, total: int | None = None) -> Iterator[Callabl
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        yield partial(progress.update, progress.add_task(description, total=total))
+        task = progress.add_task(one_line(description), total=total)
+        yield lambda description=None, **fields: progress.update(
+            task, description=description and one_line(description), **fields
+        )

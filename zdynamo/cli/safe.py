@@ -14,7 +14,7 @@ from zdynamo.cli.options import (
     connect,
     member_called,
 )
-from zdynamo.cli.output import FAILED, counted, note, show_json
+from zdynamo.cli.output import FAILED, counted, note, show_json, show_line
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.stats.safety import Danger, dangers, surviving_replicas
 
@@ -52,7 +52,7 @@ def safe(
         note(f"{member.record.name} is needed by {in_words(found)}")
     else:
         replicas = f"{min(surviving_replicas(member.record.id, snapshot))} of {snapshot.topology.constants.n} replicas"
-        print(f"safe to {loss} {member.record.name}: every partition keeps at least {replicas}")
+        show_line(f"safe to {loss} {member.record.name}: every partition keeps at least {replicas}")
     if found:
         raise typer.Exit(FAILED)
 

@@ -7,7 +7,7 @@ import typer
 from msgspec.structs import asdict
 
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
-from zdynamo.cli.output import one_line, show_json, show_table
+from zdynamo.cli.output import one_line, show_json, show_line, show_table
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.cli.tables import short_bytes, short_count, short_latency, short_span
 from zdynamo.compat.documents import with_former_status_fields
@@ -65,7 +65,7 @@ def status(
     else:
         show_table(COLUMNS, [row(member, snapshot) for member in members], right=COLUMNS[TEXTS:])
         if change := change_of(snapshot):
-            print(in_words(change))
+            show_line(in_words(change))
     for notice in snapshot.notices(members):
         print(one_line(notice))
 

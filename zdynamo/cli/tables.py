@@ -1,12 +1,15 @@
-"""Tables for people, and numbers short enough to stand in them."""
+"""Formats tables, numbers and untrusted text for a terminal."""
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from rich.table import Table
+    from rich.text import Text
 
-WIDTH_PIPED = 250  # off a terminal nothing is cut to fit
+GAP = "  "
+# C0 and C1 controls, line separators, and the characters that override the direction of text.
+CONTROL_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 STATES = {
     "green": ("alive", "settled", "yes"),
     "yellow": ("suspect", "recovering", "tombstone", "expired", "unknown"),
@@ -15,27 +18,42 @@ STATES = {
 STATE_STYLES = {state: colour for colour, states in STATES.items() for state in states}
 
 
-def table_of(columns: Sequence[str], rows: Iterable[Sequence[object]], right: Sequence[str] = ()) -> "Table":
-    """A table with states in their colours. `right`: columns of numbers."""
-    from rich.table import Table
+def escape_controls(text: str, keep: str = "") -> str:
+    """Replace control characters, except those in `keep`, with backslash escapes."""
+    return CONTROL_CHARACTERS.sub(lambda match: match[0] if match[0] in keep else ascii(match[0])[1:-1], text)
+
+
+def format_table(
+    columns: Sequence[str], rows: Iterable[Sequence[object]], right: Sequence[str] = (), width: int | None = None
+) -> list["Text"]:
+    """Return the lines of a table. Columns named in `right` are right-aligned.
+
+    No cell is truncated. Columns that exceed `width` continue in another table, which repeats the first column.
+    """
     from rich.text import Text
 
-    table = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 2, 0, 0))
-    for column in columns:
-        table.add_column(column, justify="right" if column in right else "left", no_wrap=True)
-    for row in rows:
-        table.add_row(*(Text(str(cell), style=STATE_STYLES.get(str(cell), "")) for cell in row))
-    return table
+    cells = [[Text(title, "bold") for title in columns]]
+    cells += [[Text(escape_controls(str(cell)), STATE_STYLES.get(str(cell), "")) for cell in row] for row in rows]
+    widths = [max(cell.cell_len for cell in column) for column in zip(*cells, strict=True)]
+    for row in cells:
+        for cell, title, size in zip(row, columns, widths, strict=True):
+            cell.align("right" if title in right else "left", size)
+    lines = []
+    for part in _split_columns(widths, width):
+        lines += [Text(), *(Text(GAP).join(row[index] for index in part) for row in cells)]
+    for line in lines:
+        line.rstrip()
+    return lines[1:]
 
 
-def lines_of(table: "Table", width: int = WIDTH_PIPED) -> list[str]:
-    """A table as lines of text without colours."""
-    from rich.console import Console
-
-    console = Console(highlight=False, width=width, no_color=True)
-    with console.capture() as capture:
-        console.print(table)
-    return [line.rstrip() for line in capture.get().splitlines()]
+def _split_columns(widths: list[int], width: int | None) -> list[list[int]]:
+    parts = [[0]]
+    for index in range(1, len(widths)):
+        needed = sum(widths[each] + len(GAP) for each in parts[-1]) + widths[index]
+        if width and needed > width and index > 1:
+            parts.append([0])
+        parts[-1].append(index)
+    return parts
 
 
 def short_count(count: float) -> str:

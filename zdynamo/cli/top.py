@@ -11,7 +11,7 @@ import typer
 from zdynamo.cli.options import DEFAULT_NODES, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.cli.output import one_line, show_json
 from zdynamo.cli.snapshot import take_snapshot
-from zdynamo.cli.tables import WIDTH_PIPED, lines_of, short_count, short_latency, table_of
+from zdynamo.cli.tables import format_table, short_count, short_latency
 from zdynamo.compat.documents import with_former_top_fields
 from zdynamo.errors import RequestError
 from zdynamo.stats.changes import change_of, in_words
@@ -29,8 +29,6 @@ ANSWER_MS = 1_000  # that nodes have to describe themselves: who needs longer is
 LEAST_ROOM = 3  # lines of notices shown, however low the terminal is
 COLUMNS = ("NODE", "STATE", "BUSY", "PUT/S", "PUT MS", "GET/S", "GET MS", "FAIL/S", "HELD", "REPAIR/S")
 NUMBERS = COLUMNS[2:]
-NAME_WIDTH = 12  # of a node, shown however narrow the terminal is
-GAP = 2  # blanks behind a column
 
 OnceOption = Annotated[bool, typer.Option("--once", help="Look for one interval, print it, and end.")]
 IntervalOption = Annotated[
@@ -73,7 +71,7 @@ def _print(client: "Client", interval: float, timeout_ms: int, *, once: bool, as
         if as_json:
             show_json(with_former_top_fields(cluster_document(before, after, time.time_ns() // 1_000_000), after))
         else:
-            width = shutil.get_terminal_size().columns if sys.stdout.isatty() else WIDTH_PIPED
+            width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
             print("\n".join(lines(before, after, width)), flush=True)
         if once:
             return
@@ -111,27 +109,27 @@ def picture(
     from rich.console import Group
     from rich.text import Text
 
-    rows = _rows(before, after, width)
-    room = max(LEAST_ROOM, height - len(rows) - 5)
+    table = format_table(COLUMNS, _rows(before, after), NUMBERS, width)
+    room = max(LEAST_ROOM, height - len(table) - 4)
     noted = [problem] if problem else []
     noted += _noted(after)
     shown = [Text(notice, no_wrap=True, overflow="ellipsis") for notice in noted[:room]]
     if len(noted) > room:
         shown.append(Text(f"and {len(noted) - room} more: zdynamo status", style="dim"))
     title = Text(headline(after), style="bold", no_wrap=True, overflow="ellipsis")
-    return Group(title, Text(), table_of(COLUMNS, rows, NUMBERS), Text(), *shown)
+    return Group(title, Text(), *table, Text(), *shown)
 
 
-def lines(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int) -> list[str]:
+def lines(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int | None) -> list[str]:
     """The same as `picture` shows, as lines of text."""
-    table = table_of(COLUMNS, _rows(before, after, width), NUMBERS)
-    return [headline(after), *lines_of(table, width), *_noted(after)]
+    table = format_table(COLUMNS, _rows(before, after), NUMBERS, width)
+    return [headline(after), *map(str, table), *_noted(after)]
 
 
 def _noted(snapshot: ClusterSnapshot) -> list[str]:
     """Below the table: the change of owners that is under way, and what an operator should know."""
     change = change_of(snapshot)
-    return [*([in_words(change)] if change else []), *snapshot.notices(snapshot.members)]
+    return [one_line(line) for line in (*([in_words(change)] if change else []), *snapshot.notices(snapshot.members))]
 
 
 def headline(snapshot: ClusterSnapshot) -> str:
@@ -143,8 +141,8 @@ def headline(snapshot: ClusterSnapshot) -> str:
     return f"cluster {topology.cluster}  {alive_of_all}  layout {topology.layout.number}  {agree}"
 
 
-def _rows(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int) -> list[tuple[str, ...]]:
-    """A row for each node and one for all; names are whole if there is room."""
+def _rows(before: ClusterSnapshot | None, after: ClusterSnapshot) -> list[tuple[str, ...]]:
+    """Return one row per node, and a row of totals."""
     loads = loads_between(before, after)
     held = {id: sum(hints.count for hints in node.hints) for id, node in after.descriptions.items()}
     rows = [
@@ -152,9 +150,7 @@ def _rows(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int) ->
         for member in after.members
     ]
     rows.append(("all", "", *_cells(total_load(loads.values()), sum(held.values()))))
-    name, *others = (max(map(len, column)) + GAP for column in zip(COLUMNS, *rows, strict=True))
-    room = max(NAME_WIDTH, min(name, width - sum(others)) - GAP)
-    return [(_cut(row[0], room), *row[1:]) for row in rows]
+    return rows
 
 
 def _cells(load: Load | None, held: int | None) -> tuple[str, ...]:
@@ -167,11 +163,3 @@ def _cells(load: Load | None, held: int | None) -> tuple[str, ...]:
         requests += [short_count(load.requests.get(kind, 0)), short_latency(*load.latency(kind))]
     repaired = short_count(sum(load.repaired.values()))
     return f"{load.busy:.0%}", *requests, short_count(load.failed), hints, repaired
-
-
-def _cut(name: str, room: int) -> str:
-    """A name cut in the middle: hosts may differ at the beginning, ports at the end."""
-    if len(name) <= room:
-        return name
-    end = room // 2
-    return f"{name[: room - end - 1]}…{name[-end:]}"

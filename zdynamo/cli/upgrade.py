@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
-from zdynamo.cli.output import progress_bar, show_json, show_table
+from zdynamo.cli.output import progress_bar, show_json, show_line, show_table
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade
@@ -50,7 +50,8 @@ def status(
         print(FINALIZED)
         return
     print("Rollback is possible." if document["can_roll_back"] else "Finalizing has begun. Rollback is not possible.")
-    print("\n".join(document["obstacles"]) or "Every node is upgraded. To finish, run zdynamo upgrade finalize.")
+    for line in document["obstacles"] or ["Every node is upgraded. To finish, run zdynamo upgrade finalize."]:
+        show_line(line)
 
 
 @upgrade.command()
