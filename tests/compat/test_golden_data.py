@@ -57,11 +57,14 @@ def test_owners_rounds_hints_and_tombstones_are_preserved(version):
 
 
 def test_a_level_1_membership_is_written_with_the_fields_of_0_2():
+    """Additional fields are allowed: 0.2 ignores them, and erases them after a rollback."""
     unpack("0.2", Path())
+    original = json.loads(Path("a/membership.json").read_text())
 
     written = json.loads(encode_membership(membership_in(Path("a"))))
 
-    assert written == json.loads(Path("a/membership.json").read_text())
+    assert written.pop("vote").items() >= original.pop("vote").items()
+    assert written.items() >= original.items()
 
 
 def test_the_backup_dump_key_and_token_of_0_2_still_work():
