@@ -1,11 +1,10 @@
 """The fault in which a frozen machine is replaced and then wakes up."""
 
-from zdynamo.core.membership.fencing import REPLACED
 from zdynamo.protocol.epochs import EPOCH_LEVEL
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
 
 REPLACE_AFTER_MS = 1_000
-AWAKE_MS = 3_000  # How long the old machine runs before it is discarded.
+AWAKE_MS = 6_000  # How long the old machine runs: long enough for its periodic query to the seeds.
 RESTART_RATIO = 0.3  # The share of old machines that restart the node instead of resuming its process.
 
 
@@ -14,7 +13,9 @@ def replaced_node_wakes(faults: FaultSchedule) -> ActiveFault:
     simulation, name = faults.simulation, faults.victim(losing=True)
     if name in faults.leaving or any(disk.kept.level.active < EPOCH_LEVEL for disk in simulation.disks.values()):
         raise FaultSkipped
-    machine, frozen_ms = _FrozenMachine(faults, name), faults.span(3_000, 6_000)
+    if simulation.disks[name].kept.is_rejoining:  # A directory that was just restored may adopt a later epoch.
+        raise FaultSkipped
+    machine, frozen_ms = _FrozenMachine(faults, name), faults.span(3_000, 4_000)
     faults.later(REPLACE_AFTER_MS, machine.replace)
     faults.later(frozen_ms, machine.wake)
     return ActiveFault(f"{name} by {name}'", frozen_ms + AWAKE_MS, machine.discard)
@@ -29,6 +30,7 @@ class _FrozenMachine:
         self._name = name
         self._replacement = f"{name}'"
         self._member = simulation.disks[name].kept.node
+        self._old_copy = simulation.disks[name].kept.old_copy
         self._node = simulation.nodes.pop(name)
         self._node.pause()
         simulation.without_power.add(name)
@@ -55,14 +57,12 @@ class _FrozenMachine:
             simulation.resume(self._name)
 
     def discard(self) -> None:
-        """Remove the old machine. Its stop is expected only if the reason is that it was replaced."""
+        """Check that the old node never claimed the member ID back, and remove it. It is expected to have stopped."""
         simulation, faults = self._simulation, self._faults
+        has_reclaimed = simulation.disks[self._name].kept.old_copy > self._old_copy
+        assert not has_reclaimed, f"{self._name} was replaced, but overtook the generation of its replacement"
         simulation.kill(self._name)
         simulation.lose_disk(self._name)
         for names in (faults.down, faults.losing, faults.leaving):
             names.discard(self._name)
-        simulation.ended = [
-            (at_ms, name, reason)
-            for at_ms, name, reason in simulation.ended
-            if not (name == self._name and reason.startswith(REPLACED))
-        ]
+        simulation.ended = [(at_ms, name, reason) for at_ms, name, reason in simulation.ended if name != self._name]
