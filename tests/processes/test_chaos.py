@@ -284,7 +284,7 @@ def test_a_run_of_nothing_is_refused(flag: str) -> None:
         ("[faults.kill]\nweight = inf", "faults.kill.weight: expected `float` <= 1000000.0"),
         ("calm_s = [0, inf]\n[faults.kill]", "calm_s[1]: expected `float` <= 86400.0"),
         ("[faults.full-disk]\nleft_mib = []", "faults.full-disk.left_mib: expected `array` of length >= 1"),
-        ("[faults.clock]\noffset_ms = [inf, inf]", "faults.clock.offset_ms[0]: expected `float` <= 1000000.0"),
+        ("[faults.clock]\noffset_ms = [inf, inf]", "faults.clock.offset_ms[0]: expected `float` <= 100000000000.0"),
         ("[node.storage]\nsync = 2026-11-26\n[faults.kill]", "node"),
         ("nodes =", "is not valid TOML"),
         ("joining = 20\n[faults.kill]", "joining is 20, 10 times: at most 100 nodes in a run, all told"),
