@@ -65,6 +65,23 @@ class World(Protocol):
     def end(self, name: str, reason: str, *, has_left: bool) -> None: ...
 
 
+def _open_node(world: World, name: str, disk: Disk, random: Random) -> Node:
+    """Create the core of a node from its disk, and commit the changes that its start staged."""
+    node = Node(
+        store=disk.store,
+        limits=world.limits,
+        random=random,
+        now=world.now(name),
+        had_data=bool(disk.kept.cluster),
+        generation=disk.kept.generation,
+        machine_boot=disk.machine_boot,
+        place=disk.store.place,
+        buckets=world.buckets_of(name),
+    )
+    disk.store.commit()
+    return node
+
+
 class SimulatedNode:
     """A process. It lives until it is killed or stops itself; the disk outlives it."""
 
@@ -82,18 +99,7 @@ class SimulatedNode:
         self.members: dict[NodeId, str] = {}  # names by id, of the view
         random = Random(world.random.getrandbits(64))
         now = world.now(name)
-        self.node = Node(
-            store=disk.store,
-            limits=world.limits,
-            random=random,
-            now=now,
-            had_data=bool(disk.kept.cluster),
-            generation=disk.kept.generation,
-            machine_boot=disk.machine_boot,
-            place=disk.store.place,
-            buckets=world.buckets_of(name),
-        )
-        disk.store.commit()
+        self.node = _open_node(world, name, disk, random)
         self._turn = Turn(self.node)
         self.membership = Membership(saved=disk.kept, profile=profile, timing=world.timing, random=random, now=now)
         self._new_view: View | None = None
