@@ -24,6 +24,8 @@ from zdynamo.stats.json_values import decode_context, encode_context, json_value
         (b"\xff\x00", {"base64": "/wA="}),
         ({"a": [b"\xff", (1, 2)]}, {"a": [{"base64": "/w=="}, [1, 2]]}),
         ({1: "one"}, {"1": "one"}),
+        ({1: "a", "1": "b"}, {"entries": [[1, "a"], ["1", "b"]]}),
+        ([float("nan"), float("-inf")], [None, None]),
         (datetime(2026, 1, 2, tzinfo=UTC), "2026-01-02T00:00:00+00:00"),
     ],
 )

@@ -2,27 +2,39 @@
 
 import base64
 import json
+import math
 from typing import Any
 
 
 def json_value(value: Any) -> Any:
-    """The value as JSON can hold it; bytes that are not UTF-8 as `{"base64": ...}`."""
-    if value is None or isinstance(value, str | bool | int | float):
+    """Convert a value to data that JSON can represent.
+
+    Bytes that are not UTF-8 become `{"base64": ...}`, and NaN and the infinities become null. A dict whose keys would
+    collide as text, such as 1 and "1", becomes `{"entries": [[key, value], ...]}`.
+    """
+    if value is None or isinstance(value, str | bool | int):
         return value
+    if isinstance(value, float):
+        return value if math.isfinite(value) else None
     if isinstance(value, bytes):
         try:
             return value.decode()
         except UnicodeDecodeError:
             return {"base64": base64.b64encode(value).decode()}
     if isinstance(value, dict):
-        return {json_text(key): json_value(item) for key, item in value.items()}
+        names = list(map(json_text, value))
+        if len(set(names)) < len(names):
+            return {"entries": json_value(list(value.items()))}
+        return {name: json_value(item) for name, item in zip(names, value.values(), strict=True)}
     if isinstance(value, list | tuple):
         return [json_value(item) for item in value]
     return value.isoformat() if hasattr(value, "isoformat") else str(value)
 
 
 def json_text(value: object) -> str:
-    """Text as it is, anything else as JSON."""
+    """Return text unchanged, a float by its digits or name (NaN, Infinity), and any other value as JSON."""
+    if isinstance(value, float):
+        return json.dumps(value)
     return value if isinstance(value, str) else json.dumps(json_value(value))
 
 
