@@ -4,6 +4,7 @@ What comes back is equal to what went in, except: tuples come back as lists, byt
 datetime as the same moment in UTC, subclasses as their base type. Nothing is ever pickled.
 """
 
+import json
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from itertools import chain
@@ -61,6 +62,21 @@ class Value(Struct, frozen=True):
         if len(self.siblings) > 1:
             return (self.resolver or no_resolver)(list(self.siblings))
         return self.siblings[0] if self.siblings else None
+
+    def json(self) -> Any:
+        """Return `value`, parsed as JSON if it is bytes, such as the body of an HTTP PUT.
+
+        Text and data that are already decoded are returned unchanged, and an absent value is None.
+
+        Raises:
+            Malformed: The bytes are not JSON.
+            SiblingsFound: There are several siblings and no resolver. A resolver receives the parsed siblings.
+        """
+        try:
+            parsed = [json.loads(each) if isinstance(each, bytes) else each for each in self.siblings]
+        except (ValueError, RecursionError) as error:
+            raise Malformed(f"the stored value is not JSON ({error}): read its bytes from .value") from None
+        return Value(parsed, self.context, self.resolver).value
 
 
 def no_resolver(siblings: list[Any]) -> NoReturn:
