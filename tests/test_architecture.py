@@ -16,6 +16,7 @@ ALLOWED = {  # layer -> the layers it imports, besides itself
     "errors": set(),
     "keyspace": set(),
     "system": set(),
+    "parsing": set(),
     # Shims sit at the boundaries of other layers, so imports run both ways. Modules still form no cycle.
     "compat": BOTTOM | {"core", "system", "config", "client", "stats", "simulation"},
     "protocol": {"errors"},
@@ -31,7 +32,8 @@ ALLOWED = {  # layer -> the layers it imports, besides itself
     "testkit": {"errors", "protocol", "core", "storage", "config", "server", "client", "simulation", "compat"},
     "stats": {"protocol", "core"},
     "backup": {"errors", "protocol", "core", "storage", "client", "server", "compat", "system"},
-    "http": {"errors", "keyspace", "protocol", "security", "client", "config", "stats", "tracing", "system", "compat"},
+    "http": {"errors", "keyspace", "protocol", "security", "client", "config", "stats", "tracing", "system", "compat"}
+    | {"parsing", "server"},  # of the server only its log
     "cli": BOTTOM
     | {"security", "server", "client", "backup", "simulation", "http", "config", "merge", "stats", "tracing", "system"}
     | {"compat"},

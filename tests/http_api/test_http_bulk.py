@@ -4,7 +4,9 @@ import json
 from typing import Any
 
 import pytest
-from support.asgi import Answer, Http
+from support.asgi import Answer, Http, over_http
+
+from zdynamo.testkit.cluster import InProcessCluster
 
 MANY = "/v1/buckets/many/keys"
 
@@ -121,3 +123,18 @@ def test_a_key_that_is_no_text_is_listed_as_base64(http: Http) -> None:
 @pytest.mark.parametrize("query", ["after=nonsense", "limit=0", "limit=x", "prefix=%z", "r=9"])
 def test_a_listing_that_cannot_begin_is_400(http: Http, query: str) -> None:
     assert http.get(f"{MANY}?{query}").status == 400
+
+
+def test_reads_keep_their_order_across_batches_and_an_outage_uses_the_timeout_once():
+    gets = [{"op": "get", "key": str(number)} for number in range(50)]
+    with InProcessCluster() as cluster:
+        cluster.wait_until_ready()
+        with over_http(cluster) as http:
+            many(http, *({"op": "put", "key": str(number), "value": number} for number in range(50)))
+            healthy = many(http, *gets).json["answers"]
+            for name in cluster.names:
+                cluster.kill(name)
+            failed = many(http, *gets, query="?timeout_ms=50").json["answers"]
+
+    assert [answer["value"] for answer in healthy] == list(range(50))
+    assert (failed[0]["status"], failed[-1]["status"]) == (504, 429)

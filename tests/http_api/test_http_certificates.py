@@ -8,18 +8,20 @@ from pathlib import Path
 
 import pytest
 import trustme
+from structlog.testing import capture_logs
 
 from zdynamo.config.options import SecuritySettings
 from zdynamo.errors import ConfigError
-from zdynamo.http.certificates import context_of, files_of, follow
+from zdynamo.http.certificates import Certificate, files_of
+from zdynamo.http.log import ProcessLog
 from zdynamo.http.settings import HttpSettings, command
 
 WITHIN_S = 10.0
 
 
-def issue(ca: trustme.CA, folder: Path) -> tuple[str, str]:
+def issue(ca: trustme.CA, folder: Path, key_type=trustme.KeyType.ECDSA) -> tuple[str, str]:
     """A certificate and its key, in place of those that are there."""
-    made = ca.issue_cert("127.0.0.1")
+    made = ca.issue_cert("127.0.0.1", key_type=key_type)
     certificate, key = folder / "node.pem", folder / "node.key"
     made.cert_chain_pems[0].write_to_path(certificate)
     made.private_key_pem.write_to_path(key)
@@ -40,15 +42,16 @@ async def serial_at(port: int, ca: trustme.CA) -> str:
 def test_connections_after_a_certificate_is_replaced_are_shown_the_new_one(tmp_path: Path) -> None:
     ca = trustme.CA()
     files = issue(ca, tmp_path)
-    context = context_of(files)
+    certificate = Certificate(files, ProcessLog("a"))
+    context = certificate.context
 
     async def replaced() -> None:
         server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0, ssl=context)
-        following = asyncio.create_task(follow(context, files))
+        following = asyncio.create_task(certificate.follow())
         port = server.sockets[0].getsockname()[1]
         first = await serial_at(port, ca)
         Path(files[0]).write_text("half of it")
-        issue(ca, tmp_path)
+        issue(ca, tmp_path, trustme.KeyType.RSA)
         async with asyncio.timeout(WITHIN_S):
             while await serial_at(port, ca) == first:
                 await asyncio.sleep(0.05)
@@ -57,6 +60,20 @@ def test_connections_after_a_certificate_is_replaced_are_shown_the_new_one(tmp_p
         await server.wait_closed()
 
     asyncio.run(replaced())
+
+
+def test_a_failed_and_a_successful_reload_are_each_logged_once(tmp_path):
+    ca = trustme.CA()
+    files = issue(ca, tmp_path)
+    certificate = Certificate(files, ProcessLog("a"))
+
+    with capture_logs() as logged:
+        for change in (Path(files[0]).unlink, lambda: issue(ca, tmp_path)):
+            change()
+            certificate.reload()
+            certificate.reload()
+
+    assert [line["event"] for line in logged] == ["certificate.reload_failed", "certificate.reloaded"]
 
 
 def test_without_a_certificate_there_are_no_files() -> None:

@@ -1,15 +1,19 @@
 """Connections: nonsense, floods and slow clients do no harm, over real sockets."""
 
+import json
+import re
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
-from typing import Any, NamedTuple
+from typing import Any
 
+import httpx
 import pytest
 from harness.cluster import wait_until
 from support.served import Place, served
 
-from zdynamo.http.connections import CONNECTIONS_MAX, HEAD_BYTES_MAX, READING_S, REQUEST_S, SILENT_S, beyond
+from zdynamo.http.app_state import UNSENT_BYTES_MAX
+from zdynamo.http.connections import CONNECTIONS_MAX, HEAD_BYTES_MAX, KEEP_ALIVE_S, READING_S, REQUEST_S, SILENT_S
 from zdynamo.system.processes import raise_file_limit
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -56,6 +60,10 @@ def answers(place: Place, *pieces: bytes, ending: bytes = PONG) -> bytes:
     [
         b"\x00\x01\x02\r\n\r\n",
         b"GET\r\n\r\n",
+        b"CONNECT /ping HTTP/1.1\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        b"DELETE /v1/buckets/b/keys/k#1 HTTP/1.1\r\n\r\n",
+        b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
         b"GET /\xff HTTP/1.1\r\n\r\n",
         b"GET / HTTP/9.9\r\n\r\n",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
@@ -150,28 +158,6 @@ def test_a_client_that_does_not_read_its_answers_is_cut_off(place: Place) -> Non
         assert len(read_to_the_end(connection)) < 200 * len(large)
 
 
-class Unread(NamedTuple):
-    """A connection, as far as is looked at, which is its own transport."""
-
-    unread_since: float | None
-    size: int
-
-    @property
-    def transport(self) -> "Unread":
-        return self
-
-    def get_write_buffer_size(self) -> int:
-        return self.size
-
-
-def test_of_too_much_that_nobody_reads_the_oldest_goes() -> None:
-    oldest, old, new, fine = Unread(1.0, 50), Unread(2.0, 50), Unread(3.0, 50), Unread(None, 1_000)
-
-    assert beyond(150, [new, oldest, fine, old]) == []
-    assert beyond(149, [new, oldest, fine, old]) == [oldest]
-    assert beyond(99, [new, oldest, fine, old]) == [oldest, old]
-
-
 @pytest.mark.parametrize(("said", "status"), [(b"GET /ping HT", b"429"), (b"", b"200"), (PING, b"200")])
 def test_one_connection_too_many_takes_the_place_of_an_idle_one_or_comes_again(
     place: Place, said: bytes, status: bytes
@@ -197,6 +183,132 @@ def test_a_server_that_ends_finishes_what_it_has_begun(cluster: InProcessCluster
         assert until_closed(connection) == b""
 
 
+def head(method, key, *headers):
+    return "\r\n".join([f"{method} /v1/buckets/b/keys/{key} HTTP/1.1", *headers, "", ""]).encode()
+
+
+def read(key):
+    return head("GET", key, "Connection: close")
+
+
+def statuses(received):
+    return [int(status) for status in re.findall(rb"HTTP/1\.1 (\d+) ", received)]
+
+
+@pytest.mark.parametrize("protocol", ["h2c", "websocket"])
+@pytest.mark.parametrize(
+    ("framing", "body"), [("Content-Length: 3", b"new"), ("Transfer-Encoding: chunked", b"3\r\nnew\r\n0\r\n\r\n")]
+)
+def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(place, protocol, framing, body):
+    key, offer = f"{protocol}{len(body)}", ("Connection: Upgrade", f"Upgrade: {protocol}", framing)
+
+    together = exchange(place, (head("PUT", key, *offer) + body) * 2 + read(key))
+    with place.connect() as connection:
+        connection.sendall(head("PUT", key, *offer, "Expect: 100-continue"))
+        apart = connection.recv(1024)
+        connection.sendall(body + read(key))
+        apart += until_closed(connection)
+
+    assert (statuses(together), statuses(apart)) == ([204, 204, 200], [100, 204, 200])
+    assert together.endswith(b"\r\n\r\nnew") and apart.endswith(b"\r\n\r\nnew")
+
+
+@pytest.mark.parametrize("framing", ["Content-Length: 99", "Transfer-Encoding: chunked"])
+def test_an_interrupted_upload_stores_nothing(place, framing):
+    with place.connect() as connection:
+        connection.sendall(head("PUT", "short", framing) + b"3\r\nnew\r\n")
+        connection.shutdown(socket.SHUT_WR)
+        until_closed(connection)
+    wait_until(lambda: not place.server.tasks)
+
+    assert statuses(exchange(place, read("short"))) == [404]
+
+
+@pytest.mark.parametrize(
+    ("framing", "body", "status"),
+    [
+        ("Transfer-Encoding: gzip, chunked", b"1\r\nx\r\n0\r\n\r\n", 501),
+        ("Transfer-Encoding: chunked", b"1\r\nx\r\n0\r\n" + b"Trailer-Field: 1\r\n" * 50_000 + b"\r\n", 431),
+        ("Transfer-Encoding: chunked", b"1;" + b"x" * 900_000 + b"\r\nx\r\n0\r\n\r\n", 431),
+        ("Content-Length: 9000000", bytes(9_000_000), 413),
+    ],
+    ids=["coding", "trailers", "chunk extension", "size"],
+)
+def test_a_client_that_sends_all_of_a_refused_body_can_read_the_refusal(place, framing, body, status):
+    assert statuses(exchange(place, head("PUT", "refused", framing), body)) == [status]
+    assert statuses(exchange(place, read("refused"))) == [404]
+
+
+def test_a_trailer_does_not_act_as_a_header(place):
+    put = head("PUT", "trailer", "Transfer-Encoding: chunked") + b"1\r\nx\r\n0\r\nContent-Type: text/csv\r\n\r\n"
+
+    assert b"application/octet-stream" in exchange(place, put + read("trailer"))
+
+
+def test_invalid_input_after_a_write_does_not_replace_its_response(place):
+    assert statuses(exchange(place, head("PUT", "first", "Content-Length: 1") + b"1\x00\r\n")) == [204, 400]
+
+
+def test_a_stream_to_an_http_10_client_is_not_chunked(place):
+    received = exchange(place, b"GET /v1/buckets/empty/keys HTTP/1.0\r\n\r\n")
+
+    assert json.loads(received.partition(b"\r\n\r\n")[2])["done"]
+
+
+def test_the_response_to_head_has_no_body(place):
+    received = answers(place, PING.replace(b"GET", b"HEAD") + PING)
+
+    assert (statuses(received), received.count(PONG)) == ([200, 200], 1)
+
+
+def test_an_idle_connection_is_closed_eventually(place):
+    with place.connect() as connection:
+        ping(connection)
+
+        look_later(place, KEEP_ALIVE_S + 1)
+
+        assert until_closed(connection) == b""
+
+
+@pytest.fixture(scope="module")
+def large_read(cluster):
+    """Return the body of a bulk read of 10 MB, which is more than the socket buffers hold."""
+    with cluster.client() as client:
+        client.put_many({str(number): "x" * 100_000 for number in range(100)}, bucket="large")
+    return json.dumps({"operations": [{"op": "get", "key": str(number)} for number in range(100)]}).encode()
+
+
+def test_a_large_bulk_read_is_streamed_whole(place, large_read):
+    response = httpx.post(f"{place.url}/v1/buckets/large/keys", content=large_read, trust_env=False, timeout=30)
+
+    assert response.headers["transfer-encoding"] == "chunked"
+    assert [len(answer["value"]) for answer in response.json()["answers"]] == [100_000] * 100
+
+
+def test_a_bulk_read_waits_for_its_client_and_frees_its_memory_when_the_client_leaves(place, large_read):
+    with place.connect() as connection:
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2**16)
+        connection.sendall(b"POST /v1/buckets/large/keys HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(large_read))
+        connection.sendall(large_read)
+        wait_until(lambda: any(each.unread_since is not None for each in connections_of(place)))
+
+        assert place.server.state.unsent_bytes > 0
+
+    wait_until(lambda: place.server.state.unsent_bytes == 0)
+
+
+def test_without_memory_for_responses_large_reads_are_refused_and_small_ones_are_served(http, large_read):
+    reserved = http.state.reserve_response(UNSENT_BYTES_MAX)
+
+    assert http.get("/v1/buckets/large/keys/1").said == (429, "overloaded")
+    assert {each["status"] for each in http.ask("POST", "/v1/buckets/large/keys", large_read).json["answers"]} == {429}
+    assert http.get("/members").status == 200
+
+    http.state.release_response(reserved)
+    assert http.get("/v1/buckets/large/keys/1").status == 200
+    assert http.state.unsent_bytes == 0
+
+
 def read_to_the_end(connection: socket.socket) -> bytes:
     """Up to a reset, too."""
     received = bytearray()
@@ -216,11 +328,11 @@ def ping(connection: socket.socket) -> None:
 
 
 def connections_of(place: Place) -> list[Any]:
-    return list(place.server.server_state.connections)
+    return list(place.server.connections)
 
 
 def look_later(place: Place, seconds: float) -> None:
     """As if so much time had passed, once the server has all that was sent."""
     assert answers(place, PING)
     for connection in connections_of(place):
-        connection.loop.call_soon_threadsafe(connection.close_if_slow, connection.loop.time() + seconds)
+        place.loop.call_soon_threadsafe(connection.close_if_slow, place.loop.time() + seconds)

@@ -96,8 +96,8 @@ def test_ping_is_answered_with_pong(http: Http) -> None:
         (b"", "truncated"),
         (b"{", "truncated"),
         (b"[]", "Expected `object`"),
-        (b"{}", "missing required field `Key`"),
-        (b'{"Key":"bad"}', "missing required field `Value`"),
+        (b"{}", "needs a text key and a value"),
+        (b'{"Key":"bad"}', "needs a text key and a value"),
         (b'{"Key":7,"Value":1}', "Expected `str`"),
         (b'{"Key":"bad","Value":"\xff"}', "utf-8"),
         (b'{"Key":"bad","Value":NaN}', "invalid character"),
@@ -131,7 +131,7 @@ def test_a_key_that_is_none_is_400(http: Http, path: str) -> None:
     assert http.get(path).status == 400
 
 
-@pytest.mark.parametrize("path", ["/kvstore/../x", "/nothing", "/page", "/v1", "/ping/", "//ping", "/v1/buckets/a"])
+@pytest.mark.parametrize("path", ["/kvstore/../x", "/nothing", "/page", "/v1", "/ping/x", "//ping", "/v1/buckets/a"])
 def test_an_unknown_path_is_404(http: Http, path: str) -> None:
     answer = http.get(path)
 
@@ -158,3 +158,10 @@ def test_a_page_of_another_site_cannot_write(http: Http) -> None:
 
     assert own.status == 200
     assert http.ask("POST", "/kvstore", body, by_proxy).status == 200
+
+
+def test_a_fixed_path_may_end_with_a_slash(http):
+    assert {http.get(f"/{name}/").status for name in ("ping", "members", "healthz", "readyz", "metrics")} == {200}
+    assert http.ask("POST", "/kvstore/", {"Key": "slash", "Value": 1}).status == 200
+    assert http.get("/docs/").headers["location"] == "../docs"
+    assert http.get("/kvstore/slash/").status == 404

@@ -25,7 +25,7 @@ def test_of_a_write_that_is_cut_off_the_outcome_is_unknown_and_a_read_may_be_ask
         asked = {what: connections.enter_context(place.connect()) for what in REQUESTS}
         for what, connection in asked.items():
             connection.sendall(REQUESTS[what].encode())
-        wait_until(lambda: len(place.server.server_state.tasks) == len(REQUESTS))
+        wait_until(lambda: len(place.server.tasks) == len(REQUESTS))
 
         place.end()
         told = {what: connection.makefile("rb").read() for what, connection in asked.items()}

@@ -8,12 +8,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
+from structlog.testing import capture_logs
 from support.asgi import Http, ask, over_http
 from support.secured import secured_node, token
 
 from zdynamo.client.io_loop import LoopClient
 from zdynamo.http import callers
 from zdynamo.http.app import OPERATIONS
+from zdynamo.http.token_expiry import WARN_S, watch_expiry
+from zdynamo.security.tokens import credentials_of
 from zdynamo.testkit.cluster import InProcessCluster
 
 OPEN = {"/ping", "/healthz", "/readyz"}
@@ -135,3 +138,31 @@ def test_without_a_key_nobody_is_asked_who_he_is(cluster: InProcessCluster) -> N
         answer = open_to_all.ask("GET", "/members", headers={"authorization": "Basic bm9ib2R5OnBhc3N3b3Jk"})
 
     assert answer.status == 200
+
+
+def test_a_401_offers_both_authentication_schemes(http):
+    challenges = http.get("/members").headers["www-authenticate"]
+
+    assert challenges.startswith("Basic ") and ", Bearer realm=" in challenges
+
+
+def test_a_gateway_whose_token_has_expired_reports_and_logs_that(http):
+    with asyncio.Runner() as runner, capture_logs() as logged:
+        gateway = Http(runner, LoopClient(http.state.node, token=token("gateway", until_s=1)), "")
+        answer = gateway.get("/readyz")
+        runner.run(gateway.client.close())
+
+    assert "the token gateway has expired" in answer.error["message"]
+    assert [line["error"] for line in logged if line["event"] == "gateway.not_ready"] == ["NotAllowed"]
+
+
+def test_only_tokens_that_expire_soon_or_have_expired_are_logged(http):
+    now_s = int(time.time())
+    expiries = {"past": 1, "soon": now_s + 600, "later": now_s + 2 * WARN_S, "never": 0}
+    credentials = credentials_of("none " + " ".join(token(name, until_s=at) for name, at in expiries.items()))
+
+    with capture_logs() as logged, pytest.raises(TimeoutError):
+        http.run(asyncio.wait_for(watch_expiry(credentials, http.state.log), 0.01))
+
+    events = {line["name"]: line["event"] for line in logged if line["event"].startswith("token.")}
+    assert events == {"past": "token.expired", "soon": "token.expiring"}

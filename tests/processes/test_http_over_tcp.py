@@ -150,7 +150,7 @@ def test_a_node_serves_no_http_if_it_is_told_so(nodes: Nodes) -> None:
 
 
 def test_a_local_cluster_is_served_over_http_whatever_modules_lie_in_the_current_folder(tmp_path: Path) -> None:
-    for module in ("random", "socket", "uvicorn", "zmq"):
+    for module in ("random", "socket", "httptools", "zmq"):
         (tmp_path / f"{module}.py").write_text("raise ImportError('not this one')")
 
     with local("--memory", f"--port={free_ports(1)}", nodes=1, http=True, cwd=tmp_path) as cluster:
@@ -158,7 +158,7 @@ def test_a_local_cluster_is_served_over_http_whatever_modules_lie_in_the_current
 
 
 def test_a_local_cluster_without_the_http_that_it_should_have_says_why(tmp_path: Path) -> None:
-    (tmp_path / "uvicorn.py").write_text("raise ImportError('it is broken')")
+    (tmp_path / "httptools.py").write_text("raise ImportError('it is broken')")
 
     with local("--memory", f"--port={free_ports(1)}", nodes=1, http=True, PYTHONPATH=str(tmp_path)) as cluster:
         assert cluster.process.stderr

@@ -9,9 +9,8 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from zdynamo.client.io_loop import LoopClient
-from zdynamo.http.app import application
 from zdynamo.http.app_state import AppState
-from zdynamo.http.server import Server, own_names, run_server, uvicorn_config
+from zdynamo.http.server import Server, own_names
 from zdynamo.http.settings import HttpSettings
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -47,9 +46,9 @@ def served(cluster: InProcessCluster, served_by: str = "") -> Iterator[Place]:
         await client.topology()
         settings = HttpSettings(0, (), served_by or f"127.0.0.1:{port}", names=("proxy.example",))
         state = AppState(client, settings.served_by, names=own_names(settings, listening))
-        server = Server(uvicorn_config(application(state)), state)
+        server = Server(state)
         made.put(Place(port, server, asyncio.get_running_loop()))
-        await run_server(server, listening, state)
+        await server.run(listening)
 
     thread = threading.Thread(target=lambda: asyncio.run(run()))
     thread.start()

@@ -86,8 +86,8 @@ def gateway(
     served_by = joined(host, port)
 
     def worker(listening: socket.socket) -> list[str]:
-        members, tracing = tuple(seed), settings.tracing
-        return command(HttpSettings(listening.fileno(), members, served_by, "", names, certificate, tracing))
+        descriptor, tracing = listening.fileno(), settings.tracing
+        return command(HttpSettings(descriptor, tuple(seed), served_by, "", names, certificate, tracing, settings.log))
 
     with listen("--host", host, "--port", port) as listening:
         log = Log(served_by)

@@ -167,7 +167,9 @@ def _http(config: "Config") -> "Command | None":
 
     def served(listening: socket.socket) -> list[str]:
         node = joined(reached_at(listening), config.node.port)
-        settings = HttpSettings(listening.fileno(), (node,), public, node, names, certificate, config.tracing)
+        settings = HttpSettings(
+            listening.fileno(), (node,), public, node, names, certificate, config.tracing, config.log
+        )
         return command(settings)
 
     return served

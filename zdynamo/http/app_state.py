@@ -6,6 +6,7 @@ from zdynamo.client.io_loop import LoopClient
 from zdynamo.client.limits import DEFAULTS
 from zdynamo.http.broadcaster import Broadcaster
 from zdynamo.http.callers import Callers, token_shown
+from zdynamo.http.log import ProcessLog
 from zdynamo.http.problems import busy
 from zdynamo.http.stalls import StallDetector
 
@@ -13,6 +14,8 @@ if TYPE_CHECKING:
     from zdynamo.http.spans import RequestSpans
 
 BODIES_BYTES_MAX = 64 * 2**20  # of requests being read or served; beyond, requests are answered *overloaded*
+UNSENT_BYTES_MAX = 128 * 2**20  # Memory for large responses that clients have yet to read. Further ones get 429.
+SMALL_BYTES_MAX = 64 * 2**10  # Responses up to this size are never refused: the connection limit bounds them.
 JSON_BYTES_EXTRA = 2**20  # JSON may take more bytes than the value in it: twice as many, and this
 
 
@@ -26,11 +29,15 @@ class AppState:
         node: str = "",
         spans: "RequestSpans | None" = None,
         names: frozenset[str] | None = None,
+        log: ProcessLog | None = None,
     ) -> None:
-        """`served_by`: the public address that answers name; `node`: where the node is that this process belongs to.
+        """Create the shared state.
 
-        `spans`: opens one for each request for data, if requests are traced. `names`: those that requests may be sent
-        to, beside numbers and localhost; None: any.
+        Args:
+            served_by: The public address that responses report.
+            node: The address of this process's node; empty in a gateway.
+            spans: Creates a span for each data request, if tracing is enabled.
+            names: The accepted Host names in addition to IP addresses and localhost. None accepts any name.
         """
         client.token_shown = token_shown.get
         self.client = client
@@ -40,6 +47,8 @@ class AppState:
         self.broadcaster = Broadcaster(client, node)
         self.spans = spans
         self.names = names
+        self.log = log or ProcessLog(served_by)
+        self.unsent_bytes = 0
         self.stalls = StallDetector()
         self.bodies_bytes = 0  # of the room for bodies, what is taken
 
@@ -57,3 +66,19 @@ class AppState:
 
     def release(self, count: int) -> None:
         self.bodies_bytes -= count
+
+    def reserve_response(self, size: int) -> int:
+        """Reserve memory for a response, and return the amount to release after it is sent.
+
+        Raises:
+            Problem: Other responses use too much memory. A single response always fits.
+        """
+        if size <= SMALL_BYTES_MAX:
+            return 0
+        if self.unsent_bytes and self.unsent_bytes + size > UNSENT_BYTES_MAX:
+            raise busy("too many large responses are in progress here: try again later")
+        self.unsent_bytes += size
+        return size
+
+    def release_response(self, reserved: int) -> None:
+        self.unsent_bytes -= reserved

@@ -53,6 +53,8 @@ async def index(request: Request) -> Response:
 @operation("GET", "/docs", {200: Answer("The page.")})
 async def docs(request: Request) -> Response:
     """A page to try the routes."""
+    if request.path.endswith(b"/"):  # The page's links are relative, so that it works behind a path prefix.
+        return Response(None, 308, {"location": "../docs"})
     return _answer(request, "docs.html")
 
 
@@ -68,8 +70,7 @@ def _answer(request: Request, name: str) -> Response:
     if file is None:
         raise Problem(404, "unknown_path", "the page has no such file")
     headers = {**HEADERS, "etag": file.tag}
-    known = request.header("if-none-match") or ""
-    if file.tag in (each.strip().removeprefix("W/") for each in known.split(",")):
+    if file.tag in (tag.removeprefix("W/") for tag in request.header_list("if-none-match")):
         return Response(None, 304, headers)
     return Response(file.content, 200, headers, file.type)
 

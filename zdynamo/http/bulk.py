@@ -1,25 +1,33 @@
 """Many keys in one request: gets, puts and deletes in any order, and an answer for each. Nothing is a transaction."""
 
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from typing import Any, Literal
 
+import msgspec
 from msgspec import UNSET, Struct, UnsetType
 from starlette.responses import Response
 
+from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.io_loop import LoopClient
-from zdynamo.client.outcomes import Outcome, answer_of
+from zdynamo.client.outcomes import NO_TURN, Outcome, answer_of
 from zdynamo.client.requests import make_delete, make_get, make_put
 from zdynamo.errors import ZdynamoError
+from zdynamo.http.app_state import SMALL_BYTES_MAX
 from zdynamo.http.media import json_of, stored_json
 from zdynamo.http.operation import Answer, Body, operation
 from zdynamo.http.parameters import PR, PW, TIMEOUT, TTL, R, W
 from zdynamo.http.problems import Problem, absent, malformed, problem_of
 from zdynamo.http.request import Request, parse_context
-from zdynamo.http.responses import JSON, JsonResponse
+from zdynamo.http.responses import JSON, stream_if_large
 from zdynamo.http.siblings import merge_siblings, sibling_document
-from zdynamo.protocol.client import Absent, ClientRequest, Done, Found
+from zdynamo.protocol.client import Absent, ClientRequest, Done, Found, Get
 from zdynamo.stats.json_values import encode_context
+from zdynamo.system.monotonic import now_ms
 
 OPERATIONS_MAX = 1_000  # in one request; more are refused
+BATCH_BYTES = 64 * 2**20  # Keys are read in batches that have this size if every value is as large as allowed.
+SMALL_VALUES_FACTOR = 4  # A batch that follows one of small values has this many times the keys, to save round trips.
 EXAMPLE = {"operations": [{"op": "put", "key": "a", "value": 1}, {"op": "get", "key": "b"}]}
 
 
@@ -70,9 +78,55 @@ async def bulk(request: Request) -> Response:
     if len({each.key for each in operations}) < len(operations):
         raise malformed("a key is there twice: operations have no order, so send each key once")
     asked = [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
-    outcomes = await request.client.ask_many(asked, request.deadline_ms)
-    ended = zip(operations, outcomes, strict=True)
-    return JsonResponse(BulkAnswer([_answer(request.client, bucket, each.key, outcome) for each, outcome in ended]))
+    # Writes finish before the response starts, so that they do not depend on how fast the client reads.
+    writes: list[ClientRequest] = [each for each in asked if not isinstance(each, Get)]
+    outcomes = await request.client.ask_many(writes, request.deadline_ms) if writes else []
+    written = dict(zip((each.key for each in operations if each.op != "get"), outcomes, strict=True))
+    reads = _read_in_batches(request, [each for each in asked if isinstance(each, Get)])
+    return await stream_if_large(_encode_answers(request, [each.key for each in operations], written, reads), JSON)
+
+
+async def _encode_answers(
+    request: Request, keys: list[str], written: dict[str, Outcome], reads: AsyncGenerator[Outcome | Problem, None]
+) -> AsyncGenerator[bytes, None]:
+    """Yield a `BulkAnswer` as JSON, one key at a time."""
+    bucket = request.bucket
+    async with aclosing(reads):
+        yield b'{"answers":['
+        for position, key in enumerate(keys):
+            outcome = written[key] if key in written else await anext(reads)
+            if position:
+                yield b","
+            yield msgspec.json.encode(_answer(request.client, bucket, key, outcome))
+        yield b"]}\n"
+
+
+async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> AsyncGenerator[Outcome | Problem, None]:
+    """Yield the outcome of each get, with one batch in memory at a time.
+
+    Only batches with a failure use up the timeout: a large read may take long, but an outage is reported in time.
+    """
+    state, left_ms = request.state, request.deadline_ms or DEADLINE_MS
+    count = usual_count = max(1, BATCH_BYTES // state.value_bytes_max)
+    while gets:
+        batch, gets = gets[:count], gets[count:]
+        began_ms, reserved = now_ms(), 0
+        outcomes: list[Outcome | Problem] = [NO_TURN] * len(batch)
+        if left_ms > 0:
+            outcomes = list(await request.client.ask_many(batch, left_ms))
+        if not all(isinstance(each, Found | Absent) for each in outcomes):
+            left_ms -= now_ms() - began_ms
+        size = sum(len(sibling.value) for each in outcomes if isinstance(each, Found) for sibling in each.siblings)
+        count = usual_count * SMALL_VALUES_FACTOR if size <= SMALL_BYTES_MAX else usual_count
+        try:
+            reserved = state.reserve_response(size)
+        except Problem as problem:
+            outcomes = [problem] * len(batch)
+        try:
+            for outcome in outcomes:
+                yield outcome
+        finally:
+            state.release_response(reserved)
 
 
 def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where: str) -> ClientRequest:
@@ -93,8 +147,10 @@ def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where:
     return make_put(key, stored_json(value), bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms)
 
 
-def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome) -> KeyAnswer:
+def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome | Problem) -> KeyAnswer:
     try:
+        if isinstance(outcome, Problem):
+            raise outcome
         if isinstance(outcome, Absent) or (isinstance(outcome, Done) and not outcome.changed):
             raise absent(outcome.context)
         if isinstance(outcome, Done):

@@ -3,10 +3,10 @@
 import asyncio
 import os
 import ssl
-from contextlib import suppress
 
 from zdynamo.config.options import SecuritySettings
 from zdynamo.errors import ConfigError
+from zdynamo.http.log import ProcessLog
 
 LOOK_S = 1.0  # between two looks at the files
 
@@ -35,22 +35,52 @@ def context_of(files: Files) -> ssl.SSLContext:
     return context
 
 
-async def follow(context: ssl.SSLContext, files: Files) -> None:
-    """Take up new files as soon as they go together, for connections from then on. Until cancelled."""
-    taken = _stamps(files)
-    while True:
-        await asyncio.sleep(LOOK_S)
-        with suppress(OSError, ConfigError):  # half of it may have been replaced
-            found = _stamps(files)
-            if found != taken:
-                context_of(files)  # tried apart: one that does not fit would spoil the context that is in use
-                context.load_cert_chain(files[0], files[-1], _refuse)
-                taken = found
+class Certificate:
+    """Serves each new connection the latest usable certificate from a set of files.
+
+    Every reload creates a new TLS context. OpenSSL keeps one certificate per key type, so a context that was loaded
+    twice would continue to serve an ECDSA certificate after its renewal with an RSA key.
+    """
+
+    def __init__(self, files: Files, log: ProcessLog) -> None:
+        """Load the files. Raises ConfigError if they cannot be used."""
+        self._files = files
+        self._log = log
+        self._stamps = _stamps(files)
+        self._error = ""
+        self.context = self._latest = context_of(files)
+        self.context.sni_callback = self._select  # OpenSSL also calls this if the client sends no server name.
+
+    async def follow(self) -> None:
+        """Reload the files whenever they change, until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            self.reload()
+
+    def reload(self) -> None:
+        """Load the files if they changed. If they cannot be used, keep the previous certificate and log why, once."""
+        stamps = _stamps(self._files)
+        if stamps == self._stamps:
+            return
+        try:
+            self._latest = context_of(self._files)
+        except ConfigError as error:
+            if str(error) != self._error:
+                self._log.note("warning", "certificate.reload_failed", {"reason": str(error)})
+            self._error = str(error)
+        else:
+            self._stamps, self._error = stamps, ""
+            self._log.note("info", "certificate.reloaded", {"file": self._files[0]})
+
+    def _select(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, initial: object) -> None:
+        connection.context = self._latest
 
 
 def _stamps(files: Files) -> list[tuple[int, int, int]]:
-    stats = list(map(os.stat, files))
-    return [(stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in stats]
+    try:
+        return [(stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in map(os.stat, files)]
+    except OSError:
+        return []
 
 
 def _refuse() -> str:

@@ -1,132 +1,259 @@
-"""Connections that cannot hold the process up: limits that uvicorn lacks, and errors in our one shape.
-
-A request has to arrive in time, an answer has to be read in time, and there is a bound on heads and on connections.
-
-Uvicorn has no public way to do this. `HttpToolsProtocol` is its own, so `pyproject.toml` has an upper bound for it:
-raise that once `tests/http_api/test_http_connections.py` passes with the next version.
-"""
+"""HTTP/1 connections: parse requests with httptools, serve them in order, and enforce size and time limits."""
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any
+import contextvars
+from collections import deque
+from contextlib import suppress
+from typing import cast
+from urllib.parse import unquote
 
-from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
+import httptools
+from starlette.types import ASGIApp, Scope
 
+from zdynamo.http.exchange import CLOSE, Exchange, encode_head
 from zdynamo.http.problems import Problem, busy, malformed
 from zdynamo.system.processes import files_max
 
-CONNECTIONS_MAX = 1_000  # the next takes the place of the longest idle one; if there is none it is told to come again
-HEAD_BYTES_MAX = 64 * 2**10  # of request line and headers, give or take what is read at once; more is refused
-SILENT_S = 3.0  # that a new connection may say nothing; then it is closed
-REQUEST_S = 30.0  # for all of a request to arrive; then the connection is closed
-READING_S = 30.0  # that nothing of an answer is read; then it is closed
-KEEP_ALIVE_S = 75  # between requests
-UNREAD_BYTES_MAX = 128 * 2**20  # of answers that wait to be read; beyond, who has not read for longest is cut off
-LOOK_S = 1.0  # between looks at who is too slow
+CONNECTIONS_MAX = 1_000  # One more replaces the connection that was idle longest, or gets 429 if none is idle.
+HEAD_BYTES_MAX = 64 * 2**10  # Limit of unfinished headers or trailers, checked after each read. More gets 431.
+SILENT_S = 3.0  # A new connection that sends nothing for this long is closed.
+REQUEST_S = 30.0  # A request that takes longer to arrive gets 408.
+READING_S = 30.0  # A connection that reads nothing of its response for this long is aborted.
+KEEP_ALIVE_S = 75.0  # A connection that is idle between requests for this long is closed.
+DISCARD_BYTES_MAX = 128 * 2**20  # Input discarded after an error. With more, the client may see a reset instead.
 
 
-class Connection(HttpToolsProtocol):
-    """A connection that cannot keep us waiting for long. Invariant: `waits_since` is set while a request arrives."""
+class Connection(asyncio.Protocol):
+    """One client connection. The `on_*` methods are callbacks of the parser.
 
-    waits_since: float | None = None
-    unread_since: float | None = None
-    _is_silent = True
-    _heard_at = 0.0
-    _head_bytes = 0
-    _in_head = True
+    Invariant: once a request has reached the application, only the application responds to it. An error in later input
+    can therefore never report an applied write as refused.
+    """
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        super().connection_made(transport)
-        self.waits_since = self._heard_at = self.loop.time()
-        most = min(CONNECTIONS_MAX, files_max() // 2)  # the others are for the way to the nodes
-        if len(self.connections) > most:
-            others: list[Any] = [each for each in self.connections if each is not self]
-            idle = [each for each in others if each.is_idle]
-            if idle:
-                min(idle, key=lambda each: each._heard_at).transport.close()
-            else:
-                self._refuse(busy(f"there are {most} connections already: try again later"))
+    transport: asyncio.Transport
+
+    def __init__(self, app: ASGIApp, connections: set["Connection"], tasks: set[asyncio.Task[None]]) -> None:
+        """Create a connection that registers itself in `connections` and its running request in `tasks`."""
+        self._app = app
+        self._connections = connections
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)  # None: discard input.
+        self._target = b""
+        self._headers: list[tuple[bytes, bytes]] = []
+        self._unparsed_bytes = 0  # Received since the parser last delivered a head or part of a body.
+        self._exchanges: deque[Exchange] = deque()  # The first is being served; the others are pipelined.
+        self._arriving: Exchange | None = None  # The exchange whose body is incomplete.
+        self._refusal: Problem | None = None  # Sent after the responses to all exchanges.
+        self._writable = asyncio.Event()
+        self._writable.set()
+        self._idle_since = self._loop.time()
+        self._idle_s_max = SILENT_S
+        self._arriving_since: float | None = None
+        self.unread_since: float | None = None
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request has begun, or none since the last was answered."""
-        answered = self.cycle is None or self.cycle.response_complete
-        return answered and not self.transport.is_closing() and (self._is_silent or self.waits_since is None)
+        return not self._exchanges and self._arriving_since is None and not self.transport.is_closing()
 
-    def data_received(self, data: bytes) -> None:
-        if self.transport.is_closing():
-            return
-        self._is_silent, self._heard_at = False, self.loop.time()
-        if self.waits_since is None:
-            self.waits_since = self.loop.time()
-        super().data_received(data)
-        if self._in_head:
-            self._head_bytes += len(data)
-            if self._head_bytes > HEAD_BYTES_MAX:
-                self._refuse(Problem(431, "head_too_large", f"the headers have more than {HEAD_BYTES_MAX} bytes"))
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self._peer = transport.get_extra_info("peername")
+        self._scheme = "https" if transport.get_extra_info("sslcontext") else "http"
+        limit = min(CONNECTIONS_MAX, files_max() // 2)  # The other descriptors are for connections to nodes.
+        if len(self._connections) >= limit:
+            if idle := [each for each in self._connections if each.is_idle]:
+                min(idle, key=lambda each: each._idle_since).transport.close()
+            else:
+                self._refuse(busy(f"there are {limit} connections already: try again later"))
+                self.transport.close()
+        self._connections.add(self)
 
-    def on_message_begin(self) -> None:
-        self._in_head = True
-        self._head_bytes = 0
-        super().on_message_begin()
-
-    def on_headers_complete(self) -> None:
-        self._in_head = False
-        super().on_headers_complete()
-
-    def on_message_complete(self) -> None:
-        self.waits_since = None
-        super().on_message_complete()
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._connections.discard(self)
+        self._parser = None
+        self._writable.set()
+        for exchange in self._exchanges:
+            exchange.interrupt()
 
     def pause_writing(self) -> None:
-        self.unread_since = self.loop.time()
-        super().pause_writing()
-        for slowest in beyond(UNREAD_BYTES_MAX, self.connections):
-            slowest.transport.abort()
+        self.unread_since = self._loop.time()
+        self._writable.clear()
 
     def resume_writing(self) -> None:
         self.unread_since = None
-        super().resume_writing()
+        self._writable.set()
 
-    def send_400_response(self, msg: str) -> None:
-        self._refuse(malformed("this is no HTTP request that can be read"))
+    def data_received(self, data: bytes) -> None:
+        self._unparsed_bytes += len(data)
+        if self._parser is None:
+            if self._unparsed_bytes > DISCARD_BYTES_MAX:
+                self.transport.abort()
+            return
+        if self._arriving_since is None:
+            self._arriving_since = self._loop.time()
+        try:
+            self._parse(data)
+        except httptools.HttpParserError as error:
+            cause = error.__context__  # httptools wraps the exceptions of callbacks.
+            self._refuse(cause if isinstance(cause, Problem) else malformed("this is not a valid HTTP/1.1 request"))
+            return
+        if self._unparsed_bytes > HEAD_BYTES_MAX:
+            self._refuse(Problem(431, "head_too_large", f"headers or trailers exceed {HEAD_BYTES_MAX} bytes"))
 
-    def close_if_slow(self, now: float) -> None:
-        if self.unread_since is not None and now - self.unread_since > READING_S:
-            self.transport.abort()
-        elif self._is_silent and self.waits_since is not None and now - self.waits_since > SILENT_S:
+    def on_message_begin(self) -> None:
+        self._target, self._headers = b"", []
+        self._arriving_since = self._loop.time()
+
+    def on_url(self, part: bytes) -> None:
+        self._target += part
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if self._arriving is None:  # Otherwise this is a trailer, which must not act as a header (RFC 9110, 6.5.1).
+            self._headers.append((name.lower(), value.rstrip(b" \t")))
+
+    def on_headers_complete(self) -> None:
+        parser = self._parser
+        assert parser is not None
+        self._unparsed_bytes = 0
+        scope = self._create_scope(parser.get_method().decode(), parser.get_http_version())
+        if parser.should_upgrade():
+            return  # `_parse` repeats the request without the offer.
+        is_http_11 = scope["http_version"] == "1.1"
+        exchange = Exchange(scope, self.transport, self._writable, keep_alive=is_http_11 and parser.should_keep_alive())
+        for name, value in self._headers:
+            if name == b"transfer-encoding" and value.lower() != b"chunked":
+                raise Problem(501, "transfer_encoding", "this Transfer-Encoding is not supported: use only chunked")
+            if name == b"expect":
+                exchange.expects_continue = is_http_11 and value.lower() == b"100-continue"
+        self._arriving = exchange
+        self._exchanges.append(exchange)
+        if len(self._exchanges) == 1:
+            self._start(exchange)
+        else:
+            self.transport.pause_reading()
+
+    def on_body(self, data: bytes) -> None:
+        if self._arriving is not None:
+            self._unparsed_bytes = 0
+            self._arriving.add_body(data)
+
+    def on_message_complete(self) -> None:
+        if self._arriving is not None:
+            self._arriving.end_body()
+        self._arriving = self._arriving_since = None
+        self._unparsed_bytes = 0
+
+    def close_if_slow(self, now: float, reading_s: float = READING_S) -> None:
+        """Enforce the time limits. The server calls this periodically, which is cheaper than a timer per request."""
+        if self.unread_since is not None:
+            if now - self.unread_since > reading_s:
+                self.transport.abort()
+        elif self._arriving_since is not None:
+            if len(self._exchanges) <= 1 and now - self._arriving_since > REQUEST_S:
+                self._refuse(Problem(408, "too_slow", f"the request did not arrive within {REQUEST_S:.0f} s"))
+        elif not self._exchanges and now - self._idle_since > self._idle_s_max:
+            if self.transport.is_closing():  # The client has not read the end of its last response.
+                self.transport.abort()
+            else:
+                self.transport.close()
+
+    def shut_down(self) -> None:
+        """Close the connection after the response in progress, or now if there is none."""
+        if self._exchanges:
+            self._exchanges[0].keep_alive = False
+        else:
             self.transport.close()
-        elif self.waits_since is not None and now - self.waits_since > REQUEST_S:
-            self._refuse(Problem(408, "too_slow", f"the request did not arrive within {REQUEST_S:.0f} s"))
+
+    def _parse(self, data: bytes) -> None:
+        """Feed the parser, ignoring offers to upgrade the protocol (RFC 9110, 7.8).
+
+        httptools skips the body of a request with such an offer, so a new parser gets the request without the offer.
+        """
+        while self._parser is not None:
+            try:
+                self._parser.feed_data(data)
+                return
+            except httptools.HttpParserUpgrade as upgrade:
+                method, version = self._parser.get_method(), self._parser.get_http_version().encode()
+                headers = [b": ".join(header) for header in self._headers if header[0] != b"upgrade"]
+                request_line = b"%b %b HTTP/%b" % (method, self._target, version)
+                data = b"\r\n".join([request_line, *headers, b"", data[upgrade.args[0] :]])
+                self._parser = httptools.HttpRequestParser(self)
+
+    def _create_scope(self, method: str, version: str) -> Scope:
+        if method in ("CONNECT", "PRI"):  # Both switch protocols without an Upgrade header.
+            raise malformed("tunnels and HTTP/2 are not supported: use HTTP/1.1")
+        if b"#" in self._target:  # Dropping the fragment would address a different key.
+            raise malformed("the request target contains #: write it as %23")
+        url = httptools.parse_url(self._target)
+        path = url.path or b"/"
+        return {
+            "type": "http",
+            "asgi": {"version": "3.0", "spec_version": "2.3"},
+            "http_version": version,
+            "method": method,
+            "scheme": self._scheme,
+            "path": unquote(path.decode("ascii")),
+            "raw_path": path,
+            "query_string": url.query or b"",
+            "headers": self._headers,
+            "client": self._peer,
+        }
+
+    def _start(self, exchange: Exchange) -> None:
+        # An empty context keeps the token and the span of one request from reaching the next.
+        task = self._loop.create_task(self._serve(exchange), context=contextvars.Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _serve(self, exchange: Exchange) -> None:
+        try:
+            await self._app(exchange.scope, exchange.receive, exchange.send)
+        finally:
+            self._exchanges.popleft()
+            self._idle_since, self._idle_s_max = self._loop.time(), KEEP_ALIVE_S
+            if exchange.is_answered and exchange.keep_alive and not self.transport.is_closing():
+                self._serve_next()
+            else:
+                self._close()
+
+    def _serve_next(self) -> None:
+        if self._arriving_since is not None:  # Time spent behind an earlier request does not count.
+            self._arriving_since = self._loop.time()
+        if len(self._exchanges) <= 1:
+            self.transport.resume_reading()
+        if self._exchanges:
+            self._start(self._exchanges[0])
+        elif self._refusal is not None:
+            self._refuse(self._refusal)
 
     def _refuse(self, problem: Problem) -> None:
-        """Answer with the problem, unless an answer is under way, and close."""
+        """Stop parsing. Respond with `problem` after the responses to earlier requests, and close."""
+        self._parser = self._arriving_since = None
+        self._refusal = problem
+        if self._arriving is not None:
+            self._arriving.interrupt(problem)
+        if not self._exchanges and not self.transport.is_closing():
+            response = problem.response()
+            self.transport.write(encode_head(problem.status, [*response.raw_headers, CLOSE]) + response.body)
+            self._close()
+
+    def _close(self) -> None:
+        """Close the connection, first discarding any input that is still on the way.
+
+        Closing a socket with unread input resets the connection, and the client loses the response (RFC 9112, 9.6).
+        """
+        expects_input = bool(self._arriving_since is not None or self._refusal or self._exchanges)
+        self._parser = self._arriving = self._arriving_since = None
+        self._exchanges.clear()
+        self._idle_since, self._idle_s_max = self._loop.time(), REQUEST_S
         if self.transport.is_closing():
             return
-        if self.cycle is None or not self.cycle.response_started or self.cycle.response_complete:
-            response = problem.response()
-            head = [STATUS_LINE[response.status_code]]
-            head += [b"%s: %s\r\n" % header for header in response.raw_headers]
-            self.transport.write(b"".join([*head, b"connection: close\r\n\r\n", response.body]))
-        self.transport.close()
-
-
-def beyond(most: int, connections: Iterable[Any]) -> list[Any]:
-    """The connections to cut off, so that at most so many bytes are unread: who has not read for longest goes first."""
-    unread = sorted((each for each in connections if each.unread_since is not None), key=lambda each: each.unread_since)
-    sizes = [each.transport.get_write_buffer_size() for each in unread]
-    left, cut = sum(sizes), 0
-    while left > most:
-        left -= sizes[cut]
-        cut += 1
-    return unread[:cut]
-
-
-async def close_slow(connections: Iterable[Any]) -> None:
-    """Close slow connections, until cancelled. A timer for each request would cost more."""
-    loop = asyncio.get_running_loop()
-    while True:
-        await asyncio.sleep(LOOK_S)
-        now = loop.time()
-        for connection in list(connections):
-            connection.close_if_slow(now)
+        if not expects_input:
+            self.transport.close()
+            return
+        self.transport.resume_reading()
+        if self.transport.can_write_eof():
+            with suppress(OSError):  # The client has already reset the connection.
+                self.transport.write_eof()

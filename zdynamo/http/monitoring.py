@@ -5,7 +5,7 @@ from starlette.responses import Response
 
 from zdynamo.client.outcomes import DeadlinePassed, NoNodeReached
 from zdynamo.client.requests import UNSENT
-from zdynamo.errors import RequestError
+from zdynamo.errors import NotAllowed, RequestError
 from zdynamo.http.health import clock_problems, readiness_problems
 from zdynamo.http.metrics import CONTENT_TYPE, exposition
 from zdynamo.http.operation import Answer, operation
@@ -60,14 +60,20 @@ async def alive(request: Request) -> Response:
     is_open=True,
 )
 async def ready(request: Request) -> Response:
-    """Whether the node has joined, has its data and a correct clock, and reaches enough members for R and W."""
+    """Report whether the node is ready for requests, and if it is not, why."""
     try:
         topology, description = await _described(request)
         problems = readiness_problems(topology, description)
         if request.state.node:  # A gateway routes around a node with a wrong clock.
             problems += clock_problems(description)
-    except RequestError:
-        problems = ["the node has not joined a cluster, or does not answer"]
+    except RequestError as error:
+        kind = type(error).__name__
+        if isinstance(error, NotAllowed):
+            problems = [f"the cluster rejects this process's ZDYNAMO_TOKEN: {error}"]
+        else:
+            problems = [f"the node has not joined a cluster, or does not answer ({kind})"]
+        if not request.state.node:  # A node logs its own problems.
+            request.state.log.note("warning", "gateway.not_ready", {"error": kind, "reason": str(error)})
     if problems:
         raise Problem(503, "not_ready", "; ".join(problems), problems=problems)
     return JsonResponse(Health(True))

@@ -23,8 +23,9 @@ EVERYWHERE = {
     401: "Where the cluster has a key: no token, or none that it takes. A bearer, or the password of any user.",
     403: "The token does not allow it; or a write from a page of another site.",
     404: "There is nothing.",
+    406: "The value is too complex to convert to JSON.",
     413: "The body is too large.",
-    415: "The content type is not taken.",
+    415: "The content type or encoding is not supported.",
     429: "Overloaded; nothing was done. `Retry-After` says when to try again.",
     500: "Unexpected, or stored bytes are not what they claim to be.",
     503: "Quorum not met (`needed`, `got`), refused for now (`Retry-After`), or no node reached; nothing was written.",
@@ -79,8 +80,9 @@ def document(operations: Iterable[Operation]) -> bytes:
         for path, of_path in by_path(operations).items()
     }
     info = {"title": "zdynamo", "version": __version__, "description": ABOUT}
+    servers = [{"url": "."}]  # Relative to this document, so that it is also right behind a path prefix.
     return msgspec.json.encode(
-        {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": components}}
+        {"openapi": "3.1.0", "info": info, "servers": servers, "paths": paths, "components": {"schemas": components}}
     )
 
 

@@ -58,8 +58,9 @@ def busy(message: str, retry_after_ms: int = BUSY_RETRY_MS) -> Problem:
 
 
 def denied(message: str) -> Problem:
-    """Nobody knows who asks. Browsers then ask for a name and a password."""
-    return Problem(401, "token", message, headers={"www-authenticate": 'Basic realm="zdynamo", charset="UTF-8"'})
+    """Return a 401. The Basic challenge makes browsers prompt for the token as a password."""
+    challenges = 'Basic realm="zdynamo", charset="UTF-8", Bearer realm="zdynamo"'
+    return Problem(401, "token", message, headers={"www-authenticate": challenges})
 
 
 def _not_allowed(error: errors.NotAllowed) -> Problem:
@@ -89,9 +90,10 @@ def _refused(error: errors.Refused) -> Problem:
     return Problem(400, "refused", str(error))
 
 
-def _failed_condition(error: errors.ConditionFailed) -> Problem:
-    word = encode_context(error.context)
-    return Problem(412, "condition_failed", str(error), headers={CONTEXT: word}, context=word)
+def condition_failed(context: bytes) -> Problem:
+    """Return a 412 with the key's current context."""
+    message, word = str(errors.ConditionFailed(context)), encode_context(context)
+    return Problem(412, "condition_failed", message, headers={CONTEXT: word}, context=word)
 
 
 TABLE: dict[type[Exception], Callable[[Any], Problem]] = {
@@ -102,7 +104,7 @@ TABLE: dict[type[Exception], Callable[[Any], Problem]] = {
         504, "outcome_unknown", str(error), needed=error.needed, got=error.got
     ),
     errors.DeadlineExceeded: lambda error: Problem(504, "deadline_exceeded", str(error)),
-    errors.ConditionFailed: _failed_condition,
+    errors.ConditionFailed: lambda error: condition_failed(error.context),
     errors.Overloaded: lambda error: busy(str(error), error.retry_after_ms),
     errors.NotAllowed: _not_allowed,
     errors.Refused: _refused,

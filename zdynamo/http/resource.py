@@ -21,6 +21,12 @@ from zdynamo.http.request import Request
 
 READING = ("GET", "HEAD")
 DATA = ("/kvstore", "/v1/buckets/")  # where paths of data begin; only requests for data are traced
+# Headers that restrict a write. Ignoring one would write more than the client asked for.
+RESTRICTIONS = frozenset(
+    b"if if-match if-none-match if-modified-since if-unmodified-since if-range".split()
+    + b"range content-range zdynamo-context".split()
+)
+UNENCODED = ("", "identity", "utf-8", "utf8")  # Some clients send their charset as the Content-Encoding.
 REPORT_EVERY_S = 1.0  # a traceback of our own goes to the log at most so often
 
 
@@ -31,6 +37,7 @@ class Resource(BaseRoute):
         self._state = state
         self._path = path
         self._literal = path.partition("{")[0].encode()
+        self._with_slash = None if self._literal.endswith(b"/") else self._literal + b"/"
         self._pattern = pattern_of(path)
         self._operations = {operation.method: operation for operation in operations}
         if "GET" in self._operations:
@@ -41,6 +48,8 @@ class Resource(BaseRoute):
         if scope["type"] != "http":
             return Match.NONE, {}
         raw: bytes = scope["raw_path"]
+        if raw == self._with_slash and scope["method"] in self._operations:
+            return Match.FULL, {"path_params": {}}
         found = self._pattern.fullmatch(raw) if raw.startswith(self._literal) else None
         return (Match.FULL, {"path_params": found.groupdict()}) if found else (Match.NONE, {})
 
@@ -54,16 +63,20 @@ class Resource(BaseRoute):
             spans.answered(span, await self._serve(scope, receive, send))
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> int:
-        """Answer the request. Returns: the status of the answer."""
+        """Respond to the request, and return the status."""
         request = Request(self._state, scope, receive)
+        reserved = 0
         try:
             operation = self._operation(request)
             await self._state.callers.admit(request.headers, is_open=operation.is_open)
             if scope["query_string"]:
                 request.query = parse_query(scope["query_string"], operation.query)
             if request.method not in READING:
+                check_write_headers(request, operation)
                 check_fresh(self._state.stalls.waited_ms(), request.deadline_ms or DEADLINE_MS)
             response = await operation.handler(request)
+            if request.method == "GET":
+                reserved = self._state.reserve_response(len(getattr(response, "body", b"")))
         except Problem as problem:
             response = problem.response()
         except ZdynamoError as error:
@@ -75,7 +88,12 @@ class Resource(BaseRoute):
             response = Problem(500, "unexpected", "unexpected failure: its traceback is in the log").response()
         finally:
             request.close()
-        await response(scope, receive, send)
+        if b"cache-control" not in dict(response.raw_headers):
+            response.raw_headers.append((b"cache-control", b"no-store"))
+        try:
+            await response(scope, receive, send)
+        finally:
+            self._state.release_response(reserved)
         return response.status_code
 
     def _operation(self, request: Request) -> Operation:
@@ -98,6 +116,20 @@ class Resource(BaseRoute):
             self._reported_at = now
             with suppress(OSError, ValueError):  # whatever standard error is like, the request is answered
                 traceback.print_exc(file=sys.stderr)
+
+
+def check_write_headers(request: Request, operation: Operation) -> None:
+    """Raise Problem if a header changes the meaning of a write and the operation does not declare support for it."""
+    for name in RESTRICTIONS.intersection(request.header_names):
+        header = name.decode().title()
+        if header == "If-Unmodified-Since" and b"if-match" in request.header_names:
+            continue  # If-Match takes precedence (RFC 9110, 13.1.4).
+        if all(header != supported.name for supported in operation.headers):
+            raise malformed(f"{request.method} {operation.path} does not support the header {header}: remove it")
+    for coding in request.header_list("content-encoding"):
+        if operation.body and coding.lower() not in UNENCODED:
+            message = "Content-Encoding is not supported: send the body uncompressed, or as application/gzip or similar"
+            raise Problem(415, "content_encoding", message, headers={"accept-encoding": "identity"})
 
 
 def check_fresh(waited_ms: int, deadline_ms: int) -> None:

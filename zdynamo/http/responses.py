@@ -1,11 +1,15 @@
-"""Answers as JSON."""
+"""Response types: JSON, and bodies that are streamed when they are large."""
 
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from typing import Any
 
 import msgspec
-from starlette.responses import Response
+from starlette.responses import Response, StreamingResponse
+from starlette.types import Receive, Scope, Send
 
 JSON = "application/json"
+BUFFER_BYTES = 256 * 2**10  # A generated body is sent whenever this much has accumulated.
 
 
 class JsonResponse(Response):
@@ -15,3 +19,39 @@ class JsonResponse(Response):
 
     def render(self, content: Any) -> bytes:
         return msgspec.json.encode(content) + b"\n"
+
+
+async def stream_if_large(parts: AsyncGenerator[bytes, None], media_type: str) -> Response:
+    """Return a 200 with the concatenated parts: with a Content-Length if they fit in one buffer, else streamed."""
+    first = await _fill_buffer(parts)
+    if len(first) < BUFFER_BYTES:
+        return Response(first, media_type=media_type)
+    return _GeneratedResponse(first, parts, media_type)
+
+
+class _GeneratedResponse(StreamingResponse):
+    """Streams a generator, and closes it even if the client disconnects."""
+
+    def __init__(self, first: bytes, rest: AsyncGenerator[bytes, None], media_type: str) -> None:
+        self._rest = rest
+        self._body = self._buffers(first)
+        super().__init__(self._body, media_type=media_type)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async with aclosing(self._rest), aclosing(self._body):
+            await super().__call__(scope, receive, send)
+
+    async def _buffers(self, buffer: bytes) -> AsyncGenerator[bytes, None]:
+        while buffer:
+            yield buffer
+            buffer = await _fill_buffer(self._rest)
+
+
+async def _fill_buffer(parts: AsyncIterator[bytes]) -> bytes:
+    collected, size = [], 0
+    async for part in parts:
+        collected.append(part)
+        size += len(part)
+        if size >= BUFFER_BYTES:
+            break
+    return b"".join(collected)

@@ -1,67 +1,88 @@
-"""HTTP: uvicorn on an inherited socket, from start to the end of standard input or SIGTERM."""
+"""The HTTP process: serve on an inherited socket until standard input closes or SIGTERM arrives."""
 
 import asyncio
 import contextlib
 import ipaddress
-import logging
 import random
 import socket
+import ssl
 import sys
-from collections.abc import Iterator
 from functools import partial
 from typing import Any
-
-import uvicorn
-from starlette.types import ASGIApp
 
 from zdynamo.client.io_loop import LoopClient
 from zdynamo.errors import ConfigError
 from zdynamo.http.app import application
-from zdynamo.http.app_state import AppState
-from zdynamo.http.certificates import Files, context_of, follow
-from zdynamo.http.connections import KEEP_ALIVE_S, Connection, close_slow
+from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
+from zdynamo.http.certificates import Certificate
+from zdynamo.http.connections import READING_S, Connection
+from zdynamo.http.log import ProcessLog
 from zdynamo.http.settings import HttpSettings
+from zdynamo.http.token_expiry import watch_expiry
+from zdynamo.security.tokens import own_credentials
 from zdynamo.system.processes import collect_seldom, end_with_stdin, ending_signals, files_max
 from zdynamo.tracing.setup import open_export
 
-HANDSHAKE_S = 3.0  # that a stranger may take to begin as TLS does; uvicorn has no setting for it
-FINISH_S = 1  # that requests in progress have when the process is to end
-GONE_S = 3.0  # a process whose parent is gone, and that has not ended by then, is ended hard
-BACKLOG = 1_024  # connections that wait to be accepted; it is what the system makes of it
+HANDSHAKE_S = 3.0  # Time limit of a TLS handshake.
+FINISH_S = 1.0  # At shutdown, requests in progress get this long to finish.
+CANCEL_S = 0.2  # Cancelled requests then get this long to send their error.
+GONE_S = 3.0  # A process that outlives its parent by this long exits without cleaning up.
+BACKLOG = 1_024  # Connections waiting to be accepted; the kernel may lower it.
+CHECK_S = 1.0  # Interval between checks for slow connections.
+STALLED_S = 5.0  # Replaces READING_S while more than half of the memory for responses is in use.
 
 
-class Server(uvicorn.Server):
-    """A uvicorn server that leaves signals to us, and ends when `end` is called."""
+class Server:
+    """Accepts connections for the application until `end` is called."""
 
-    def __init__(self, config: uvicorn.Config, state: AppState) -> None:
-        super().__init__(config)
-        self._state = state
-        self._follower: asyncio.Task[None] | None = None
-
-    def encrypt(self, files: Files) -> None:
-        """Serve HTTPS with these files. Before `serve`. Raises: ConfigError."""
-        loop = asyncio.get_running_loop()
-        loop.create_server = partial(loop.create_server, ssl_handshake_timeout=HANDSHAKE_S)  # type: ignore[method-assign]
-        self.config.load()
-        self.config.ssl = context_of(files)
-        self._follower = loop.create_task(follow(self.config.ssl, files))
-
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
+    def __init__(self, state: AppState) -> None:
+        self.state = state
+        self.connections: set[Connection] = set()
+        self.tasks: set[asyncio.Task[None]] = set()
+        self._ended = asyncio.Event()
 
     def end(self) -> None:
-        """Take no new connections from now on, as a node that is started again may want the port; then finish."""
-        self.should_exit = True
-        for listener in getattr(self, "servers", ()):
-            listener.close()
+        """Begin a graceful shutdown."""
+        self._ended.set()
 
-    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        """As uvicorn does, but first end the streams to open pages, which would never end by themselves."""
-        self._state.broadcaster.end()
-        if self._follower is not None:
-            self._follower.cancel()
-        await super().shutdown(sockets)
+    async def run(self, listening: socket.socket, tls: ssl.SSLContext | None = None) -> None:
+        """Serve until `end` is called, then close the socket, the connections and the client."""
+        listener = await asyncio.get_running_loop().create_server(
+            partial(Connection, application(self.state), self.connections, self.tasks),
+            sock=listening,
+            backlog=min(BACKLOG, files_max() // 16),  # asyncio accepts this many before the connection limit applies.
+            ssl=tls,
+            ssl_handshake_timeout=HANDSHAKE_S if tls else None,
+        )
+        watchers = [asyncio.create_task(self._close_slow()), asyncio.create_task(self.state.stalls.watch())]
+        try:
+            await self._ended.wait()
+            listener.close()  # First, because a restarted node may need the port.
+            await self._finish_requests()
+        finally:
+            for watcher in watchers:
+                watcher.cancel()
+            for connection in list(self.connections):
+                connection.transport.abort()
+            await self.state.client.close()
+
+    async def _finish_requests(self) -> None:
+        self.state.broadcaster.end()  # Event streams never finish otherwise.
+        for connection in list(self.connections):
+            connection.shut_down()
+        for limit_s in (FINISH_S, CANCEL_S):
+            if self.tasks:
+                await asyncio.wait(self.tasks, timeout=limit_s)
+            for task in self.tasks:
+                task.cancel()
+
+    async def _close_slow(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            now = asyncio.get_running_loop().time()
+            reading_s = STALLED_S if self.state.unsent_bytes > UNSENT_BYTES_MAX // 2 else READING_S
+            for connection in list(self.connections):
+                connection.close_if_slow(now, reading_s)
 
 
 def serve(settings: HttpSettings) -> None:
@@ -78,8 +99,8 @@ def serve(settings: HttpSettings) -> None:
 
 
 async def _serve(settings: HttpSettings) -> None:
-    logging.getLogger("uvicorn").addHandler(logging.NullHandler())  # what clients do wrong is answered, not logged
-    logging.getLogger("uvicorn").propagate = False
+    log = ProcessLog(settings.served_by, settings.log)
+    certificate = Certificate(settings.certificate, log) if settings.certificate else None
     export = open_export(settings.tracing, instance=f"{settings.served_by}/http", say=_say_lost)
     spans = None
     if export:
@@ -88,49 +109,22 @@ async def _serve(settings: HttpSettings) -> None:
         spans = RequestSpans(export.provider, sample_ratio=settings.tracing.sample_ratio, chance=random.random)
     client = LoopClient(*settings.members, tracing=export.provider if export else False)
     listening = socket.socket(fileno=settings.listen)
-    state = AppState(client, settings.served_by, settings.node, spans, own_names(settings, listening))
-    server = Server(uvicorn_config(application(state)), state)
-    if settings.certificate:
-        server.encrypt(settings.certificate)
+    server = Server(AppState(client, settings.served_by, settings.node, spans, own_names(settings, listening), log))
+    watchers = [asyncio.create_task(watch_expiry(own_credentials(), log))]
+    if certificate:
+        watchers.append(asyncio.create_task(certificate.follow()))
     loop = asyncio.get_running_loop()
     for number in ending_signals():
         loop.add_signal_handler(number, server.end)
     end_with_stdin(GONE_S)
     collect_seldom()
     try:
-        await run_server(server, listening, state)
+        await server.run(listening, certificate.context if certificate else None)
     finally:
+        for watcher in watchers:
+            watcher.cancel()
         if export:
             export.close()
-
-
-async def run_server(server: Server, listening: socket.socket, state: AppState) -> None:
-    """Serve until the server is told to end; then close everything."""
-    slow = asyncio.create_task(close_slow(server.server_state.connections))
-    still = asyncio.create_task(state.stalls.watch())
-    try:
-        await server.serve(sockets=[listening])
-    finally:
-        slow.cancel()
-        still.cancel()
-        await state.client.close()
-
-
-def uvicorn_config(app: ASGIApp) -> uvicorn.Config:
-    """Uvicorn without what is not used here: websockets, lifespan, access log, and headers of proxies."""
-    return uvicorn.Config(
-        app,
-        http=Connection,
-        ws="none",
-        lifespan="off",
-        log_config=None,
-        access_log=False,
-        proxy_headers=False,
-        server_header=False,
-        backlog=min(BACKLOG, files_max() // 16),  # asyncio accepts so many in a row before it looks at one
-        timeout_keep_alive=KEEP_ALIVE_S,
-        timeout_graceful_shutdown=FINISH_S,
-    )
 
 
 def own_names(settings: HttpSettings, listening: socket.socket) -> frozenset[str] | None:

@@ -3,7 +3,7 @@
 import msgspec
 from msgspec import Struct, field
 
-from zdynamo.config.options import TracingSettings
+from zdynamo.config.options import LogSettings, TracingSettings
 from zdynamo.system import processes
 
 
@@ -20,6 +20,7 @@ class HttpSettings(Struct, frozen=True):
     names: tuple[str, ...] = ()  # by which this process is reached, beside the host in `served_by`
     certificate: tuple[str, ...] = ()  # PEM files, for HTTPS
     tracing: TracingSettings = field(default_factory=TracingSettings)
+    log: LogSettings = field(default_factory=LogSettings)
 
 
 def command(settings: HttpSettings) -> list[str]:

@@ -1,7 +1,5 @@
 """A found key as an answer: its bytes, what its bucket's function makes of siblings, or all of them to choose from."""
 
-import functools
-import re
 import uuid
 from typing import Any
 
@@ -12,14 +10,15 @@ from starlette.responses import Response
 from zdynamo.client.io_loop import LoopClient
 from zdynamo.client.values import encode_value, ends_ms
 from zdynamo.errors import Malformed, MergeFunctionError
-from zdynamo.http.media import data_of, json_of, shown_type
-from zdynamo.http.problems import CONTEXT, EXPIRES
+from zdynamo.http.conditions import entity_tag
+from zdynamo.http.media import data_of, json_of, needs_json, parse_accept, shown_type
+from zdynamo.http.problems import CONTEXT, EXPIRES, Problem
 from zdynamo.http.responses import JSON, JsonResponse
 from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.stats.json_values import encode_context
 
 MULTIPART = "multipart/mixed"
-NUMBER = re.compile(r"[01](\.[0-9]{0,3})?")
+STORED_TYPE = "zdynamo-stored-type"  # Sent with a value that was converted to JSON.
 INERT = {  # a stored page must not run as if it were one of ours
     "x-content-type-options": "nosniff",
     "content-security-policy": "sandbox; default-src 'none'",
@@ -46,21 +45,31 @@ def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue
             content_type, stored = JSON, msgspec.json.encode(value)
         else:
             content_type, stored = encode_value(value)
-    except (MergeFunctionError, Malformed, TypeError, ValueError):
+    except (MergeFunctionError, Malformed, Problem, TypeError, ValueError):
         return None  # whatever is wrong with the function, the siblings are there
     return SiblingValue(content_type, stored, max(sibling.written_ms for sibling in siblings), ends_ms(siblings))
 
 
-def raw_response(value: SiblingValue, context: bytes) -> Response:
-    headers = {CONTEXT: encode_context(context), "content-type": shown_type(value.content_type), **INERT}
+def value_response(value: SiblingValue, found: Found, accept: str) -> Response:
+    """Return a 200 with the stored bytes of the value, or with JSON if the client cannot accept those."""
+    is_converted = needs_json(value, accept)
+    headers = {**version_headers(found, is_converted=is_converted), "vary": "Accept", **INERT}
     if value.expires_ms:
         headers[EXPIRES] = str(value.expires_ms)
-    return Response(value.value, 200, headers)
+    if is_converted:
+        return JsonResponse(json_of(value), 200, {**headers, STORED_TYPE: value.content_type})
+    return Response(value.value, 200, {**headers, "content-type": shown_type(value.content_type)})
+
+
+def version_headers(found: Found, *, is_converted: bool = False) -> dict[str, str]:
+    """Return the context and the ETag of a key as response headers."""
+    context = encode_context(found.context)
+    return {CONTEXT: context, "etag": entity_tag(context, len(found.siblings), is_converted=is_converted)}
 
 
 def choices_response(found: Found, accept: str) -> Response:
-    """An answer with all siblings, as multipart if that is what the reader prefers."""
-    context = {CONTEXT: encode_context(found.context), **INERT}
+    """Return a 300 with all siblings, as JSON or, if the client prefers it, as multipart."""
+    context = {**version_headers(found), "vary": "Accept", **INERT}
     if likes_multipart(accept):
         boundary = uuid.uuid4().hex
         kind = f"{MULTIPART}; boundary={boundary}"
@@ -75,14 +84,9 @@ def sibling_document(sibling: SiblingValue) -> dict[str, Any]:
     return {"value": json_of(sibling), **about}
 
 
-@functools.lru_cache(64)
 def likes_multipart(accept: str) -> bool:
-    """Whether an Accept header has `multipart/mixed` above JSON."""
-    likes: dict[str, float] = {}
-    for choice in accept.lower().split(","):
-        kind, _, parameters = (part.strip() for part in choice.partition(";"))
-        quality = parameters.partition("q=")[2].partition(";")[0].strip() or "1"
-        likes[kind] = float(quality) if NUMBER.fullmatch(quality) else 0.0
+    """Return True if an Accept header ranks `multipart/mixed` above JSON."""
+    likes = parse_accept(accept)
     multipart = likes.get(MULTIPART, likes.get("multipart/*", 0.0))
     return multipart > likes.get(JSON, 0.0) or (multipart > 0 and JSON not in likes)
 

@@ -1,31 +1,44 @@
 """The simple routes: keys with JSON values in the bucket `default`, live members, ping."""
 
-from typing import Any
+from typing import Annotated, Any
 
-from msgspec import Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 from starlette.responses import Response
 
-from zdynamo.client.outcomes import answer_of, changed_by, context_of
-from zdynamo.client.requests import make_delete, make_get, make_put
+from zdynamo.client.outcomes import answer_of
+from zdynamo.client.requests import make_delete, make_get
+from zdynamo.http.conditions import (
+    READ_ANSWERS,
+    READ_HEADERS,
+    WRITE_ANSWERS,
+    WRITE_HEADERS,
+    change_value,
+    evaluate_read,
+    put_value,
+)
 from zdynamo.http.media import json_of, stored_json
 from zdynamo.http.operation import Answer, Body, operation
-from zdynamo.http.problems import absent
+from zdynamo.http.problems import absent, malformed
 from zdynamo.http.request import Request
 from zdynamo.http.responses import JSON, JsonResponse
-from zdynamo.http.siblings import merge_siblings
+from zdynamo.http.siblings import merge_siblings, version_headers
 from zdynamo.http.topology import topology_at
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import Absent, Found
+from zdynamo.protocol.client import TTL_MS_MAX, Absent, Found
 
 MEMBERS_MS = 1_000  # who polls wants to be told soon, and asks again
 PONG = b'{"message":"pong"}'
 
 
 class KeyValue(Struct):
-    """A key, and any JSON."""
+    """A key and any JSON value, each required in either spelling, and optionally a TTL in milliseconds."""
 
-    Key: str
-    Value: Any
+    Key: str | UnsetType = UNSET
+    Value: Any = UNSET
+    key: Any = UNSET
+    value: Any = UNSET
+    ttl_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | None = None
+    bucket: Any = DEFAULT_BUCKET
 
 
 class StoredKey(Struct):
@@ -68,14 +81,21 @@ class Pong(Struct):
 @operation(
     "POST",
     "/kvstore",
-    {200: Answer("Kept by W nodes.", {JSON: StoredKey})},
+    {200: Answer("Kept by W nodes.", {JSON: StoredKey}), **WRITE_ANSWERS},
+    headers=WRITE_HEADERS,
     body=Body("The key and its value.", KeyValue, (JSON,), {"Key": "cart", "Value": ["milk"]}),
 )
 async def store(request: Request) -> Response:
     """Store any JSON under a key. It overwrites what is there."""
     given = await request.json(KeyValue)
-    context_of(await request.client.ask(make_put(given.Key, stored_json(given.Value), DEFAULT_BUCKET)))
-    return JsonResponse(StoredKey(given.Key, request.state.served_by))
+    key = given.key if given.Key is UNSET else given.Key
+    value = given.value if given.Value is UNSET else given.Value
+    if not isinstance(key, str) or value is UNSET:
+        raise malformed('the body needs a text key and a value: send {"Key": "cart", "Value": ["milk"]}')
+    if given.bucket and given.bucket != DEFAULT_BUCKET:
+        raise malformed(f"/kvstore writes only to the bucket {DEFAULT_BUCKET}: use /v1/buckets/BUCKET/keys")
+    await put_value(request, DEFAULT_BUCKET, key, stored_json(value), given.ttl_ms)
+    return JsonResponse(StoredKey(key, request.state.served_by))
 
 
 @operation(
@@ -85,7 +105,9 @@ async def store(request: Request) -> Response:
         200: Answer("The value.", {JSON: FoundValue}),
         300: Answer("Concurrent writes left several: a POST settles it.", {JSON: FoundSiblings}),
         404: Answer("There is none."),
+        **READ_ANSWERS,
     },
+    headers=READ_HEADERS,
 )
 async def show(request: Request) -> Response:
     """The value of a key."""
@@ -93,18 +115,21 @@ async def show(request: Request) -> Response:
     outcome = await request.client.ask(make_get(key, DEFAULT_BUCKET))
     if isinstance(outcome, Absent):
         raise absent(outcome.context)
-    siblings = answer_of(outcome, Found).siblings
+    found = answer_of(outcome, Found)
+    siblings, headers = found.siblings, version_headers(found, is_converted=True)
     value = merge_siblings(request.client, DEFAULT_BUCKET, siblings)
     if value is None:
-        return JsonResponse(FoundSiblings(key, [json_of(sibling) for sibling in siblings], node), 300)
-    return JsonResponse(FoundValue(key, json_of(value), node))
+        return JsonResponse(FoundSiblings(key, [json_of(sibling) for sibling in siblings], node), 300, headers)
+    return evaluate_read(request, found, JsonResponse(FoundValue(key, json_of(value), node), 200, headers))
 
 
-@operation("DELETE", "/kvstore/{key}", {200: Answer("It is gone.", {JSON: DeletedKey})})
+@operation(
+    "DELETE", "/kvstore/{key}", {200: Answer("It is gone.", {JSON: DeletedKey}), **WRITE_ANSWERS}, headers=WRITE_HEADERS
+)
 async def remove(request: Request) -> Response:
     """Delete a key."""
-    deleted = changed_by(await request.client.ask(make_delete(request.key_text, DEFAULT_BUCKET)))
-    return JsonResponse(DeletedKey(request.key_text, deleted, request.state.served_by))
+    done = await change_value(request, make_delete(request.key_text, DEFAULT_BUCKET, context=request.context))
+    return JsonResponse(DeletedKey(request.key_text, done.changed, request.state.served_by))
 
 
 @operation("GET", "/members", {200: Answer("As this node sees them.", {JSON: list[str]})})

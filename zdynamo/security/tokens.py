@@ -59,6 +59,14 @@ def grant_of(key: ClusterKey, token: bytes) -> Grant | None:
     return _decode(body) if key.has_signed(body, signature) else None
 
 
+def claimed_grant(token: bytes) -> Grant | None:
+    """Return a token's grant without verifying its signature, or None if it has none. Never use this to authorize."""
+    try:
+        return _decode(token[:-SIGNATURE_BYTES])
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
 def visitor_token(keys: Keyring) -> str:
     """With it a process of the node itself reaches all nodes. It sees the cluster and no data, and is never revoked."""
     return " ".join(PLAIN if key is None else token_for(key, Grant("")) for key in keys)

@@ -1,0 +1,30 @@
+"""The log of an HTTP process, in the format and at the level of its parent."""
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from zdynamo.config.options import LogSettings
+
+if TYPE_CHECKING:
+    from zdynamo.server.log import Log
+
+
+class ProcessLog:
+    """Imports the logging library at the first event. Most HTTP processes never log, and so save its memory."""
+
+    def __init__(self, served_by: str, settings: LogSettings | None = None) -> None:
+        """Create the log. Without `settings`, the logging configuration of the process is left as it is."""
+        self._served_by = served_by
+        self._settings = settings
+
+    def note(self, level: str, name: str, fields: dict[str, object]) -> None:
+        """Log an event. Frequent repeats are counted instead of logged."""
+        self._log.change(level, name, fields)
+
+    @cached_property
+    def _log(self) -> "Log":
+        from zdynamo.server.log import Log, configure
+
+        if self._settings is not None:
+            configure(self._settings)
+        return Log(self._served_by)

@@ -1,0 +1,1 @@
+"""Input parsing shared by flags, the environment, files, standard input and HTTP."""
