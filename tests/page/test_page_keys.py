@@ -1,5 +1,6 @@
 """The key explorer, in a browser."""
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -408,3 +409,44 @@ def test_the_routes_can_be_tried_at_docs(browser: Browser, place: Place, cluster
         expect(route.get_by_role("status")).to_contain_text(told)
         assert made.problems == []
         assert {url for url in made.requested if not url.startswith(f"{place.url}/")} == set()
+
+
+def test_an_edit_keeps_the_type_of_the_value(page, cluster):
+    with cluster.client() as client:
+        client.put_many({"edit/dict": {"n": 1}, "edit/unseen": [1], "edit/bytes": b"old"})
+
+        ask(page, "Get", "edit/dict")
+        expect(page.get_by_label("Type")).to_have_value("application/json")
+        for key, text, kind in [("dict", '{"n": 22}', "JSON"), ("unseen", "[22]", "JSON"), ("bytes", "22", "text")]:
+            put(page, f"edit/{key}", text, kind)
+            expect(page.locator("article")).to_contain_text(re.compile(f"edit/{key}.*22", re.DOTALL))
+
+        assert [client.get(f"edit/{key}").value for key in ("dict", "unseen", "bytes")] == [{"n": 22}, [22], b"22"]
+
+
+def test_numbers_are_shown_with_their_exact_digits(page, cluster):
+    value = {'a"1': 2**53 + 1, "b": [1.0, "-2", None]}
+    leave_siblings(cluster, "digits/one", value)
+    leave_siblings(cluster, "digits/two", value, value)
+
+    for key, count in (("digits/one", 1), ("digits/two", 2)):
+        ask(page, "Get", key)
+
+        expect(page.locator("article pre")).to_have_text([json.dumps(value, indent=2)] * count)
+
+
+def test_docs_sends_its_requests_through_the_path_prefix_of_a_proxy(browser, place):
+    def proxy(route):
+        route.fulfill(response=route.fetch(url=route.request.url.replace("/prefix", "")))
+
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.route("**/prefix/**", proxy)
+        page.goto(f"{place.url}/prefix/docs")
+        ping = page.locator("details", has_text="/prefix/ping")
+        ping.locator("summary").click()
+
+        with page.expect_request(f"{place.url}/prefix/ping"):
+            ping.get_by_role("button", name="Send").click()
+
+        expect(ping.get_by_role("status")).to_contain_text("pong")

@@ -3,6 +3,7 @@
 import { byId, make, say } from "./dom.js";
 
 const STREAM = "/v1/events";
+const ROOT = new URL(".", location.href).href.slice(0, -1);  // Includes the path prefix of a proxy.
 const EXAMPLES = { bucket: "default", key: "greeting" };
 
 try {
@@ -76,14 +77,14 @@ function requestOf(method, path, fields, body) {
 function curlOf({ method, url, headers, body }) {
   const quoted = text => `'${text.replaceAll("'", "'\\''")}'`;
   const usual = body === undefined ? "GET" : "POST";
-  return ["curl", ...method === usual ? [] : ["-X", method], quoted(location.origin + url),
+  return ["curl", ...method === usual ? [] : ["-X", method], quoted(ROOT + url),
     ...Object.entries(headers).flatMap(([name, value]) => ["-H", quoted(`${name}: ${value}`)]),
     ...body === undefined ? [] : ["--data-raw", quoted(body)]].join(" ");
 }
 
 /** Request and answer as text. */
 async function answered({ method, url, headers, body }) {
-  const answer = await fetch(url, { method, headers, body });
+  const answer = await fetch(ROOT + url, { method, headers, body });
   const said = [...answer.headers].map(([name, value]) => `${name}: ${value}`).join("\n");
   return `${method} ${url}\n\n${answer.status} ${answer.statusText}\n${said}\n\n${await answer.text()}`;
 }

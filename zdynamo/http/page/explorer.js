@@ -8,6 +8,9 @@ import { bytes as inBytes, moment, plural } from "./words.js";
 const CONTEXT = "zdynamo-context";
 const EXPIRES = "zdynamo-expires-ms";
 const DATA = "application/msgpack";
+const STORED_TYPE = "zdynamo-stored-type";
+const JSON_TYPE = "application/json", TEXT = "text/plain";
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 const SHOWN_MAX = 20_000;  // characters of a value; more are not shown
 const BYTES_MAX = 256;     // that are shown of a value that is no text
 const LISTED = 50;         // keys at a time
@@ -22,7 +25,7 @@ class Overtaken extends Error {}
 export class Explorer {
   #form; #put; #answer; #explained; #choose; #button;
   #turn = 0;     // of what is wanted last: answers to anything earlier are dropped
-  #seen = null;  // {bucket, key, context}: what the last answer showed, which a put may replace
+  #seen = null;  // {bucket, key, context, type}: what the last answer showed, which a put may replace
   #told = null;  // {bucket, key}: what is explained
   #sure = 0;     // the timer of a Delete that waits for its second tap; 0: none does
 
@@ -67,18 +70,21 @@ export class Explorer {
     this.#saw(answer, place);
     if (answer.status === SIBLINGS) return this.#siblings(ask, answer, place, tries);
     if (answer.ok) {
-      const shown = await this.#shown(ask, answer, place), until = expiry(answer.headers.get(EXPIRES));
+      const shown = valueShown(answer), until = expiry(answer.headers.get(EXPIRES));
       this.#answer.replaceChildren(card(`Value of ${named(place)}`, { ...shown, about: joined(shown.about, until) }));
     }
     else if (answer.status !== ABSENT) this.#fail(errorOf(answer));
     return answer;
   }
 
+  /** Store the form's value. The key keeps its stored type, unless the user switches between text and JSON. */
   async #putWhatIsGiven(ask, place) {
-    const { value, type, replace } = this.#put.elements;
-    const headers = { "content-type": type.value };
-    if (replace.checked && this.#knows(place)) headers[CONTEXT] = this.#seen.context;
-    await this.#write(ask, place, headers, value.value);
+    const { value: { value }, type: { value: chosen }, replace } = this.#put.elements, knows = this.#knows(place);
+    const headers = replace.checked && knows ? { [CONTEXT]: this.#seen.context } : {};
+    const stored = knows ? this.#seen.type : await fetchStoredType(place);
+    const type = stored && editedAs(stored) === chosen ? stored : chosen;
+    headers["content-type"] = type === DATA ? JSON_TYPE : type;
+    await this.#write(ask, place, headers, value, type === DATA ? "?convert=1" : "");
   }
 
   #deletePressed() {
@@ -167,9 +173,9 @@ export class Explorer {
       if (tries > 1) return this.#show(ask, place, tries - 1);
       throw new NotAsked("The siblings are others each time: get the key again.");
     }
-    const parts = partsOf(raw), { siblings } = jsonOf(listed);
+    const parts = partsOf(raw), { siblings } = jsonOf(listed), exact = parseExactly(listed)['"siblings"'];
     const cards = siblings.map((sibling, at) => card(`Sibling ${at + 1} of ${named(place)}`, {
-      ...(parts[at].type === DATA ? dataShown(sibling.value) : shownOf(parts[at].type, parts[at].bytes)),
+      ...(parts[at].type === DATA ? dataShown(exact[at]['"value"']) : shownOf(parts[at].type, parts[at].bytes)),
       about: joined(`written ${moment(sibling.written_ms)}`, expiry(sibling.expires_ms)),
     }, this.#keepButton(place, context, parts[at], sibling.expires_ms)));
     const told = `${plural(siblings.length, "sibling")}: concurrent writes, of which none has seen the other.`;
@@ -184,16 +190,6 @@ export class Explorer {
     const query = () => expires ? `?ttl_ms=${Math.max(1, expires - Date.now())}` : "?ttl_ms=0";
     const keep = () => this.#try(ask => this.#write(ask, place, headers, bytes, query()));
     return make("button", { type: "button", onclick: keep }, "Keep this one");
-  }
-
-  /** Data of Python clients is not text: it is asked for as JSON. */
-  async #shown(ask, answer, { bucket, key }) {
-    const type = answer.headers.get("content-type");
-    if (type !== DATA) return shownOf(type, answer.bytes);
-    const body = JSON.stringify({ operations: [{ op: "get", key }] });
-    const told = await ask("POST", listPath(bucket), { "content-type": "application/json" }, body);
-    const value = told.ok ? jsonOf(told).answers[0].value : undefined;
-    return value === undefined ? shownOf(type, answer.bytes) : dataShown(value);
   }
 
   async #write(ask, place, headers, body, query = "") {
@@ -214,8 +210,9 @@ export class Explorer {
 
   #saw(answer, { bucket, key }) {
     say(byId("request"), answer.line);
-    const context = answer.headers.get(CONTEXT);
-    this.#seen = context ? { bucket, key, context } : null;
+    const context = answer.headers.get(CONTEXT), type = storedType(answer);
+    this.#seen = context ? { bucket, key, context, type } : null;
+    if (type) this.#put.elements.type.value = editedAs(type);
     this.#showReplace();
   }
 
@@ -264,6 +261,25 @@ export class Explorer {
   }
 }
 
+/** Return the stored type that an edit should keep, or null if there is no value or the form cannot produce one. */
+function storedType(answer) {
+  let type = null;
+  if (answer.status === SIBLINGS) type = jsonOf(answer).siblings[0].content_type;
+  else if (answer.ok) type = answer.headers.get(STORED_TYPE) ?? answer.headers.get("content-type");
+  return /^(image|audio|video)\/(?!svg)|charset=(?!"?utf-8)/i.test(type) ? null : type;
+}
+
+async function fetchStoredType({ bucket, key }) {
+  return storedType(await ask("GET", pathOf("keys", bucket, key), { accept: JSON_TYPE }));
+}
+
+const editedAs = type => type === DATA || type === JSON_TYPE ? JSON_TYPE : TEXT;
+
+function valueShown(answer) {
+  if (answer.headers.get(STORED_TYPE) === DATA) return dataShown(parseExactly(answer));
+  return shownOf(answer.headers.get("content-type"), answer.bytes);
+}
+
 function shownOf(type, bytes) {
   const text = textOf(bytes), about = inBytes(bytes.length);
   if (text === null) {
@@ -291,7 +307,16 @@ function named({ bucket, key }) {
   return bucket === "default" ? brief : `${brief} in ${bucket}`;
 }
 
-const dataShown = value => ({ type: DATA, about: "as JSON", text: JSON.stringify(value, null, 2) });
+/** Parse JSON, keeping each name, string and number as its source text, because JavaScript rounds large integers. */
+function parseExactly({ bytes }) {
+  return JSON.parse(textOf(bytes).replace(STRING_OR_NUMBER, source => JSON.stringify(source)));
+}
+
+/** Format a result of `parseExactly`. */
+function dataShown(exact) {
+  const text = JSON.stringify(exact, null, 2).replace(STRING_OR_NUMBER, quoted => JSON.parse(quoted));
+  return { type: DATA, about: "as JSON", text };
+}
 
 function card(title, { type, about, text }, ...more) {
   const rest = text.length - SHOWN_MAX;
