@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 NODES_MIN, NODES_MAX = 3, 9
 BROKEN_SHOWN = 5  # of a run
 FAULTS = (  # as `zdynamo.simulation.fault_kinds` has them; not imported for every other verb
-    "kill, pause, pause-all, outage, restart, join, leave, remove, replace, reweigh, loss, duplicate, delay, "
-    "slow-link, one-way, isolate, halves, bridge, slow-disk, full-disk, broken-disk, power-cut, lost-disk, "
-    "old-copy, snapshot, skew, jump, all-clocks"
+    "kill, pause, pause-in-turn, pause-all, outage, restart, join, leave, remove, replace, replaced-wakes, reweigh,"
+    " loss, duplicate, delay, slow-link, one-way, isolate, halves, bridge, slow-disk, full-disk, broken-disk, "
+    "power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks"
 )
 
 
