@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
+from zmq.utils.garbage import GarbageCollectorThread
 
 FIRST_SEEDS = 2  # of a test that runs with several; the others are slow
 
@@ -48,5 +49,6 @@ def no_thread_is_left() -> Iterator[None]:
         thread.name
         for thread in threading.enumerate()
         if thread not in before and thread.is_alive() and not thread.name.startswith("look-up ")  # it ends by itself
+        if not isinstance(thread, GarbageCollectorThread)  # pyzmq keeps one per process, to track sent frames.
     ]
     assert not left, f"threads left behind: {left}"

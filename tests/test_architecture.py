@@ -46,12 +46,13 @@ ALLOWED = {  # layer -> the layers it imports, besides itself
     "__main__": {"cli"},
     "__init__": {"client", "merge"},
 }
-KEPT = {"events", "records", "ring", "timers"}
+KEPT = {"congestion", "events", "records", "ring", "timers"}
 ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
     "settings": set(),
     "store": set(),
     "events": set(),
     "throttle": set(),
+    "congestion": set(),
     "timers": set(),
     "credibility": set(),
     "peer_timeouts": set(),
@@ -64,7 +65,7 @@ ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
     "coordinator": KEPT | {"settings", "store", "throttle", "peer_timeouts", "fence", "replica"},
     "handoff": {"events", "ring", "timers", "throttle", "peer_timeouts", "replica", "coordinator"},
     "anti_entropy": KEPT | {"throttle", "replica"},
-    "reaping": KEPT | {"replica"},
+    "reaping": KEPT - {"congestion"} | {"replica"},
     "recovery": KEPT | {"throttle", "replica", "coordinator"},
     "clock_monitor": {"events", "records", "ring"},
     "checkpoints": {"events", "ring", "timers", "store", "replica"},
@@ -78,7 +79,8 @@ ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
     | {"compaction", "upgrades"}
     | {"fence", "anti_entropy", "reaping", "recovery", "checkpoints", "handshakes", "wishes", "describe"}
     | {"clock_monitor"},
-    "turn": {"events", "store", "handshakes", "node"},
+    "peer_links": {"congestion", "handshakes", "node"},
+    "turn": {"coordinator", "events", "store", "handshakes", "node"},
 }
 PURE_CLIENT = {"calls", "core", "driver", "events", "outcomes", "requests", "routes"}
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}

@@ -84,8 +84,8 @@ def test_the_documentation_says_what_each_fault_does() -> None:
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["--faults", "kil"], "'kil' is none of kill, pause, pause-all"),
-        (["--faults", "none,kill"], "'none' is none of kill, pause, pause-all"),
+        (["--faults", "kil"], "'kil' is none of kill, pause"),
+        (["--faults", "none,kill"], "'none' is none of kill, pause"),
         (["--seconds", "inf"], "not in the range 1<=x<=86400"),
         (["--seconds", "1e30"], "not in the range 1<=x<=86400"),
         (["--nodes", "2"], "use 3 to 9, or 0"),

@@ -145,7 +145,7 @@ class ScriptedNode:
         waiting: list[tuple[bytes, ClientRequest]] = []
         while not self._stopping.is_set():
             if self._router.poll(POLL_MS):
-                client, frame = self._router.recv_multipart()
+                client, *_, frame = self._router.recv_multipart()
                 requests = codec.decode_requests(frame)
                 self.saw_frame(requests)
                 self.received += requests

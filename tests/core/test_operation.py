@@ -1,5 +1,6 @@
 """How the answers to a request are counted, and when too few can still come."""
 
+from zdynamo.core.congestion import Congestion
 from zdynamo.core.coordinator.pending import Pending
 from zdynamo.core.coordinator.write import Write
 from zdynamo.core.throttle import Throttle
@@ -13,7 +14,7 @@ def waiting_for(*asked: str, needed: int = 0) -> Write:
 
 
 def nothing_pending() -> Pending:
-    return Pending(1, Throttle(1000), Timers().add())
+    return Pending(1, Throttle(1000), Timers().add(), Congestion())
 
 
 def test_a_repeated_answer_counts_once_and_one_of_somebody_who_was_not_asked_not_at_all() -> None:

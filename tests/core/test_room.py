@@ -228,7 +228,7 @@ def test_a_partition_that_lacks_nothing_settles_though_there_is_little_room() ->
         ((peer, fetch),) = asked
         effects = node.hears(peer, page_of(fetch))  # type: ignore[arg-type]
 
-    assert node.describes().notices == ()
+    assert not node.node.replica.partitions.recovering
 
 
 @pytest.mark.parametrize("room", ["little", "none"])

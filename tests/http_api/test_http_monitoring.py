@@ -26,7 +26,7 @@ def refusing(context: zmq.Context[Any], address: str) -> Iterator[None]:
             node.bind(address)
             while not ended.is_set():
                 if node.poll(10):
-                    client, frame = node.recv_multipart()
+                    client, *_, frame = node.recv_multipart()
                     refused = [Refused(request.request, "not yet", retry=True) for request in decode_requests(frame)]
                     node.send_multipart([client, encode(refused)])
 

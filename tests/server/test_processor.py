@@ -16,11 +16,12 @@ from zdynamo.core.node import Node
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, Done, Found, Get, KeysListed, SiblingValue
+from zdynamo.protocol.codec import FRAME_BYTES_MAX, cut
 from zdynamo.server import processor, router
 from zdynamo.server.channels import CAPACITY, Channels, offer
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
-from zdynamo.server.processor import END, FRAME_BYTES_MAX, REQUESTS_MAX, STOP, Processor, cut
+from zdynamo.server.processor import END, REQUESTS_MAX, STOP, Processor
 from zdynamo.server.sockets import border
 from zdynamo.storage.memory import MemoryStore
 

@@ -19,8 +19,8 @@ NODES_MIN, NODES_MAX = 3, 9
 BROKEN_SHOWN = 5  # of a run
 FAULTS = (  # as `zdynamo.simulation.fault_kinds` has them; not imported for every other verb
     "kill, pause, pause-in-turn, pause-all, outage, restart, join, leave, remove, replace, replaced-wakes, reweigh,"
-    " loss, duplicate, delay, slow-link, one-way, isolate, halves, bridge, slow-disk, full-disk, broken-disk, "
-    "power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks"
+    " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
+    "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks"
 )
 
 

@@ -8,6 +8,7 @@ a dead node must not be carried out when the node is back.
 """
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from struct import unpack_from
@@ -16,17 +17,20 @@ from typing import Any
 import zmq
 from msgspec.structs import replace
 
-from zdynamo.client.events import Answered, Connected, Event
+from zdynamo.client.events import Answered, Connected, Event, Progressed
 from zdynamo.errors import Malformed
-from zdynamo.protocol import codec
+from zdynamo.protocol import codec, pieces
 from zdynamo.protocol.client import ClientRequest, DataRequest, DescribeNode, Get, Put
 from zdynamo.security.curve import TURNED_AWAY, knock
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import HEARTBEATS, RECONNECTING, set_options
+from zdynamo.system.monotonic import now_ms
 
 FRAME_BYTES = 2**20  # requests beyond go in the next frame
 REQUEST_BYTES = 512  # of a request without key, value and context, and more: few enough fit for a node to take them
 ANSWER_BYTES_MAX = 256 * 2**20  # above any legal frame; a node that sends more loses the connection
+ASSEMBLED_BYTES_MAX = 2**33  # Of a response that arrives in pieces.
+QUEUED_MS_MAX = 60_000  # Time that a request without a deadline may wait behind pieces.
 FRAMES_AT_ONCE = 64  # read from one node before the others have their turn
 
 NOBODY = b"-"  # in place of a token: the request goes out without any
@@ -49,11 +53,18 @@ class Connection:
         self.socket = context.socket(zmq.DEALER)
         self.monitor: zmq.Socket[bytes] | None = None
         self._answered = False
+        self.reset()
         try:
             self._connect()
         except BaseException:
             self.close()
             raise
+
+    def reset(self) -> None:
+        """Discard the transfer state, which is valid for one TCP connection."""
+        self._sender, self._receiver = pieces.PieceSender(), pieces.PieceReceiver(ASSEMBLED_BYTES_MAX)
+        self._unanswered_bytes = 0  # Sent since the node's last message.
+        self._announce_at_s = 0.0
 
     def _connect(self) -> None:
         options = {
@@ -98,31 +109,62 @@ class Connection:
         events: list[Event] = []
         for _ in range(FRAMES_AT_ONCE):
             try:
-                frame = self.socket.recv(zmq.DONTWAIT, copy=False)
+                frame: codec.Octets = self.socket.recv(zmq.DONTWAIT, copy=False)
             except zmq.Again:
                 break
             if self.monitor is None and not self._answered:
                 self._answered = True
                 events.append(Connected(self.address))
+            self._unanswered_bytes = 0
             try:
-                for answer in codec.decode_answers(frame):
+                if memoryview(frame)[:1] == pieces.MARKER:
+                    frame = self._on_piece(pieces.decode_piece(frame))
+                    events.append(Progressed(self.address))
+                for answer in codec.decode_answers(frame) if frame is not None else ():
                     events.append(Answered(self.address, answer))
             except Malformed:
                 continue  # as good as no answer: the core goes elsewhere
         return events
 
-    def send(self, messages: list[ClientRequest]) -> bool:
-        """False: the connection has just broken, and what was to go out is lost."""
-        for frame in map(codec.encode, cut([*map(self._signed, messages)])):
-            for _ in range(2):
-                try:
-                    self.socket.send(frame, zmq.DONTWAIT)
-                    break
-                except zmq.Again:
-                    self.socket.getsockopt(zmq.EVENTS)  # lets the socket see a connection that has only just been made
+    def send(self, messages: list[ClientRequest], *, may_send_pieces: bool = False) -> bool:
+        """Send requests in order. Return False if the connection has just broken and they are lost."""
+        sender = self._sender
+        for requests in cut([*map(self._signed, messages)]):
+            frame = codec.encode(requests)
+            self._unanswered_bytes += REQUEST_BYTES + len(frame)
+            is_busy = sender.queue or self._unanswered_bytes > pieces.DIRECT_BYTES_MAX
+            if may_send_pieces and (is_busy or len(frame) + sender.backlog_bytes > pieces.PIECE_BYTES):
+                now = now_ms()
+                sender.add(frame, now, now + max(getattr(each, "deadline_ms", QUEUED_MS_MAX) for each in requests))
+                is_sent = all(map(self._transmit, sender.release(now)))
             else:
+                is_sent = self._transmit(frame)
+            if not is_sent:
                 return False
         return True
+
+    def _on_piece(self, message: pieces.Piece | pieces.PieceAck) -> bytearray | None:
+        """Return the frame that a piece completes. An acknowledgement releases further pieces. Raises: Malformed."""
+        now = now_ms()
+        if isinstance(message, pieces.Piece):
+            return self._receiver.add(message, now)
+        self._sender.on_ack(message, now)
+        for piece in self._sender.release(now):
+            self._transmit(piece)  # The monitor reports a broken connection.
+        return None
+
+    def _transmit(self, message: bytes) -> bool:
+        for _ in range(2):
+            try:
+                if time.monotonic() >= self._announce_at_s:
+                    self.socket.send(pieces.ACCEPTS_PIECES, zmq.DONTWAIT | zmq.SNDMORE)
+                    self._announce_at_s = time.monotonic() + pieces.ANNOUNCE_MS / 1000
+                self.socket.send(message, zmq.DONTWAIT)
+            except zmq.Again:
+                self.socket.getsockopt(zmq.EVENTS)  # Lets the socket see a connection that has only just been made.
+            else:
+                return True
+        return False
 
     @property
     def port_key(self) -> bytes:

@@ -21,6 +21,7 @@ from zdynamo.client.events import (
     Disconnected,
     Effect,
     Event,
+    Progressed,
     Send,
     Tick,
     Withdrawn,
@@ -54,6 +55,8 @@ from zdynamo.protocol.client import (
     RepairProgress,
     Topology,
 )
+from zdynamo.protocol.levels import PIECES_LEVEL
+from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.system.addresses import endpoint
 
 IN_FLIGHT_MAX = 10_000  # calls; beyond, and beyond this many bytes of values, a call ends as overloaded
@@ -109,6 +112,7 @@ class ClientCore:
         self._routes = routes(bootstrap)
         self._limits = Limits(in_flight_bytes_max)
         self.timers = Timers()  # say when to tick next
+        self.may_send_pieces = False  # True if the last topology reported the required feature level.
         self._window = Window(self.timers, in_flight_max)
         self._calls: dict[bytes, Call[Any]] = {}
         self._bytes_in_flight = 0
@@ -122,6 +126,7 @@ class ClientCore:
             Batch: self._submitted_many,
             Withdrawn: self._withdrawn,
             Answered: self._answered,
+            Progressed: self._progressed,
             Connected: self._connected,
             Disconnected: self._disconnected,
             Tick: self._tick,
@@ -204,6 +209,12 @@ class ClientCore:
         if isinstance(answer, Topology):
             return self._learned(answer, call, now_ms)
         return self._denied(call, link, answer, now_ms) if call else []
+
+    def _progressed(self, event: Progressed, now_ms: int) -> list[Effect]:
+        if link := self._routes.links.get(event.address):
+            link.heard_at_ms = link.progressed_at_ms = now_ms
+            link.silent = False
+        return []
 
     def _connected(self, event: Connected, now_ms: int) -> list[Effect]:
         link = self._routes.links.get(event.address)
@@ -304,7 +315,10 @@ class ClientCore:
         return [self._attempt(call, other, now_ms)]
 
     def _unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
-        """Ask another node as well: at once if this one is silent to everybody, later if it is only slow with this."""
+        """Send the call to another node as well if its node is unresponsive, or much later if the node is only slow.
+
+        A large put is expensive to repeat, so it moves only after its node has also ignored a probe.
+        """
         effects: list[Effect] = []
         sent_at_ms = link.outstanding[call.id]
         quiet_since_ms = max(sent_at_ms, link.heard_at_ms)
@@ -312,9 +326,12 @@ class ClientCore:
         if silent and not link.silent:
             link.silent = True
             effects.append(Send(link.address, DescribeNode(self._own_request(), self._cluster)))  # its answer ends that
-        slow = now_ms - sent_at_ms >= SLOW_PATIENCES * call.patience_ms
+        if type(call.request) is Put and len(call.request.value) > DIRECT_BYTES_MAX:
+            should_move = now_ms - quiet_since_ms >= 2 * call.patience_ms
+        else:
+            should_move = silent or now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_PATIENCES * call.patience_ms
         other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
-        if (silent or slow) and other and call.id not in other.outstanding:
+        if should_move and other and call.id not in other.outstanding:
             call.leave()
             return [*effects, self._send(call, other, now_ms)]
         again_ms = now_ms if silent else quiet_since_ms
@@ -389,6 +406,7 @@ class ClientCore:
             self._cluster = topology.cluster
             self._refresh_at_ms = now_ms + REFRESH_MS
             self._limits.learn(topology.limits)
+            self.may_send_pieces = topology.level.active >= PIECES_LEVEL
             effects += [Disconnect(link.address) for link in self._routes.learn(topology) if link.opened]
             effects += self._open(self._routes.unopened())
             effects += self._route_parked(now_ms)  # the limits are known now

@@ -15,6 +15,8 @@ from zdynamo.protocol.client import ClientRequest, Topology
 class Connections(Protocol):
     """Carries out what the core wants of the network."""
 
+    may_send_pieces: bool
+
     def connect(self, address: str) -> None: ...
 
     def disconnect(self, address: str) -> None: ...
@@ -73,6 +75,7 @@ class Driver(ABC):
                         connections.connect(effect.address)
                     elif type(effect) is Disconnect:
                         connections.disconnect(effect.address)
+            connections.may_send_pieces = self._core.may_send_pieces
             for address, frame in messages.items():
                 connections.send(address, frame)
             self._due_ms = self._core.timers.next_due_ms

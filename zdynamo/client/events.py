@@ -21,6 +21,12 @@ class Answered(Struct, frozen=True):
     answer: ClientAnswer
 
 
+class Progressed(Struct, frozen=True):
+    """A piece of a large request or response has been transferred."""
+
+    address: str
+
+
 class Connected(Struct, frozen=True):
     """The node at this address can be sent to from now on."""
 
@@ -38,7 +44,7 @@ class Tick(Struct, frozen=True):
     """Time has passed; due by `Timers.next_due_ms`."""
 
 
-Event = Submission[Any] | Withdrawn | Answered | Connected | Disconnected | Tick
+Event = Submission[Any] | Withdrawn | Answered | Progressed | Connected | Disconnected | Tick
 
 
 class Connect(Struct, frozen=True):

@@ -1,6 +1,7 @@
 """What a cluster takes at most, as its nodes tell it: larger requests are refused before they are sent."""
 
 from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, Put
+from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 
 DEFAULTS = ClientLimits(key_bytes_max=4096, value_bytes_max=8 * 2**20)  # of a cluster that has not told its own
 
@@ -8,14 +9,14 @@ KEYED = DataRequest | Explain
 
 
 class Limits:
-    """Until they are known, what exceeds the defaults is neither sent nor refused."""
+    """A large request waits for the topology, which states the limits and whether the nodes accept pieces."""
 
     def __init__(self, in_flight_bytes_max: int) -> None:
         """`in_flight_bytes_max`: a larger value is never sent, whatever the cluster takes."""
         self.known = False
         self._in_flight_bytes_max = in_flight_bytes_max
         self._key_bytes_max = DEFAULTS.key_bytes_max
-        self._value_bytes_max = DEFAULTS.value_bytes_max
+        self._value_bytes_max = DIRECT_BYTES_MAX
 
     def learn(self, limits: ClientLimits | None) -> None:
         """None: from a node that does not tell."""

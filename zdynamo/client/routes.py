@@ -26,6 +26,7 @@ class Link(Struct, eq=False):
     problem: str = ""  # why, if it is not simply that nobody is there
     silent: bool = False  # it let a call wait; avoided until it says anything
     heard_at_ms: int = -1
+    progressed_at_ms: int = -1  # When a piece was last transferred.
     outstanding: dict[bytes, int] = {}  # when requests were sent that it may still answer, or that wait for it alone
 
     @property

@@ -43,6 +43,7 @@ class Sockets:
         """`waker`: ends `wait` as well; `credentials`: each is tried. `opened`, `closing`: told of each descriptor, by
         who does not wait here.
         """
+        self.may_send_pieces = False
         self._context = context
         self._credentials = credentials
         self._choices: defaultdict[str, KeyChoice] = defaultdict(partial(KeyChoice, len(credentials)))  # by address
@@ -97,8 +98,8 @@ class Sockets:
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         connection = self._connections.get(address)
-        if connection is None or connection.send(messages):  # none: it could not be made anew, which is in the news
-            return
+        if connection is None or connection.send(messages, may_send_pieces=self.may_send_pieces):
+            return  # A connection that could not be opened has already been reported.
         self._news.append(Disconnected(address))
         if connection.monitor is None:
             self.disconnect(address)
@@ -120,6 +121,7 @@ class Sockets:
             if connection.turned_away:  # and about to be replaced
                 continue
             connection.up = kind == COMING
+            connection.reset()
             self._anew.pop(address, None)
             if kind & TURNED_AWAY:
                 connection.problem = WANTS_TOKEN

@@ -204,7 +204,7 @@ class LimitSettings(Section):
     """Client requests that a node works on at a time; above, it answers *overloaded*."""
 
     in_flight_bytes_max: Positive = 64 * 2**20
-    """Bytes of client writes that a node works on at a time; above, it answers *overloaded*."""
+    """Bytes of client writes and read responses in progress. Above this, the node responds *overloaded*."""
 
     peer_bytes_max: Positive = 32 * 2**20
     """Bytes sent to one peer and not yet answered; above, writes go on without that replica."""

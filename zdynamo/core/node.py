@@ -14,6 +14,7 @@ from zdynamo.core.anti_entropy.scheduler import AntiEntropy
 from zdynamo.core.checkpoints import Checkpoints
 from zdynamo.core.clock_monitor import ClockMonitor
 from zdynamo.core.compaction import compact, compaction_notices, compaction_statistics
+from zdynamo.core.congestion import Congestion
 from zdynamo.core.coordinator.evidence import path_lost
 from zdynamo.core.coordinator.explanations import Explanations
 from zdynamo.core.coordinator.listings import Listings
@@ -48,6 +49,7 @@ from zdynamo.core.recovery.hint_eligibility import HintEligibility
 from zdynamo.core.recovery.leftovers import Leftovers
 from zdynamo.core.recovery.progress import LayoutProgress
 from zdynamo.core.recovery.transfers import PartitionTransfers
+from zdynamo.core.replica.deferred_fetches import DeferredFetches
 from zdynamo.core.replica.incoming import IncomingRecords
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.session import Session
@@ -56,7 +58,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import Throttle
-from zdynamo.core.timers import Timers
+from zdynamo.core.timers import Timer, Timers
 from zdynamo.core.upgrades import finalize_upgrade, upgrade_notices
 from zdynamo.core.wishes import change_member
 from zdynamo.protocol import background, layouts, peer
@@ -118,10 +120,11 @@ class Node:
         self.turns = DurationRecorder()  # of its loop
         self.stopping = False  # set by the driver: take nothing new, finish what is in progress
         self.timers = Timers()
+        self.congestion = Congestion()
         self._now: Now | None = None
         self._started_ms = now.monotonic_ms
         self.placement: Placement | None = None  # None: this node has not joined a cluster yet
-        self._limits = limits
+        self.limits = limits
         self._buckets = Buckets(buckets, limits)
         self._clock = HybridClock(limits.clock_skew_ms)
         self._clock.look(now)
@@ -138,7 +141,7 @@ class Node:
 
     def _build(self, random: Randomness) -> None:
         """The parts, each with what it needs of those before it."""
-        store, limits, counters, clock = self.store, self._limits, self.counters, self._clock
+        store, limits, counters, clock = self.store, self.limits, self.counters, self._clock
         buckets, throttle, linked = self._buckets, self._throttle, self._handshakes.has_greeted
         peer_timeouts = self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
         dots = Dots(store, random.getrandbits(64))
@@ -149,20 +152,30 @@ class Node:
             handoff_timer=handoff_timer, reaping_timer=reaping_timer,
         )  # fmt: skip
         self._transfers = PartitionTransfers(
-            replica, self._session, throttle, buckets, counters, self.timers.add(), linked=linked
-        )
+            replica, self._session, throttle, buckets, counters, self.timers.add(), linked=linked,
+            delays=self.congestion.delays,
+        )  # fmt: skip
         heard_round = self._transfers.heard_round
         self._hint_eligibility = HintEligibility(
             replica.partitions, self.timers.add(), linked=linked, heard_round=heard_round
         )
-        self._incoming = IncomingRecords(replica, counters, heard_round=heard_round)
-        pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer)
+        deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._hear)
+        self._incoming = IncomingRecords(replica, counters, deferred, heard_round=heard_round)
+        pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
+        self.unanswered_bytes = pending.bytes_to  # By peer.
         self.asked_by = pending.asked_by  # for the driver, which may trace requests
         requests = self._requests = Requests(
             replica, pending, buckets=buckets, clock=clock, dots=dots, limits=limits,
             peer_timeouts=peer_timeouts, counters=counters, heard_round=heard_round,
         )  # fmt: skip
         self._listings = Listings(replica, pending, requests.admission, buckets, clock, counters)
+        self._build_maintenance(random, handoff_timer, reaping_timer)
+
+    def _build_maintenance(self, random: Randomness, handoff_timer: Timer, reaping_timer: Timer) -> None:
+        """Create the components for background work and inspection."""
+        replica, pending, requests, limits = self.replica, self._pending, self._requests, self.limits
+        buckets, throttle, counters, peer_timeouts = self._buckets, self._throttle, self.counters, self._peer_timeouts
+        linked, heard_round = self._handshakes.has_greeted, self._transfers.heard_round
         self._handoff = Handoff(replica, pending, throttle, peer_timeouts, counters, handoff_timer, linked=linked)
         self._leftovers = Leftovers(replica, pending, throttle, buckets, counters, self.timers.add(), linked=linked)
         self._reaper = Reaper(
@@ -176,7 +189,7 @@ class Node:
         )  # fmt: skip
         self._anti_entropy = AntiEntropy(
             replica, throttle, counters, self.timers.add(), interval_ms=limits.repair_interval_ms, linked=linked,
-            heard_round=heard_round, first_number=random.getrandbits(48),
+            heard_round=heard_round, first_number=random.getrandbits(48), delays=self.congestion.delays,
         )  # fmt: skip
 
     def _steps_by_event(self) -> dict[type[Event], Callable[..., list[Effect]]]:
@@ -231,6 +244,9 @@ class Node:
         if now is not self._now:
             self._now = now
             self._pending.now_ms = now.monotonic_ms
+            for budget in (self.congestion.clients, self.congestion.peers):
+                if budget.reserved:
+                    budget.begin_turn()
             if self._clock.look(now) and self.placement:
                 return self.clock_monitor.evaluate(self.placement, now) + self._steps[type(event)](event, now)
         return self._steps[type(event)](event, now)
@@ -392,7 +408,7 @@ class Node:
         if isinstance(request, FinalizeUpgrade):
             return finalize_upgrade(client, request, placement, self._handshakes)
         if isinstance(request, DescribeCluster):
-            return describe_cluster(client, request, placement, self._buckets, self._limits, self.counters)
+            return describe_cluster(client, request, placement, self._buckets, self.limits, self.counters)
         if isinstance(request, DescribeNode):
             return self._describe_node(client, request, placement, now)
         if isinstance(request, ChangeMember):
@@ -424,7 +440,7 @@ class Node:
         told += tuple(self._progress.notices(placement, now))
         told += compaction_notices(self.store)
         uptime_ms, hints = now.monotonic_ms - self._started_ms, self._handoff.describe(now)
-        statistics = statistics_of(placement, self.replica, self._buckets, self._limits, served, self.turns)
+        statistics = statistics_of(placement, self.replica, self._buckets, self.limits, served, self.turns)
         me, cluster, store = placement.view.me, placement.view.cluster, self.store
         described = NodeDescription(
             request.request, me.id, me.name, cluster, counters, told, store.engine, store.durability, uptime_ms, hints,

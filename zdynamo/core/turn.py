@@ -5,6 +5,7 @@ The server and the simulator both run it. They keep what is theirs: sockets, dis
 
 from msgspec import Struct, field
 
+from zdynamo.core.coordinator.admission import WRITE_WAIT_MS_MAX
 from zdynamo.core.events import (
     Effect,
     FromClients,
@@ -62,6 +63,8 @@ class Turn:
     def begin(self, arrived: Incoming, now: Now) -> None:
         """Step the node with all that has arrived, and with the time if that is due. Nothing is told to anybody yet."""
         step, effects = self._node.step, self._effects
+        if arrived.waited_ms >= WRITE_WAIT_MS_MAX:
+            self._node.congestion.paused_at_ms = now.monotonic_ms
         if arrived.view is not None:
             effects += step(ViewChanged(arrived.view), now)
         for letter in arrived.letters:

@@ -115,6 +115,7 @@ METRICS: dict[str, Metric] = {
     "requests.taken": Metric(*RECEIVED, {"from": "clients"}),
     "frames.dropped": Metric(*DROPPED, {"to": "peers"}),
     "answers.dropped": Metric(*DROPPED, {"to": "clients"}),
+    "intake.dropped": Metric(*DROPPED, {"to": "intake"}),
     "news.dropped": Metric(*DROPPED, {"to": "router_thread"}),
     "mail.dropped": Metric(*DROPPED, {"to": "process_thread"}),
     "frames.malformed": Metric(*IGNORED, {"what": "frame", "why": "malformed"}),

@@ -4,6 +4,7 @@ A client frame is an array of requests or answers; a peer frame is a `Frame`; a 
 A message with a tag or enum value of a later release is skipped, and the rest of its frame is decoded.
 """
 
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Annotated, Any, TypeVar
 
@@ -18,6 +19,7 @@ from zdynamo.protocol.peer import Frame, PeerMessage
 T = TypeVar("T")
 Octets = Any  # bytes, or a `zmq.Frame`, whose stubs do not say that it is read like bytes, without a copy
 
+FRAME_BYTES_MAX = 2**20  # Further messages go in the next frame. A single message may be larger.
 REQUESTS_MAX = 4096  # of a client frame: enough for any batch, few enough to answer pings meanwhile
 MESSAGES_MAX = 65_536  # A larger frame with unknown messages is malformed, because each message is decoded separately.
 UNKNOWN_ERRORS = ("Invalid value", "Invalid enum value")  # How msgspec reports an unknown tag or enum value.
@@ -54,6 +56,24 @@ _answer: msgspec.msgpack.Decoder[ClientAnswer] = msgspec.msgpack.Decoder(ClientA
 _peer_message: msgspec.msgpack.Decoder[PeerMessage] = msgspec.msgpack.Decoder(PeerMessage)
 
 encode = _encoder.encode
+
+
+def cut(
+    messages: list[T], encode_frame: Callable[[list[T]], bytes], encoded: bytes = b""
+) -> Iterator[tuple[list[T], bytes]]:
+    """Yield the messages in order, in as few frames as fit. `encoded` is the frame of all messages, if known."""
+    encoded = encoded or encode_frame(messages)
+    if len(encoded) <= FRAME_BYTES_MAX or len(messages) == 1:
+        yield messages, encoded
+        return
+    begin = total_bytes = 0
+    for index, message in enumerate(messages):
+        size = len(encode(message))
+        if index > begin and total_bytes + size > FRAME_BYTES_MAX:
+            yield messages[begin:index], encode_frame(messages[begin:index])
+            begin, total_bytes = index, 0
+        total_bytes += size
+    yield messages[begin:], encode_frame(messages[begin:])
 
 
 def decode_requests(frame: Octets, unknown: list[bytes] | None = None) -> list[ClientRequest]:

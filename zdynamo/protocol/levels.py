@@ -10,6 +10,8 @@ OLDEST_LEVEL = 1
 NEWEST_LEVEL = 2
 RELEASES = {1: "0.2", 2: "0.3"}  # The first release that supports each level.
 
+PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
+
 # The level that introduced each message, by class name. Messages that are not listed belong to level 1.
 MESSAGE_LEVELS: dict[str, int] = {
     "Compact": 2,

@@ -6,15 +6,15 @@ of one turn travel as one ZeroMQ message. The thread sleeps until the next messa
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import zmq
 
 from zdynamo.compat.answers import ADAPTED, AnswerAdapter
 from zdynamo.core.events import Mailed, PeerUnreachable
 from zdynamo.core.node import Node
+from zdynamo.core.peer_links import PeerLinks, aged
 from zdynamo.core.turn import Incoming, Outgoing, Turn
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
@@ -22,10 +22,13 @@ from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.local import View
 from zdynamo.protocol.peer import PeerMessage
+from zdynamo.protocol.pieces import ACCEPTS_PIECES, MARKER
 from zdynamo.server import router, sender
-from zdynamo.server.channels import LINGER_MS, NOW, Channels, Socket, frames_of, offer, send
+from zdynamo.server.channels import BATCH_BYTES_MAX, LINGER_MS, Channels, Socket, frames_of, offer, send
+from zdynamo.server.client_links import ClientLinks, charge_age
 from zdynamo.server.clock import now
 from zdynamo.server.gate import Gate
+from zdynamo.server.intake import Intake
 from zdynamo.server.log import Log
 from zdynamo.server.readiness import Readiness
 from zdynamo.system import monotonic
@@ -36,13 +39,10 @@ if TYPE_CHECKING:
 
 FRAMES_MAX = 512  # of one batch from peers, or from clients: they share a commit, and a ping need not wait long
 REQUESTS_MAX = 4096  # of clients, in one turn: another frame is not taken then
-FRAME_BYTES_MAX = 2**20  # of messages of a turn to one peer or client; beyond, they are cut; a single one may be larger
 DRAIN_MS = 800  # that requests in progress have when the node stops
 LOOK_MS = 100  # between two looks at the sockets at most: a process that was stopped meanwhile notices it
 LATE_MS = 20  # that a look may be late without meaning that
 STOP, END = b"stop", b"end"
-
-T = TypeVar("T")
 
 
 class Processor:
@@ -67,6 +67,8 @@ class Processor:
         self._gate = gate
         self._adapter = AnswerAdapter(short_topology=short_topology)
         self._inbox = channels.source("inbox")
+        self._peer_links, self._client_links = PeerLinks(node), ClientLinks(clients, node)
+        self._from_peers, self._from_clients = Intake(self._inbox), Intake(clients)
         self._views = channels.source("views")
         self._mail = channels.source("mail")
         self._evidence = channels.source("evidence")
@@ -119,7 +121,9 @@ class Processor:
     def _take_turn(self) -> None:
         before_ms = monotonic.now_ms()
         due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
-        wait_ms = max(0, min(LOOK_MS, due_ms - before_ms))
+        wait_ms = (
+            0 if self._from_peers.queues or self._from_clients.queues else max(0, min(LOOK_MS, due_ms - before_ms))
+        )
         ready = self._readiness.wait(wait_ms)
         woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # nothing was there: what is now has just come
@@ -132,13 +136,19 @@ class Processor:
             self._take_mail(arrived)
         if self._evidence in ready:
             self._take_evidence(arrived)
-        if self._inbox in ready:
+        if self._inbox in ready or self._from_peers.queues:
             self._take_frames(arrived, woken_ms)
-        if self._clients in ready:
+        if self._clients in ready or self._from_clients.queues:
             self._take_requests(arrived, woken_ms)
         moment = now()
         if moment.monotonic_ms - woken_ms > LATE_MS:  # The process may have been paused while it read the sockets.
             arrived.waited_ms += moment.monotonic_ms - woken_ms
+        for intake in (self._from_peers, self._from_clients):
+            has_backlog = intake.queues or intake.source in self._readiness.unread
+            if has_backlog and (dropped := intake.drain(woken_ms - arrived.waited_ms)):
+                self._node.counters["intake.dropped"] += dropped
+        if self._client_links.unsent:
+            self._client_links.count_sent()
         self._turn.begin(arrived, moment)
         self._carry_out(self._turn.end())
         if woken_ms >= self._flush_due_ms:
@@ -166,19 +176,31 @@ class Processor:
             full = parts[0] == sender.FULL
             if full:
                 self._node.counters["frames.dropped"] += int(parts[2])
+            else:
+                self._peer_links.reset(parts[1].decode())
             arrived.unreachable.append(PeerUnreachable(parts[1].decode(), full=full))
 
     def _take_frames(self, arrived: Incoming, now_ms: int) -> None:
-        for parts in self._readiness.take(self._inbox, FRAMES_MAX, frames_of):
+        intake = self._from_peers
+        queued = intake.take(FRAMES_MAX, now_ms - arrived.waited_ms) if intake.queues else None
+        for parts in queued or self._readiness.take(self._inbox, FRAMES_MAX, frames_of):
             unknown: list[bytes] = []
             try:
-                frame = codec.decode_frame(parts[-1], unknown)
+                encoded: codec.Octets = parts[-1]
+                if memoryview(encoded)[:1] == MARKER:
+                    frame = self._peer_links.receive(encoded, now_ms, unknown)
+                else:
+                    frame = codec.decode_frame(encoded, unknown)
             except Malformed:
                 self._node.counters["frames.malformed"] += 1
                 sender_id = parts[0].bytes.decode("utf-8", "backslashreplace")[:64]
                 fields: dict[str, object] = {"sender": sender_id, "bytes": len(parts[-1])}
                 self._log.seldom("warning", "frame.malformed", fields)
                 continue
+            if frame is None:
+                continue
+            if queued and intake.extra_wait_ms:
+                frame = aged(frame, intake.extra_wait_ms, has_waited=True)
             if unknown:
                 self._count_unknown("messages.unknown", frame.sender[:64], unknown)
             arrived.frames.append(frame)
@@ -187,34 +209,54 @@ class Processor:
         self._node.counters["frames.taken"] += len(arrived.frames)
 
     def _take_requests(self, arrived: Incoming, now_ms: int) -> None:
-        taken = 0
-        for parts in self._readiness.take(self._clients, FRAMES_MAX, frames_of):
-            client = parts[0].bytes
+        intake, taken, taken_bytes = self._from_clients, 0, 0
+        queued = intake.take(FRAMES_MAX, now_ms - arrived.waited_ms) if intake.queues else None
+        for parts in queued or self._readiness.take(self._clients, FRAMES_MAX, frames_of):
+            client, transit_ms, queued_ms = parts[0].bytes, 0, intake.extra_wait_ms if queued else 0
+            frame: codec.Octets = parts[-1]
             unknown: list[bytes] = []
+            if len(parts) > 2 and parts[1].bytes == ACCEPTS_PIECES:
+                self._client_links.announced_at_ms[client] = now_ms
             try:
-                requests = codec.decode_requests(parts[-1], unknown)
+                if memoryview(frame)[:1] == MARKER:
+                    frame, transit_ms = self._client_links.receive(client, frame, now_ms)
+                    if frame is None:
+                        continue
+                requests = codec.decode_requests(frame, unknown)
             except Malformed:
                 self._node.counters["requests.malformed"] += 1
-                fields: dict[str, object] = {"sender": client.hex(), "bytes": len(parts[-1])}
-                self._log.seldom("warning", "request.malformed", fields)
+                self._log.seldom("warning", "request.malformed", {"sender": client.hex(), "bytes": len(parts[-1])})
                 continue
             if unknown:
                 self._count_unknown("requests.unknown", client.hex(), unknown)
-                taken += len(unknown)
                 if refusals := codec.refuse_unknown(unknown):
                     self._answer({client: refusals})
+            taken, taken_bytes = taken + len(requests) + len(unknown), taken_bytes + len(frame)
             if DescribeCluster in map(type, requests):
-                self._adapter.on_frame(client, parts[-1])
+                self._adapter.on_frame(client, frame)
             if self._gate is not None:
                 requests = self._allowed(self._gate, client, requests)
+            if transit_ms or queued_ms:
+                requests = self._still_timely(client, requests, transit_ms, queued_ms)
             arrived.requests.append((client, requests))
             self._node.counters["requests.taken"] += len(requests)
-            taken += len(requests)
             self._node.request_statistics.taken(requests, self._woken_us - arrived.waited_ms * 1000)
             if self._tracer is not None:
                 self._tracer.asked(client, requests, now_ms)
-            if taken >= REQUESTS_MAX:
+            if taken >= REQUESTS_MAX or taken_bytes >= BATCH_BYTES_MAX:
                 return
+
+    def _still_timely(
+        self, client: bytes, requests: list[ClientRequest], transit_ms: int, queued_ms: int
+    ) -> list[ClientRequest]:
+        """Refuse the requests that became late in transit or in the intake queue, and return the others."""
+        age_ms = transit_ms + queued_ms
+        spans_pause = self._looked_at_ms - age_ms <= self._node.congestion.paused_at_ms
+        timely, refusals = charge_age(requests, age_ms, age_ms if spans_pause else queued_ms)
+        if refusals:
+            self._node.counters["requests.late"] += len(refusals)
+            self._answer({client: refusals})
+        return timely
 
     def _count_unknown(self, counter: str, sender_id: str, unknown: list[bytes]) -> None:
         self._node.counters[counter] += len(unknown)
@@ -244,9 +286,13 @@ class Processor:
         if outgoing.to_peers:
             parts = [sender.FRAMES]
             for peer, messages in outgoing.to_peers.items():
-                for _, frame in cut(messages, partial(self._frame, peer, traces)):
+                encode = partial(self._frame, peer, traces)
+                for frame in self._peer_links.send(peer, messages, encode, self._looked_at_ms):
                     parts += (peer.encode(), frame)
             send(self._outbox, parts)
+        if self._peer_links.is_active:
+            for peer, data, is_bulk in self._peer_links.flush(self._looked_at_ms):
+                send(self._outbox, [sender.PIECES if is_bulk else sender.FRAMES, peer.encode(), data])
         if outgoing.to_clients:
             self._answer(outgoing.to_clients)
 
@@ -255,11 +301,7 @@ class Processor:
         for client, answers in to_clients.items():
             self._node.request_statistics.answered(answers, sent_us)
             adapted = answers if ADAPTED.isdisjoint(map(type, answers)) else self._adapter.adapt(client, answers)
-            for some, frame in cut(adapted, codec.encode):
-                try:
-                    send(self._clients, [client, frame], NOW)
-                except zmq.ZMQError:  # it has gone, or does not read
-                    self._node.counters["answers.dropped"] += len(some)
+            self._client_links.send(client, adapted)
 
     def _frame(self, peer: NodeId, traces: dict[int, bytes], messages: list[PeerMessage]) -> bytes:
         frame = self._node.frame(peer, tuple(messages))
@@ -272,6 +314,8 @@ class Processor:
         self._flush_due_ms = now_ms + self._flush_interval_ms
         self._node.store.sync()
         self._log.catch_up()
+        self._peer_links.expire(now_ms)
+        self._client_links.expire(now_ms)
         if self._tracer is not None:
             self._tracer.look(now_ms)
 
@@ -287,22 +331,6 @@ class Processor:
                 sink.send(last_words)
         for socket in (self._clients, self._outbox, self._news):
             socket.close(LINGER_MS)
-
-
-def cut(messages: list[T], encode: Callable[[list[T]], bytes]) -> Iterator[tuple[list[T], bytes]]:
-    """All in one if they fit, else in their order as many together as do. Each frame beside the messages in it."""
-    encoded = encode(messages)
-    if len(encoded) <= FRAME_BYTES_MAX or len(messages) == 1:
-        yield messages, encoded
-        return
-    begin = together = 0
-    for place, message in enumerate(messages):
-        alone = len(codec.encode(message))
-        if place > begin and together + alone > FRAME_BYTES_MAX:
-            yield messages[begin:place], encode(messages[begin:place])
-            begin, together = place, 0
-        together += alone
-    yield messages[begin:], encode(messages[begin:])
 
 
 def _peers(view: View) -> list[sender.PeerAddress]:

@@ -19,7 +19,7 @@ class Readiness:
         """`talks`: one that the thread sends on, too, which swallows signals."""
         self._poll = select.poll()
         self._by_descriptor: dict[int, Socket | int] = {}
-        self._unread: set[Socket | int] = set()
+        self.unread: set[Socket | int] = set()
         self._talks = talks
         for socket in sockets:
             self.watch(socket)
@@ -29,18 +29,18 @@ class Readiness:
         self._by_descriptor[descriptor] = source
         self._poll.register(descriptor, select.POLLIN)
         if not isinstance(source, int):
-            self._unread.add(source)  # it may have been signalled before
+            self.unread.add(source)  # it may have been signalled before
 
     def forget(self, socket: Socket) -> None:
         """Before it is closed."""
         descriptor = int(socket.getsockopt(zmq.FD))
         self._poll.unregister(descriptor)
         del self._by_descriptor[descriptor]
-        self._unread.discard(socket)
+        self.unread.discard(socket)
 
     def wait(self, for_ms: int | None) -> set[Socket | int]:
         """Those that may have something, as soon as one does; None: however long that takes."""
-        ready, self._unread = self._unread, set()
+        ready, self.unread = self.unread, set()
         talks = self._talks
         if talks is not None and int(talks.getsockopt(zmq.EVENTS)) & zmq.POLLIN:
             ready.add(talks)
@@ -55,6 +55,6 @@ class Readiness:
         receive: Callable[[Socket], list[Part]] = bytes_of,  # type: ignore[assignment]
     ) -> Iterator[list[Part]]:
         """What is there already, as `waiting` has it."""
-        self._unread.add(source)
+        self.unread.add(source)
         if (yield from waiting(source, at_most, receive)):
-            self._unread.discard(source)
+            self.unread.discard(source)

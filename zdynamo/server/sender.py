@@ -1,4 +1,4 @@
-"""The send thread: one DEALER a peer, never waiting for any of them."""
+"""The send thread: a main DEALER for each peer and, once needed, a bulk DEALER. It never waits for a peer."""
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass
@@ -15,9 +15,10 @@ from zdynamo.server.channels import LINGER_MS, NOW, Channels, Socket, frames_of,
 from zdynamo.server.clock import now
 from zdynamo.server.readiness import Readiness
 from zdynamo.server.sockets import STRANGE_MS, border, connect
+from zdynamo.system.connections import HEARTBEATS, set_options
 from zdynamo.system.resolver import NameResolver
 
-PEERS, FRAMES, STRANGER = b"p", b"f", b"s"  # on the outbox
+PEERS, FRAMES, PIECES, STRANGER = b"p", b"f", b"b", b"s"  # on the outbox
 FULL, LOST = b"full", b"lost"  # as evidence: the queue to a peer has no room, its connection is gone
 TURNED_AWAY = b"away"  # as evidence: a peer has another key, or none
 STRANGERS_MAX = 8  # connections to strangers at a time; the oldest makes room
@@ -48,6 +49,12 @@ class Connection:
     dealer: Socket
     monitor: Socket
     is_up: bool = False
+    bulk: Socket | None = None  # Carries pieces, so that they do not delay the frames on `dealer`.
+
+    def close_bulk(self, linger_ms: int = 0) -> None:
+        if self.bulk is not None:
+            self.bulk.close(linger_ms)
+            self.bulk = None
 
 
 class Sender:
@@ -114,6 +121,8 @@ class Sender:
         if kind == FRAMES:
             for peer, frame in zip(parts[1::2], parts[2::2], strict=True):
                 self._send(peer.bytes, frame)
+        elif kind == PIECES:
+            self._send_piece(parts[1].bytes, parts[2])
         elif kind == PEERS:
             self._peers = {peer.id.encode(): peer for peer in _peers.decode(parts[1].bytes)}
             self._connect()
@@ -133,6 +142,22 @@ class Sender:
                 self._lost.add(peer)
             else:
                 self._full[peer] += 1
+
+    def _send_piece(self, peer: bytes, piece: zmq.Frame) -> None:
+        connection = self._connections.get(peer)
+        if connection is None:
+            self._send(peer, piece)  # Reports the peer as lost.
+            return
+        try:
+            if connection.bulk is None:
+                connection.bulk = border(self._context, zmq.DEALER)
+                set_options(connection.bulk, HEARTBEATS)  # Pings do not test this connection.
+                knock(connection.bulk, self._port_keys[self._choices[peer].place])
+                connect(connection.bulk, connection.endpoint)
+            connection.bulk.send(piece, NOW, copy=False)
+        except zmq.ZMQError:  # The process has no descriptor left, or the queue is full of abandoned pieces.
+            connection.close_bulk()
+            self._full[peer] += 1
 
     def _tell(self) -> None:
         while self._full:
@@ -183,6 +208,7 @@ class Sender:
         connection.dealer.disable_monitor()
         connection.monitor.close(0)
         connection.dealer.close(linger_ms)
+        connection.close_bulk(linger_ms)
 
     def _connection_event(self, monitor: Socket) -> None:
         peer = next((peer for peer, each in self._connections.items() if each.monitor is monitor), None)
@@ -196,6 +222,7 @@ class Sender:
                 choice.fits()
                 continue
             self._lost.add(peer)
+            connection.close_bulk()  # Its queued pieces must not be delivered after a reconnection.
             if is_for_the_key(event, self._port_keys[choice.place]):
                 self._turned_away(peer, connection.target, connection.endpoint)
                 return

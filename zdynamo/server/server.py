@@ -27,6 +27,7 @@ from zdynamo.security.curve import knock, serve
 from zdynamo.security.tokens import credentials_of, visitor_token
 from zdynamo.server import pump
 from zdynamo.server.channels import LINGER_MS, Channels, Context, Socket, offer, waiting
+from zdynamo.server.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
 from zdynamo.server.clock import now
 from zdynamo.server.connection_limit import ConnectionLimit, connection_limits
 from zdynamo.server.data_folder import DataFolder, Folder, MemoryFolder
@@ -154,10 +155,10 @@ class Server:
     def _open_sockets(self) -> tuple[Socket, Socket, Socket, list[Socket]]:
         """To clients, peers, and subscribers of gossip, bound; and to hear gossip. Raises: ConfigError."""
         limits, host = self._config.limits, self._config.node.bind
-        clients = self._border(zmq.ROUTER, limits.value_bytes_max + 2**21)
+        clients = self._border(zmq.ROUTER, limits.value_bytes_max + REQUEST_OVERHEAD_BYTES)
         peers = self._border(zmq.ROUTER, limits.record_bytes_max + limits.value_bytes_max + 2**21)
         peers.setsockopt(zmq.ROUTER_HANDOVER, 1)
-        clients.setsockopt(zmq.ROUTER_MANDATORY, 1)  # an answer that cannot be sent is counted
+        set_options(clients, CLIENT_SOCKET)
         pub = self._border(zmq.PUB, 2**20)
         own = self._keys[0]
         serve(clients, own.clients if own else None)

@@ -11,14 +11,18 @@ from zdynamo.system.addresses import joined
 from zdynamo.system.connections import RECONNECTING, set_options
 
 STRANGE_MS = 1_000  # between two tries of a key at a port that has another one
-BORDER_HWM = 1_000  # messages (of up to 1 MiB) queued for or from one connection; beyond, TCP pushes back
+BORDER_HWM = 1_000  # Messages queued for sending on one connection. Further messages are dropped.
 
 
 def border(context: Context, kind: int, *, message_bytes_max: int = -1) -> Socket:
-    """A socket to the outside."""
+    """Create a socket for connections to other processes.
+
+    The receive queue is unlimited, because libzmq 4.3.5 aborts the process if it handles a heartbeat on a connection
+    that was reset while its queue was full. `server/intake.py` limits received messages instead.
+    """
     made = context.socket(kind)
     made.linger = 0
-    made.hwm = BORDER_HWM
+    made.sndhwm, made.rcvhwm = BORDER_HWM, 0
     set_options(made, {zmq.MAXMSGSIZE: message_bytes_max, **RECONNECTING})
     return made
 

@@ -6,6 +6,7 @@ from typing import Any, Literal
 
 from zdynamo.protocol.client import ChangeMember
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.clock_faults import all_clocks, one_clock, set_clock
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
@@ -205,6 +206,21 @@ def _slow_link(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(what, faults.span(1_000, 8_000), network.slow.clear)
 
 
+def _limit_bandwidth(faults: FaultSchedule) -> ActiveFault:
+    """Limit the links of one node. Its pieces are scaled down, so that the workload's small records are split."""
+    faults.claim("slow links")
+    simulation, name = faults.simulation, faults.victim()
+    bytes_per_ms, links = faults.random.choice((5, 20, 100)), simulation.nodes[name].links
+    simulation.network.bytes_per_ms |= dict.fromkeys(between([name], sorted(simulation.disks)), bytes_per_ms)
+    links.piece_bytes = 128
+
+    def end() -> None:
+        simulation.network.bytes_per_ms.clear()
+        links.piece_bytes = PIECE_BYTES
+
+    return ActiveFault(f"{name}, {bytes_per_ms} kB/s", faults.span(1_000, 8_000), end)
+
+
 def _one_way(faults: FaultSchedule) -> ActiveFault:
     one, other = faults.random.sample(sorted(faults.simulation.disks), 2)
     return _bad_links(faults, f"{one} to {other}", {(one, other)})
@@ -372,6 +388,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
         _disturb, setting="delay_ms", values=((1, 30), (1, 100), (1, 400)), what="up to {0[1]} ms, out of order"
     ),
     "slow-link": _slow_link,
+    "bandwidth": _limit_bandwidth,
     "one-way": _one_way,
     "isolate": _isolate,
     "halves": _halves,

@@ -3,6 +3,9 @@
 A connection is TCP: one that stands still keeps what is sent, and delivers it late, or loses it if the silence was so
 long that the other end has closed it; one that is cut loses it at once. Each message has a delay of its own, so that
 messages overtake each other.
+
+On a link with limited bandwidth, each connection transmits its messages one after the other. Pieces use a separate
+connection, which delivers in order unless the link is stalled.
 """
 
 from collections.abc import Callable, Iterable
@@ -35,6 +38,8 @@ class Network:
         self.duplication = 0.0
         self.cut: set[OneWayLink] = set()
         self.slow: dict[OneWayLink, Span] = {}  # links with a delay of their own
+        self.bytes_per_ms: dict[OneWayLink, int] = {}  # Bandwidth of each connection on these links.
+        self._busy_until_ms: dict[tuple[OneWayLink, bool], float] = {}  # By link, for the bulk and main connections.
         self._held: dict[OneWayLink, list[tuple[int, Callable[..., None], tuple[Any, ...]]]] = {}  # when sent
 
     def carry(self, sender: str, target: str, deliver: Callable[..., None], *arguments: Any) -> bool:
@@ -52,6 +57,27 @@ class Network:
         if self.duplication and self._random.random() < self.duplication:
             self._agenda.at(self._arrival_ms(link), deliver, *arguments)
         return True
+
+    def transmit(self, link: OneWayLink, size: int, deliver: Callable[[], None], *, is_bulk: bool) -> None:
+        """Deliver a message after its transmission time. It is lost if that alone exceeds the heartbeat timeout."""
+        duration_ms = size / self.bytes_per_ms[link] if link in self.bytes_per_ms else 0
+        start_ms = max(self._agenda.time_ms, self._busy_until_ms.get((link, is_bulk), 0))
+        end_ms = self._busy_until_ms[link, is_bulk] = start_ms + min(duration_ms, KEPT_MS)
+        if duration_ms >= KEPT_MS:
+            return
+        if is_bulk:
+            self._agenda.at(int(end_ms) + USUAL_MS[0], self._deliver_piece, link, deliver)
+        else:
+            self._agenda.at(int(end_ms), self._carry_transmitted, link, deliver)
+
+    def _carry_transmitted(self, link: OneWayLink, deliver: Callable[[], None]) -> None:
+        self.carry(*link, deliver)
+
+    def _deliver_piece(self, link: OneWayLink, deliver: Callable[[], None]) -> None:
+        if link in self._held:
+            self.carry(*link, deliver)
+        elif link not in self.cut and not (self.loss and self._random.random() < self.loss):
+            deliver()
 
     def isolate(self, name: str, others: Iterable[str]) -> None:
         """Cut all links between one machine and others."""
@@ -74,6 +100,7 @@ class Network:
         """Make all links as fast and as safe as by default."""
         self.cut.clear()
         self.slow.clear()
+        self.bytes_per_ms.clear()
         self.resume(list(self._held))
         self.loss = self.duplication = 0.0
         self.delay_ms = USUAL_MS

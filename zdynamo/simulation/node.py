@@ -24,6 +24,7 @@ from zdynamo.core.membership.events import (
 )
 from zdynamo.core.membership.membership import Membership
 from zdynamo.core.node import Node
+from zdynamo.core.peer_links import PeerLinks
 from zdynamo.core.settings import MembershipTiming, NodeLimits
 from zdynamo.core.timers import NEVER
 from zdynamo.core.turn import Incoming, Outgoing, Turn
@@ -34,6 +35,7 @@ from zdynamo.protocol.cluster import Bucket, NodeId
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.local import View
 from zdynamo.protocol.peer import PeerMessage
+from zdynamo.protocol.pieces import MARKER
 from zdynamo.simulation.disk import Disk
 from zdynamo.system.backlog import Backlog
 
@@ -58,6 +60,7 @@ class World(Protocol):
     def at(self, at_ms: int, action: Callable[..., None], *arguments: object) -> None: ...
     def buckets_of(self, name: str) -> tuple[Bucket, ...]: ...
     def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None: ...
+    def transmit(self, sender: str, target: str, data: bytes, *, is_bulk: bool) -> None: ...
     def publish(self, sender: str, message: Gossip) -> None: ...
     def ask(self, sender: str, address: str, cluster: str) -> None: ...
     def answered(self, node: str, client: bytes, frame: bytes) -> None: ...
@@ -101,6 +104,7 @@ class SimulatedNode:
         now = world.now(name)
         self.node = _open_node(world, name, disk, random)
         self._turn = Turn(self.node)
+        self.links = PeerLinks(self.node)
         self.membership = Membership(saved=disk.kept, profile=profile, timing=world.timing, random=random, now=now)
         self._new_view: View | None = None
         self._mail: deque[Mailed] = deque()
@@ -214,9 +218,17 @@ class SimulatedNode:
             self._mail.clear()
         if self._lost:
             arrived.unreachable.extend(PeerUnreachable(peer, full=full) for peer, full in self._lost.items())
+            for peer, full in self._lost.items():
+                if not full:
+                    self.links.reset(peer)
             self._lost.clear()
         if self._frames:
-            arrived.frames.extend(map(codec.decode_frame, self._frames))
+            for data in self._frames:
+                frame = (
+                    self.links.receive(data, self._world.time_ms) if data[:1] == MARKER else codec.decode_frame(data)
+                )
+                if frame is not None:
+                    arrived.frames.append(frame)
             self._frames.clear()
         while self._requests:
             client, encoded = self._requests.popleft()
@@ -245,7 +257,7 @@ class SimulatedNode:
         except StoreFailed as error:
             self._fail(str(error))
             return
-        if outgoing.effects:
+        if outgoing.effects or self.links.is_active:
             self._carry_out(outgoing)
         now_ms = self._world.time_ms
         if now_ms >= self._sync_due_ms:
@@ -285,12 +297,21 @@ class SimulatedNode:
         for peer, messages in outgoing.to_peers.items():
             target = self.members.get(peer)
             if target is not None:
-                world.send(name, target, codec.encode(self.node.frame(peer, tuple(messages))), messages)
+                first, *others = self.links.send(peer, messages, partial(self._encode, peer), world.time_ms) or [b""]
+                world.send(name, target, first, messages)
+                for frame in others:
+                    world.send(name, target, frame)
+        for peer, data, is_bulk in self.links.flush(world.time_ms) if self.links.is_active else ():
+            if peer in self.members:
+                world.transmit(name, self.members[peer], data, is_bulk=is_bulk)
         if self.pause_before == "reply" and self._is_writing:
             self._interrupt(partial(self._carry_out, Outgoing([], to_clients=outgoing.to_clients)))
             return
         for client, answers in outgoing.to_clients.items():
             world.answered(name, client, codec.encode(answers))
+
+    def _encode(self, peer: NodeId, messages: list[PeerMessage]) -> bytes:
+        return codec.encode(self.node.frame(peer, tuple(messages)))
 
     def _router_takes(self, event: MembershipEvent) -> None:
         if not self.alive:

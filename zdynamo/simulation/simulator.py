@@ -58,6 +58,7 @@ class Simulation:
         self.ended: list[tuple[int, str, str]] = []  # when which node has ended by itself, and why
         self.messages: Counter[type[PeerMessage]] = Counter()  # between peers
         self.handed_on: Counter[bytes] = Counter()  # how often one node has handed a client's request to another
+        self.bulk_bytes = 0  # Sent in pieces.
         self.spare_answers = 0  # to requests that had been answered before
         self._agenda = Agenda()
         self.network = Network(self._agenda, self.random)
@@ -172,8 +173,8 @@ class Simulation:
         self.at(self.network.delayed_ms(), self._hand, node, SimulatedNode.take_request, client, frame)
 
     def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
-        """Put a frame between peers on its way. `messages`: those in it that are counted."""
-        if self.on_traffic:
+        """Count `messages` and send a frame to a peer. The frame is empty if all messages are sent in pieces."""
+        if self.on_traffic and frame:
             self.on_traffic(sender, "peer", frame)
         for message in messages:
             if level_of(message) > self.bootstrap_level.active:
@@ -181,10 +182,20 @@ class Simulation:
             self.messages[type(message)] += 1
             if isinstance(message, Forward):
                 self.handed_on[message.message.request] += 1
+        if not frame:
+            return
         silent = target in self.without_power or (sender, target) in self.network.cut
         refused = target not in self.nodes and not silent  # nobody listens there
-        if refused or not self.network.carry(sender, target, self._hand, target, SimulatedNode.take_frame, frame):
+        if not refused and (sender, target) in self.network.bytes_per_ms:
+            self.transmit(sender, target, frame, is_bulk=False)
+        elif refused or not self.network.carry(sender, target, self._hand, target, SimulatedNode.take_frame, frame):
             self._hand(sender, partial(SimulatedNode.lose_peer, full=True), target)
+
+    def transmit(self, sender: str, target: str, data: bytes, *, is_bulk: bool) -> None:
+        """Send a piece, acknowledgement or frame within the link's bandwidth."""
+        self.bulk_bytes += len(data) * is_bulk
+        deliver = partial(self._hand, target, SimulatedNode.take_frame, data)
+        self.network.transmit((sender, target), len(data), deliver, is_bulk=is_bulk)
 
     def publish(self, sender: str, message: Gossip) -> None:
         frame = codec.encode(message)

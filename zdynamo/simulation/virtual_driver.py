@@ -53,6 +53,7 @@ class VirtualDriver(Driver):
             )
         )
         self.simulation = simulation
+        self.may_send_pieces = False  # Ignored: simulated client connections have unlimited bandwidth.
         self._beside = beside
         self._up: dict[str, SimulatedNode | None] = {}  # by name: the process connected to, None: not connected
         self._nobody_since_ms: dict[str, int] = {}  # at the other end of connections, and of attempts to connect

@@ -15,7 +15,7 @@ RECONNECTING = {
 HEARTBEATS = {zmq.HEARTBEAT_IVL: 1_000, zmq.HEARTBEAT_TIMEOUT: HEARTBEAT_TIMEOUT_MS}
 
 
-SOCKETS_MAX = 4_000  # of one context: three for each member of the largest cluster; ZeroMQ's own limit is 1,023
+SOCKETS_MAX = 5_000  # Per context: four for each member of the largest cluster. ZeroMQ's default is 1,023.
 
 
 def new_context() -> "zmq.Context[Any]":

@@ -46,6 +46,7 @@ class Exchange:
         self.step: Step = "leaves"
         self.asked = 0  # the number of the question that is on its way
         self.due_ms = 0  # when `act` has something to do
+        self._extended_ms = 0  # The transfer delay that the current step has already waited for.
         self.failed = ""  # why, as what one of the two owners is or did
         self.failed_here = False  # it is this node
         self.differs = False  # both times
@@ -57,6 +58,11 @@ class Exchange:
         self._after = b""  # this node's keys have been looked through up to here
         self._looked_through = False  # all keys of both
         self._to_swap: deque[bytes] = deque()  # keys that differ, at most twice as many as a page has
+
+    def extend(self, delay_ms: int, now: Now) -> None:
+        """Prolong a wait while the transfer delay grows: the response, or the differing write, may be in transit."""
+        if self.step not in ("look", "end") and delay_ms > self._extended_ms:
+            self.due_ms, self._extended_ms = now.monotonic_ms + delay_ms, delay_ms
 
     def act(self, placement: Placement, now: Now) -> PeerMessage | None:
         """Its time has come: go on, or stop waiting."""
@@ -193,7 +199,7 @@ class Exchange:
         return None
 
     def _wait(self, step: Step, now: Now) -> None:
-        self.step, self.due_ms = step, now.monotonic_ms + ANSWER_MS
+        self.step, self.due_ms, self._extended_ms = step, now.monotonic_ms + ANSWER_MS, 0
         self.asked = next(self._numbers)
 
     def _end(self) -> PeerMessage | None:

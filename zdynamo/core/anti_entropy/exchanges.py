@@ -6,6 +6,7 @@ from zdynamo.core.anti_entropy.exchange import Exchange
 from zdynamo.core.anti_entropy.hashes import both_own
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Place, RepairSessions
+from zdynamo.core.congestion import TransferDelays
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -21,12 +22,19 @@ class Exchanges:
     """Those in progress, one of a partition with each other owner."""
 
     def __init__(
-        self, records: RecordExchange, sessions: RepairSessions, counters: dict[str, int], *, numbers: Iterator[int]
+        self,
+        records: RecordExchange,
+        sessions: RepairSessions,
+        counters: dict[str, int],
+        delays: TransferDelays,
+        *,
+        numbers: Iterator[int],
     ) -> None:
         """`numbers`: for the questions."""
         self._records = records
         self._sessions = sessions
         self._counters = counters
+        self._delays = delays
         self._numbers = numbers
         self._in_progress: dict[Place, Exchange] = {}  # whoever has looked through keys comes last
         self._known: dict[Place, int] = {}  # where a difference is known, and since when
@@ -60,7 +68,12 @@ class Exchanges:
         return [Send(peer, exchange.ask_leaves(placement, now))]
 
     def act(self, placement: Placement, now: Now) -> list[Effect]:
-        """Go on where it is time; of those that look through this node's keys only one, or a step would take long."""
+        """Advance the exchanges that are due. Only one scans local keys, to keep the step short."""
+        for exchange in self._in_progress.values():
+            if exchange.due_ms <= now.monotonic_ms:
+                exchange.extend(
+                    self._delays.round_trip_ms(placement.writers[exchange.partition], now.monotonic_ms), now
+                )
         due = [exchange for exchange in self._in_progress.values() if exchange.due_ms <= now.monotonic_ms]
         looking = [exchange for exchange in due if exchange.step == "look"][:1]
         for exchange in looking:

@@ -18,6 +18,7 @@ from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, digest_of, root_
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Place, RepairSessions
 from zdynamo.core.anti_entropy.responder import Responder
+from zdynamo.core.congestion import TransferDelays
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.hash_tree import BUILDING, UNKNOWN
 from zdynamo.core.replica.incoming import HeardRound
@@ -59,6 +60,7 @@ class AntiEntropy:
         linked: Callable[[NodeId], bool],
         heard_round: HeardRound,
         first_number: int,
+        delays: TransferDelays,
     ) -> None:
         """`interval_ms`: between two looks at an owner; 0: only for who asks for a repair.
 
@@ -77,7 +79,7 @@ class AntiEntropy:
         records = RecordExchange(replica, throttle, counters)
         self.responder = Responder(replica.partitions, records, heard_round=heard_round)
         self._sessions = RepairSessions(first_number)
-        self._exchanges = Exchanges(records, self._sessions, counters, numbers=self._numbers)
+        self._exchanges = Exchanges(records, self._sessions, counters, delays, numbers=self._numbers)
         self._layout = 0  # by which the pairs were found
         self._owned = 0  # partitions
         self._pairs: dict[NodeId, Pair] = {}  # whoever was served comes last

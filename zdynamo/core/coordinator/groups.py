@@ -86,6 +86,10 @@ class Groups(ABC, Generic[Member]):
     def _answers(self, members: Iterable[Member]) -> list[Effect]:
         """What their clients are told, now that enough replicas agree."""
 
+    def _prepare(self, group: Group[Member], effects: list[Effect]) -> list[Member]:
+        """Return the members to send. An override may remove members, and appends their responses to `effects`."""
+        return list(filter(None, group.members))
+
     def send(self, placement: Placement, now: Now) -> list[Effect]:
         """Begin what was gathered."""
         if not self._gathered:
@@ -94,11 +98,11 @@ class Groups(ABC, Generic[Member]):
         gathered, self._gathered = self._gathered, []
         self._open.clear()
         for group in gathered:
-            members = group.together
-            self._pending.expect(-len(members), -group.size)
+            self._pending.expect(-len(group.members), -group.size)
+            members = self._prepare(group, effects)
             if len(members) == 1:
                 effects += self._begin_alone(members[0], placement, now)
-            else:
+            elif members:
                 effects += self._begin(group, placement, now)
         return effects
 

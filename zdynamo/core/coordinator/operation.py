@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from zdynamo.core.events import Effect, Now, Reply, Send
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.timers import NEVER
 from zdynamo.protocol.client import Explained, KeysListed, OutcomeUnknown
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, Forwarded
@@ -55,6 +56,8 @@ class Operation:
     key = b""  # storage key of the record that it is about; b"": of none, or of many
     due_ms: int  # when to look at it again, monotonic
     size = 0  # bytes sent to each replica asked
+    extended_ms = 0  # Time added to its timeouts because of transfer delays.
+    deadline_at_ms = NEVER  # The deadline of the client's request, if there is one.
     is_outdated = False  # a replica wants it to be sent under a newer layout
     answered = False  # nobody waits for an answer any more
     needed = 0

@@ -7,6 +7,7 @@ peer has not answered is known, and bounded.
 from collections import defaultdict
 from typing import Any, TypeVar
 
+from zdynamo.core.congestion import LARGE_BYTES, Congestion
 from zdynamo.core.coordinator.operation import DataOperation, Handler, Operation, Origin
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.ring.placement import Placement
@@ -18,13 +19,15 @@ from zdynamo.protocol.cluster import NodeId
 
 Kind = TypeVar("Kind", bound=Operation)
 
+TRANSFERS_PER_REQUEST = 4  # A forwarded write is transferred again to each replica before its response arrives.
 SCAN_MS = 20  # deadlines are looked at no more often than this
 
 
 class Pending:
     """The operations in progress, by number."""
 
-    def __init__(self, first_number: int, throttle: Throttle, timer: Timer) -> None:
+    def __init__(self, first_number: int, throttle: Throttle, timer: Timer, congestion: Congestion) -> None:
+        self.congestion = congestion
         self._number = first_number
         self._throttle = throttle
         self._timer = timer
@@ -157,11 +160,13 @@ class Pending:
         return [operation for operation in self._operations.values() if peer in operation.waiting]
 
     def expire(self, placement: Placement, now: Now) -> list[Effect]:
-        """Go on with the operations whose time has come, or end them."""
+        """Run the timeout handler of each operation that is due."""
         now_ms = self._scanned_ms = self.now_ms
         due: list[Operation] = []
         next_ms = NEVER
         for operation in self._operations.values():
+            if operation.due_ms <= now_ms and operation.size:
+                self._extend(operation)
             if operation.due_ms <= now_ms:
                 due.append(operation)
             elif operation.due_ms < next_ms:
@@ -171,6 +176,18 @@ class Pending:
         for operation in due:
             effects += operation.handler.expired(operation, placement, now)
         return effects
+
+    def _extend(self, operation: Operation) -> None:
+        """Extend the timeout of an operation whose record may still be in transit, never past a client's deadline."""
+        if not operation.answered and (operation.size <= LARGE_BYTES or operation.deadline_at_ms == NEVER):
+            return
+        delay_ms = self.congestion.delays.round_trip_ms(operation.waiting, self.now_ms)
+        latest_ms = NEVER
+        if not operation.answered:
+            delay_ms, latest_ms = TRANSFERS_PER_REQUEST * delay_ms, operation.deadline_at_ms
+        if delay_ms > operation.extended_ms:
+            operation.due_ms = min(latest_ms, self.now_ms + delay_ms)
+            operation.extended_ms = delay_ms
 
     def statistics(self) -> dict[str, int]:
         """How much there is of it now."""

@@ -5,6 +5,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.coordinator.groups import Group, Groups
 from zdynamo.core.coordinator.operation import Origin, Quorum, answer
 from zdynamo.core.coordinator.pending import Pending
@@ -57,18 +58,31 @@ class ReadGroups(Groups[GroupedGet]):
         self._join(group, get, len(get.key) + QUESTION_BYTES)
         return True
 
+    def _prepare(self, group: Group[GroupedGet], effects: list[Effect]) -> list[GroupedGet]:
+        """Read the local records, which include this turn's puts, and shed the gets that exceed a budget."""
+        admitted, exhausted = [], self._pending.congestion.clients.exhausted
+        for get in filter(None, group.members):
+            if get.origin not in exhausted:
+                held = self._replica.answer_read(0, get.key)
+                if len(held.record) <= SMALL_BYTES or self._reads.reserve(get.origin, len(held.record)):
+                    get.held = held
+                    admitted.append(get)
+                    continue
+            effects += self._reads.shed(get.origin, get.request)
+        group.members = [*admitted]
+        return admitted
+
     def _question(self, group: Group[GroupedGet], deadline_ms: int, placement: Placement) -> FetchReplicas:
-        """With what is held now: puts that have come after a get have gone out before."""
         keys = []
         for get in group.together:
-            get.held = held = self._replica.answer_read(0, get.key)
+            held = get.held
             keys.append(GroupedKey(held.round, get.key, digest_of(held.record)))
             group.held += len(held.record)
         self._pending.expect(0, group.held)
         return FetchReplicas(group.number, deadline_ms, placement.layout, tuple(keys))
 
     def _begin_alone(self, get: GroupedGet, placement: Placement, now: Now) -> list[Effect]:
-        return self._reads.begin(_read(get), get.quorum, self._replica.answer_read(0, get.key), placement, now)
+        return self._reads.begin(_read(get), get.quorum, get.held, placement, now)
 
     def _alone(self, get: GroupedGet, group: Group[GroupedGet], placement: Placement) -> Read:
         read, held = _read(get), get.held

@@ -15,6 +15,7 @@ from operator import attrgetter
 
 from msgspec import Struct
 
+from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS
 from zdynamo.core.coordinator.evidence import timed_out
 from zdynamo.core.coordinator.operation import (
     DataOperation,
@@ -37,7 +38,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.client import Absent, Found, QuorumNotMet, SiblingValue
+from zdynamo.protocol.client import Absent, Found, Overloaded, QuorumNotMet, SiblingValue
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched
 
@@ -128,6 +129,7 @@ class Reads:
         self._counters = counters
         self._timeout_ms = limits.replica_timeout_ms
         self._linger_ms = LINGER * self._timeout_ms
+        self._in_flight_bytes_max = limits.in_flight_bytes_max
         self._linger_bytes_max = limits.in_flight_bytes_max // 2
         self._lingering = 0  # reads that were answered
         self._healing = 0
@@ -159,6 +161,16 @@ class Reads:
             self._counters["reads.sloppy"] += 1
             others = (*others, *fallbacks)
         return self._ask(operation, others, local, placement, now)
+
+    def reserve(self, origin: Origin, size: int) -> bool:
+        """Reserve the bytes of a get's response, or return False if they exceed a budget."""
+        pending = self._pending
+        return pending.congestion.clients.reserve(origin, size, self._in_flight_bytes_max - pending.bytes_in_flight)
+
+    def shed(self, origin: Origin, request: bytes) -> list[Effect]:
+        """Ask the client to retry a get that exceeds a budget."""
+        self._counters["requests.overloaded"] += 1
+        return [answer(origin, Overloaded(request, RETRY_READ_MS))]
 
     def heal(self, key: bytes, local: ReplicaFetched | None, placement: Placement, now: Now) -> list[Effect]:
         """Read from all that take writes and are up, for no other reason than to repair them."""
@@ -201,6 +213,9 @@ class Reads:
         waiting = operation.waiting
         if replica not in waiting:
             return []
+        if len(message.record) > LARGE_BYTES and self._is_over_budget(operation):
+            self.drop(operation)
+            return self.shed(operation.origin, operation.request)
         if message.same:
             if not operation.own:
                 return self.missed(replica, operation, placement, now)
@@ -285,6 +300,11 @@ class Reads:
             self.over(operation)
         self._pending.bytes_in_flight -= operation.held
         self._pending.drop(operation)
+
+    def _is_over_budget(self, operation: Read) -> bool:
+        """Return True for a get that would buffer its first large record while the node is at its byte limit."""
+        is_get = operation.then is None and not operation.answered
+        return is_get and operation.held <= LARGE_BYTES and self._pending.bytes_in_flight >= self._in_flight_bytes_max
 
     def _ask_another(self, operation: Read, placement: Placement, now: Now) -> list[Effect]:
         """A fallback, in the place of an owner that does not answer."""

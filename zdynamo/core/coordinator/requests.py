@@ -5,6 +5,7 @@ reached; a get is coordinated where it arrives. A conditional put is coordinated
 competing puts are checked against one copy.
 """
 
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.client_writes import ClientWrites
 from zdynamo.core.coordinator.forwards import HOPS_MAX, Arrivals, Forwarding, Forwards
@@ -187,6 +188,8 @@ class Requests:
         self._peer_timeouts.requests += 1
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
         if isinstance(message, Get):
+            if origin in self._pending.congestion.clients.exhausted:
+                return self._reads.shed(origin, message.request)
             self._counters["gets"] += 1
             rules = self._buckets.of(message.bucket)
             quorum, lww = quorum_of(message.r or rules.r, message.pr or rules.pr), rules.conflict == LWW
@@ -198,6 +201,8 @@ class Requests:
             read.lww = lww
             before = self._write_groups.send(placement, now) if quorum.needed > 1 else []  # for others are asked now
             local = self._replica.own_answer(key, placement)
+            if local and len(local.record) > SMALL_BYTES and not self._reads.reserve(origin, len(local.record)):
+                return before + self._reads.shed(origin, message.request)
             return before + self._reads.begin(read, quorum, local, placement, now)
         owners = placement.readers[key[0] << 8 | key[1]]
         if placement.me not in owners:

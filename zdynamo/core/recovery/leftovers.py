@@ -233,10 +233,11 @@ class Leftovers:
 
     def _return(self, page: Page, owner: NodeId, key: bytes, placement: Placement, now: Now) -> Effect:
         operation = Return(page, owner, key, now.monotonic_ms + ANSWER_MS)
+        record = self._replica.fetch(key)
+        operation.size = len(record)
         self._pending.add(operation, self)
         self._pending.mark_answered(operation)
         self._returning += 1
-        record = self._replica.fetch(key)
         self._throttle.spend(RECORD_BYTES + len(record))
         self._counters["leftovers.returned"] += 1
         return Send(owner, ReplayHint(operation.number, ANSWER_MS, page.partition.round, key, record))

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from zdynamo.core.congestion import TransferDelays
 from zdynamo.core.events import Effect, Noted, Now, Send
 from zdynamo.core.records.buckets import Buckets
 from zdynamo.core.recovery.page_merging import PageMerger
@@ -64,6 +65,7 @@ class PartitionTransfers:
         timer: Timer,
         *,
         linked: Callable[[NodeId], bool],
+        delays: TransferDelays,
     ) -> None:
         """`linked`: whether the present process of a peer has said Hello; before, it would not hear a question."""
         self._replica = replica
@@ -75,6 +77,7 @@ class PartitionTransfers:
         self._timer = timer
         timer.ring = self._go_on
         self._linked = linked
+        self._delays = delays
         self._owned = 0  # partitions
         self._queue: deque[Partition] = deque()  # that recover; the first is being worked at
         self.taking_over = 0  # of those: partitions that are new here, while others answer their reads
@@ -199,8 +202,8 @@ class PartitionTransfers:
         """Settle what may be settled, until there is something to wait for."""
         now_ms = now.monotonic_ms
         if self._request is not None:
-            if now_ms < self._request.due_ms:
-                self._timer.set(self._request.due_ms)
+            if now_ms < (due_ms := self._request.due_ms + self._delays.round_trip_ms([self._request.peer], now_ms)):
+                self._timer.set(due_ms)
                 return []
             self._pause(self._request.peer, now)
             self._request = None

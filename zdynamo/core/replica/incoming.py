@@ -2,7 +2,9 @@
 
 from collections.abc import Callable
 
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.events import Effect, Noted, Now, Send
+from zdynamo.core.replica.deferred_fetches import DeferredFetches
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import is_storage_key, looks_like_storage_key
@@ -27,9 +29,12 @@ HeardRound = Callable[[NodeId, int, int, Placement], list[Effect]]  # a peer has
 class IncomingRecords:
     """This node's part in the writes, reads, repairs and hand-overs of others."""
 
-    def __init__(self, replica: Replica, counters: dict[str, int], *, heard_round: HeardRound) -> None:
+    def __init__(
+        self, replica: Replica, counters: dict[str, int], deferred: DeferredFetches, *, heard_round: HeardRound
+    ) -> None:
         self._replica = replica
         self._counters = counters
+        self._deferred = deferred
         self._heard_round = heard_round
 
     def store(self, sender: NodeId, message: StoreReplica | ReplayHint, placement: Placement, now: Now) -> list[Effect]:
@@ -64,18 +69,21 @@ class IncomingRecords:
         return effects
 
     def compare_all(self, sender: NodeId, message: FetchReplicas, placement: Placement, now: Now) -> list[Effect]:
-        """Whether this node is as sure of the same records. Others are answered apart, as by `fetch`."""
+        """Confirm the records that match the coordinator's, and respond to the others individually, as `fetch` does."""
         apart: list[int] = []
         answers: list[Effect] = []
         for place, one in enumerate(message.group):
             held = self._fetched(message.request + 1 + place, one.key, one.known, placement)
             if not _agrees(held, one):
                 apart.append(place)
-                answers.append(Send(sender, held))
+                answers += self._send_or_defer(sender, message.alone(place), held, now)
         return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *answers]
 
     def fetch(self, sender: NodeId, message: FetchReplica, placement: Placement, now: Now) -> list[Effect]:
-        return [Send(sender, self._fetched(message.request, message.key, message.known, placement))]
+        held = self._fetched(message.request, message.key, message.known, placement)
+        if type(held) is ReplicaFetched and held.record:
+            return self._send_or_defer(sender, message, held, now)
+        return [Send(sender, held)]
 
     def replay(self, sender: NodeId, message: ReplayHint, placement: Placement, now: Now) -> list[Effect]:
         """Who brings it forgets it then: so it has to be on disk, also what was here already."""
@@ -102,6 +110,15 @@ class IncomingRecords:
             for target in targets:
                 hints.add(target, key, len(message.record))
         return noted + effects
+
+    def _send_or_defer(
+        self, peer: NodeId, request: FetchReplica, response: ReplicaFetched | ReplicaRefused, now: Now
+    ) -> list[Effect]:
+        size = len(response.record) if type(response) is ReplicaFetched else 0
+        if size <= SMALL_BYTES or self._deferred.budget.reserve(peer, size):
+            return [Send(peer, response)]
+        self._deferred.add(peer, request, now)
+        return []
 
     def _fetched(self, request: int, key: bytes, known: int, placement: Placement) -> ReplicaFetched | ReplicaRefused:
         if not looks_like_storage_key(key, placement.partitions):

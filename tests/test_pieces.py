@@ -1,0 +1,60 @@
+"""Splitting frames into pieces and reassembling them."""
+
+import pytest
+
+from zdynamo.errors import Malformed
+from zdynamo.protocol.pieces import PIECE_BYTES, WINDOW_BYTES, PieceReceiver, PieceSender, decode_piece, split
+
+FRAME = bytes(range(250))
+
+
+def assemble(pieces, receiver=None, now_ms=0):
+    receiver = receiver or PieceReceiver(2**30)
+    return [frame for piece in pieces if (frame := receiver.add(decode_piece(piece), now_ms)) is not None]
+
+
+@pytest.mark.parametrize("piece_bytes", [1, 7, 125, 250, 251])
+def test_a_frame_is_reassembled(piece_bytes):
+    assert assemble(split(FRAME, piece_bytes)) == [FRAME]
+
+
+@pytest.mark.parametrize("lost", [{0}, {1}, {2}, {1, 2, 3}, {2, 3, 4}])
+def test_a_lost_piece_loses_its_frame_and_never_mixes_two_frames(lost):
+    frames, sender = [bytes([number]) * 30 for number in range(3)], PieceSender()
+    for frame in frames:
+        sender.add(frame, 0)
+
+    arrived = [piece for index, piece in enumerate(sender.release(0, 10)) if index not in lost]
+
+    assert assemble(arrived) == frames[max(lost) // 3 + 1 :]
+
+
+def test_pieces_beyond_the_window_wait_for_an_acknowledgement():
+    sender, receiver, frame = PieceSender(), PieceReceiver(2**30), bytes(WINDOW_BYTES + PIECE_BYTES)
+    sender.add(frame, 0)
+    assert (assemble(sender.release(0), receiver), sender.release(0)) == ([], [])
+
+    sender.on_ack(decode_piece(receiver.ack()), 0)
+
+    assert assemble(sender.release(0), receiver) == [frame]
+
+
+def test_an_expired_frame_is_not_sent():
+    sender = PieceSender()
+    sender.add(FRAME, 0, expires_at_ms=10)
+
+    assert (sender.release(10), sender.backlog_bytes) == ([], 0)
+
+
+def test_the_age_of_a_frame_does_not_depend_on_the_clock_offset():
+    receiver, (first, last) = PieceReceiver(2**30), split(FRAME, 125)
+
+    assemble([first], receiver, now_ms=1_000_000)
+    assemble([last], receiver, now_ms=1_000_400)
+
+    assert receiver.age_ms == 400
+
+
+def test_an_oversized_frame_is_refused_at_its_first_piece():
+    with pytest.raises(Malformed):
+        assemble(split(FRAME, 10)[:1], PieceReceiver(len(FRAME) - 1))

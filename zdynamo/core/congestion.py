@@ -1,0 +1,74 @@
+"""The state of a node's connections as the protocol needs it: transfer delays, and byte budgets for responses."""
+
+from collections.abc import Hashable, Iterable
+
+from zdynamo.protocol.cluster import NodeId
+
+SMALL_BYTES = 4 * 2**10  # Smaller records are not budgeted: the limit on requests per turn bounds them.
+LARGE_BYTES = 64 * 2**10  # Only larger records are refused because of the responses queued for other connections.
+CONNECTION_BYTES_MAX = 16 * 2**20  # Responses for one client or peer. The last admitted record may exceed it.
+RETRY_READ_MS = 20  # Time after which a client retries a read that exceeded a budget.
+DELAY_KEPT_MS = 5_000  # A transfer delay applies for this long plus twice its own length.
+
+
+class TransferDelays:
+    """The time that frames sent in pieces have recently needed to and from each peer.
+
+    Timeouts are extended by this time, so a large record is not resent while it is still in transit. A delay grows only
+    when a piece or acknowledgement arrives, so an unresponsive peer still times out.
+    """
+
+    def __init__(self) -> None:
+        self._peaks: dict[tuple[NodeId, bool], tuple[int, int]] = {}  # Delay and expiry, by peer and direction.
+
+    def observe(self, peer: NodeId, age_ms: int, now_ms: int, *, inbound: bool) -> None:
+        """Record that a frame of this age has made progress."""
+        peak_ms, expires_at_ms = self._peaks.get((peer, inbound), (0, 0))
+        if age_ms >= peak_ms or now_ms >= expires_at_ms:
+            self._peaks[peer, inbound] = age_ms, now_ms + DELAY_KEPT_MS + 2 * age_ms
+
+    def round_trip_ms(self, peers: Iterable[NodeId], now_ms: int) -> int:
+        """Return the longest combined delay of both directions among these peers."""
+        longest_ms = 0
+        for peer in peers if self._peaks else ():
+            peaks = (self._peaks.get((peer, inbound), (0, 0)) for inbound in (False, True))
+            longest_ms = max(longest_ms, sum(peak_ms for peak_ms, expires_at_ms in peaks if now_ms < expires_at_ms))
+        return longest_ms
+
+
+class ResponseBudget:
+    """Limits the bytes of records that are read for each connection before earlier responses have left the node."""
+
+    def __init__(self) -> None:
+        self.queued: dict[Hashable, int] = {}  # Unsent bytes by connection, maintained by the transport.
+        self.reserved: dict[Hashable, int] = {}  # Bytes read in this turn, by connection.
+        self.exhausted: set[Hashable] = set()  # Connections for which a reservation has failed in this turn.
+
+    def begin_turn(self) -> None:
+        self.reserved.clear()
+        self.exhausted.clear()
+
+    def has_capacity(self, connection: Hashable) -> bool:
+        return self.queued.get(connection, 0) + self.reserved.get(connection, 0) < CONNECTION_BYTES_MAX
+
+    def reserve(self, connection: Hashable, size: int, total_max: int | None = None) -> bool:
+        """Reserve bytes for a response, or return False. `total_max` limits all connections together."""
+        reserved = self.reserved.setdefault(connection, 0)
+        fits = self.has_capacity(connection)
+        if fits and total_max is not None and size > LARGE_BYTES:
+            fits = sum(self.queued.values()) + sum(self.reserved.values()) < total_max
+        if fits:
+            self.reserved[connection] = reserved + size
+        else:
+            self.exhausted.add(connection)
+        return fits
+
+
+class Congestion:
+    """Updated by the transport and consulted by the protocol."""
+
+    def __init__(self) -> None:
+        self.delays = TransferDelays()
+        self.clients = ResponseBudget()
+        self.peers = ResponseBudget()
+        self.paused_at_ms = -1  # The last turn whose input may have waited through a pause of this node.
