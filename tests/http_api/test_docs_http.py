@@ -5,7 +5,6 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
 from support.served import served
 
 from zdynamo.testkit.cluster import InProcessCluster
@@ -22,8 +21,8 @@ def curl_version() -> tuple[int, ...]:
     return tuple(map(int, said.split()[1].split(".")[:2]))
 
 
-@pytest.mark.skipif(curl_version() < HEADER_BY_NAME, reason="needs curl 7.84")
 def test_the_examples_do_what_they_say(cluster: InProcessCluster) -> None:
+    assert curl_version() >= HEADER_BY_NAME, "install curl 7.84 or later"
     commands, expected = [], ""
     for line in "".join(BLOCK.findall(PAGE.read_text())).splitlines(keepends=True):
         if line.startswith("$ "):

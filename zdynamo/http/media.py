@@ -8,9 +8,10 @@ import functools
 import re
 from typing import Any
 
+import msgpack
 import msgspec
 
-from zdynamo.client.values import MSGPACK, OCTETS, TEXT, check_nesting, decode_value, encode_value
+from zdynamo.client.values import BIGGER, MSGPACK, OCTETS, TEXT, check_nesting, decode_value, encode_value
 from zdynamo.errors import Malformed
 from zdynamo.http.documents import TOO_MANY, body_too_complex, is_json_too_complex, is_msgpack_too_complex, prepare_json
 from zdynamo.http.problems import Problem, at_place, malformed
@@ -101,11 +102,18 @@ def json_of(sibling: SiblingValue) -> Any:
 
 
 def stored_json(value: Any) -> tuple[str, bytes]:
-    """Content type and bytes of a value that came as JSON, as Python clients store it. Raises: Problem."""
-    try:
+    """Return the content type and bytes that a Python client would store for decoded JSON. Raises Problem.
+
+    Unlike `encode_value`, this does not verify data by decoding it again, which would double the memory needed.
+    """
+    if isinstance(value, str):
         return encode_value(value)
-    except TypeError as error:
-        raise malformed(str(error)) from None
+    try:
+        check_nesting(value)
+        return MSGPACK, msgpack.packb(value)
+    except (ValueError, OverflowError) as error:
+        reason = BIGGER if isinstance(error, OverflowError) else error
+        raise malformed(f"cannot store this {type(value).__name__}: {reason}") from None
 
 
 def _check(kind: str, body: bytes) -> None:
