@@ -518,10 +518,10 @@ def test_a_log_torn_by_a_crash_of_the_machine_is_taken_up_to_the_tear(tmp_path: 
 
 
 LOSSES = {
-    "truncated log": lambda folder: os.truncate(one(folder, "*.log"), 1000),
-    "last commit": lambda folder: os.truncate(log := one(folder, "*.log"), log.stat().st_size - 1),
-    "deleted log": lambda folder: one(folder, "*.log").unlink(),
-    "empty watermark": lambda folder: os.truncate(folder / "WATERMARK", 0),
+    "truncated-log": lambda folder: os.truncate(one(folder, "*.log"), 1000),
+    "last-commit": lambda folder: os.truncate(log := one(folder, "*.log"), log.stat().st_size - 1),
+    "deleted-log": lambda folder: one(folder, "*.log").unlink(),
+    "empty-watermark": lambda folder: os.truncate(folder / "WATERMARK", 0),
 }
 
 

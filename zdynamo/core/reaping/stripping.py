@@ -19,7 +19,7 @@ BYTES_PER_MS = 128 * 2**10
 
 
 class Stripper:
-    """Sweeps the tombstone index in bounded steps. It covers owned partitions, hints and leftovers alike."""
+    """Sweeps the tombstone index in bounded steps. It covers owned partitions, hints and leftovers."""
 
     def __init__(self, replica: Replica, counters: dict[str, int]) -> None:
         self._replica = replica
