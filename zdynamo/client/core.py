@@ -32,6 +32,7 @@ from zdynamo.client.routes import Link, Routes
 from zdynamo.client.timers import Timers
 from zdynamo.client.window import Window, collect
 from zdynamo.protocol.client import (
+    OTHER_CLUSTER,
     Absent,
     CheckpointPart,
     CheckpointStepped,
@@ -66,6 +67,7 @@ REFRESH_AGAIN_MS = 1_000  # when a look was not answered
 REFRESH_SOON_MS = 100  # when something suggests that the topology has changed: at most one look in this time
 PAUSE_MS = 10  # before a refused call is tried again; doubled each time
 PAUSE_MAX_MS = 200
+OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
 NOBODY_MS = 1_000  # how long a call waits for a first node while every node given turns the connection down
 PATIENCE_MS = 250  # of silence, or a tenth of the node's deadline if that is more; then another node is asked as well
 PATIENCE_SHARE = 10
@@ -105,6 +107,8 @@ class ClientCore:
         self._client = client
         self._wall_ms = wall_ms
         self._cluster = cluster
+        self._is_pinned = bool(cluster)
+        self._identified_at_ms = -REFRESH_SOON_MS
         self._hedge_after_ms = hedge_after_ms
         self._hedges = HEDGES_SAVED_MAX  # that may be sent now
         self._in_flight_max = in_flight_max
@@ -207,7 +211,11 @@ class ClientCore:
         if isinstance(answer, FINAL):
             return self._finish(call, answer) if call else []
         if isinstance(answer, Topology):
+            link.cluster = answer.cluster
             return self._learned(answer, call, now_ms)
+        if call is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
+            self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
+            return self._route_parked(now_ms)
         return self._denied(call, link, answer, now_ms) if call else []
 
     def _progressed(self, event: Progressed, now_ms: int) -> list[Effect]:
@@ -220,7 +228,7 @@ class ClientCore:
         link = self._routes.links.get(event.address)
         if link is None:
             return []
-        link.up, link.failed, link.silent = True, False, False
+        link.up, link.failed, link.silent, link.cluster = True, False, False, ""
         effects = self._refresh(now_ms) if self.topology is None and self._calls else []
         return effects + self._route_parked(now_ms)
 
@@ -348,9 +356,10 @@ class ClientCore:
             return []  # the no of an earlier attempt: the latest decides
         match answer:
             case Refused(retry=True):
-                pause_ms = min(PAUSE_MS << min(call.pauses, 10), PAUSE_MAX_MS)
-                call.pauses += 1
-                return self._refresh_soon(now_ms) + self._later(call, pause_ms, now_ms)
+                return self._refresh_soon(now_ms) + self._back_off(call, now_ms)
+            case Refused(reason=reason) if reason.startswith(OTHER_CLUSTER) and not self._is_pinned:
+                if call.pauses < OTHER_CLUSTER_RETRIES:
+                    return self._identify_nodes(now_ms) + self._back_off(call, now_ms)
             case Overloaded(retry_after_ms=retry_after_ms):
                 return self._later(call, max(PAUSE_MS, retry_after_ms), now_ms)
             case QuorumNotMet() | OutcomeUnknown():
@@ -367,6 +376,19 @@ class ClientCore:
             return self._finish(call)
         call.tried_again = True
         return self._refresh_soon(now_ms) + self._route(call, now_ms)
+
+    def _back_off(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        pause_ms = min(PAUSE_MS << min(call.pauses, 10), PAUSE_MAX_MS)
+        call.pauses += 1
+        return self._later(call, pause_ms, now_ms)
+
+    def _identify_nodes(self, now_ms: int) -> list[Effect]:
+        """Request the topology from every connected node that may belong to another cluster."""
+        if now_ms - self._identified_at_ms < REFRESH_SOON_MS:
+            return []
+        self._identified_at_ms = now_ms
+        links = [link for link in self._routes.links.values() if link.up and link.cluster != self._cluster]
+        return [Send(link.address, DescribeCluster(self._own_request(), "")) for link in links]
 
     def _later(self, call: Call[Any], pause_ms: int, now_ms: int) -> list[Effect]:
         if now_ms + pause_ms > call.due_ms - TRY_AGAIN_MS:
@@ -402,7 +424,7 @@ class ClientCore:
 
     def _learned(self, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
         effects = self._finish(call, topology) if call else []
-        if self._cluster in ("", topology.cluster):
+        if self._cluster in ("", topology.cluster) or (not self._is_pinned and self._routes.is_successor(topology)):
             self._cluster = topology.cluster
             self._refresh_at_ms = now_ms + REFRESH_MS
             self._limits.learn(topology.limits)

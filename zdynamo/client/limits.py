@@ -1,6 +1,6 @@
 """What a cluster takes at most, as its nodes tell it: larger requests are refused before they are sent."""
 
-from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, Put
+from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, ListKeys, Put
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 
 DEFAULTS = ClientLimits(key_bytes_max=4096, value_bytes_max=8 * 2**20)  # of a cluster that has not told its own
@@ -30,6 +30,8 @@ class Limits:
 
     def excess(self, request: ClientRequest) -> str:
         """What is too large, in words; "": nothing."""
+        if type(request) is ListKeys and len(request.prefix) > self._key_bytes_max:
+            return f"the prefix has {len(request.prefix)} bytes: use at most {self._key_bytes_max}"
         if not isinstance(request, KEYED):
             return ""
         if len(request.key) > self._key_bytes_max:

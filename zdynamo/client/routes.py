@@ -25,6 +25,7 @@ class Link(Struct, eq=False):
     failed: bool = False  # the last attempt to connect failed
     problem: str = ""  # why, if it is not simply that nobody is there
     silent: bool = False  # it let a call wait; avoided until it says anything
+    cluster: str = ""  # The cluster ID that the node has reported on the current connection.
     heard_at_ms: int = -1
     progressed_at_ms: int = -1  # When a piece was last transferred.
     outstanding: dict[bytes, int] = {}  # when requests were sent that it may still answer, or that wait for it alone
@@ -99,6 +100,18 @@ class Routes:
         good = [link for link in up if link.member == "alive"] or up
         self._informants += 1
         return good[self._informants % len(good)] if good else None
+
+    def is_successor(self, topology: Topology) -> bool:
+        """Return True if the known cluster is gone and this one, restored from its backup, has taken its place.
+
+        A restored cluster keeps the node IDs of its backup. A restore drill has them too, so the new cluster must also
+        respond at a bootstrap address, while every other known node is unreachable or belongs to it.
+        """
+        known = self.topology
+        if known is None or not (known.layout.voters | set(known.removed)) & topology.layout.voters:
+            return False
+        reachable = [link for link in self.links.values() if link.opened and not link.failed]
+        return any(link.bootstrap for link in reachable) and all(link.cluster == topology.cluster for link in reachable)
 
     def learn(self, topology: Topology) -> list[Link]:
         """Replace what is known of the cluster. Returns the links that nobody needs any more."""

@@ -10,6 +10,7 @@ from zdynamo.protocol.statistics import HintsHeld, Statistics
 
 RequestId = Annotated[bytes, Meta(min_length=16, max_length=16)]  # 8 random bytes of the client, 8 of its counter
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
+OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.protocol.client import OTHER_CLUSTER
 from zdynamo.protocol.cluster import FIRST, MemberView, NodeId, Owners
 from zdynamo.protocol.local import View
 
@@ -137,7 +138,7 @@ class Placement:
 
     def other_cluster(self, cluster: str) -> str:
         """Why a request that names another cluster is refused."""
-        return f"this node is of cluster {self.view.cluster}, the other of {cluster}: check the address"
+        return f"{OTHER_CLUSTER}{self.view.cluster}, the other of {cluster}: check the address"
 
 
 def _forming(view: View) -> str:
