@@ -15,14 +15,14 @@ BOTTOM = {"errors", "keyspace", "protocol"}
 ALLOWED = {  # layer -> the layers it imports, besides itself
     "errors": set(),
     "keyspace": set(),
-    "system": set(),
+    "system": {"parsing"},
     "parsing": set(),
     # Shims sit at the boundaries of other layers, so imports run both ways. Modules still form no cycle.
     "compat": BOTTOM | {"core", "system", "config", "client", "stats", "simulation"},
     "protocol": {"errors"},
     "merge": {"errors"},
-    "security": {"errors", "system"},
-    "config": BOTTOM | {"merge", "security", "system", "compat"},
+    "security": {"errors", "system", "parsing"},
+    "config": BOTTOM | {"merge", "security", "system", "compat", "parsing"},
     "tracing": {"errors", "keyspace", "protocol", "config"},
     "core": BOTTOM,
     "storage": {"errors", "protocol", "core", "config", "system"},
@@ -36,7 +36,7 @@ ALLOWED = {  # layer -> the layers it imports, besides itself
     | {"parsing", "server"},  # of the server only its log
     "cli": BOTTOM
     | {"security", "server", "client", "backup", "simulation", "http", "config", "merge", "stats", "tracing", "system"}
-    | {"compat"},
+    | {"compat", "parsing"},
     # Module names of 0.1, which only re-export.
     "merges": {"merge"},
     "merging": {"merge"},

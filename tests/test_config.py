@@ -62,20 +62,20 @@ def test_what_is_not_for_a_node_in_the_environment_is_left_alone() -> None:
 @pytest.mark.parametrize(
     ("text", "line"),
     [
-        ("[node]\nport = 'x'", "{path}: node.port: expected `int`, got `str`, write it as port = 7400"),
-        ("[node]\nport = 70000", "{path}: node.port: expected `int` <= 65535, write it as port = 7400"),
-        ("[node]\nport = true", "{path}: node.port: expected `int`, got `bool`, write it as port = 7400"),
+        ("[node]\nport = 'x'", "{path}: node.port is 'x': expected a whole number"),
+        ("[node]\nport = 70000", "{path}: node.port: expected `int` <= 65535, for example port = 7400"),
+        ("[node]\nport = true", "{path}: node.port: expected `int`, got `bool`, for example port = 7400"),
         (
             "[storage]\nengine = 'tape'",
-            "{path}: storage.engine: invalid enum value 'tape', use one of rocksdb, memory",
+            "{path}: storage.engine is 'tape': use one of rocksdb, memory",
         ),
         (
-            "[cluster]\nseeds = 'a:1'",
-            '{path}: cluster.seeds: expected `array`, got `str`, write it as seeds = ["127.0.0.1:7400"]',
+            "[cluster]\nseeds = 1",
+            '{path}: cluster.seeds: expected `array`, got `int`, for example seeds = ["127.0.0.1:7400"]',
         ),
         (
             "[cluster]\nseeds = [1]",
-            '{path}: cluster.seeds: expected `str`, got `int`, write it as seeds = ["127.0.0.1:7400"]',
+            '{path}: cluster.seeds: expected `str`, got `int`, for example seeds = ["127.0.0.1:7400"]',
         ),
         ("[quorum]\nq = 1", "{path}: quorum.q is not a setting: [quorum] knows r, w, replica_timeout_ms"),
         (
@@ -95,8 +95,8 @@ def test_what_is_not_for_a_node_in_the_environment_is_left_alone() -> None:
         ("[quorum]\nr = 4", "{path}: quorum.r is 4, more than cluster.n = 3: lower it to at most 3"),
         ("[quorum]\nw = 4", "{path}: quorum.w is 4, more than cluster.n = 3: lower it to at most 3"),
         (
-            "[cluster]\nseeds = ['a']",
-            "{path}: cluster.seeds is wrong: 'a' is not an address: write it as HOST:PORT or [IPV6]:PORT",
+            "[cluster]\nseeds = ['7400']",
+            "{path}: cluster.seeds is wrong: '7400' is not an address: write it as HOST:PORT or [IPV6]:PORT",
         ),
         (
             "[cluster]\nseeds = ['a:0']",
@@ -140,20 +140,20 @@ def test_buckets_have_rules_of_their_own(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "line"),
     [
-        ("[buckets.c]\nr = '2'", "{path}: buckets.c.r: expected `int`, got `str`, write it as r = 2"),
-        ("[buckets.c]\nr = true", "{path}: buckets.c.r: expected `int`, got `bool`, write it as r = 2"),
-        ("[buckets.c]\nr = -1", "{path}: buckets.c.r: expected `int` >= 0, write it as r = 2"),
+        ("[buckets.c]\nr = 'two'", "{path}: buckets.c.r is 'two': expected a whole number"),
+        ("[buckets.c]\nr = true", "{path}: buckets.c.r: expected `int`, got `bool`, for example r = 2"),
+        ("[buckets.c]\nr = -1", "{path}: buckets.c.r: expected `int` >= 0, for example r = 2"),
         (
             "[buckets.c]\nexpiry_ms = 1.5",
-            "{path}: buckets.c.expiry_ms: expected `int`, got `float`, write it as expiry_ms = 3600000 (milliseconds)",
+            "{path}: buckets.c.expiry_ms: expected `int`, got `float`, for example expiry_ms = 3600000 (milliseconds)",
         ),
         (
-            "[buckets.c]\nexpiry_ms = '1h'",
-            "{path}: buckets.c.expiry_ms: expected `int`, got `str`, write it as expiry_ms = 3600000 (milliseconds)",
+            "[buckets.c]\nexpiry_ms = '1M'",
+            "{path}: buckets.c.expiry_ms is '1M': M could mean minutes or months: use m for minutes, or d for days",
         ),
         (
             "[buckets.c]\nconflict = 1",
-            '{path}: buckets.c.conflict: expected `str`, got `int`, write it as conflict = "siblings"',
+            '{path}: buckets.c.conflict: expected `str`, got `int`, for example conflict = "siblings"',
         ),
         ("[buckets.c]\nrr = 1", "{path}: buckets.c.rr is not a setting: [buckets.c] knows {rules}"),
         ("[buckets.c.d]\nr = 1", "{path}: buckets.c.d is not a setting: [buckets.c] knows {rules}"),
@@ -244,17 +244,17 @@ def test_loopback_needs_no_permission(host: str) -> None:
             "1",
             "ZDYNAMO_BUCKETS_CARTS_R: buckets are set in the file alone, in a table [buckets.NAME] each",
         ),
-        ("ZDYNAMO_NODE_PORT", "x", "ZDYNAMO_NODE_PORT is 'x': expected `int`, got `str`, write it as 7400"),
-        ("ZDYNAMO_NODE_PORT", "-1", "ZDYNAMO_NODE_PORT is '-1': expected `int` >= 0, write it as 7400"),
+        ("ZDYNAMO_NODE_PORT", "x", "ZDYNAMO_NODE_PORT is 'x': expected a whole number"),
+        ("ZDYNAMO_NODE_PORT", "-1", "ZDYNAMO_NODE_PORT is '-1': expected `int` >= 0, for example 7400"),
         (
             "ZDYNAMO_CLUSTER_SEEDS",
-            "bad",
-            "ZDYNAMO_CLUSTER_SEEDS is wrong: 'bad' is not an address: write it as HOST:PORT or [IPV6]:PORT",
+            "bad:",
+            "ZDYNAMO_CLUSTER_SEEDS is wrong: 'bad:' is not an address: write it as HOST:PORT or [IPV6]:PORT",
         ),
         (
             "ZDYNAMO_LOG_LEVEL",
             "loud",
-            "ZDYNAMO_LOG_LEVEL is 'loud': invalid enum value 'loud', use one of debug, info, warning, error",
+            "ZDYNAMO_LOG_LEVEL is 'loud': use one of debug, info, warning, error",
         ),
         (
             "ZDYNAMO_NODE_PROT",
@@ -281,7 +281,7 @@ def test_a_wrong_flag_is_not_blamed_on_the_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as caught:
         load(path, {}, {"node.port": 70_000}, {"node.port": "--port"})
 
-    assert str(caught.value) == "--port is 70000: expected `int` <= 65535, write it as 7400"
+    assert str(caught.value) == "--port is 70000: expected `int` <= 65535, for example 7400"
 
 
 def test_what_a_flag_does_not_go_with_is_said_of_the_flag(tmp_path: Path) -> None:
@@ -310,10 +310,10 @@ def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
     for path, reason in ((missing, "No such file or directory"), (folder, "Is a directory")):
         with pytest.raises(ConfigError) as caught:
             load(path, {}, {})
-        assert str(caught.value) == f"{path} cannot be read ({reason}): give --config a file that can"
+        assert str(caught.value) == f"{path} cannot be read ({reason}): pass --config a readable UTF-8 file"
 
 
 def test_a_list_in_the_environment_has_commas_and_nothing_else() -> None:
     assert load(None, {"ZDYNAMO_SECURITY_REVOKED": "shop, till"}, {}).security.revoked == ["shop", "till"]
-    with pytest.raises(ConfigError, match="write the parts with commas between, without brackets and quotes"):
+    with pytest.raises(ConfigError, match="separate the items with commas, without brackets and quotes"):
         load(None, {"ZDYNAMO_SECURITY_REVOKED": '["shop"]'}, {})

@@ -122,7 +122,7 @@ def test_explain_explains_its_columns(column: str) -> None:
         ["get"],
         ["put", "k"],
         ["get", "k", "--nonsense"],
-        ["get", "k", "--node", "nowhere"],
+        ["get", "k", "--node", "nowhere:"],
         ["get", "k", "--node", "127.0.0.1:0"],
         ["get", "k", "-r", "-1"],
         ["get", "k", "--timeout-ms", "0"],
@@ -171,13 +171,13 @@ def test_wrong_usage_is_one_line_and_exit_2(arguments: list[str]) -> None:
         (["start", "--host", "10.0.0.1"], {}, "--host is 10.0.0.1"),
         (["start", "--host", "0.0.0.0"], {}, "--host is 0.0.0.0"),
         (["start", "--durability", "perhaps"], {}, "--durability is 'perhaps'"),
-        (["start", "--seed", "nowhere"], {}, "--seed is wrong: 'nowhere'"),
+        (["start", "--seed", "nowhere:"], {}, "--seed is wrong: 'nowhere:'"),
         (["start"], {"ZDYNAMO_NODE_PORT": "x"}, "ZDYNAMO_NODE_PORT"),
-        (["start"], {"ZDYNAMO_NONSENSE": "x"}, "ZDYNAMO_NONSENSE"),
-        (["start"], {"ZDYNAMO_CLUSTER_SEEDS": "nowhere"}, "ZDYNAMO_CLUSTER_SEEDS is wrong: 'nowhere'"),
+        (["start"], {"ZDYNAMO_NODE_NONSENSE": "x"}, "ZDYNAMO_NODE_NONSENSE"),
+        (["start"], {"ZDYNAMO_CLUSTER_SEEDS": "nowhere:"}, "ZDYNAMO_CLUSTER_SEEDS is wrong: 'nowhere:'"),
         (["local", "--config", "missing.toml"], {}, "missing.toml"),
         (["local"], {"ZDYNAMO_NODE_PORT": "x"}, "ZDYNAMO_NODE_PORT"),
-        (["gateway", "--seed", "nowhere"], {}, "--seed is wrong: 'nowhere'"),
+        (["gateway", "--seed", "nowhere:"], {}, "--seed is wrong: 'nowhere:'"),
         (["gateway", "--seed", NOBODY, "--log-level", "loud"], {}, "--log-level is 'loud'"),
     ],
     ids=str,
@@ -321,10 +321,10 @@ def test_without_a_node_there_every_verb_fails_in_one_line(arguments: list[str])
 
 
 def test_the_address_of_a_node_may_stand_in_the_environment() -> None:
-    done = run("get", "k", ZDYNAMO_NODES="nowhere")
+    done = run("get", "k", ZDYNAMO_NODES="nowhere:")
 
     assert_one_line(done, 2)
-    assert "nowhere" in done.stderr
+    assert "nowhere:" in done.stderr
 
 
 def test_a_reader_that_leaves_early_is_no_traceback() -> None:

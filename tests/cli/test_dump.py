@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zdynamo.cli.dump import put_lines, write_keys
+from zdynamo.cli.dump import write_keys
 from zdynamo.cli.key_lines import line_of, parse_line
+from zdynamo.cli.loader import load_lines
 from zdynamo.client.io_loop import LoopClient
 from zdynamo.client.values import encode_value
 from zdynamo.protocol.client import Found, SiblingValue
@@ -42,11 +43,14 @@ def written(cluster: InProcessCluster, bucket: str, prefix: bytes, capfdbinary: 
 
 
 def put(cluster: InProcessCluster, lines: bytes, bucket: str = "") -> int:
-    async def read() -> int:
-        async with LoopClient(*cluster.addresses, context=cluster.context) as client:
-            return await put_lines(client, lines.splitlines(keepends=True), bucket, rests=False, as_json=False)
+    outcomes = []
 
-    return asyncio.run(read())
+    async def read() -> None:
+        async with LoopClient(*cluster.addresses, context=cluster.context) as client:
+            await load_lines(client, enumerate(lines.splitlines(), 1), bucket, outcomes.append, rests=False)
+
+    asyncio.run(read())
+    return sum(bool(line.error) for line in outcomes)
 
 
 @given(st.binary(min_size=1), PLAIN | st.sampled_from([{"base64": "AA=="}, "\ud7ff", b"text"]), st.integers(0, 2**40))
@@ -91,26 +95,3 @@ def test_a_bucket_is_written_and_put_again_with_siblings_and_expiry(
             assert [db.get(f"cart-{at}", bucket=bucket).value for at in (1, 299)] == [{"items": 1}, {"items": 299}]
     again = [json.loads(line) for line in written(cluster, "copy", b"cart-299", capfdbinary).splitlines()]
     assert 3_000_000 < again[0]["siblings"][0]["expires_ms"] - time.time() * 1000 <= 3_600_000
-
-
-def test_lines_that_are_wrong_are_told_by_their_numbers_and_the_others_are_put(
-    cluster: InProcessCluster, capsys: pytest.CaptureFixture[str]
-) -> None:
-    lines = b"""{"key": "good", "value": [1]}
-{"key": "half
-{"key": "", "value": 1}
-{"key": "a"}
-
-{"key": "b", "siblings": [{"value": 5, "type": "text/plain"}]}
-{"key": "late", "siblings": [{"value": "x", "expires_ms": 1}]}
-"""
-
-    failed = put(cluster, lines)
-
-    told = capsys.readouterr()
-    assert failed == 4
-    assert told.out == "2 keys put, 4 failed\n"
-    assert [line.split(":")[1].strip() for line in told.err.splitlines()] == ["line 2", "line 3", "line 4", "line 6"]
-    with cluster.client() as db:
-        assert db.get("good").value == [1]
-        assert not db.get("late").exists

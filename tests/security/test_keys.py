@@ -54,7 +54,7 @@ def test_a_list_of_keys_may_have_none_among_them(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("", "holds no key: make one with zdynamo keygen"),
+        ("", "holds no key: copy the cluster's key file"),
         ("zdynamo-key-12ab", "holds no key"),
         ("zdynamo-key-" + "zz" * 32, "holds no key"),
         ("ab" * 32, "holds no key"),

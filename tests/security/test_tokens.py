@@ -50,16 +50,16 @@ def test_several_are_tried_in_their_order_and_none_is_without_encryption() -> No
     assert credentials_of("") == (OPEN,)
 
 
-@pytest.mark.parametrize("word", ["x", "zdynamo-token-", "zdynamo-token-AAAA", f"{TEXT}!", TEXT[14:]])
+@pytest.mark.parametrize("word", ["x", "zdynamo-token-", "zdynamo-token-AAAA", f"{TEXT}!", TEXT[14:], TEXT[:-4]])
 def test_what_is_no_token_is_said_and_not_shown(word: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, word)
 
     with pytest.raises(ConfigError) as caught:
         own_credentials()
 
-    assert str(caught.value) == (
-        "ZDYNAMO_TOKEN: this is not a token: it begins with zdynamo-token-, and is made by zdynamo token"
-    )
+    damaged = "the token is damaged or truncated: copy it again, or create a new one with zdynamo token"
+    foreign = "this is not a token: it begins with zdynamo-token-, and is made by zdynamo token"
+    assert str(caught.value) == f"ZDYNAMO_TOKEN: {damaged if word.startswith('zdynamo-token-') else foreign}"
 
 
 def test_a_credential_shows_nothing_of_itself() -> None:

@@ -34,7 +34,22 @@ lists those that are flags as well. Flags beat the environment, which beats the 
 The verbs that are clients of a cluster (`get`, `put`, `members`, ...) read `ZDYNAMO_NODES`: addresses of members with
 commas between, as `--node`; any one that is up is enough. `Client()` without an address reads it, too.
 
-This page is made by `tools/generate/options.py` from `zdynamo/config/options.py`; `make options` makes it anew.
+This page is made by `tools/generate/options.py` from `zdynamo/config/options.py`; `make options` regenerates it.
+
+## Value syntax
+
+Flags, variables and quoted TOML values accept the same spellings. Files may have a byte order mark, UTF-16 and CRLF.
+
+| Kind | Examples | Notes |
+|---|---|---|
+| Duration | `500ms`, `1h30m`, `1.5h`, `30d`, `1w` | A bare number has the unit in the name. `--ttl` requires a unit |
+| Size | `4096`, `256MiB`, `1.5GB` | `MB` is decimal and `MiB` is binary. `1M` is ambiguous and refused |
+| Boolean | `true`, `yes`, `on`, `1` | Booleans and choices ignore case |
+| List | `db1, db2` | An empty `ZDYNAMO_SECURITY_KEYS` is refused: write `none` |
+| Address | `db1`, `db1:7410`, `[::1]:7400` | The default port is 7400 |
+| Path | `~/zdynamo` | `~` is expanded, unless the literal path exists |
+
+A `ZDYNAMO_` variable that resembles a section or setting but names none is an error. Others are ignored.
 """
 
 

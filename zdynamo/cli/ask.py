@@ -67,7 +67,8 @@ def _answered(
                     if answer.request == request:
                         return answer, used[ready]
     raise Unreachable(
-        f"{address} does not answer within {deadline_ms} ms: is a node running there, and does it want a token?"
+        f"{address} does not answer within {deadline_ms} ms: check that a node is running, that this is its client "
+        "port and not its HTTP port, and whether it requires a token"
     )
 
 

@@ -13,7 +13,7 @@ import typer
 from msgspec import to_builtins
 from typer import Option
 
-from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, addresses_in
+from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, addresses_in, duration_parser, size_parser
 from zdynamo.cli.output import FAILED, counted, note, progress_bar, show_json, show_table
 from zdynamo.errors import ZdynamoError
 
@@ -38,9 +38,14 @@ def bench(
     in_flight: Annotated[
         list[str] | None, Option("--in-flight", metavar="N[,N...]", help=f"Default: {IN_FLIGHT}.")
     ] = None,
-    seconds: Annotated[float, Option("--seconds", metavar="N", min=0.1, help="The length of each measurement.")] = 3.0,
+    seconds: Annotated[
+        float,
+        Option("--seconds", metavar="N", parser=duration_parser("s", 0.1), help="The length of each measurement."),
+    ] = 3.0,
     requests: Annotated[int, Option("--requests", metavar="N", min=0, help="So many requests each, not seconds.")] = 0,
-    value_bytes: Annotated[int, Option("--value-bytes", metavar="N", min=0, help="Bytes of each value.")] = 100,
+    value_bytes: Annotated[
+        int, Option("--value-bytes", metavar="SIZE", parser=size_parser, help="Bytes of each value.")
+    ] = 100,
     keys: Annotated[int, Option("--keys", metavar="N", min=1, help="How many different keys.")] = 10_000,
     storage: Annotated[
         str | None, Option("--storage", metavar="memory|rocksdb", help="Of nodes of its own. Default: memory.")

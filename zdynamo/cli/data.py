@@ -1,7 +1,6 @@
 """The verbs on one key: put, get, delete, touch."""
 
 import os
-import re
 import shlex
 import sys
 from typing import Annotated
@@ -18,13 +17,17 @@ from zdynamo.cli.options import (
     YesOption,
     connect,
     parse_json,
+    parse_option,
+    standard_input,
 )
 from zdynamo.cli.output import FAILED, NOT_FOUND, note, show_json, show_value
+from zdynamo.errors import ConditionFailed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.text import join_chunks, read_chunks
+from zdynamo.parsing.values import parse_duration_ms
 from zdynamo.stats.json_values import decode_context, encode_context, json_value
 
-DIGITS_MAX = 20  # of the number in a span; more is beyond every limit
-UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+INPUT_BYTES_MAX = 64 * 2**20  # The highest setting of limits.value_bytes_max.
 
 FROM_INPUT = "-"  # in the place of a key: those that standard input has
 
@@ -56,7 +59,7 @@ def put(
     ] = None,
     ttl: Annotated[
         str | None,
-        typer.Option("--ttl", metavar="SPAN", help="Expires so long after: 500ms, 30s, 5m, 2h, 7d; 0: never."),
+        typer.Option("--ttl", metavar="DURATION", help="Expires so long after: 500ms, 30s, 5m, 2h, 7d; 0: never."),
     ] = None,
     w: W = 0,
     pw: PW = 0,
@@ -79,12 +82,10 @@ def put(
         raise typer.BadParameter(
             "they rule each other out: give one", param_hint="--context, --if-absent, --if-context"
         )
-    ttl_ms = None if ttl is None else span_ms(ttl, "--ttl")
+    ttl_ms = None if ttl is None else _ttl_ms(ttl)
     seen = _context(context, "--context", "leave --context out to write unconditionally")
     expected = _context(if_context, "--if-context", "--if-absent is for a key without a value")
     stored = _value(value, value_is_json)
-    from zdynamo.errors import ConditionFailed
-
     try:
         with connect(nodes, timeout_ms) as client:
             written = client.put(
@@ -143,7 +144,7 @@ def get(
         raise typer.Exit(NOT_FOUND)
     if as_json:
         return
-    siblings = found.siblings
+    siblings = many.merge_siblings(found)
     if len(siblings) == 1:
         show_value(siblings[0])
         return
@@ -208,7 +209,7 @@ def touch(
     ttl: Annotated[
         str | None,
         typer.Option(
-            "--ttl", metavar="SPAN", help="From now: 30s, 5m, 2h, 7d; 0: for ever. Without it: as its bucket says."
+            "--ttl", metavar="DURATION", help="From now: 30s, 5m, 2h, 7d; 0: for ever. Without it: as its bucket says."
         ),
     ] = None,
     nodes: NodesOption = DEFAULT_NODES,
@@ -226,7 +227,7 @@ def touch(
 
     Example: zdynamo touch session/17 --ttl 30m
     """
-    ttl_ms = None if ttl is None else span_ms(ttl, "--ttl")
+    ttl_ms = None if ttl is None else _ttl_ms(ttl)
     seen = _context(context, "--context", "leave --context out to touch whatever is there")
     with connect(nodes, timeout_ms) as client:
         touched = client.touch(os.fsencode(key), ttl_ms=ttl_ms, bucket=bucket, context=seen, r=r, w=w)
@@ -240,30 +241,24 @@ def touch(
         raise typer.Exit(NOT_FOUND)
 
 
-def span_ms(text: str, option: str) -> int:
-    """A span such as `30s` in milliseconds. Raises: typer.BadParameter."""
+def _ttl_ms(text: str) -> int:
+    """Parse the value of --ttl. Raises: typer.BadParameter."""
     from zdynamo.protocol.client import TTL_MS_MAX
 
-    if text == "0":
-        return 0
-    spelled = re.fullmatch(r"([0-9]+)(ms|s|m|h|d)", text)
-    if not spelled:
-        raise typer.BadParameter(f"{text!r} is not a span: write it as 500ms, 30s, 5m, 2h or 7d", param_hint=option)
-    number = spelled[1].lstrip("0") or "0"
-    if len(number) > DIGITS_MAX or (span := int(number) * UNIT_MS[spelled[2]]) > TTL_MS_MAX:
-        years = TTL_MS_MAX // (365 * UNIT_MS["d"])
-        raise typer.BadParameter(f"use at most {years} years, or 0 for never", param_hint=option)
-    return span
+    if (ttl_ms := parse_option(parse_duration_ms, text, "--ttl")) > TTL_MS_MAX:
+        raise typer.BadParameter("use at most 100 years, or 0 for never", param_hint="--ttl")
+    return ttl_ms
 
 
 def _value(argument: str, is_json: bool) -> object:
     """The value that the argument stands for. Raises: typer.BadParameter."""
     if argument != "-":
         given = _text_or_bytes(argument)
-    elif sys.stdin is None:
-        raise typer.BadParameter("standard input is closed", param_hint="VALUE")
     else:
-        given = sys.stdin.buffer.read()
+        try:
+            given = join_chunks(read_chunks(standard_input("VALUE")), INPUT_BYTES_MAX)
+        except ValueError as error:
+            raise Refused(f"standard input has {error}: split the value, or store it elsewhere") from None
     if not is_json:
         return given
     from zdynamo.client.values import encode_value

@@ -12,6 +12,7 @@ import typer
 from zdynamo.cli.output import as_usage
 from zdynamo.cli.start import LogJson, LogLevel
 from zdynamo.errors import ConfigError, RequestError
+from zdynamo.parsing.values import parse_list
 from zdynamo.system.addresses import joined
 from zdynamo.system.processes import is_ending, raise_file_limit, signals
 
@@ -63,11 +64,9 @@ def gateway(
     from zdynamo.server.supervisor import Supervisor, listen
     from zdynamo.tracing.setup import check_installed
 
-    names = tuple(name or ())
-    if "" in names:
-        raise typer.BadParameter("it is empty: give the name, or leave it out", param_hint="--name")
+    names, host = tuple(_items(name or [], "--name")), host.strip()
     flags = {
-        "cluster.seeds": seed,
+        "cluster.seeds": _items(seed, "--seed"),
         "node.host": host,
         "node.insecure": True,  # what is asked of nodes does not hold for who is none
         "log.level": log_level,
@@ -83,7 +82,7 @@ def gateway(
         raise typer.BadParameter(f"{host} is beyond loopback: {remedy}", param_hint="--host")
     configure(settings.log)
     raise_file_limit()
-    served_by = joined(host, port)
+    served_by, seed = joined(host, port), settings.cluster.seeds
 
     def worker(listening: socket.socket) -> list[str]:
         descriptor, tracing = listening.fileno(), settings.tracing
@@ -94,6 +93,12 @@ def gateway(
         wake = signals()
         Thread(target=_look_for_seeds, args=(seed, Log(served_by)), name="seeds", daemon=True).start()
         _keep([Supervisor("gateway", worker, listening, log) for _ in range(workers)], wake)
+
+
+def _items(texts: list[str], option: str) -> list[str]:
+    if not all(map(parse_list, texts)):
+        raise typer.BadParameter("it is empty: pass a value, or omit the option", param_hint=option)
+    return parse_list(*texts)
 
 
 def _look_for_seeds(seeds: list[str], log: "Log") -> None:

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from zdynamo.cli.options import JsonOption, TimeoutOption
+from zdynamo.cli.options import JsonOption, TimeoutOption, path_parser
 from zdynamo.cli.output import as_usage, show_json
 from zdynamo.errors import ConfigError, Unreachable
 from zdynamo.system.addresses import bare, joined
@@ -15,7 +15,9 @@ from zdynamo.system.addresses import bare, joined
 LOOPBACK_FOR_WILDCARD = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
 PROBE_TIMEOUT_MS = 3_000
 
-ConfigOption = Annotated[Path | None, typer.Option("--config", metavar="FILE", help="The node's configuration file.")]
+ConfigOption = Annotated[
+    Path | None, typer.Option("--config", metavar="FILE", parser=path_parser, help="The node's configuration file.")
+]
 
 
 def health(

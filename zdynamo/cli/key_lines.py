@@ -2,20 +2,24 @@
 
 import base64
 import json
+import re
 from typing import Any
 
 import msgpack
 import msgspec
 from msgspec import UNSET, Struct
 
+from zdynamo.cli.tables import CONTROL_CHARACTERS
 from zdynamo.client.requests import check_bucket, check_key
-from zdynamo.client.values import MSGPACK, decode_value, encode_value
+from zdynamo.client.values import MSGPACK, check_nesting, decode_value, encode_value
 from zdynamo.errors import Malformed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.text import BOMS
 from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.stats.json_values import encode_context, json_value
 
-KEY_BEGINS, CURSOR_BEGINS = b'{"key": ', b'{"cursor": '  # lines of `keys --json`
+JSON_LINE = re.compile(rb'\s*\{\s*"(key|cursor)"\s*:')  # A line of `keys --json`, `dump` or an HTTP listing.
+KEY_BYTES_MAX = 2**16  # The highest setting of limits.key_bytes_max.
 BYTES = "base64"  # the one name in what stands for bytes that are no text
 
 
@@ -60,20 +64,24 @@ def parse_line(line: bytes) -> Stored:
         if given.value is not UNSET and given.siblings:
             raise ValueError("it has a value and siblings: leave one of them out")
         siblings = [(each.type, _stored(each.type, each.value), each.expires_ms) for each in given.siblings]
+        if not given.context:  # A line from `dump` has a context, and is restored exactly even if it is unreadable.
+            for content_type, value, _ in siblings:
+                check_nesting(decode_value(content_type, value))
         if given.value is not UNSET:
             siblings = [(*encode_value(given.value), -1)]
         if not siblings:
             raise ValueError("it has no value")
         return Stored(check_bucket(given.bucket), check_key(key_of(given.key)), siblings)
-    except (msgspec.MsgspecError, TypeError, Refused, RecursionError, UnicodeError) as error:
+    except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
         raise ValueError(str(error)) from None
 
 
-def text_line(key: bytes) -> bytes:
-    """The key alone; as JSON if it could not be told from another then."""
-    if b"\n" not in key and not key.startswith((KEY_BEGINS, CURSOR_BEGINS)):
-        return key + b"\n"
-    return json_line(key)
+def text_line(key: bytes, *, is_terminal: bool = False) -> bytes:
+    """Return the key as a line. Use JSON if `key_in` would misread the plain form, or a terminal would interpret it."""
+    is_ambiguous = b"\n" in key or key.endswith(b"\r") or key.isspace() or key.startswith(BOMS) or JSON_LINE.match(key)
+    if is_ambiguous or (is_terminal and CONTROL_CHARACTERS.search(key.decode(errors="replace"))):
+        return json_line(key)
+    return key + b"\n"
 
 
 def json_line(key: bytes) -> bytes:
@@ -81,15 +89,16 @@ def json_line(key: bytes) -> bytes:
 
 
 def key_in(line: bytes) -> bytes:
-    """The key of such a line; b"" if it has none, like the last one of a listing. Raises: ValueError."""
-    if line.startswith(CURSOR_BEGINS):
-        return b""
-    if line.startswith(KEY_BEGINS):
+    """Return the key in a line without its line ending, or b"" for the cursor line of a listing. Raises: ValueError."""
+    key = line
+    if match := JSON_LINE.match(line):
         try:
-            return key_of(msgspec.json.decode(line, type=KeyLine).key)
+            key = b"" if match[1] == b"cursor" else key_of(msgspec.json.decode(line, type=KeyLine).key)
         except msgspec.MsgspecError as error:
             raise ValueError(str(error)) from None
-    return line.removesuffix(b"\n")
+    if len(key) > KEY_BYTES_MAX:
+        raise ValueError(f"the key has {len(key)} bytes, more than any cluster allows: write one key per line")
+    return key
 
 
 def key_of(coded: Any) -> bytes:

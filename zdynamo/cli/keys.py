@@ -46,13 +46,13 @@ def keys(
     """
     from zdynamo.errors import ZdynamoError
 
-    out = sys.stdout.buffer
+    out, is_terminal = sys.stdout.buffer, sys.stdout.isatty()
     told = 0
     with connect(nodes, timeout_ms) as client:
         listing = client.keys(os.fsencode(prefix), bucket=bucket, after=after or None, r=r)
         try:
             for key in islice(listing, limit):
-                out.write(json_line(key) if as_json else text_line(key))
+                out.write(json_line(key) if as_json else text_line(key, is_terminal=is_terminal))
                 told += 1
         except ZdynamoError:
             if told:

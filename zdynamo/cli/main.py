@@ -19,7 +19,7 @@ from zdynamo.system.processes import end_as_interrupted
 SECTIONS = {
     "Run nodes": {"start": "start", "local": "local", "gateway": "gateway"},
     "Read and write data": {
-        "put": "data", "get": "data", "delete": "data", "touch": "data", "keys": "keys", "dump": "dump", "load": "dump",
+        "put": "data", "get": "data", "delete": "data", "touch": "data", "keys": "keys", "dump": "dump", "load": "load",
     },
     "Inspect the cluster": {
         "members": "views", "ring": "views", "status": "status", "top": "top", "health": "health", "explain": "explain",

@@ -5,21 +5,24 @@ import os
 import sys
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice
+from itertools import islice, starmap
 from typing import TYPE_CHECKING, Any
 
 import typer
 
 from zdynamo.cli.key_lines import key_in
-from zdynamo.cli.output import FAILED, NOT_FOUND, WrongUsage, counted, note, progress_bar, show_json
+from zdynamo.cli.options import standard_input
+from zdynamo.cli.output import FAILED, NOT_FOUND, WrongUsage, counted, note, one_line, progress_bar, show_json
 from zdynamo.client.values import Value
-from zdynamo.errors import ZdynamoError
+from zdynamo.errors import MergeFunctionError, SiblingsFound, ZdynamoError
+from zdynamo.parsing.text import read_lines
 from zdynamo.stats.json_values import encode_context, json_value
 
 if TYPE_CHECKING:
     from zdynamo.client import Client
 
 AT_ONCE = 1_000
+LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consist of the lines of a dump.
 
 
 def get_lines(client: "Client", **options: Any) -> None:
@@ -46,9 +49,21 @@ def shown(found: Value | ZdynamoError) -> dict[str, object]:
     context = {"context": encode_context(found.context)}
     if not found.exists:
         return {"found": False, **context}
-    siblings = found.siblings
-    held = {"value": json_value(siblings[0])} if len(siblings) == 1 else {"siblings": json_value(siblings)}
+    merged = merge_siblings(found)
+    held = {"value": json_value(merged[0])} if len(merged) == 1 else {}
+    held |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
     return {"found": True, **held, **({"expires_ms": found.expires_ms} if found.expires_ms else {}), **context}
+
+
+def merge_siblings(found: Value) -> list[Any]:
+    """Return the one value that the bucket's merge function produces, or all siblings if it has no usable function."""
+    try:
+        return [found.value]
+    except SiblingsFound:
+        return found.siblings
+    except MergeFunctionError as error:
+        note(f"showing unmerged siblings: {error}")
+        return found.siblings
 
 
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
@@ -75,7 +90,7 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, a
     if count and asks:
         if not sys.stdin.isatty():
             raise WrongUsage(f"{what} would be deleted: to do that without being asked, say --yes")
-        typer.confirm(f"Delete {what}?", err=True, abort=True)
+        typer.confirm(one_line(f"Delete {what}?"), err=True, abort=True)
     with progress_bar("deleting", count) as update:
         try:
             delete = partial(client.delete_prefix, prefix) if prefix else client.clear
@@ -90,19 +105,17 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, a
 
 
 def _pages() -> Iterator[list[bytes]]:
-    """The keys of standard input: one on a line, as `zdynamo keys` writes them, with or without --json."""
-    if sys.stdin is None:
-        raise typer.BadParameter("standard input is closed", param_hint="KEY")
-    keys = filter(None, map(_key, enumerate(sys.stdin.buffer, 1)))
-    page = [b""] * AT_ONCE
-    while len(page) == AT_ONCE:  # a terminal would have to end twice otherwise
-        if page := list(islice(keys, AT_ONCE)):
-            yield page
-
-
-def _key(line: tuple[int, bytes]) -> bytes:
-    """Raises: typer.BadParameter."""
+    """Yield the keys of standard input in batches. Raises: typer.BadParameter."""
+    keys = filter(None, starmap(_key, read_lines(standard_input("KEY"), LINE_BYTES_MAX)))
     try:
-        return key_in(line[1])
+        while page := list(islice(keys, AT_ONCE)):
+            yield page
+    except ValueError as error:
+        raise typer.BadParameter(f"standard input is not a list of keys: {error}", param_hint="KEY") from None
+
+
+def _key(number: int, line: bytes) -> bytes:
+    try:
+        return key_in(line)
     except (ValueError, RecursionError) as error:
-        raise typer.BadParameter(f"line {line[0]} of standard input: {error}", param_hint="KEY") from None
+        raise typer.BadParameter(f"line {number} of standard input: {error}", param_hint="KEY") from None

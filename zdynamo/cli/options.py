@@ -1,15 +1,20 @@
 """The options that several verbs share, and how verbs reach the cluster."""
 
 import json
-from collections.abc import Sequence
+import math
+import sys
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Annotated, Any
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, TypeVar
 
 import typer
 
 from zdynamo.cli.output import as_usage
 from zdynamo.compat.names import ADDRESS_VARIABLE
 from zdynamo.errors import ConfigError, Unreachable
+from zdynamo.parsing.values import parse_duration_ms, parse_path, parse_size
 from zdynamo.system.addresses import NODES_VARIABLE
 
 if TYPE_CHECKING:
@@ -19,6 +24,46 @@ if TYPE_CHECKING:
 
 DEFAULT_NODES = [f"127.0.0.1:{port}" for port in (7400, 7410, 7420)]  # of `zdynamo local`
 DEFAULT_TIMEOUT_MS = 5000
+
+T = TypeVar("T")
+
+
+def parse_option(parse: Callable[[str], T], text: object, option: str | None = None) -> T:
+    """Apply a parser of `zdynamo.parsing` to an option's value. Raises: typer.BadParameter."""
+    try:
+        return parse(str(text))
+    except ValueError as error:
+        raise typer.BadParameter(f"{text!r:.80}: {error}", param_hint=option) from None
+
+
+def duration_parser(unit: str, least: float, most: float = math.inf) -> Callable[[str], float]:
+    """Return the parser of an option whose value and range are in `unit`, which is "ms" or "s"."""
+
+    def duration(text: str) -> float:
+        ms = parse_option(partial(parse_duration_ms, default_unit=unit), text)
+        value = ms if unit == "ms" else ms / 1000
+        if not least <= value <= most:
+            bound = f"at least {least}" if value < least else f"at most {most}"
+            raise typer.BadParameter(f"{text} is out of range: use {bound}{unit}")
+        return value
+
+    return duration
+
+
+def size_parser(text: str) -> int:
+    return parse_option(parse_size, text)
+
+
+def path_parser(text: str) -> Path:
+    return Path(parse_path(str(text)))
+
+
+def standard_input(argument: str) -> BinaryIO:
+    """Return standard input. Raises: typer.BadParameter if it is closed."""
+    if sys.stdin is None:
+        raise typer.BadParameter("standard input is closed", param_hint=argument)
+    return sys.stdin.buffer
+
 
 NodesOption = Annotated[
     list[str],
@@ -31,7 +76,10 @@ NodesOption = Annotated[
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
 TimeoutOption = Annotated[
-    int, typer.Option("--timeout-ms", min=1, metavar="MS", help="Milliseconds until the request is given up.")
+    int,
+    typer.Option(
+        "--timeout-ms", parser=duration_parser("ms", 1), metavar="MS", help="The request timeout, such as 500 or 5s."
+    ),
 ]
 FullSpeed = Annotated[bool, typer.Option("--full-speed", help="Do not rest in between for the sake of other clients.")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask first.")]
@@ -50,10 +98,10 @@ def addresses_in(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
     """As `--node` has them. Raises: typer.BadParameter for what is no address, Unreachable if no host is known."""
     from zdynamo.cli.ask import leads_to
     from zdynamo.security.tokens import own_credentials
-    from zdynamo.system.addresses import listed
+    from zdynamo.system.addresses import parse_addresses
 
     try:
-        addresses = listed(nodes)
+        addresses = parse_addresses(nodes)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="--node") from None
     with as_usage(ConfigError):

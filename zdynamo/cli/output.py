@@ -79,16 +79,16 @@ def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]], right: 
 
 
 @contextmanager
-def progress_bar(description: str, total: int | None = None) -> Iterator[Callable[..., None]]:
+def progress_bar(description: str, total: int | None = None, *, is_shown: bool = True) -> Iterator[Callable[..., None]]:
     """A progress bar on a terminal, moved as `rich.progress.Progress.update` has it; elsewhere nothing is shown."""
-    if not sys.stderr.isatty():
+    if not is_shown or not sys.stderr.isatty():
         yield lambda **_: None
         return
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+    with Progress(*columns, console=Console(stderr=True), transient=True, redirect_stdout=False) as progress:
         task = progress.add_task(one_line(description), total=total)
         yield lambda description=None, **fields: progress.update(
             task, description=description and one_line(description), **fields

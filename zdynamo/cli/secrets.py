@@ -7,17 +7,23 @@ from typing import Annotated
 import typer
 from typer import Option
 
+from zdynamo.cli.options import path_parser
 from zdynamo.cli.output import as_usage, note
 from zdynamo.errors import ConfigError
+from zdynamo.parsing.values import parse_names
 
 DAY_S = 86_400
 DAYS_MAX = 36_500
 
-FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A new file; one that there is stays as it is.")]
+FileArgument = Annotated[
+    Path, typer.Argument(metavar="FILE", parser=path_parser, help="A new file; one that there is stays as it is.")
+]
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Whose it is: logs say so, and it can be revoked by it.")]
-Buckets = Annotated[list[str] | None, Option("--read", metavar="BUCKET", help="May be read; * for all; repeatable.")]
+Buckets = Annotated[
+    list[str] | None, Option("--read", metavar="BUCKET", help="May be read; * for all; comma-separated.")
+]
 Written = Annotated[
-    list[str] | None, Option("--write", metavar="BUCKET", help="May be read and written; * for all; repeatable.")
+    list[str] | None, Option("--write", metavar="BUCKET", help="May be read and written; * for all; comma-separated.")
 ]
 
 
@@ -62,4 +68,4 @@ def token(
     if secret is None:
         raise typer.BadParameter("it is none: name the file of the key", param_hint="--key")
     until_s = int(time.time()) + days * DAY_S if days else 0
-    print(token_for(secret, Grant(name, tuple(read or ()), tuple(write or ()), until_s)))
+    print(token_for(secret, Grant(name, tuple(parse_names(*read or ())), tuple(parse_names(*write or ())), until_s)))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from typer import Option
 
-from zdynamo.cli.options import JsonOption
+from zdynamo.cli.options import JsonOption, duration_parser
 from zdynamo.cli.output import FAILED, counted, note, progress_bar, show_json, show_table
 from zdynamo.stats.json_values import json_value
 
@@ -38,7 +38,12 @@ def simulate(
     ] = None,
     seconds: Annotated[
         float,
-        Option("--seconds", metavar="T", min=1, max=86_400, help="Virtual seconds of load and faults in each run."),
+        Option(
+            "--seconds",
+            metavar="T",
+            parser=duration_parser("s", 1, 86_400),
+            help="Virtual seconds of load and faults in each run.",
+        ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="Processes.")] = 1,
     as_json: JsonOption = False,

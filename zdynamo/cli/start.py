@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from typer import Option
 
+from zdynamo.cli.options import path_parser
 from zdynamo.cli.output import as_usage
 from zdynamo.errors import ConfigError
 from zdynamo.system.addresses import joined
@@ -51,7 +52,9 @@ HttpPort = Annotated[Number, _port("--http-port", "For HTTP. Default: the client
 Http = Annotated[
     Text, Option("--http", metavar="process|off", help="Serve HTTP, in a process beside the node. Default: process.")
 ]
-ConfigFile = Annotated[Path | None, Option("--config", metavar="FILE", help="A TOML file, see configs/zdynamo.toml.")]
+ConfigFile = Annotated[
+    Path | None, Option("--config", metavar="FILE", parser=path_parser, help="A TOML file, see configs/zdynamo.toml.")
+]
 Name = Annotated[Text, Option("--name", metavar="TEXT", help="The name that people know the node by.")]
 Host = Annotated[
     Text, Option("--host", metavar="TEXT", help="The host that others reach this node at. Default: 127.0.0.1.")

@@ -8,7 +8,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from zdynamo.cli.options import DEFAULT_NODES, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    duration_parser,
+)
 from zdynamo.cli.output import one_line, show_json
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.cli.tables import format_table, short_count, short_latency
@@ -32,7 +39,10 @@ NUMBERS = COLUMNS[2:]
 
 OnceOption = Annotated[bool, typer.Option("--once", help="Look for one interval, print it, and end.")]
 IntervalOption = Annotated[
-    float, typer.Option("--interval", min=0.1, max=60, metavar="SECONDS", help="Seconds between two looks.")
+    float,
+    typer.Option(
+        "--interval", parser=duration_parser("s", 0.1, 60), metavar="SECONDS", help="Seconds between two looks."
+    ),
 ]
 
 

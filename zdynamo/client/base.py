@@ -21,7 +21,7 @@ from zdynamo.client.requests import check_deadline, check_hedge
 from zdynamo.errors import RequestError
 from zdynamo.security.tokens import Credential, credentials_of, own_credentials
 from zdynamo.system import monotonic
-from zdynamo.system.addresses import NODES_VARIABLE, listed
+from zdynamo.system.addresses import NODES_VARIABLE, parse_addresses
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
@@ -40,7 +40,7 @@ class BaseClient:
 
     def __init__(
         self,
-        *addresses: str,
+        *addresses: str | Sequence[str],
         deadline_ms: int = DEADLINE_MS,
         cluster: str = "",
         hedge_after_ms: int = 0,
@@ -61,7 +61,7 @@ class BaseClient:
         """
         self._drivers: dict[int, Driver] = {}  # by process: in a fork those of the parent are not touched
         self._closed = False
-        self._addresses = listed(addresses or (os.environ.get(NODES_VARIABLE, ""),))
+        self._addresses = parse_addresses(_flatten(addresses) if addresses else (os.environ.get(NODES_VARIABLE, ""),))
         if not self._addresses:
             raise ValueError('give the public address of at least one node, such as "127.0.0.1:7400"')
         self._deadline_ms = check_deadline(deadline_ms)
@@ -149,6 +149,16 @@ class BaseClient:
         driver = self._drivers.get(os.getpid())
         if driver is not None:
             driver.close(waits=waits)
+
+
+def _flatten(addresses: Sequence[str | Sequence[str]]) -> list[str]:
+    """Return addresses that were passed one by one or in lists. Raises: TypeError."""
+    texts = []
+    for address in (item for each in addresses for item in (each if isinstance(each, list | tuple) else [each])):
+        if not isinstance(address, str):
+            raise TypeError(f'an address is a str such as "127.0.0.1:7400", not {type(address).__name__}')
+        texts.append(address)
+    return texts
 
 
 def _new_core(addresses: Sequence[str], cluster: str, hedge_after_ms: int) -> ClientCore:

@@ -17,6 +17,7 @@ from zdynamo.client.clearing import Progress, clearing
 from zdynamo.client.outcomes import answer_of, changed_by, context_of
 from zdynamo.client.requests import (
     UNSENT,
+    Duration,
     check_key,
     contexts_by_key,
     make_delete,
@@ -67,7 +68,7 @@ def put(
     context: bytes | None = None,
     w: int | None = None,
     pw: int | None = None,
-    ttl_ms: int | None = None,
+    ttl_ms: Duration | None = None,
     if_absent: bool = False,
     if_context: bytes | None = None,
     deadline_ms: int | None = None,
@@ -113,7 +114,7 @@ def touch(
     self: BaseClient,
     key: str | bytes,
     *,
-    ttl_ms: int | None = None,
+    ttl_ms: Duration | None = None,
     bucket: str = DEFAULT_BUCKET,
     context: bytes | None = None,
     r: int | None = None,
@@ -138,7 +139,7 @@ def update(
     resolver: Resolver | None = None,
     r: int | None = None,
     w: int | None = None,
-    ttl_ms: int | None = None,
+    ttl_ms: Duration | None = None,
     deadline_ms: int | None = None,
 ) -> Steps:
     """Read the value, store what `function` makes of it, and merge it with what others stored meanwhile.
@@ -192,7 +193,7 @@ def put_many(
     contexts: Mapping[K, bytes] | None = None,
     w: int | None = None,
     pw: int | None = None,
-    ttl_ms: int | None = None,
+    ttl_ms: Duration | None = None,
     deadline_ms: int | None = None,
 ) -> Batch[dict[K, bytes | ZdynamoError]]:
     """As `put`, for each key at once: the context of what was written, or the error that a put would raise.

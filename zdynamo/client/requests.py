@@ -4,7 +4,9 @@ Each raises `Refused` for what the cluster would refuse, in the cluster's words,
 large keys and values may be is the cluster's to say: the core checks that.
 """
 
+import math
 from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from typing import Any, Literal
 
 from zdynamo.errors import Refused
@@ -16,6 +18,9 @@ DEADLINE_MS_MAX = 2**31  # of a call; what a node gets of it is in `calls`
 DEFAULT = 0  # as many replicas as the bucket or the cluster says
 BY_BUCKET = -1  # a value expires as its bucket says
 UNSENT = bytes(16)  # the core fills in the request id, as well as cluster and deadline
+
+
+Duration = int | float | timedelta  # Numbers are milliseconds.
 
 
 def make_get(key: str | bytes, bucket: str, *, r: int | None = None, pr: int | None = None) -> Get:
@@ -32,7 +37,7 @@ def make_put(
     context: bytes | None = None,
     w: int | None = None,
     pw: int | None = None,
-    ttl_ms: int | None = None,
+    ttl_ms: Duration | None = None,
     if_absent: bool = False,
     if_context: bytes | None = None,
 ) -> Put:
@@ -62,7 +67,7 @@ def make_touch(
     key: str | bytes,
     bucket: str,
     *,
-    ttl_ms: int | None = None,
+    ttl_ms: Duration | None = None,
     context: bytes | None = None,
     r: int | None = None,
     w: int | None = None,
@@ -149,25 +154,36 @@ def check_copies(name: str, copies: int) -> int:
     return copies
 
 
-def check_deadline(deadline_ms: int) -> int:
-    _check_int("deadline_ms", deadline_ms)
+def check_deadline(deadline_ms: Duration) -> int:
+    deadline_ms = _milliseconds("deadline_ms", deadline_ms)
     if not 0 < deadline_ms <= DEADLINE_MS_MAX:
         raise Refused(f"the deadline is {deadline_ms} ms: use 1 to {DEADLINE_MS_MAX}")
     return deadline_ms
 
 
-def check_hedge(hedge_after_ms: int) -> int:
-    _check_int("hedge_after_ms", hedge_after_ms)
+def check_hedge(hedge_after_ms: Duration) -> int:
+    hedge_after_ms = _milliseconds("hedge_after_ms", hedge_after_ms)
     if not 0 <= hedge_after_ms <= DEADLINE_MS_MAX:
         raise Refused(f"hedge_after_ms is {hedge_after_ms}: use the time that most gets take, or 0 for never")
     return hedge_after_ms
 
 
-def check_ttl(ttl_ms: int) -> int:
-    _check_int("ttl_ms", ttl_ms)
+def check_ttl(ttl_ms: Duration) -> int:
+    ttl_ms = _milliseconds("ttl_ms", ttl_ms)
     if not 0 <= ttl_ms <= TTL_MS_MAX:
         raise Refused(f"ttl_ms is {ttl_ms}: use 1 to {TTL_MS_MAX}, or 0 for a value that never expires")
     return ttl_ms
+
+
+def _milliseconds(name: str, duration: Duration) -> int:
+    """Round a duration away from zero, so that a short or negative one never becomes 0, which means "never"."""
+    if isinstance(duration, timedelta):
+        duration = duration / timedelta(milliseconds=1)
+    if isinstance(duration, bool) or not isinstance(duration, int | float):
+        raise TypeError(f"{name} is an int, float or timedelta, not {type(duration).__name__}")
+    if isinstance(duration, float) and not math.isfinite(duration):
+        raise Refused(f"{name} is {duration}: use a finite number")
+    return math.ceil(duration) if duration > 0 else math.floor(duration)
 
 
 def _check_int(name: str, number: int) -> None:

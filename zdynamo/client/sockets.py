@@ -22,7 +22,7 @@ from zdynamo.system.resolver import LookUp, NameResolver, ask_system
 from zdynamo.system.waker import Waker
 
 GIVEN_UP_MS = 500  # after a loss ZeroMQ tells at once that it tries again; by then it would have
-WANTS_TOKEN = "it closed the connection at once: does it want a token (ZDYNAMO_TOKEN), or another one?"
+WANTS_TOKEN = "connection closed: does it want a token (ZDYNAMO_TOKEN) or another one, or is this its HTTP port?"
 
 Watch = Callable[[int], None]
 

@@ -17,7 +17,7 @@ from msgspec import Struct
 from zdynamo import errors
 from zdynamo.client.calls import Call, Submission
 from zdynamo.client.outcomes import context_of, raw_outcome
-from zdynamo.client.requests import make_delete, make_get, make_put
+from zdynamo.client.requests import Duration, make_delete, make_get, make_put
 from zdynamo.client.values import Resolver, Value, encode_value, value_of
 from zdynamo.merge.marking import check_plain
 from zdynamo.protocol.client import ClientRequest, Get, Put
@@ -63,7 +63,7 @@ class Update:
         deadline_ms: int,
         r: int | None = None,
         w: int | None = None,
-        ttl_ms: int | None = None,
+        ttl_ms: Duration | None = None,
     ) -> None:
         """`merges`: whether the resolver can merge, asked once something has been read, and before a put is sent; it
         raises if the one that there is cannot be used. `chance`: of 0 to below 1.

@@ -9,7 +9,7 @@ from zdynamo.errors import MergeFunctionError
 from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.merge.marking import FORM, parse_reference
 from zdynamo.security.keys import PLAIN
-from zdynamo.system.addresses import bare, check_address
+from zdynamo.system.addresses import bare
 
 LOOPBACK_HOSTS = ("localhost", "ip6-localhost")
 NAME_SHOWN = 40  # characters of a bucket's name in an error
@@ -22,15 +22,13 @@ def problems_of(config: Config) -> Iterator[str]:
         yield f"cluster.partitions is {cluster.partitions}: use a power of two, such as 256"
     yield from _quorum_problems("quorum.r", quorum.r, cluster.n)
     yield from _quorum_problems("quorum.w", quorum.w, cluster.n)
-    for address in cluster.seeds:
-        try:
-            check_address(address)
-        except ValueError as error:
-            yield f"cluster.seeds is wrong: {error}"
     if cluster.replace and not cluster.seeds:
         yield f"cluster.replace is {cluster.replace}, and no seed is given: name a member of its cluster with --seed"
     if not node.host:
         yield "node.host is empty: set it to the host that others reach this node at, such as 127.0.0.1"
+    for key, host in {"node.host": node.host, "node.bind": node.bind}.items():
+        if not host.startswith(("ipc://", "inproc://")) and ("://" in host or "]:" in host or host.count(":") == 1):
+            yield f"{key} is {host}, but a host has no scheme or port: set the port with node.port (--port)"
     yield from _security_problems(config)
     yield from _port_problems(node)
     url = tracing.endpoint

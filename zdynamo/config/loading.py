@@ -4,6 +4,7 @@ import json
 import tomllib
 import typing
 from collections.abc import Iterator, Mapping
+from difflib import get_close_matches
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Literal, TypeVar
@@ -13,7 +14,9 @@ import msgspec
 from zdynamo.compat.names import ADDRESS_VARIABLE, COMPAT_VARIABLE
 from zdynamo.config.checks import problems_of, table_of
 from zdynamo.config.options import BUCKETS, BucketSettings, Config, is_list, kinds
+from zdynamo.config.spellings import normalize
 from zdynamo.errors import ConfigError
+from zdynamo.parsing.text import read_settings_file
 
 ENVIRONMENT_PREFIX = "ZDYNAMO_"
 CLIENT_ENVIRONMENT = frozenset({"ZDYNAMO_NODES", "ZDYNAMO_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE})  # Ignored.
@@ -55,6 +58,9 @@ def config_of(tables: Mapping[str, Any], source: str = "") -> Config:
 
     Raises: ConfigError that begins with the source.
     """
+    tables = {
+        name: keys if name == BUCKETS else _normalize_all(name, keys, source + name) for name, keys in tables.items()
+    }
     buckets = tables.get(BUCKETS)
     if isinstance(buckets, dict):
         tables = {**tables, BUCKETS: {name: _rules(name, table, source) for name, table in buckets.items()}}
@@ -65,17 +71,32 @@ def _rules(name: str, table: object, source: str) -> BucketSettings:
     """The rules of a bucket. Raises: ConfigError."""
     if not isinstance(table, dict):
         raise ConfigError(f"{source}{table_of(name)} is not a table: the rules of a bucket stand under [buckets.NAME]")
-    return _converted(table, BucketSettings, table=table_of(name), source=source)
+    rules = _normalize_all(BUCKETS, table, source + table_of(name))
+    return _converted(rules, BucketSettings, table=table_of(name), source=source)
+
+
+def _normalize_all(section: str, table: Any, prefix: str) -> Any:
+    if not isinstance(table, dict):
+        return table
+    return {key: _normalize(f"{prefix}.{key}", section, key, value) for key, value in table.items()}
+
+
+def _normalize(name: str, section: str, key: str, value: Any) -> Any:
+    try:
+        return normalize(section, key, value)
+    except ValueError as error:
+        shown = "wrong" if is_list(kinds(section)[key]) else f"{value!r:.80}"  # The error of a list names the item.
+        raise ConfigError(f"{name} is {shown}: {error}") from None
 
 
 def _from_file(path: Path) -> dict[str, dict[str, Any]]:
     """The tables of the file. Raises: ConfigError."""
     try:
-        loaded = tomllib.loads(path.read_text(encoding="utf-8"))
-    except OSError as error:
-        raise ConfigError(f"{path} cannot be read ({error.strerror}): give --config a file that can") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        loaded = tomllib.loads(read_settings_file(path))
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise ConfigError(f"{path} is not valid TOML: {error}") from None
+    except ValueError as error:
+        raise ConfigError(f"{path} cannot be read ({error}): pass --config a readable UTF-8 file") from None
     for section, keys in loaded.items():
         if not isinstance(keys, dict):
             raise ConfigError(f"{path}: {section} stands outside a section: put it under one of {_sections()}")
@@ -86,7 +107,7 @@ def _from_flags(flags: Mapping[str, Any], names: Mapping[str, str]) -> Iterator[
     for dotted, value in flags.items():
         if value is not None:
             section, _, key = dotted.partition(".")
-            yield _override(names.get(dotted, dotted), section, key, value, strict=True)
+            yield _override(names.get(dotted, dotted), section, key, value)
 
 
 def _from_environment(environment: Mapping[str, str]) -> Iterator[Override]:
@@ -97,23 +118,26 @@ def _from_environment(environment: Mapping[str, str]) -> Iterator[Override]:
         if section == BUCKETS:
             raise ConfigError(f"{name}: buckets are set in the file alone, in a table [buckets.NAME] each")
         if key not in kinds(section):
+            if not _resembles_setting(name.removeprefix(ENVIRONMENT_PREFIX).lower()):
+                continue
             form = f"{ENVIRONMENT_PREFIX}SECTION_KEY"
             raise ConfigError(f"{name} names no setting: the form is {form}, see docs/options.md")
-        value = _listed(name, text) if is_list(kinds(section)[key]) else text
-        yield _override(name, section, key, value, strict=False)
+        yield _override(name, section, key, text)
 
 
-def _listed(name: str, text: str) -> list[str]:
-    """The parts between commas. Raises: ConfigError."""
-    if any(sign in text for sign in "[]\"'"):
-        raise ConfigError(f"{name} is {text!r}: write the parts with commas between, without brackets and quotes")
-    return [part.strip() for part in text.split(",")]
+def _resembles_setting(name: str) -> bool:
+    """Return True if a variable is probably a misspelt setting, rather than unrelated like ZDYNAMO_VERSION."""
+    sections = Config.__struct_fields__
+    keys = ["config", *(key for section in sections for key in kinds(section))]
+    return bool(
+        get_close_matches(name.partition("_")[0], sections, cutoff=0.75) or get_close_matches(name, keys, cutoff=0.8)
+    )
 
 
-def _override(name: str, section: str, key: str, value: Any, *, strict: bool) -> Override:
+def _override(name: str, section: str, key: str, value: Any) -> Override:
     """An override with the value converted to the type of the setting. Raises: ConfigError."""
     try:
-        return name, section, key, msgspec.convert(value, kinds(section)[key], strict=strict)
+        return name, section, key, msgspec.convert(_normalize(name, section, key, value), kinds(section)[key])
     except msgspec.ValidationError as error:
         raise ConfigError(f"{name} is {value!r}: {_lowered(error)}, {_example(section, key, toml=False)}") from None
 
@@ -151,7 +175,7 @@ def _example(section: str, key: str, *, toml: bool = True) -> str:
     examples = [example for meta in getattr(kind, "__metadata__", ()) for example in meta.examples or ()]
     example = [*examples, getattr(defaults, key)][0]
     written = f"{key} = {json.dumps(example)}" if toml else json.dumps(example).strip('[]"')
-    return f"write it as {written}" + " (milliseconds)" * key.endswith("_ms")
+    return f"for example {written}" + " (milliseconds)" * key.endswith("_ms")
 
 
 def _sections() -> str:

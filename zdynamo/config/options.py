@@ -5,14 +5,15 @@ environment. `loading` says which of them wins. The text below each setting is w
 """
 
 import typing
+from functools import cache
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct, field
 
 from zdynamo.keyspace import PARTITIONS_MAX
 from zdynamo.protocol.client import TTL_MS_MAX
+from zdynamo.system.addresses import CLIENT_PORT
 
-CLIENT_PORT = 7400
 BUCKETS = "buckets"  # the one section that is made of tables: [buckets.NAME]
 BUCKETS_MAX = 1000
 
@@ -330,6 +331,7 @@ def is_list(kind: Any) -> bool:
     return list[str] in (kind, getattr(kind, "__origin__", None))
 
 
+@cache
 def kinds(section: str) -> dict[str, Any]:
     """The settings of a section, by name, with type and bounds; empty if there is no such section."""
     settings = BucketSettings if section == BUCKETS else typing.get_type_hints(Config).get(section)

@@ -25,6 +25,8 @@ def context_of(files: Files) -> ssl.SSLContext:
     """Raises: ConfigError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
+        if any(os.path.exists(file) and not os.path.isfile(file) for file in files):
+            raise ValueError("not a regular file")  # OpenSSL would block on a pipe.
         context.load_cert_chain(files[0], files[-1], _refuse)
     except (OSError, ValueError) as error:  # an SSLError is an OSError
         why = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)

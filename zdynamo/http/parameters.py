@@ -10,6 +10,7 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from zdynamo.http.problems import malformed
+from zdynamo.parsing.values import parse_duration_ms
 from zdynamo.protocol.client import TTL_MS_MAX
 
 BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
@@ -34,6 +35,11 @@ class Query(NamedTuple):
             return value
         if self.kind == "text":
             return text(value, self.name)
+        if self.name.endswith("_ms") and value[:1].isdigit() and value[-1:].isalpha():
+            try:
+                value = b"%d" % parse_duration_ms(text(value, self.name))
+            except ValueError as error:
+                raise malformed(f"{self.name} is {text(value, self.name)!r}: {error}") from None
         if not NUMBER.fullmatch(value) or not self.least <= int(value) <= self.most:
             wrong = text(value, self.name)
             raise malformed(f"{self.name} is {wrong!r}: use a number from {self.least} to {self.most}")

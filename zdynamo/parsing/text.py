@@ -4,9 +4,21 @@ Input without a BOM passes through unchanged and is not validated, because keys 
 """
 
 import codecs
+import os
+import select
+import time
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from io import BytesIO
 from itertools import chain
+from pathlib import Path
+from typing import BinaryIO
 
+CHUNK_BYTES = 2**20
+SETTINGS_BYTES_MAX = 16 * 2**20
+WRITER_WAIT_S = 2  # For a process to open a named pipe.
+PIPE_WAIT_S = 30  # For that process to finish.
 BOM_BYTES_MAX = 4
 WIDE_ENCODINGS = {  # UTF-32 is first because its little-endian BOM starts with that of UTF-16.
     codecs.BOM_UTF32_LE: "UTF-32",
@@ -42,3 +54,74 @@ def stream_utf8(chunks: Iterable[bytes]) -> Iterator[bytes]:
             yield text.encode()
     except UnicodeError:
         raise ValueError(f"the text has a {encoding} byte order mark but is not {encoding}: save it as UTF-8") from None
+
+
+def read_chunks(stream: BinaryIO) -> Iterator[bytes]:
+    """Yield the bytes of a stream as they become available."""
+    return iter(partial(getattr(stream, "read1", stream.read), CHUNK_BYTES), b"")
+
+
+def join_chunks(chunks: Iterable[bytes], bytes_max: int) -> bytes:
+    """Join the chunks. Raise ValueError as soon as they exceed `bytes_max`."""
+    kept, size = [], 0
+    for chunk in chunks:
+        size += len(chunk)
+        if size > bytes_max:
+            raise ValueError(f"more than {bytes_max} bytes")
+        kept.append(chunk)
+    return b"".join(kept)
+
+
+def read_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the number and UTF-8 content of each line that is not blank, without its LF or CRLF.
+
+    Raises:
+        ValueError: A line is too long, or the encoding is invalid. The rest of the stream is not read.
+    """
+    number, parts, size = 1, [], 0
+    for chunk in chain(stream_utf8(read_chunks(stream)), [b"\n"]):
+        for part in BytesIO(chunk):
+            parts.append(part)
+            size += len(part)
+            if size > line_bytes_max + len(b"\r\n"):
+                raise ValueError(f"line {number} has more than {line_bytes_max} bytes")
+            if part.endswith(b"\n"):
+                line = b"".join(parts).rstrip(b"\r\n")
+                parts, size = [], 0
+                if line and not line.isspace():
+                    yield number, line
+                number += 1
+
+
+def read_settings_file(path: Path, writer_wait_s: float = WRITER_WAIT_S) -> str:
+    """Return the text of a configuration or key file, with LF line endings. The file may be a pipe.
+
+    Raises:
+        ValueError: The file is unreadable, too large or not text, or no process writes to the pipe.
+    """
+    try:
+        with open(path, "rb", buffering=0, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+            data = join_chunks(_read_with_timeout(file.fileno(), writer_wait_s), SETTINGS_BYTES_MAX)
+        text = to_utf8(data).decode()
+    except OSError as error:
+        raise ValueError(error.strerror) from None
+    except UnicodeDecodeError:
+        raise ValueError("not UTF-8 text") from None
+    if "\0" in text:
+        raise ValueError("UTF-16 without a byte order mark, or not text")
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _read_with_timeout(descriptor: int, writer_wait_s: float) -> Iterator[bytes]:
+    poller, deadline = select.poll(), time.monotonic() + PIPE_WAIT_S
+    poller.register(descriptor, select.POLLIN)
+    while time.monotonic() < deadline:
+        is_ready = poller.poll(writer_wait_s * 1000)
+        with suppress(BlockingIOError):  # The pipe has a writer that has not finished.
+            if chunk := os.read(descriptor, CHUNK_BYTES):
+                yield chunk
+            elif is_ready:
+                return
+            else:
+                raise ValueError("a pipe without a writer")
+    raise ValueError(f"a pipe that was not closed within {PIPE_WAIT_S} s")

@@ -14,6 +14,8 @@ import zmq
 from zmq.utils import z85
 
 from zdynamo.errors import ConfigError
+from zdynamo.parsing.text import read_settings_file
+from zdynamo.parsing.values import parse_path
 from zdynamo.system.durable import sync_path
 
 PREFIX = "zdynamo-key-"  # for people, and for tools that look for secrets where none should be
@@ -68,7 +70,7 @@ def write_key(path: Path) -> None:
 
 def read_keys(paths: Iterable[str], option: str) -> Keyring:
     """`PLAIN` stands for none. Raises: ConfigError that names the option."""
-    keys = tuple(None if path == PLAIN else _read(Path(path), option) for path in paths)
+    keys = tuple(None if path == PLAIN else _read(Path(parse_path(path)), option) for path in paths)
     if any(keys) and not zmq.has("curve"):
         raise ConfigError(f"{option} needs ZeroMQ with CURVE, this is {zmq.zmq_version()}: pip install --upgrade pyzmq")
     return keys or (None,)
@@ -83,9 +85,9 @@ def _read(path: Path, option: str) -> ClusterKey:
     if path.name.startswith((PREFIX, TOKEN_PREFIX)) or path == Path():
         raise ConfigError(f"{option} takes the name of a file that holds the key, not the key itself")
     try:
-        text = path.read_text(encoding="ascii", errors="replace").strip()
-    except OSError as error:
-        raise ConfigError(f"{option}: {path} cannot be read ({error.strerror}): name the file of the key") from None
+        text = read_settings_file(path).strip()
+    except ValueError as error:
+        raise ConfigError(f"{option}: {path} cannot be read ({error}): name the file of the key") from None
     if text.startswith(TOKEN_PREFIX):
         raise ConfigError(f"{option}: {path} holds a token, which is for clients: nodes need the key")
     try:
@@ -93,7 +95,8 @@ def _read(path: Path, option: str) -> ClusterKey:
     except ValueError:
         secret = b""
     if not text.startswith(PREFIX) or len(secret) != KEY_BYTES:
-        raise ConfigError(f"{option}: {path} holds no key: make one with zdynamo keygen")
+        remedy = "copy the cluster's key file, or create one for a new cluster with zdynamo keygen"
+        raise ConfigError(f"{option}: {path} holds no key: {remedy}")
     return ClusterKey(secret)
 
 

@@ -82,7 +82,8 @@ def own_credentials() -> tuple[Credential, ...]:
 
 def credentials_of(text: str) -> tuple[Credential, ...]:
     """Of tokens with spaces between, to be tried in their order; none: without encryption. Raises: ValueError."""
-    return tuple(OPEN if word == PLAIN else _credential(word) for word in text.split()) or (OPEN,)
+    words = text.replace("\ufeff", "").split()  # A token that was read from a file may begin with a byte order mark.
+    return tuple(OPEN if word == PLAIN else _credential(word) for word in words) or (OPEN,)
 
 
 def _credential(word: str) -> Credential:
@@ -91,6 +92,8 @@ def _credential(word: str) -> Credential:
         whole = b64decode(coded + "=" * (-len(coded) % 4), b"-_", validate=True)
     except ValueError:
         whole = b""
-    if coded == word or len(whole) <= KEY_BYTES + SIGNATURE_BYTES:
+    if coded == word:
         raise ValueError(f"this is not a token: it begins with {TOKEN_PREFIX}, and is made by zdynamo token")
+    if len(whole) <= KEY_BYTES + SIGNATURE_BYTES or claimed_grant(whole[KEY_BYTES:]) is None:
+        raise ValueError("the token is damaged or truncated: copy it again, or create a new one with zdynamo token")
     return Credential(whole[:KEY_BYTES], whole[KEY_BYTES:])

@@ -1,10 +1,15 @@
 """How the address of a node is written: `HOST:PORT`, `[IPV6]:PORT`, or an endpoint of ZeroMQ with its scheme."""
 
 import ipaddress
+import re
 from collections.abc import Iterable
 
+from zdynamo.parsing.values import parse_list
+
 SCHEMES = ("tcp", "ipc", "inproc")
+CLIENT_PORT = 7400
 PORT_MAX = 65535
+HOST = re.compile(r"(?![0-9]+$)[\w.-]+|\[[^]]*:[^]]*]")  # A name or IP address without a port.
 NODES_VARIABLE = "ZDYNAMO_NODES"  # where clients find the cluster if they are not told
 
 
@@ -26,18 +31,29 @@ def split(address: str) -> tuple[str, int]:
 def check_address(address: str) -> None:
     """Raises: ValueError that says how to write it."""
     scheme, _, place = endpoint(address).partition("://")
+    if scheme in ("http", "https"):
+        raise ValueError(
+            f"{address!r} has the scheme {scheme}: write HOST:PORT with the client port, not the HTTP port"
+        )
     if scheme not in SCHEMES:
         raise ValueError(f"{address!r} has the scheme {scheme}: write HOST:PORT, or use one of {', '.join(SCHEMES)}")
     if scheme == "tcp" or not place:
         split(address)
 
 
-def listed(texts: Iterable[str]) -> tuple[str, ...]:
-    """The addresses in these, each once; with commas between several in one. Raises: ValueError for what is none."""
-    addresses = tuple(dict.fromkeys(part.strip() for text in texts for part in text.split(",") if part.strip()))
-    for address in addresses:
-        check_address(address)
-    return addresses
+def parse_addresses(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the distinct addresses in comma-separated lists. The default port is 7400. Raises: ValueError."""
+    return tuple(dict.fromkeys(map(_parse_address, parse_list(*texts))))
+
+
+def _parse_address(text: str) -> str:
+    scheme, separator, place = text.partition("://") if "://" in text else ("", "", text)
+    if scheme.lower() in ("", "tcp"):
+        place = place.removesuffix("/")
+        place += f":{CLIENT_PORT}" if HOST.fullmatch(place) else ""
+    address = scheme.lower() + separator + place
+    check_address(address)
+    return address
 
 
 def endpoint(address: str) -> str:

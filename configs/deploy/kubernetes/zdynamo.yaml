@@ -77,7 +77,7 @@ spec:
     metadata:
       labels: {app: zdynamo}
     spec:
-      # Else Kubernetes sets variables such as ZDYNAMO_HTTP_SERVICE_HOST, and a node refuses variables that it does not know.
+      # Otherwise Kubernetes sets ZDYNAMO_HTTP_PORT, which a node rejects as a misspelt setting.
       enableServiceLinks: false
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30

@@ -1,0 +1,139 @@
+"""The data commands read files and standard input as people write them, and report true outcomes."""
+
+import codecs
+import json
+from datetime import timedelta
+
+import pytest
+from msgspec.structs import replace
+from support import secured
+from support.programs import in_text, zdynamo
+
+from zdynamo import Client
+from zdynamo.cli.cluster import free_ports
+from zdynamo.cli.data import INPUT_BYTES_MAX
+from zdynamo.cli.key_lines import text_line
+from zdynamo.client.requests import check_ttl
+from zdynamo.config.options import BucketSettings
+from zdynamo.errors import Refused
+from zdynamo.security.tokens import credentials_of, grant_of
+
+MERGES = {"carts": "merge:zdynamo.merge:union", "broken": "merge:missing:function"}
+
+
+@pytest.fixture(scope="module")
+def address():
+    buckets = {name: BucketSettings(conflict=rule) for name, rule in MERGES.items()}
+    with secured.running(replace(secured.config(free_ports(1)), buckets=buckets)) as address:
+        yield address
+
+
+@pytest.fixture
+def db(address):
+    with Client([address]) as client:
+        yield client
+
+
+@pytest.fixture
+def run(address):
+    return lambda *arguments, stdin=b"": in_text(zdynamo(*arguments, stdin=stdin, ZDYNAMO_NODES=address))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("text", ["k1\r\n\r\nk2\r\n", '{"key":"k1"}\n { "key" : "k2" }\n{"cursor":null}'])
+def test_a_key_list_is_read_as_it_was_saved(run, db, text, encoding):
+    db.put_many({"k1": 1, "k2": 2})
+
+    assert run("delete", "-", "--timeout-ms=5s", stdin=text.encode(encoding)).stdout == "2 keys deleted\n"
+
+
+@pytest.mark.parametrize("key", [b"k\r", b" ", b"k ", codecs.BOM_UTF8 + b"k", b"\xff\xfek", b'{"key":"k"}'])
+def test_a_key_that_resembles_list_syntax_survives_a_round_trip(run, db, key):
+    db.put(key, 1, bucket="odd")
+
+    listing = run("keys", "--bucket=odd").stdout
+
+    assert run("delete", "-", "--bucket=odd", stdin=listing.encode()).stdout == "1 key deleted\n"
+
+
+def test_a_key_with_control_characters_is_escaped_only_on_a_terminal():
+    assert (text_line(b"\x1b", is_terminal=True), text_line(b"\x1b")) == (b'{"key": "\\u001b"}\n', b"\x1b\n")
+
+
+def test_load_applies_the_lines_of_a_file_in_order(run, db, tmp_path):
+    lines = [json.dumps({"key": "repeated", "bucket": f"from{value}", "value": value}) for value in range(3)]
+    (tmp_path / "keys.json").write_text("\r\n".join(lines), "utf-16")
+
+    loaded = run("load", str(tmp_path / "keys.json"), "--bucket=copy")
+
+    assert (loaded.stdout, db.get("repeated", bucket="copy").siblings) == ("3 keys put\n", [2])
+    assert run("dump", "--bucket=copy").stderr == "zdynamo: 1 key dumped from bucket copy\n"
+
+
+def test_load_reports_the_outcome_of_every_line(run, db):
+    lines = b"""{"key": "good", "value": [1]}
+        {"key": "half
+        {"key": "", "value": 1}
+        {"key": "bad"}
+
+        {"key": "bad", "siblings": [{"value": 5, "type": "text/plain"}]}
+        {"key": "bad", "siblings": [{"value": 18446744073709551616, "type": "application/msgpack"}]}
+        {"key": "bad", "siblings": [{"value": {"base64": "/w=="}, "type": "text/plain"}]}
+        {"key": "late", "siblings": [{"value": "x", "expires_ms": 1}]}"""
+
+    loaded = run("load", stdin=lines)
+    outcomes = list(map(json.loads, run("load", "--json", stdin=lines).stdout.splitlines()))
+
+    assert (loaded.returncode, loaded.stdout) == (1, "1 key put, 1 expired, 6 failed\n")
+    assert [outcome["line"] for outcome in outcomes if "error" in outcome] == [2, 3, 4, 6, 7, 8]
+    assert outcomes[-1] == {"line": 9, "key": "late", "written": False, "expired": True}
+    assert [db.get(key).value for key in ("good", "bad", "late")] == [[1], None, None]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "make_input", "cause"),
+    [
+        (["load"], lambda: b'[\n{"key": "refused", "value": 1}\n]', "expected JSON Lines"),
+        (["load", "--line-bytes-max=1KiB"], lambda: bytes(2000), "more than 1024 bytes"),
+        (["put", "refused", "-"], lambda: bytes(INPUT_BYTES_MAX + 1), "standard input has more than"),
+        (["put", "refused", "v", "--ttl=36601d"], bytes, "at most 100 years"),
+    ],
+)
+def test_unusable_input_gets_one_line_and_stores_nothing(run, db, arguments, make_input, cause):
+    refused = run(*arguments, stdin=make_input())
+
+    assert (refused.returncode > 0, cause in refused.stderr, refused.stderr.count("\n")) == (True, True, 1)
+    assert not db.get("refused")
+
+
+def test_get_merges_siblings_if_the_buckets_function_can_be_imported(run, db):
+    for bucket in MERGES:
+        context = db.put("cart", [], bucket=bucket)
+        for item in ("bread", "milk"):
+            db.put("cart", [item], bucket=bucket, context=context)
+
+    assert run("get", "cart", "--bucket=carts").stdout == '["bread", "milk"]\n'
+    assert json.loads(run("get", "cart", "--bucket=carts", "--json").stdout).keys() >= {"value", "siblings"}
+    assert run("get", "cart", "--bucket=broken").stdout.startswith("1: ")
+
+
+def test_an_oversized_prefix_is_refused_by_the_client(db):
+    with pytest.raises(Refused, match="the prefix has 1048576 bytes"):
+        list(db.keys(prefix=bytes(2**20)))
+
+
+def test_client_arguments_are_converted_or_refused_clearly():
+    assert list(map(check_ttl, (timedelta(seconds=2), 1500.0, 0.1))) == [2000, 1500, 1]
+    with pytest.raises(Refused):
+        check_ttl(-0.1)
+    with pytest.raises(TypeError, match="an address is a str"):
+        Client("127.0.0.1", 7400)
+
+
+def test_a_token_accepts_a_list_of_buckets_and_a_key_file_with_a_bom(run, tmp_path):
+    path, key = secured.key_file(tmp_path)
+    (tmp_path / "cluster.key").write_text((tmp_path / "cluster.key").read_text(), "utf-8-sig")
+
+    token = run("token", "web", "--key", path, "--write=orders, carts").stdout
+
+    assert grant_of(key, credentials_of("\ufeff" + token)[0].token).may_write("carts")
