@@ -9,7 +9,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Literal
 
@@ -27,11 +27,11 @@ from zdynamo.backup.manifest import (
     backups_in,
     digest_of,
     is_name,
+    manifest_format,
     new_digest,
 )
 from zdynamo.client.io_loop import LoopClient
 from zdynamo.client.outcomes import answer_of
-from zdynamo.compat.formats import BACKUP_FORMATS
 from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, needed
 from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
@@ -63,14 +63,21 @@ class Made(Struct):
 
 
 async def make_backup(
-    client: LoopClient, folder: Path, *, rests: bool, progress: Callable[..., Any], keep: int | None = None
+    client: LoopClient,
+    folder: Path,
+    *,
+    rests: bool,
+    progress: Callable[..., Any],
+    keep: int | None = None,
+    allow_partial: bool = False,
 ) -> Made:
     """Add a backup to a directory of backups. It is verified and synced before it is published.
 
     Args:
         rests: Pause between requests, to limit the effect on other clients.
         progress: Called with the keywords of `rich.progress.Progress.update`, in bytes.
-        keep: Afterwards, delete all but this many backups of the cluster.
+        keep: Afterwards, delete all but this many complete backups of the cluster.
+        allow_partial: Back up the available members even if acknowledged writes may be missing.
 
     Raises:
         BackupError, RequestError: The backup failed. The next one reuses the files that were copied.
@@ -78,7 +85,9 @@ async def make_backup(
     try:
         create_directory(folder)
         with FileLock(folder / "lock", timeout=0):
-            made = await _Making(client, folder, rests=rests, progress=progress).make(datetime.now(UTC))
+            made = await _Making(client, folder, rests=rests, progress=progress).make(
+                _start_time(folder), allow_partial
+            )
             _prune(folder, made, keep)
             return made
     except Timeout:
@@ -89,15 +98,24 @@ async def make_backup(
         ) from None
 
 
+def _start_time(folder: Path) -> datetime:
+    """Return the current time, or a time just after the newest backup if the clock was set back."""
+    now = datetime.now(UTC)
+    for _, newest in backups_in(folder)[:1]:
+        with suppress(ValueError, TypeError):  # The time in the manifest is damaged.
+            return max(now, datetime.fromisoformat(newest.made_at) + timedelta(microseconds=1))
+    return now
+
+
 def _prune(folder: Path, made: Made, keep: int | None) -> None:
-    """Delete interrupted backups, and the cluster's oldest backups beyond `keep`. Unreadable backups are kept."""
+    """Delete interrupted backups, and the cluster's oldest complete backups beyond `keep`. All others are kept."""
     for unfinished in folder.glob(f"*{UNFINISHED}"):
         shutil.rmtree(unfinished)
-    if keep is None:
+    if keep is None or made.manifest.partial:
         return
     cluster = made.manifest.cluster.id
-    older = [path for path, manifest in backups_in(folder) if manifest.cluster.id == cluster and path != made.path]
-    for path in [path for path in older if not path.is_symlink()][keep - 1 :]:
+    older = [path for path, manifest in backups_in(folder) if manifest.cluster.id == cluster and not manifest.partial]
+    for path in [path for path in older if path != made.path and not path.is_symlink()][keep - 1 :]:
         doomed = path.with_name(path.name + UNFINISHED)
         rename_durably(path, doomed)  # A partly deleted backup must not look complete.
         shutil.rmtree(doomed)
@@ -114,10 +132,10 @@ class _Making:
         self._done = 0  # bytes
         self._copied = 0
 
-    async def make(self, now: datetime) -> Made:
+    async def make(self, now: datetime, allow_partial: bool) -> Made:
         path = self._folder / now.strftime(NAME_FORMAT)
         draft = path.with_suffix(UNFINISHED)
-        cluster, nodes, made = await self._checkpoints()
+        cluster, nodes, made, partial = await self._checkpoints(allow_partial)
         self._progress(total=sum(file.size for files in made for file in files))
         _clear(self._folder, {(node.id, *_identity(file)) for node, of in zip(nodes, made, strict=True) for file in of})
         copying = [asyncio.ensure_future(self._copy_all(*each, draft)) for each in zip(nodes, made, strict=True)]
@@ -128,7 +146,8 @@ class _Making:
                 each.cancel()
             await self._drop(nodes)
         manifest = Manifest(
-            format=BACKUP_FORMATS[cluster.level.prepared],
+            format=manifest_format(cluster, partial=partial),
+            partial=partial,
             version=__version__,
             made_at=now.isoformat(timespec="microseconds"),
             cluster=cluster,
@@ -157,18 +176,24 @@ class _Making:
                 ) from None
             self._progress(advance=manifest.size_of([node]))
 
-    async def _checkpoints(self) -> tuple[BackedUpCluster, list[MemberRecord], list[Files]]:
-        """Create mutually consistent checkpoints on all live members that may store data."""
+    async def _checkpoints(self, allow_partial: bool) -> tuple[BackedUpCluster, list[MemberRecord], list[Files], bool]:
+        """Create mutually consistent checkpoints on all live members that may store data.
+
+        The last result is True if the checkpoints may lack acknowledged writes.
+        """
         reason = ""
         for _ in range(TRIES):
             topology = await self._client.topology()
             there = holders(topology)
+            if not there:
+                raise BackupError("every node that stores data is down: start at least one")
             told = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in there))
             w = min([each.statistics.w for each in told] + [bucket.w for bucket in topology.buckets if bucket.w])
             whole = {each.id for each in told if not each.counters.get("partitions.recovering", 0)}
-            if missing := needed(topology, whole, w):
+            if (missing := needed(topology, whole, w)) and not allow_partial:
                 raise BackupError(
-                    f"without {', '.join(missing)} keys might be missing: wait until they are up and whole"
+                    f"without {', '.join(missing)} keys might be missing: "
+                    "wait until they have recovered, or pass --partial"
                 )
             try:
                 await asyncio.gather(*(self._step(node, "hold") for node in there))
@@ -182,7 +207,7 @@ class _Making:
                 continue
             cluster = backed_up(self._id, topology)
             if cluster.is_current(await self._client.topology()):
-                return cluster, there, made
+                return cluster, there, made, bool(missing)
             reason = "the layout or the feature level changed during every attempt"
         raise BackupError(f"no checkpoints of all nodes could be made at the same time: {reason}")
 

@@ -46,6 +46,7 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
     made_at: str  # ISO 8601, UTC, to the microsecond
     cluster: BackedUpCluster
     files: dict[NodeId, dict[str, BackedUpFile]]  # of the members that were there
+    partial: bool = False  # True if acknowledged writes may be missing, because too many members were unavailable.
 
     @cached_property
     def there(self) -> list[MemberRecord]:
@@ -72,6 +73,11 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
     def size_of(self, nodes: Iterable[MemberRecord]) -> int:
         """Bytes."""
         return sum(file.size for node in nodes for file in self.files[node.id].values())
+
+
+def manifest_format(cluster: BackedUpCluster, *, partial: bool) -> int:
+    """Return the format of a backup. A partial one has format 2 or later, because 0.2 would take it for complete."""
+    return max(BACKUP_FORMATS.get(cluster.level.prepared, 0), 2 if partial else 0)
 
 
 def read_manifest(folder: Path) -> tuple[Path, Manifest]:
@@ -144,7 +150,7 @@ def _validate(manifest: Manifest) -> None:
         raise ValueError("it lists files of a node that is not a member")
     if not is_genuine(manifest.cluster.layout, manifest.cluster.constants):
         raise ValueError("its layout is invalid")
-    if BACKUP_FORMATS.get(manifest.cluster.level.prepared) != manifest.format:
+    if manifest_format(manifest.cluster, partial=manifest.partial) != manifest.format:
         raise ValueError("its feature level does not match its format")
 
 

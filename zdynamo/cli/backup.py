@@ -15,8 +15,9 @@ from zdynamo.cli.options import (
     NodesOption,
     TimeoutOption,
     addresses_in,
+    path_parser,
 )
-from zdynamo.cli.output import WrongUsage, counted, progress_bar, show_json, show_line
+from zdynamo.cli.output import WrongUsage, counted, note, progress_bar, show_json, show_line
 from zdynamo.cli.tables import short_bytes
 from zdynamo.errors import BackupError
 
@@ -24,12 +25,29 @@ if TYPE_CHECKING:
     from zdynamo.backup.manifest import Manifest
     from zdynamo.protocol.cluster import MemberRecord
 
-BackupsArgument = Annotated[Path, Argument(metavar="FOLDER", help="Where backups are kept; each gets a folder there.")]
+PARTIAL_WARNING = "warning: this backup is partial: writes that only the unavailable nodes stored are missing"
+REJOIN_WARNING = (
+    "warning: if several owners rejoin from a backup, keys that were deleted since then can return; "
+    "to prevent that, start the node with an empty data directory instead"
+)
+
+BackupsArgument = Annotated[
+    Path, Argument(metavar="FOLDER", parser=path_parser, help="Where backups are kept; each gets a folder there.")
+]
 KeepOption = Annotated[int | None, Option("--keep", metavar="N", min=1, help="Then delete all but the latest N.")]
-BackupArgument = Annotated[Path, Argument(metavar="FOLDER", help="A backup, or where they are kept: then the latest.")]
+PartialOption = Annotated[bool, Option("--partial", help="Back up the available nodes even if writes may be missing.")]
+BackupArgument = Annotated[
+    Path, Argument(metavar="FOLDER", parser=path_parser, help="A backup, or where they are kept: then the latest.")
+]
 MemberArgument = Annotated[str, Argument(metavar="[NODE]", help="Only this one, by its name, id or address.")]
 DataOption = Annotated[
-    Path, Option("--data", metavar="FOLDER", help="The data folder of NODE; without NODE, a folder for each in it.")
+    Path,
+    Option(
+        "--data",
+        metavar="FOLDER",
+        parser=path_parser,
+        help="The data folder of NODE; without NODE, a folder for each in it.",
+    ),
 ]
 AsOption = Annotated[
     str, Option("--as", metavar="WORD", help="With NODE: names the new cluster. Give all its nodes the same word.")
@@ -43,6 +61,7 @@ def backup(
     folder: BackupsArgument,
     nodes: NodesOption = DEFAULT_NODES,
     keep: KeepOption = None,
+    partial: PartialOption = False,
     full_speed: FullSpeed = False,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
@@ -62,22 +81,27 @@ def backup(
 
     async def make() -> Made:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            return await make_backup(client, folder, rests=not full_speed, progress=update, keep=keep)
+            return await make_backup(
+                client, folder, rests=not full_speed, progress=update, keep=keep, allow_partial=partial
+            )
 
     with progress_bar("backing up") as update:
         made = asyncio.run(make())
     manifest = made.manifest
     size = manifest.size_of(manifest.there)
     missing = [member.name for member in manifest.cluster.members if member not in manifest.there]
+    if manifest.partial:
+        note(PARTIAL_WARNING)
     if as_json:
         names = [member.name for member in manifest.there]
-        show_json({"backup": str(made.path), "nodes": names, "missing": missing, "bytes": size, "copied": made.copied})
+        contents = {"nodes": names, "missing": missing, "partial": manifest.partial}
+        show_json({"backup": str(made.path), **contents, "bytes": size, "copied": made.copied})
         return
     print(
         f"{made.path}: {counted(len(manifest.there), 'node')}, {short_bytes(size)}, {short_bytes(made.copied)} copied"
     )
     if missing:
-        show_line(f"without {', '.join(missing)}, whose keys the others have as well")
+        show_line(f"without {', '.join(missing)}" + ", whose keys the others have as well" * (not manifest.partial))
 
 
 def restore(
@@ -106,10 +130,15 @@ def restore(
     path, manifest = read_manifest(folder)
     nodes = [manifest.member(name)] if name else manifest.there
     document = {"backup": str(path), "made_at": manifest.made_at, "nodes": [node.name for node in nodes]}
+    if manifest.partial:
+        note(PARTIAL_WARNING)
     if check_only:
         _check(path, manifest, nodes)
-        said = f"{path} is whole: {counted(len(nodes), 'node')}, {short_bytes(manifest.size_of(nodes))}"
+        verdict = "readable, but partial" if manifest.partial else "whole"
+        said = f"{path} is {verdict}: {counted(len(nodes), 'node')}, {short_bytes(manifest.size_of(nodes))}"
     else:
+        if rejoin:
+            note(REJOIN_WARNING)
         targets = [data if name else data / node.name for node in nodes]
         cluster = manifest.cluster.id if rejoin else manifest.new_cluster(begins)
         _restore(path, manifest, dict(zip(targets, nodes, strict=True)), cluster, force=force)
@@ -120,7 +149,7 @@ def restore(
         if missing and not name:
             said += f"\n{', '.join(missing)} had no part in it: start an empty node for each, with --replace NAME"
     if as_json:
-        show_json(document)
+        show_json({**document, "partial": manifest.partial})
     else:
         for line in said.splitlines():
             show_line(line)

@@ -11,17 +11,20 @@ import string
 import subprocess
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Self
+
+import msgspec
 
 from zdynamo.cli.ask import topology_of
 from zdynamo.errors import RequestError, ZdynamoError
 from zdynamo.system.processes import command
 
 HOST = "127.0.0.1"
+DEFAULT_COUNT = 3
 PORTS_PER_NODE = 10  # a node uses the first of them; the rest keeps the numbers round
 PORTS_USED = 4  # for clients, peers, gossip and HTTP
 STARTING_SECONDS = 30.0  # in which a cluster has bound its ports
@@ -104,11 +107,18 @@ class LocalCluster:
     """Nodes on this machine, from start to stop. Use as a context manager: leaving it stops them all."""
 
     def __init__(
-        self, *, nodes: int, port: int, folder: Path, memory: bool, flags: tuple[str, ...] = (), http: bool = False
+        self,
+        *,
+        nodes: int,
+        port: int,
+        folder: Path,
+        memory: bool,
+        flags: tuple[str, ...] = (),
+        http: bool = False,
+        names: Sequence[str] = string.ascii_lowercase,
     ) -> None:
         """`http`: serve it as well; without, less else runs beside what is measured."""
-        names = string.ascii_lowercase[:nodes]
-        self.children = [Child(name, port + PORTS_PER_NODE * at, folder) for at, name in enumerate(names)]
+        self.children = [Child(name, port + PORTS_PER_NODE * at, folder) for at, name in enumerate(names[:nodes])]
         self._memory = memory
         self._flags = list(flags) if http else [*flags, "--http=off"]
         self._min_members = nodes  # all own data from the first put on
@@ -195,11 +205,37 @@ def check_ports(nodes: int, port: int) -> None:
         raise ClusterFailed(f"port {taken} on {HOST} is in use: choose other ports with --port, or stop what uses it")
 
 
-def check_folders(nodes: int, folder: Path) -> None:
+def node_names(folder: Path, count: int | None) -> list[str]:
+    """Return the names of the nodes to run in a directory: the existing ones, then new ones up to `count`.
+
+    If `count` is None, return all existing nodes, or three new ones. Nodes with the default names keep their positions,
+    and therefore their ports, so that a node whose directory was deleted is rebuilt.
+    """
+    existing = sorted(path.parent.name for path in folder.glob(f"*/{IDENTITY}"))
+    letters = list(string.ascii_lowercase)
+    if not existing:
+        return letters[: count or DEFAULT_COUNT]
+    defaults = letters[: count or _saved_member_count(folder / existing[0])]
+    if set(existing) <= set(defaults):
+        return defaults
+    return [*existing, *(name for name in letters if name not in existing)][: count or len(existing)]
+
+
+def _saved_member_count(data: Path) -> int:
+    from zdynamo.compat.membership_file import decode_membership
+
+    try:
+        _, saved = decode_membership((data / IDENTITY).read_bytes(), data)
+    except (msgspec.DecodeError, ValueError):  # The node reports the damage when it starts.
+        return DEFAULT_COUNT
+    return sum(record.status != "removed" for record in saved.records) or DEFAULT_COUNT
+
+
+def check_folders(names: Sequence[str], folder: Path) -> None:
     """Raises: ClusterFailed if a node runs with one of them: its log is not ours to write to."""
     from zdynamo.server.data_folder import in_use
 
-    for name in string.ascii_lowercase[:nodes]:
+    for name in names:
         if in_use(folder / name):
             raise ClusterFailed(f"{folder / name} is in use by another node: stop it or choose another --data")
 

@@ -8,11 +8,12 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from string import ascii_lowercase
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from zdynamo.cli.options import JsonOption
+from zdynamo.cli.options import JsonOption, path_parser
 from zdynamo.cli.output import as_usage, note, show_json
 from zdynamo.errors import ConfigError
 from zdynamo.system.processes import program
@@ -26,15 +27,23 @@ DEFAULT_DATA = Path("zdynamo-data")
 
 
 def local(
-    nodes: Annotated[int, typer.Option("--nodes", metavar="N", min=1, max=26, help="How many nodes.")] = 3,
+    nodes: Annotated[
+        int | None, typer.Option("--nodes", metavar="N", min=1, max=26, help="Default: the nodes in --data, or 3.")
+    ] = None,
     data: Annotated[
-        Path | None, typer.Option("--data", metavar="DIR", help=f"One folder a node in here. Default: {DEFAULT_DATA}.")
+        Path | None,
+        typer.Option(
+            "--data", metavar="DIR", parser=path_parser, help=f"One folder a node in here. Default: {DEFAULT_DATA}."
+        ),
     ] = None,
     memory: Annotated[
         bool, typer.Option("--memory", help="Keep records in memory only; a clean stop leaves nothing.")
     ] = False,
     config: Annotated[
-        Path | None, typer.Option("--config", metavar="FILE", help="A TOML file for all of them, such as for buckets.")
+        Path | None,
+        typer.Option(
+            "--config", metavar="FILE", parser=path_parser, help="A TOML file for all of them, such as for buckets."
+        ),
     ] = None,
     port: Annotated[
         int, typer.Option("--port", metavar="N", min=1, max=65000, help="The first node's; the next have +10.")
@@ -49,7 +58,7 @@ def local(
     """
     if memory and data is not None:
         raise typer.BadParameter("--memory keeps nothing in a folder: leave out one of the two", param_hint="--data")
-    from zdynamo.cli.cluster import LocalCluster, check_folders, check_ports
+    from zdynamo.cli.cluster import DEFAULT_COUNT, LocalCluster, check_folders, check_ports, node_names
     from zdynamo.config.loading import load
     from zdynamo.security.keys import PLAIN
     from zdynamo.security.tokens import VARIABLE
@@ -59,20 +68,24 @@ def local(
         http = settings.node.http == "process"
         if not settings.security.keys:
             os.environ[VARIABLE] = PLAIN  # it may hold the token of another cluster
+    names = list(ascii_lowercase[: nodes or DEFAULT_COUNT]) if memory else node_names(data or DEFAULT_DATA, nodes)
+    nodes = len(names)
     check_ports(nodes, port)
     folder = Path(tempfile.mkdtemp(prefix="zdynamo-")) if memory else data or DEFAULT_DATA
     if not memory:
-        check_folders(nodes, folder)
+        check_folders(names, folder)
     flags = (f"--config={config}",) if config else ()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's background processes begin without it
     try:
-        with LocalCluster(nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http) as cluster:
+        with LocalCluster(
+            nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names
+        ) as cluster:
             cluster.start()
             starting = "1 node is starting; its log" if nodes == 1 else f"{nodes} nodes are starting; their logs"
             note(f"{starting}: {folder}/*.log")
             cluster.wait_ready()
             _say_ready(cluster, as_json, http)
-            _watch(cluster, memory=memory)
+            _watch(cluster, flags, memory=memory)
     except KeyboardInterrupt:
         note("stopped")
         if memory:
@@ -107,7 +120,7 @@ def _say_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
         print(f"in another terminal: {name} put greeting hello; {name} get greeting; Ctrl-C here stops the cluster")
 
 
-def _watch(cluster: "LocalCluster", *, memory: bool) -> None:
+def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> None:
     """Say which node has died, and go on; ends when none is left."""
     reported: set[str] = set()
     while len(reported) < len(cluster.children):
@@ -116,15 +129,13 @@ def _watch(cluster: "LocalCluster", *, memory: bool) -> None:
                 reported.add(child.name)
                 how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
                 reason = f": {child.last_words()}" if code > 0 else ""
-                note(f"node {child.name} ({child.address}) {how}{reason} (log: {child.log}){_again(child, memory)}")
+                hint = "" if memory else f"; to have it back: {_start_command(child, flags)}"
+                note(f"node {child.name} ({child.address}) {how}{reason} (log: {child.log}){hint}")
         time.sleep(WATCH_SECONDS)
     note("no node is left")
     raise typer.Exit(1)
 
 
-def _again(child: "Child", memory: bool) -> str:
-    """How to start a node that has ended with the data that it had."""
-    if memory:
-        return ""
-    flags = ("--name", child.name, "--port", str(child.port), "--data", str(child.data))
-    return f"; to have it back: {program()} start {shlex.join(flags)}"
+def _start_command(child: "Child", flags: tuple[str, ...]) -> str:
+    identity = ("--name", child.name, "--port", str(child.port), "--data", str(child.data))
+    return f"{program()} start {shlex.join([*identity, *flags])}"

@@ -24,9 +24,9 @@ def sync_tree(directory: Path) -> None:
 
 
 def create_directory(directory: Path) -> None:
-    """Create a directory and its missing parents, unless it exists."""
+    """Create a directory that is not world-readable, and its missing parents, unless it exists."""
     missing = [path for path in (directory, *directory.parents) if not path.exists()]
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(0o770, parents=True, exist_ok=True)
     for path in missing:
         sync_path(path.parent)
 
