@@ -62,6 +62,7 @@ nav:
       - Security: security.md
       - systemd, Docker, Kubernetes: deploy.md
       - Options: options.md
+      - Limits: limits.md
       - The page: page.md
       - Metrics: metrics.md
       - Logs: logs.md
