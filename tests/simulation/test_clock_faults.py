@@ -27,6 +27,8 @@ HOUR_MS = 3_600_000
         ("", 5_000, [ClockError(HOUR_MS, 6_000)], ["regular-reads"]),
         ("", 5_000, [ClockError(-HOUR_MS, 0)], []),
         ("", 5_000, [ClockError(-HOUR_MS, 4_000)], ["regular-reads"]),
+        ("a", 20_000, [ClockError(-HOUR_MS, 20_002)], []),
+        ("a", 20_000, [ClockError(-HOUR_MS, 20_010)], ["no-resurrection"]),
         ("a", 20_000, [ClockError(HOUR_MS, 0)], []),
     ],
 )

@@ -85,7 +85,8 @@ def one_view(simulation: Simulation) -> Iterator[Violation]:
 
 
 def all_own(simulation: Simulation) -> Iterator[Violation]:
-    """No partition changes hands, and every member owns what it is due."""
+    """Check that rebalancing is complete. A leaving node remains an owner only if N replicas require it."""
+    may_wait = {node.disk.kept.node for node in simulation.nodes.values() if node.disk.kept.keeps_replicas}
     for name, node in sorted(simulation.nodes.items()):
         view = node.view
         if view is None:
@@ -94,6 +95,8 @@ def all_own(simulation: Simulation) -> Iterator[Violation]:
             yield Violation("owners-follow", f"{name} sees layout {view.layout.number} still {view.layout.step}")
         wanted = {member.record.id for member in view.members if member.record.status == "member"}
         owning = view.layout.voters
+        if len(owning) <= simulation.n:
+            wanted |= owning & may_wait
         if wanted != owning or len(view.layout.members) != len(owning):
             yield Violation("owners-follow", f"{name} sees {len(owning)} owners, {len(wanted)} members want to be")
 

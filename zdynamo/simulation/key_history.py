@@ -73,15 +73,15 @@ class KeyHistory:
             if put.ttl_ms and put.has_written and put.begin_ms <= by_ms and self._expires_ms(put) <= latest_ms
         )
 
-    def has_surely_expired(self, put: Operation, by_ms: int) -> bool:
-        """Return True if the put has expired by the given time, even for a fast writer and a slow reader."""
+    def has_surely_expired(self, put: Operation, begin_ms: int, end_ms: int) -> bool:
+        """Return True if the put is expired throughout a read, even for a fast writer and a slow reader."""
         if not put.ttl_ms:
             return False
         expires_ms = max(
             each.at_work_until_ms + self._ahead_ms(each.at_work_until_ms) + each.ttl_ms
             for each in (put, *self._touches)
         )
-        return expires_ms < by_ms - self._behind_ms(by_ms) - self._skew_ms
+        return expires_ms < begin_ms - self._behind_ms(end_ms) - self._skew_ms
 
     def accounted(self, there: int, until_ms: int) -> int:
         """The puts that are there, or may have been replaced by one that is, or by a delete begun by then, and so on.

@@ -91,11 +91,11 @@ def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
 
 def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
     """No read returns a value after its expiry, and no replica would return it at the end."""
-    reads = [(name(read), read.siblings, read.begin_ms) for read in history.reads]
-    final = [(f"{replica} in the end", values, history.ended_ms) for replica, values in history.final.items()]
-    for reader, values, at_ms in reads + final:
+    reads = [(name(read), read.siblings, (read.begin_ms, read.end_ms)) for read in history.reads]
+    final = [(f"{replica} in the end", values, (history.ended_ms,) * 2) for replica, values in history.final.items()]
+    for reader, values, (begin_ms, end_ms) in reads + final:
         for put in history.named(history.bits(values)):
-            if history.has_surely_expired(put, at_ms):
+            if history.has_surely_expired(put, begin_ms, end_ms):
                 yield Violation("no-resurrection", f"{reader} shows {text(put.value)}, which has expired", history.key)
 
 

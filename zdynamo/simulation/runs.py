@@ -14,6 +14,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.cluster import FIRST
+from zdynamo.protocol.layouts import LayoutAsked, LayoutTold
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
 from zdynamo.simulation import audits
 from zdynamo.simulation.acknowledgements import CommitLog, puts_overwrite
@@ -153,7 +154,9 @@ class RandomRun:
         simulation.run(2 * LOOK_MS)
         before = Counter(simulation.messages)
         simulation.run(QUIET_MS)
-        said = {kind: number for kind, number in (simulation.messages - before).items() if kind not in IDLE_TALK}
+        leave_waits = any(node.view and node.view.me.status == "leaving" for node in simulation.nodes.values())
+        expected = IDLE_TALK | {LayoutAsked, LayoutTold} if leave_waits else IDLE_TALK
+        said = {kind: number for kind, number in (simulation.messages - before).items() if kind not in expected}
         for kind, number in said.items():
             self.violations.append(
                 Violation("bounded", f"nodes at rest have sent {number} {kind.__name__} in {QUIET_MS} ms")
