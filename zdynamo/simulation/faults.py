@@ -59,6 +59,7 @@ class FaultSchedule:
         self.clock_errors: list[ClockError] = []
         self.down: set[str] = set()  # kept down by a fault
         self.put_back: list[tuple[str, int]] = []  # nodes whose machine was put back to a snapshot, and when
+        self.replaced_awake: list[tuple[int, int]] = []  # The intervals in which a replaced node was running.
         self.early: dict[str, tuple[int, Disk]] = {}  # as they were under the first layout, and when that was
         self._kinds = kinds
         self._losses = losses

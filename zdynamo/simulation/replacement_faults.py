@@ -33,6 +33,7 @@ class _FrozenMachine:
         self._old_copy = simulation.disks[name].kept.old_copy
         self._node = simulation.nodes.pop(name)
         self._node.pause()
+        self._woke_at_ms: int | None = None
         simulation.without_power.add(name)
         faults.lose(name)
         faults.leaving.add(name)
@@ -48,6 +49,7 @@ class _FrozenMachine:
         peers = (disk for name, disk in simulation.disks.items() if name != self._name)
         if not all(any(record.name == self._replacement for record in disk.kept.records) for disk in peers):
             return
+        self._woke_at_ms = simulation.time_ms
         simulation.without_power.discard(self._name)
         simulation.nodes[self._name] = self._node
         if self._faults.random.random() < RESTART_RATIO:
@@ -61,6 +63,9 @@ class _FrozenMachine:
         simulation, faults = self._simulation, self._faults
         has_reclaimed = simulation.disks[self._name].kept.old_copy > self._old_copy
         assert not has_reclaimed, f"{self._name} was replaced, but overtook the generation of its replacement"
+        if self._woke_at_ms is not None:
+            stops = (at_ms for at_ms, name, _ in simulation.ended if name == self._name and at_ms >= self._woke_at_ms)
+            faults.replaced_awake.append((self._woke_at_ms, next(stops, simulation.time_ms)))
         simulation.kill(self._name)
         simulation.lose_disk(self._name)
         for names in (faults.down, faults.losing, faults.leaving):

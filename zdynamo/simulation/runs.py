@@ -181,6 +181,11 @@ class RandomRun:
                 and since_ms <= operation.end_ms
                 for name, since_ms, until_ms in untold
             )
+            if self.simulation.limits.r == 1:  # A replaced node serves such reads alone, until a peer rejects it.
+                awake = self.faults.replaced_awake
+                operation.vouched &= not any(
+                    operation.begin_ms <= end and start <= operation.end_ms for start, end in awake
+                )
             operation.twins = self.dots.has_twins(operation.request)
             if operation.twins or self.simulation.handed_on[operation.request] > 1:
                 operation.doubled = True
