@@ -86,8 +86,8 @@ def test_the_documentation_says_what_each_fault_does() -> None:
     [
         (["--faults", "kil"], "'kil' is none of kill, pause"),
         (["--faults", "none,kill"], "'none' is none of kill, pause"),
-        (["--seconds", "inf"], "not in the range 1<=x<=86400"),
-        (["--seconds", "1e30"], "not in the range 1<=x<=86400"),
+        (["--seconds", "inf"], "expected a duration"),
+        (["--seconds", "1e30"], "use at most 86400s"),
         (["--nodes", "2"], "use 3 to 9, or 0"),
         (["--seed", "x"], "write a whole number, or from-date"),
     ],

@@ -284,7 +284,7 @@ def test_what_the_cluster_would_refuse_is_refused_before_it_is_sent(call, text):
         lambda client: client.get("k", bucket=b"b"),
         lambda client: client.get("k", r="2"),
         lambda client: client.get("k", r=True),
-        lambda client: client.get("k", deadline_ms=0.5),
+        lambda client: client.get("k", deadline_ms="500"),
         lambda client: client.put("k", b"", context="abc"),
         lambda client: client.put("k", object()),
     ],
@@ -299,7 +299,7 @@ def test_a_wrong_type_is_a_type_error(call):
     [
         [],
         [""],
-        ["localhost"],
+        ["7400"],
         ["h:port"],
         [":7400"],
         ["h:0"],

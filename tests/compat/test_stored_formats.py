@@ -44,7 +44,7 @@ STORED_FIELDS = {
     partition.Transfer: "after sure whole taken durable",
     partitions._NodeState: "cluster layout owned reason rounds_lost",
     session._SavedSession: "generation machine clean old_copy place fsyncs_always",
-    Manifest: "format version made_at cluster files",
+    Manifest: "format version made_at cluster files partial",
     BackedUpCluster: "backup id constants members layout level",
     BackedUpFile: "size digest",
     Grant: "name reads writes until_s",

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from fractions import Fraction
 
 CHARACTERS_MAX = 64  # Of a duration or size.
-NUMBER = r"(?:[0-9]+(?:_[0-9]+)*(?:\.[0-9]*)?|\.[0-9]+)"
+NUMBER = r"\+?(?:[0-9]+(?:_[0-9]+)*(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]{1,2})?"
 QUANTITY = re.compile(rf"({NUMBER}) *([A-Za-z]*) *")
 DURATION_UNITS_MS = {
     name: ms
