@@ -40,20 +40,24 @@ def run(address):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("text", ["k1\r\n\r\nk2\r\n", '{"key":"k1"}\n { "key" : "k2" }\n{"cursor":null}'])
+@pytest.mark.parametrize("text", ["k1\r\n\r\nk2\r\n", "k1\rk2", '{"key":"k1"}\n { "key" : "k2" }\n{"cursor":null}'])
 def test_a_key_list_is_read_as_it_was_saved(run, db, text, encoding):
     db.put_many({"k1": 1, "k2": 2})
 
     assert run("delete", "-", "--timeout-ms=5s", stdin=text.encode(encoding)).stdout == "2 keys deleted\n"
 
 
-@pytest.mark.parametrize("key", [b"k\r", b" ", b"k ", codecs.BOM_UTF8 + b"k", b"\xff\xfek", b'{"key":"k"}'])
+@pytest.mark.parametrize("key", [b"k\r", b"a\rb", b" ", b"k ", codecs.BOM_UTF8 + b"k", b"\xff\xfek", b'{"key":"k"}'])
 def test_a_key_that_resembles_list_syntax_survives_a_round_trip(run, db, key):
     db.put(key, 1, bucket="odd")
 
     listing = run("keys", "--bucket=odd").stdout
 
     assert run("delete", "-", "--bucket=odd", stdin=listing.encode()).stdout == "1 key deleted\n"
+
+
+def test_whitespace_around_a_key_is_reported(run):
+    assert "line 2 has surrounding whitespace" in run("delete", "-", stdin=b"k1\nk2 \n").stderr
 
 
 def test_a_key_with_control_characters_is_escaped_only_on_a_terminal():

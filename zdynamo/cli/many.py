@@ -116,6 +116,9 @@ def _pages() -> Iterator[list[bytes]]:
 
 def _key(number: int, line: bytes) -> bytes:
     try:
-        return key_in(line)
+        key = key_in(line)
     except (ValueError, RecursionError) as error:
         raise typer.BadParameter(f"line {number} of standard input: {error}", param_hint="KEY") from None
+    if key == line != line.strip():
+        note(f"line {number} has surrounding whitespace, which counts as part of the key: remove it if unintended")
+    return key

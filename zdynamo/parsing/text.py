@@ -73,13 +73,13 @@ def join_chunks(chunks: Iterable[bytes], bytes_max: int) -> bytes:
 
 
 def read_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and UTF-8 content of each line that is not blank, without its LF or CRLF.
+    """Yield the number and UTF-8 content of each line that is not blank, without its line ending.
 
     Raises:
         ValueError: A line is too long, or the encoding is invalid. The rest of the stream is not read.
     """
     number, parts, size = 1, [], 0
-    for chunk in chain(stream_utf8(read_chunks(stream)), [b"\n"]):
+    for chunk in chain(_convert_cr(stream_utf8(read_chunks(stream))), [b"\n"]):
         for part in BytesIO(chunk):
             parts.append(part)
             size += len(part)
@@ -91,6 +91,18 @@ def read_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, byt
                 if line and not line.isspace():
                     yield number, line
                 number += 1
+
+
+def _convert_cr(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Convert CR line endings to LF if the first `CHUNK_BYTES` contain no LF. Otherwise a lone CR is data."""
+    start = bytearray()
+    for chunk in chunks:
+        start += chunk
+        if b"\n" in chunk or len(start) >= CHUNK_BYTES:
+            break
+    uses_cr = b"\n" not in start and b"\r" in start[:-1]
+    for chunk in chain([bytes(start)], chunks):
+        yield chunk.replace(b"\r", b"\n") if uses_cr else chunk
 
 
 def read_settings_file(path: Path, writer_wait_s: float = WRITER_WAIT_S) -> str:
