@@ -1,8 +1,11 @@
 """Received messages are limited by the node, because a full ZeroMQ receive queue can abort the process."""
 
 import zmq
+from support.nodes import LoneNode, get, put
 
 from server.clusters import own_context
+from zdynamo.protocol.pieces import split
+from zdynamo.server.client_links import ClientLinks, charge_age
 from zdynamo.server.intake import MESSAGE_BYTES, Intake
 from zdynamo.server.sockets import border
 
@@ -25,3 +28,21 @@ def test_a_busy_connection_is_limited_and_does_not_delay_another():
 
     assert [parts[0].bytes for parts in intake.take(10, arrived_at_ms=150)] == [b"busy", b"quiet", b"busy", b"busy"]
     assert (dropped, intake.extra_wait_ms) == (7, 50)
+
+
+def test_abandoned_uploads_are_dropped_before_active_ones():
+    first, last = split(bytes(200), 100)
+    with own_context() as context, border(context, zmq.ROUTER) as socket:
+        links = ClientLinks(socket, LoneNode().node, incomplete_bytes_max=250)
+        for client in (b"abandoned", b"second", b"third"):
+            links.receive(client, first, 0)
+
+        frames = [links.receive(client, last, 0)[0] for client in (b"abandoned", b"second", b"third")]
+
+    assert frames == [None, bytes(200), bytes(200)]
+
+
+def test_time_in_transit_counts_against_the_deadline():
+    (timely,), (refusal,) = charge_age([get(1, deadline_ms=1000), put(2, deadline_ms=400)], age_ms=400, waited_ms=0)
+
+    assert (timely.deadline_ms, refusal.request) == (600, put(2).request)

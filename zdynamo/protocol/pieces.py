@@ -167,6 +167,10 @@ class PieceReceiver:
         self._burst = self._sequence = -1
         self._clock_offset_ms = 0.0  # The smallest difference between arrival time and send time in this burst.
 
+    @property
+    def buffered_bytes(self) -> int:
+        return len(self._partial)
+
     def add(self, piece: Piece, now_ms: int) -> bytearray | None:
         """Return the frame if this piece completes it. Raises: Malformed."""
         if not piece.offset + len(piece.data) <= piece.frame_bytes <= self._frame_bytes_max:

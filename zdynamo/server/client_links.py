@@ -16,6 +16,7 @@ from zdynamo.protocol.pieces import ANNOUNCE_MS, PIECE_BYTES, Piece, PieceReceiv
 from zdynamo.server.channels import NOW, Socket, send
 
 REQUEST_OVERHEAD_BYTES = 2 * 2**20  # By this much a client's frame may exceed `limits.value_bytes_max`.
+INCOMPLETE_BYTES_MAX = 256 * 2**20  # Of all incomplete requests. Beyond this, the least recently active is dropped.
 TRACKED_BYTES = 16 * 2**10  # Smaller frames are not counted: the socket's limit on queued messages bounds them.
 PIECES_MAX = 256  # Per response. A larger response uses larger pieces, so that all fit in the socket's queue.
 CLIENT_SOCKET = {
@@ -28,14 +29,16 @@ CLIENT_SOCKET = {
 class ClientLinks:
     """Per-connection state. A ROUTER socket does not report disconnections, so unused state expires."""
 
-    def __init__(self, socket: Socket, node: Node) -> None:
+    def __init__(self, socket: Socket, node: Node, incomplete_bytes_max: int = INCOMPLETE_BYTES_MAX) -> None:
         self.unsent: dict[bytes, deque[tuple[zmq.MessageTracker, int]]] = {}  # Frames queued in ZeroMQ, with sizes.
         self.announced_at_ms: dict[bytes, int] = {}  # When each client last announced that it accepts pieces.
         self._socket = socket
         self._counters = node.counters
         self._limits = node.limits
         self._queued = node.congestion.clients.queued
-        self._receivers: dict[bytes, PieceReceiver] = {}
+        self._receivers: dict[bytes, PieceReceiver] = {}  # The least recently active first.
+        self._incomplete_bytes = 0
+        self._incomplete_bytes_max = incomplete_bytes_max
 
     def receive(self, client: bytes, encoded: codec.Octets, now_ms: int) -> tuple[bytearray | None, int]:
         """Acknowledge a piece. Return the frame that it completes, and the age of that frame. Raises: Malformed."""
@@ -43,8 +46,12 @@ class ClientLinks:
         if not isinstance(piece, Piece):
             raise Malformed("clients do not acknowledge pieces")
         receiver = self._receivers.get(client) or PieceReceiver(self._limits.value_bytes_max + REQUEST_OVERHEAD_BYTES)
+        self._discard(client)
         frame = receiver.add(piece, now_ms)
         self._receivers[client] = receiver
+        self._incomplete_bytes += receiver.buffered_bytes
+        while self._incomplete_bytes > self._incomplete_bytes_max:
+            self._counters["intake.dropped"] += bool(self._discard(next(iter(self._receivers))))
         with suppress(zmq.ZMQError):  # The client has disconnected or does not read.
             send(self._socket, [client, receiver.ack()], NOW)
         return frame, receiver.age_ms
@@ -73,7 +80,14 @@ class ClientLinks:
         """Release the state of connections that cannot have a request in progress."""
         oldest_ms = now_ms - self._limits.deadline_ms_max - ANNOUNCE_MS
         self.announced_at_ms = {client: at_ms for client, at_ms in self.announced_at_ms.items() if at_ms > oldest_ms}
-        self._receivers = {client: each for client, each in self._receivers.items() if each.progress_at_ms > oldest_ms}
+        for client in [client for client, each in self._receivers.items() if each.progress_at_ms <= oldest_ms]:
+            self._discard(client)
+
+    def _discard(self, client: bytes) -> int:
+        """Remove a client's receiver, and return the number of bytes that it had buffered."""
+        size = self._receivers.pop(client).buffered_bytes if client in self._receivers else 0
+        self._incomplete_bytes -= size
+        return size
 
     def _is_full(self, client: bytes, frame: bytes) -> bool:
         """Check the hard limits, which apply to reads whose size was unknown when the coordinator admitted them."""
