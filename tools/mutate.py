@@ -41,7 +41,7 @@ TEST_S = 60  # that one test has: a rule that is broken may make it wait for eve
 RUN_S = 600  # that all tests of a mutation have; beyond, nothing is known
 JOBS = 2
 SHOWN = 100  # characters of a test's name in the table; the JSON has all of it
-FAILED = re.compile(r"^(?:FAILED|ERROR) (\S+?)(?: - (.*))?$", re.MULTILINE)
+FAILED = re.compile(r"^(?:FAILED|ERROR) (.+?)(?: - (.*))?$", re.MULTILINE)
 SUITE = "tests without a mutation"
 
 Outcome = Literal["caught", "SURVIVED", "does not apply", "could not be run"]

@@ -64,6 +64,13 @@ def test_fields_are_only_appended_and_have_defaults(name):
     assert not [field.name for field in added if field.required or name in CLOSED]
 
 
+def test_released_enums_have_no_new_values():
+    """A new value makes release 0.2 drop the whole frame. Exempt one here only once it is gated by a feature level."""
+    for name, released in RELEASED.items():
+        for old, new in zip(released.fields, CURRENT[name].fields, strict=False):
+            assert not isinstance(old.type, inspect.LiteralType) or new.type == old.type, (name, old.name)
+
+
 def test_every_new_message_has_a_feature_level():
     added = {name for name, struct in CURRENT.items() if struct.tag is not None} - RELEASED.keys()
 

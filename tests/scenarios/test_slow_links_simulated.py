@@ -2,10 +2,12 @@
 
 import pytest
 
-from scenarios.scenes import BUCKET, cluster, held_values, owners, put, request_id
+from scenarios.scenes import BUCKET, all_own, cluster, held_values, owners, put, request_id
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Done, Put
+from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.simulation.network import between
+from zdynamo.simulation.simulator import Simulation
 
 VALUE = bytes(512 * 2**10)
 TRANSFER_MS = 13_000  # For one copy. Longer than every timeout between peers.
@@ -49,6 +51,18 @@ def test_a_large_write_is_sent_once_to_each_owner_while_small_writes_and_pings_c
     assert isinstance(answers[0], Done)
     assert copies_sent(simulation) == 2 + is_forwarded
     assert [note for _, _, note in simulation.notes if note.name.startswith("member.")] == []
+
+
+def test_a_cluster_at_level_1_sends_no_pieces():
+    simulation = Simulation(1, min_members=2)
+    simulation.bootstrap_level = FeatureLevel()
+    simulation.start("a")
+    simulation.start("b", "a")
+    simulation.run_until(lambda: all_own(simulation))
+
+    put(simulation, "a", b"large", VALUE)
+
+    assert (held_values(simulation, "b", b"large"), simulation.bulk_bytes) == ({VALUE}, 0)
 
 
 def test_a_forwarded_write_whose_deadline_passes_in_transit_is_not_stored():

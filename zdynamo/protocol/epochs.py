@@ -5,7 +5,6 @@ persisted and appear in every member record and frame, so each node can recogniz
 that directory is restarted. Epochs above zero require feature level 2, because release 0.2 rejects such generations.
 """
 
-EPOCH_LEVEL = 2
 GENERATIONS_PER_EPOCH = 2**32
 
 

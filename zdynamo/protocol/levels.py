@@ -10,6 +10,9 @@ OLDEST_LEVEL = 1
 NEWEST_LEVEL = 2
 RELEASES = {1: "0.2", 2: "0.3"}  # The first release that supports each level.
 
+# The level that introduced each feature that is not a message.
+STRIPPING_LEVEL = 2  # Expired values lose their bodies. Release 0.2 would never converge with such records.
+EPOCH_LEVEL = 2  # A replacement node starts a new epoch; see `protocol/epochs.py`.
 PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 
 # The level that introduced each message, by class name. Messages that are not listed belong to level 1.

@@ -1,6 +1,6 @@
 """The fault in which a frozen machine is replaced and then wakes up."""
 
-from zdynamo.protocol.epochs import EPOCH_LEVEL
+from zdynamo.protocol.levels import EPOCH_LEVEL
 from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
 
 REPLACE_AFTER_MS = 1_000

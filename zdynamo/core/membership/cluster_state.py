@@ -9,8 +9,8 @@ from zdynamo.core.membership.member_table import MemberTable
 from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_genuine
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
-from zdynamo.protocol.epochs import EPOCH_LEVEL, GENERATIONS_PER_EPOCH, is_replaced
-from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.epochs import GENERATIONS_PER_EPOCH, is_replaced
+from zdynamo.protocol.levels import EPOCH_LEVEL, FeatureLevel
 from zdynamo.protocol.peer import Table
 
 

@@ -9,8 +9,8 @@ from zdynamo.core.records.record import strip_expired
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
+from zdynamo.protocol.levels import STRIPPING_LEVEL
 
-LEVEL = 2  # Release 0.2 keeps its own copy when it merges a stripped one, so replicas would never converge.
 SWEEP_MS = 2_000
 OVERDUE_MS = 20_000  # A healthy cluster reaps a value sooner than this, which saves the extra write.
 KEYS_PER_MS = 5  # The rest after a step is proportional to its work.
@@ -36,7 +36,7 @@ class Stripper:
         return self._step_at_ms if self._is_enabled and (self._expiring or self._partitions) else NEVER
 
     def on_view_changed(self, placement: Placement) -> None:
-        self._is_enabled = placement.level >= LEVEL
+        self._is_enabled = placement.level >= STRIPPING_LEVEL
 
     def step(self, placement: Placement, now_ms: int) -> None:
         """Strip one batch of expired values, unless the clock is unconfirmed or the disk is full."""
