@@ -197,7 +197,9 @@ def statuses(received):
 
 @pytest.mark.parametrize("protocol", ["h2c", "websocket"])
 @pytest.mark.parametrize(
-    ("framing", "body"), [("Content-Length: 3", b"new"), ("Transfer-Encoding: chunked", b"3\r\nnew\r\n0\r\n\r\n")]
+    ("framing", "body"),
+    [("Content-Length: 3", b"new"), ("Transfer-Encoding: chunked", b"3\r\nnew\r\n0\r\n\r\n")],
+    ids=["sized", "chunked"],
 )
 def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(place, protocol, framing, body):
     key, offer = f"{protocol}{len(body)}", ("Connection: Upgrade", f"Upgrade: {protocol}", framing)
