@@ -43,7 +43,7 @@ docs: $(DOCS_INSTALLED)
 options: $(INSTALLED)
 	$(BIN)/python tools/generate/options.py
 
-# the table of docs/metrics.md and configs/grafana/zdynamo.json, from zdynamo/http/metrics.py and tools/generate/metrics.py
+# the table of docs/metrics.md and configs/grafana/zdynamo.json, from zdynamo/http/routes/metrics.py and tools/generate/metrics.py
 metrics: $(INSTALLED)
 	$(BIN)/python tools/generate/metrics.py
 

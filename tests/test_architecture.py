@@ -11,80 +11,72 @@ ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "zdynamo"
 SOURCES = sorted(PACKAGE.rglob("*.py"))
 
-BOTTOM = {"errors", "keyspace", "protocol"}
-ALLOWED = {  # layer -> the layers it imports, besides itself
-    "errors": set(),
-    "keyspace": set(),
-    "system": {"parsing"},
-    "parsing": set(),
-    # Shims sit at the boundaries of other layers, so imports run both ways. Modules still form no cycle.
-    "compat": BOTTOM | {"core", "system", "config", "client", "stats", "simulation"},
-    "protocol": {"errors"},
-    "merge": {"errors"},
-    "security": {"errors", "system", "parsing"},
-    "config": BOTTOM | {"merge", "security", "system", "compat", "parsing"},
-    "tracing": {"errors", "keyspace", "protocol", "config"},
-    "core": BOTTOM,
-    "storage": {"errors", "protocol", "core", "config", "system"},
-    "server": BOTTOM | {"security", "core", "storage", "config", "tracing", "system", "compat"},
-    "client": BOTTOM | {"security", "merge", "tracing", "system", "compat"},
-    "simulation": BOTTOM | {"core", "storage", "client", "system"},  # of the client what is pure, see below
-    "testkit": {"errors", "protocol", "core", "storage", "config", "server", "client", "simulation", "compat"},
-    "stats": {"protocol", "core"},
-    "backup": {"errors", "protocol", "core", "storage", "client", "server", "compat", "system"},
-    "http": {"errors", "keyspace", "protocol", "security", "client", "config", "stats", "tracing", "system", "compat"}
-    | {"parsing", "server"},  # of the server only its log
-    "cli": BOTTOM
-    | {"security", "server", "client", "backup", "simulation", "http", "config", "merge", "stats", "tracing", "system"}
-    | {"compat", "parsing"},
-    # Module names of 0.1, which only re-export.
-    "merges": {"merge"},
-    "merging": {"merge"},
-    "messages": {"protocol"},
-    "pytest_plugin": {"testkit"},
-    "testing": {"compat", "simulation"},
-    "__main__": {"cli"},
-    "__init__": {"client", "merge"},
-}
-KEPT = {"congestion", "events", "records", "ring", "timers"}
-ALLOWED_IN_CORE = {  # the same for the packages and modules of the core
-    "settings": set(),
-    "store": set(),
-    "events": set(),
-    "throttle": set(),
-    "congestion": set(),
-    "timers": set(),
-    "credibility": set(),
-    "peer_timeouts": set(),
-    "request_statistics": set(),
-    "ring": set(),
-    "records": {"events", "settings", "store"},
-    "membership": {"events", "settings", "ring", "credibility"},
-    "fence": {"events", "ring"},
-    "replica": KEPT | {"settings", "store", "throttle"},
-    "coordinator": KEPT | {"settings", "store", "throttle", "peer_timeouts", "fence", "replica"},
-    "handoff": {"events", "ring", "timers", "throttle", "peer_timeouts", "replica", "coordinator"},
-    "anti_entropy": KEPT | {"throttle", "replica"},
-    "reaping": KEPT - {"congestion"} | {"replica"},
-    "recovery": KEPT | {"throttle", "replica", "coordinator"},
-    "clock_monitor": {"events", "records", "ring"},
-    "checkpoints": {"events", "ring", "timers", "store", "replica"},
-    "handshakes": {"events", "ring", "credibility"},
-    "upgrades": {"events", "ring", "handshakes"},
-    "compaction": {"events", "ring", "store"},
-    "wishes": {"events", "ring"},
-    "describe": {"events", "records", "replica", "ring", "settings", "request_statistics"},
-    "node": KEPT
-    | {"settings", "store", "throttle", "peer_timeouts", "request_statistics", "replica", "coordinator", "handoff"}
-    | {"compaction", "upgrades"}
-    | {"fence", "anti_entropy", "reaping", "recovery", "checkpoints", "handshakes", "wishes", "describe"}
-    | {"clock_monitor"},
-    "peer_links": {"congestion", "handshakes", "node"},
-    "turn": {"coordinator", "events", "store", "handshakes", "node"},
-}
-PURE_CLIENT = {"calls", "core", "driver", "events", "outcomes", "requests", "routes"}
+
+def name_sets(table):
+    return {name: set(names.split()) for name, names in table.items()}
+
+
+# The layers that each layer imports, lowest first. Imports of `compat` run both ways, but modules form no cycle.
+ALLOWED = name_sets({
+    "errors": "",
+    "keyspace": "",
+    "parsing": "",
+    "merge": "errors",
+    "protocol": "errors",
+    "system": "parsing",
+    "merges": "merge",
+    "merging": "merge",
+    "core": "errors keyspace protocol",
+    "messages": "protocol",
+    "security": "errors parsing system",
+    "admin": "core errors protocol security system",
+    "config": "compat errors keyspace merge parsing protocol security system",
+    "console": "admin errors",
+    "storage": "config core errors protocol system",
+    "tracing": "config errors keyspace protocol",
+    "client": "compat errors keyspace merge protocol security system tracing",
+    "server": "compat config core errors keyspace protocol security storage system tracing",
+    "__init__": "client merge",
+    "simulation": "client core errors keyspace protocol storage system",
+    "backup": "admin client compat console core errors keyspace parsing protocol server storage system",
+    "devtools": "admin compat errors keyspace protocol server system",
+    "http": "admin client compat config errors keyspace parsing protocol security server system tracing",
+    "compat": "admin client config core errors keyspace protocol simulation system",
+    "testing": "compat simulation",
+    "testkit": "client compat config core errors protocol server simulation storage",
+    "cli": "admin backup client compat config console devtools errors http keyspace merge parsing protocol "
+        "security server simulation system tracing",
+    "pytest_plugin": "testkit",
+    "__main__": "cli",
+})  # fmt: skip
+ALLOWED_IN_CORE = name_sets({
+    "events": "",
+    "ring": "",
+    "settings": "",
+    "store": "",
+    "timers": "",
+    "congestion": "",
+    "throttle": "",
+    "buckets": "settings",
+    "membership": "events ring settings",
+    "records": "events store",
+    "peers": "events membership records ring",
+    "replica": "buckets congestion events records ring settings store throttle timers",
+    "anti_entropy": "congestion events records replica ring throttle timers",
+    "coordinator": "buckets congestion events peers records replica ring settings store throttle timers",
+    "tombstone_gc": "events records replica ring timers",
+    "admin": "buckets coordinator events peers records replica ring settings store timers",
+    "transfer": "buckets congestion coordinator events records replica ring throttle timers",
+    "handoff": "coordinator events peers replica ring throttle timers transfer",
+    "node": "admin anti_entropy buckets congestion coordinator events handoff peers records replica ring "
+        "settings store throttle timers tombstone_gc transfer",
+    "peer_links": "congestion node peers",
+    "turn": "coordinator events node peers store",
+})  # fmt: skip
+PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.validation.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}
 MODULE_LINES_MAX = 600
+MODULES_PER_PACKAGE_MAX = 15
 FUNCTION_LINES_MAX = 40  # without signature and docstring
 
 
@@ -176,9 +168,9 @@ def test_the_simulator_knows_no_socket_and_no_thread(path: Path) -> None:
 
 @pytest.mark.parametrize("path", sorted((PACKAGE / "simulation").rglob("*.py")), ids=lambda path: path.stem)
 def test_the_simulator_uses_of_the_client_what_has_no_socket(path: Path) -> None:
-    used = {name.split(".")[2] for name in imports_of(path) if name.startswith("zdynamo.client.")}
+    used = {name for name in imports_of(path) if name.startswith("zdynamo.client.")}
 
-    assert used <= PURE_CLIENT
+    assert all(name.startswith(PURE_CLIENT) for name in used)
 
 
 def test_pytest_is_imported_by_the_plugin_alone_and_the_plugin_imports_nothing_of_zdynamo_at_first() -> None:
@@ -212,7 +204,7 @@ def test_opentelemetry_is_imported_where_traces_are_made_and_these_modules_only_
     modules = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in using}
 
     assert modules == {
-        "zdynamo.client.spans", "zdynamo.http.spans", "zdynamo.server.tracing", "zdynamo.tracing.export",
+        "zdynamo.client.tracing", "zdynamo.http.tracing", "zdynamo.server.tracing", "zdynamo.tracing.export",
         "zdynamo.tracing.spans",
     }  # fmt: skip
     for path in set(SOURCES) - using:
@@ -236,12 +228,13 @@ def test_nothing_is_ever_unpickled() -> None:
         assert not {name.split(".")[0] for name in imports_of(path)} & {"pickle", "marshal", "shelve"}
 
 
-def test_the_docs_name_every_module_of_the_core_in_its_package() -> None:
-    text = (ROOT / "docs" / "internals.md").read_text()
-    section = text[text.index("## The modules of the core") : text.index("## Background work")]
-    rows = re.findall(r"^\| `(\w+)/` \| [^|]+ \| ([^|]+) \|$", section, re.MULTILINE)
-    named = {package: set(re.findall(r"`(\w+)`", modules)) for package, modules in rows}
-    core = PACKAGE / "core"
-    packages = {"core": core} | {path.parent.name: path.parent for path in core.glob("*/__init__.py")}
+def test_no_package_except_the_commands_has_too_many_modules():
+    sizes = {path.parent: len(list(path.parent.glob("[!_]*.py"))) for path in PACKAGE.rglob("__init__.py")}
 
-    assert named == {name: {path.stem for path in folder.glob("[!_]*.py")} for name, folder in packages.items()}
+    assert [package.name for package, size in sizes.items() if size > MODULES_PER_PACKAGE_MAX] == ["commands"]
+
+
+def test_the_architecture_page_names_every_package_of_the_core():
+    named = set(re.findall(r"^\| `core/(\w+)/`", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE))
+
+    assert named == {path.parent.name for path in (PACKAGE / "core").glob("*/__init__.py")}

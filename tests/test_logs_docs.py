@@ -42,7 +42,7 @@ def events_of(path: Path) -> set[Event]:
             found |= {Event(text(value), "") for value in node.value.values}
         if not isinstance(node, ast.Call):
             continue
-        if isinstance(node.func, ast.Name) and node.func.id == "Noted" and node.args:
+        if isinstance(node.func, ast.Name) and node.func.id == "LogEvent" and node.args:
             level = text(node.args[2]) if len(node.args) > 2 else "info"
             found.add(Event(text(node.args[0]), level))
         if (

@@ -10,8 +10,8 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from zdynamo.core.request_statistics import OUTCOMES
-from zdynamo.http.metrics import exposition
+from zdynamo.core.admin.request_metrics import OUTCOMES
+from zdynamo.http.routes.metrics import exposition
 
 ROOT = Path(__file__).parent.parent
 

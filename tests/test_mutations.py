@@ -43,12 +43,12 @@ def test_a_broken_rule_is_caught_and_the_code_is_as_before() -> None:
     named = next(mutation for mutation in MUTATIONS if mutation.name == "duplicate-counted")
     (result,) = mutate.run_all([named], 1, lambda result: None)
 
-    test = "tests/core/test_writes.py::test_one_replica_that_answers_twice_is_one_copy"
+    test = "tests/core/test_put.py::test_one_replica_that_answers_twice_is_one_copy"
     assert result == Result("duplicate-counted", named.promise, "caught", test, result.seconds)
     assert named.applied(ROOT) is not None
 
 
-STRAGGLERS = "zdynamo/core/replica/partition.py"
+STRAGGLERS = "zdynamo/core/replica/partitions.py"
 
 
 @pytest.mark.parametrize(

@@ -30,8 +30,8 @@ from zdynamo.protocol.background import (
     RecordsCompared,
     RecordsSwapped,
     RoundBegun,
-    RoundsTold,
-    RoundsWanted,
+    RoundsRequest,
+    RoundsResponse,
     SwapRecords,
 )
 from zdynamo.protocol.client import (
@@ -85,26 +85,26 @@ from zdynamo.protocol.cluster import (
     MemberView,
 )
 from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
+from zdynamo.protocol.internal import LayoutOutdated, PathLost, PrepareLevel
 from zdynamo.protocol.layouts import (
     Ballot,
-    BidHeard,
-    LayoutAsked,
-    LayoutBid,
-    LayoutTold,
-    LayoutVote,
-    LayoutVoted,
-    MemberWish,
+    LayoutAccept,
+    LayoutAccepted,
+    LayoutPrepare,
+    LayoutPromise,
+    LayoutStatusRequest,
+    LayoutStatusResponse,
+    MemberStatusChange,
 )
-from zdynamo.protocol.local import LayoutOutdated, PathLost, PrepareLevel
 from zdynamo.protocol.peer import (
+    BatchedKey,
+    BatchedRecord,
     ClockReading,
     FetchReplica,
     FetchReplicas,
     Forward,
     Forwarded,
     Frame,
-    GroupedKey,
-    GroupedRecord,
     Hello,
     IndirectPing,
     IndirectPong,
@@ -290,10 +290,10 @@ PEER: dict[PeerMessage, str] = {
     ReplicaFetched(79, True, 3, b"record"): "960b4fc303c4067265636f7264c2",
     ReplicaRefused(79, "stale layout", 5, 300): "950c4fac7374616c65206c61796f757405cd012c",
     StoreReplicas(
-        90, 4000, 300, (GroupedRecord(3, b"\x00\x01\x07defaultkey", b"record"),)
+        90, 4000, 300, (BatchedRecord(3, b"\x00\x01\x07defaultkey", b"record"),)
     ): "952f5acd0fa0cd012c919303c40d00010764656661756c746b6579c4067265636f7264",
     FetchReplicas(
-        90, 4000, 300, (GroupedKey(3, b"\x00\x01\x07defaultkey", 5),)
+        90, 4000, 300, (BatchedKey(3, b"\x00\x01\x07defaultkey", 5),)
     ): "95305acd0fa0cd012c919303c40d00010764656661756c746b657905",
     ReplicasAgreed(90, (1,)): "93315a9101",
     FetchPartition(
@@ -343,22 +343,22 @@ PEER: dict[PeerMessage, str] = {
     RecordsSwapped(
         86, 7, 3, 2, 1, 1, ((b"\x00\x01\x07defaultkey", b"record"),)
     ): "98235607030201019192c40d00010764656661756c746b6579c4067265636f7264",
-    RoundsWanted(): "9124",
-    RoundsTold((-1, 0, 3, 2**40)): "922594ff0003cf0000010000000000",
-    LayoutBid(6, BALLOT, True): "9526069203b066656463626139383736353433323130c300",
-    BidHeard(6, BALLOT, Ballot(2, "0123456789abcdef"), LAYOUT, True): (
+    RoundsRequest(): "9124",
+    RoundsResponse((-1, 0, 3, 2**40)): "922594ff0003cf0000010000000000",
+    LayoutPrepare(6, BALLOT, True): "9526069203b066656463626139383736353433323130c300",
+    LayoutPromise(6, BALLOT, Ballot(2, "0123456789abcdef"), LAYOUT, True): (
         "9827069203b0666564636261393837363534333231309202b0303132333435363738396162636465669605cfdeadbeef00c0"
         "ffeea674616b696e679293b030313233343536373839616263646566a67261636b2d310293b0666564636261393837363534"
         "33323130a001929100910192910190c30090"
     ),
-    LayoutVote(BALLOT, LAYOUT): (
+    LayoutAccept(BALLOT, LAYOUT): (
         "93289203b0666564636261393837363534333231309605cfdeadbeef00c0ffeea674616b696e679293b03031323334353637"
         "3839616263646566a67261636b2d310293b066656463626139383736353433323130a001929100910192910190"
     ),
-    LayoutVoted(6, BALLOT): "9429069203b06665646362613938373635343332313000",
-    MemberWish("fedcba9876543210", "leaving"): "942eb066656463626139383736353433323130a76c656176696e67c2",
-    LayoutAsked(5): "922a05",
-    LayoutTold(5, 17, 4, 300): "982b051104cd012cc2c2c2",
+    LayoutAccepted(6, BALLOT): "9429069203b06665646362613938373635343332313000",
+    MemberStatusChange("fedcba9876543210", "leaving"): "942eb066656463626139383736353433323130a76c656176696e67c2",
+    LayoutStatusRequest(5): "922a05",
+    LayoutStatusResponse(5, 17, 4, 300): "982b051104cd012cc2c2c2",
     CompareRecords(
         87, 7, 300, ((b"\x00\x01\x07defaultkey", 2**64 - 1),)
     ): "952c5707cd012c9192c40d00010764656661756c746b6579cfffffffffffffffff",
@@ -483,9 +483,11 @@ def test_tags_never_change() -> None:
             "BeginRound": 17, "RoundBegun": 18, "Reap": 19, "Reaped": 20, "ListReplica": 21, "ReplicaListed": 22,
             "Inspect": 23, "Inspected": 24, "StoreHint": 25, "ReplayHint": 26, "IndirectPing": 27, "IndirectPong": 28,
             "CompareHashes": 30, "Hashes": 31, "CompareKeys": 32, "LeafKeys": 33, "SwapRecords": 34,
-            "RecordsSwapped": 35, "RoundsWanted": 36, "RoundsTold": 37, "LayoutBid": 38, "BidHeard": 39,
-            "LayoutVote": 40, "LayoutVoted": 41, "LayoutAsked": 42, "LayoutTold": 43, "CompareRecords": 44,
-            "RecordsCompared": 45, "MemberWish": 46, "StoreReplicas": 47, "FetchReplicas": 48, "ReplicasAgreed": 49,
+            "RecordsSwapped": 35, "RoundsRequest": 36, "RoundsResponse": 37, "LayoutPrepare": 38, "LayoutPromise": 39,
+            "LayoutAccept": 40, "LayoutAccepted": 41, "LayoutStatusRequest": 42, "LayoutStatusResponse": 43,
+            "CompareRecords": 44,
+            "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
+            "ReplicasAgreed": 49,
         },
     }  # fmt: skip
     assert [kind.__struct_config__.tag for kind in (Heartbeat, Rumor)] == [0, 1]

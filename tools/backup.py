@@ -23,10 +23,10 @@ from harness.cluster import KillableCluster
 from harness.turns import OPERATIONS, Plan, Service, conclude_run, served, too_little, turns_for
 from msgspec import Struct, field
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.load_generator import LoadGenerator
-from zdynamo.cli.output import note, show_table
+from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
+from zdynamo.console import note, show_table
+from zdynamo.devtools.load import LoadGenerator
 from zdynamo.system.processes import command
 
 NODES = 3

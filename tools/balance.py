@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How evenly copies lie on 3 to 100 nodes, and how many move when one joins, by three ways to choose owners.
 
-- zdynamo: the tables of `zdynamo/core/ring/next_owners.py`, each made of the one before, as nodes join one by one.
+- zdynamo: the tables of `zdynamo/core/ring/assignment.py`, each made of the one before, as nodes join one by one.
 - random tokens: strategy 1 of the Dynamo paper (6.2). Each node has 100 places on the ring, and a key belongs to the
   next N distinct nodes from its own place on.
 - rendezvous: a partition belongs to the N nodes that draw the highest numbers for it.
@@ -28,8 +28,8 @@ from typing import NamedTuple
 from harness.plots import draw_lines
 from harness.progress import ProgressBar
 
-from zdynamo.cli.output import show_json, show_table
-from zdynamo.core.ring.next_owners import next_owners
+from zdynamo.console import show_json, show_table
+from zdynamo.core.ring.assignment import next_owners
 from zdynamo.core.ring.ring import draw
 from zdynamo.protocol.cluster import LayoutMember, NodeId
 

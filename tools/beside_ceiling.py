@@ -22,10 +22,10 @@ from harness.verdict import conclude
 from msgspec import Struct, to_builtins
 
 from zdynamo import Client
-from zdynamo.cli.bench import cleaned_up
-from zdynamo.cli.cluster import free_ports
-from zdynamo.cli.load_generator import LoadGenerator, Measurement
-from zdynamo.cli.output import show_table
+from zdynamo.cli.commands.bench import cleaned_up
+from zdynamo.console import show_table
+from zdynamo.devtools.load import LoadGenerator, Measurement
+from zdynamo.devtools.local_cluster import free_ports
 
 ROUNDS = 5  # ours, ceiling, ours, ceiling, ...: machines are noisy
 CEILING = Path(__file__).with_name("ceiling.py")

@@ -27,22 +27,22 @@ from typing import TypeVar
 from rich.console import Console
 from rich.table import Table
 
+from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Send, ViewChanged
 from zdynamo.core.node import Node
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, decode_record, encode_record, merge, write
-from zdynamo.core.replica.hash_tree import HashTree, leaves_of
-from zdynamo.core.request_statistics import RequestStatistics
+from zdynamo.core.replica.merkle import MerkleTree, leaves_of
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.throttle import Throttle
 from zdynamo.keyspace import HASH_VERSION, storage_key
 from zdynamo.protocol.client import ClientRequest, Done, Get, Put
 from zdynamo.protocol.cluster import Addresses, Constants, LayoutMember, MemberRecord, MemberView
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
-from zdynamo.protocol.local import View
 from zdynamo.protocol.peer import (
     FetchReplicas,
     Frame,
@@ -126,7 +126,7 @@ def _records() -> dict[str, Callable[[], object]]:
 
 def _adjusted_tree(first: Record, second: Record) -> Callable[[], object]:
     """One record in place of another."""
-    tree = HashTree(leaves_of(256), None)
+    tree = MerkleTree(leaves_of(256), None)
     key = storage_key(b"default", b"key-0000000", 256)
     was, encoded = encode_record(first), encode_record(second)
     return lambda: tree.replace(key, first, was, second, encoded)

@@ -23,8 +23,8 @@ from types import FrameType
 from typing import NamedTuple
 
 import zdynamo
-from zdynamo.cli.output import show_json, show_table
 from zdynamo.client import Client
+from zdynamo.console import show_json, show_table
 from zdynamo.testkit.cluster import InProcessCluster
 
 PACKAGE = f"{Path(zdynamo.__file__).parent}/"

@@ -33,7 +33,7 @@ from faults.tmpfs import may_mount, start_again_to_mount
 from harness.progress import ProgressBar
 from harness.verdict import conclude, run_folder
 
-from zdynamo.cli.output import note, show_table
+from zdynamo.console import note, show_table
 
 DEFAULT_PLAN = "kills"
 

@@ -34,9 +34,9 @@ from harness.resources import cores_used, processes_of
 from harness.verdict import conclude, run_folder
 from msgspec import Struct, field, to_builtins
 
-from zdynamo.cli.cluster import Child
-from zdynamo.cli.output import note, show_table
 from zdynamo.client import Client
+from zdynamo.console import note, show_table
+from zdynamo.devtools.local_cluster import Child
 from zdynamo.errors import RequestError
 from zdynamo.system.processes import end_with_parent
 

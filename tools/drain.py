@@ -22,11 +22,11 @@ from harness.resources import MIB
 from harness.verdict import conclude, run_folder
 from msgspec import Struct, field, to_builtins
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.cluster import Child
-from zdynamo.cli.load_generator import LoadGenerator, Measurement
-from zdynamo.cli.output import note, show_table
+from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
+from zdynamo.console import note, show_table
+from zdynamo.devtools.load import LoadGenerator, Measurement
+from zdynamo.devtools.local_cluster import Child
 
 DOWN_SECONDS = 15.0
 DRAIN_SECONDS = 600.0

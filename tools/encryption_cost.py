@@ -22,9 +22,9 @@ from msgspec import Struct
 from rich.console import Console
 from rich.progress import track
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.load_generator import LoadGenerator
-from zdynamo.cli.output import show_table
+from zdynamo.admin.rpc import topology_of
+from zdynamo.console import show_table
+from zdynamo.devtools.load import LoadGenerator
 from zdynamo.security.keys import PLAIN, read_keys, write_key
 from zdynamo.security.tokens import ALL, VARIABLE, Grant, token_for
 

@@ -20,7 +20,7 @@ from harness.cluster import running_cluster
 from harness.resources import MIB
 from harness.verdict import conclude
 
-from zdynamo.cli.output import note, show_table
+from zdynamo.console import note, show_table
 
 
 def show_garbage(verdict: GarbageVerdict) -> None:

@@ -23,10 +23,10 @@ from harness.resources import NodeProcess, processes_of
 from harness.turns import OPERATIONS, Plan, Service, conclude_run, served, too_little, turns_for
 from msgspec import Struct, field
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.cluster import Child
-from zdynamo.cli.load_generator import LoadGenerator
-from zdynamo.cli.output import note, show_table
+from zdynamo.admin.rpc import topology_of
+from zdynamo.console import note, show_table
+from zdynamo.devtools.load import LoadGenerator
+from zdynamo.devtools.local_cluster import Child
 
 NODES = 3
 ASK_MS = 5_000

@@ -19,9 +19,9 @@ import psutil
 from harness.cluster import running_cluster
 from msgspec import Struct, to_builtins
 
-from zdynamo.cli.cluster import HOST, LocalCluster
-from zdynamo.cli.output import show_json, show_table
 from zdynamo.client import Client
+from zdynamo.console import show_json, show_table
+from zdynamo.devtools.local_cluster import HOST, LocalCluster
 
 IDLE_SECONDS = 10.0
 KEYS = 10_000

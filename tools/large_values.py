@@ -16,7 +16,7 @@ from harness.cluster import KillableCluster, running_cluster
 from harness.resources import MIB, processes_of
 
 from zdynamo import Client, Value
-from zdynamo.cli.output import note, show_json
+from zdynamo.console import note, show_json
 
 LIMIT_LINK = "ip link set lo up mtu 1500 && tc qdisc add dev lo root tbf rate 10mbit burst 32kb latency 30ms"
 ISOLATED = "--isolated"

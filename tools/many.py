@@ -23,8 +23,8 @@ from harness.cluster import running_cluster
 from harness.verdict import conclude
 from msgspec import Struct, to_builtins
 
-from zdynamo.cli.output import show_table
 from zdynamo.client import Client
+from zdynamo.console import show_table
 from zdynamo.errors import RequestError, ZdynamoError
 
 BUCKET = "many"

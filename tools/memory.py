@@ -23,8 +23,8 @@ from msgspec import Struct, to_builtins
 from rich.console import Console
 from rich.progress import track
 
-from zdynamo.cli.output import note, show_json, show_table
 from zdynamo.client import Client
+from zdynamo.console import note, show_json, show_table
 from zdynamo.errors import ZdynamoError
 
 A_CALL = 1_000  # keys

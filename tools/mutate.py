@@ -31,7 +31,7 @@ from typing import Literal
 import msgspec
 from harness.progress import ProgressBar
 
-from zdynamo.cli.output import note, show_json, show_table
+from zdynamo.console import note, show_json, show_table
 from zdynamo.system.processes import end_as_interrupted
 
 ROOT = Path(__file__).parent.parent

@@ -34,7 +34,7 @@ from rivals.ours import zdynamo
 from rivals.redis import redis
 from rivals.system import NAMES, VALUE_BYTES, System, SystemFailed
 
-from zdynamo.cli.output import note, show_table
+from zdynamo.console import note, show_table
 
 IN_FLIGHT_MAX = 256  # more, and etcd would have to be asked over several connections
 
@@ -90,7 +90,7 @@ def present(paths: dict[str, str | None]) -> Iterator[tuple[str, Start]]:
 
 
 def measure(starts: dict[str, Start], levels: list[int], seconds: float, rounds: int) -> Comparison:
-    """Raises: ClusterFailed, NothingPut, SystemFailed."""
+    """Raises: ClusterFailed, WarmUpFailed, SystemFailed."""
     turns: dict[tuple[str, int, str], list[tuple[float, float, int]]] = {
         each: [] for each in product(("put", "get"), levels, starts)
     }

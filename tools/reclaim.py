@@ -15,9 +15,9 @@ from harness.cluster import description_of, running_cluster, wait_until
 from rich.console import Console
 from rich.progress import track
 
-from zdynamo.cli.cluster import Child
-from zdynamo.cli.output import show_json
 from zdynamo.client import Client
+from zdynamo.console import show_json
+from zdynamo.devtools.local_cluster import Child
 
 MIB = 2**20
 VALUE_BYTES = MIB // 16

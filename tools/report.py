@@ -32,8 +32,8 @@ from harness.verdict import conclude
 from msgspec import Struct
 
 from zdynamo import __version__
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.load_generator import LoadGenerator, Measurement
+from zdynamo.admin.rpc import topology_of
+from zdynamo.devtools.load import LoadGenerator, Measurement
 
 L = TypeVar("L", bound=LoadGenerator)
 

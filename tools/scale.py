@@ -25,14 +25,14 @@ from harness.resources import cores_used, processes_of
 from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
-from zdynamo.cli.output import note, show_json, show_table
+from zdynamo.console import note, show_json, show_table
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.errors import ZdynamoError
 from zdynamo.protocol import codec
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.peer import PeerMessage, Ping, Pong, Table
-from zdynamo.simulation import audits
+from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.simulator import Simulation
 
 PARTITIONS = 256
@@ -110,7 +110,7 @@ def simulate(row: Row, timing: MembershipTiming) -> None:
 
 
 def _rests(simulation: Simulation) -> bool:
-    wanted = (audits.one_view, audits.all_own, audits.settled)
+    wanted = (cluster_invariants.one_view, cluster_invariants.all_own, cluster_invariants.settled)
     return not any(next(audit(simulation), None) for audit in wanted)
 
 

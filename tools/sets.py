@@ -21,8 +21,8 @@ from harness.cluster import READY_SECONDS, KillableCluster, kill
 from harness.verdict import conclude, run_folder
 from msgspec import Struct, field
 
-from zdynamo.cli.output import note, show_table
 from zdynamo.client import Client
+from zdynamo.console import note, show_table
 from zdynamo.errors import RequestError
 
 DEADLINE_MS = 5_000

@@ -26,10 +26,10 @@ from msgspec.structs import replace
 from rich.console import Console
 from rich.progress import track
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.cluster import HOST, LocalCluster
-from zdynamo.cli.load_generator import LoadGenerator
-from zdynamo.cli.output import show_json, show_table
+from zdynamo.admin.rpc import topology_of
+from zdynamo.console import show_json, show_table
+from zdynamo.devtools.load import LoadGenerator
+from zdynamo.devtools.local_cluster import HOST, LocalCluster
 
 KEYS = 10_000
 SETTLE_SECONDS = 1.0

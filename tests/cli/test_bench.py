@@ -3,9 +3,9 @@
 import pytest
 from client.scripted_node import ScriptedCluster, ScriptedNode
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.load_generator import FILL_IN_FLIGHT, LoadGenerator, NothingPut
+from zdynamo.admin.rpc import topology_of
 from zdynamo.cli.main import main
+from zdynamo.devtools.load import FILL_IN_FLIGHT, LoadGenerator, WarmUpFailed
 from zdynamo.protocol.client import ClientAnswer, ClientLimits, ClientRequest, Put, Refused
 
 
@@ -32,7 +32,7 @@ def test_a_warm_up_of_which_all_first_puts_fail_ends_with_why() -> None:
         topology = topology_of(node.address, deadline_ms=5000)
         with (
             LoadGenerator(topology, keys=5000, value_bytes=10) as load,
-            pytest.raises(NothingPut, match="the disk is full"),
+            pytest.raises(WarmUpFailed, match="the disk is full"),
         ):
             load.fill()
 

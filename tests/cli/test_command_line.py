@@ -10,10 +10,10 @@ from typing import Any, get_args
 import pytest
 from support.programs import ENVIRONMENT, in_text, zdynamo
 
-from zdynamo.cli import start
+from zdynamo.cli.commands import start
 from zdynamo.config.options import kinds
 
-VERBS = (
+COMMANDS = (
     "start",
     "local",
     "gateway",
@@ -36,7 +36,7 @@ VERBS = (
     "bench",
     "simulate",
 )
-CLIENT_VERBS = (
+CLIENT_COMMANDS = (
     ["get", "k"],
     ["put", "k", "v"],
     ["delete", "k"],
@@ -74,7 +74,7 @@ def assert_one_line(done: subprocess.CompletedProcess[str], code: int) -> None:
     assert done.stdout == ""
 
 
-@pytest.mark.parametrize("verb", VERBS)
+@pytest.mark.parametrize("verb", COMMANDS)
 def test_every_verb_shows_an_example_and_json_in_its_help(verb: str) -> None:
     done = run(verb, "--help")
 
@@ -95,7 +95,7 @@ def test_the_program_alone_shows_its_verbs_and_is_a_usage_error() -> None:
     done = run()
 
     assert done.returncode == 2
-    assert all(f"\n  {verb}" in done.stdout for verb in VERBS)
+    assert all(f"\n  {verb}" in done.stdout for verb in COMMANDS)
 
 
 def test_the_help_of_the_program_says_where_to_begin_and_cuts_no_line_short() -> None:
@@ -212,7 +212,7 @@ def test_wrong_usage_is_said_in_one_style(arguments: list[str], line: str) -> No
     assert run(*arguments).stderr == f"zdynamo: {line}\n"
 
 
-@pytest.mark.parametrize("verb", VERBS)
+@pytest.mark.parametrize("verb", COMMANDS)
 def test_no_help_shows_a_type_of_python(verb: str) -> None:
     assert not re.search(r"<\w+\[|<class", run(verb, "--help").stdout)
 
@@ -315,7 +315,7 @@ def test_an_output_that_takes_nothing_is_one_line() -> None:
     assert done.stderr.startswith("zdynamo: ")
 
 
-@pytest.mark.parametrize("arguments", CLIENT_VERBS, ids=" ".join)
+@pytest.mark.parametrize("arguments", CLIENT_COMMANDS, ids=" ".join)
 def test_without_a_node_there_every_verb_fails_in_one_line(arguments: list[str]) -> None:
     assert_one_line(run(*arguments, "--node", NOBODY, "--timeout-ms", "200"), 1)
 

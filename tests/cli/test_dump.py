@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zdynamo.cli.dump import write_keys
-from zdynamo.cli.key_lines import line_of, parse_line
-from zdynamo.cli.loader import load_lines
-from zdynamo.client.io_loop import LoopClient
+from zdynamo.backup.jsonl import line_of, parse_line
+from zdynamo.backup.loader import load_lines
+from zdynamo.cli.commands.dump import write_keys
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import encode_value
 from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.testkit.cluster import InProcessCluster

@@ -4,11 +4,11 @@ import pytest
 from msgspec import to_builtins
 from support.nodes import layout_of, member
 
-from zdynamo.cli.explain import show
+from zdynamo.admin.explanations import explanation
+from zdynamo.cli.commands.explain import show
 from zdynamo.core.ring.layout import change_to, with_reads_moved
 from zdynamo.protocol.client import Explained, ReplicaState, SiblingState, Topology
 from zdynamo.protocol.cluster import Bucket, Constants, Layout, LayoutMember, MemberView
-from zdynamo.stats.explanations import explanation
 
 NAMES = {"1": "a", "2": "b", "3": "c"}
 AT_REST = layout_of(NAMES, partitions=32)

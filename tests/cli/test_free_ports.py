@@ -3,9 +3,9 @@
 import subprocess
 import sys
 
-from zdynamo.cli.cluster import PORTS_PER_NODE, free_ports
+from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 
-DRAWS = "from zdynamo.cli.cluster import free_ports; print([free_ports(3) for _ in range(40)]); input()"
+DRAWS = "from zdynamo.devtools.local_cluster import free_ports; print([free_ports(3) for _ in range(40)]); input()"
 
 
 def test_clusters_that_start_at_the_same_moment_have_ports_of_their_own() -> None:

@@ -10,11 +10,11 @@ from support import secured
 from support.programs import in_text, zdynamo
 
 from zdynamo import Client
-from zdynamo.cli.cluster import free_ports
-from zdynamo.cli.data import INPUT_BYTES_MAX
-from zdynamo.cli.key_lines import text_line
-from zdynamo.client.requests import check_ttl
+from zdynamo.backup.jsonl import text_line
+from zdynamo.cli.commands.kv import INPUT_BYTES_MAX
+from zdynamo.client.api.validation import check_ttl
 from zdynamo.config.options import BucketSettings
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import Refused
 from zdynamo.security.tokens import credentials_of, grant_of
 

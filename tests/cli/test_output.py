@@ -8,9 +8,8 @@ import pytest
 from support.programs import zdynamo
 from support.screens import terminal_of
 
-from zdynamo.cli.output import counted, one_line, show_table
-from zdynamo.cli.tables import format_table
-from zdynamo.stats.json_values import decode_context, encode_context, json_value
+from zdynamo.admin.json_values import decode_context, encode_context, json_value
+from zdynamo.console import counted, format_table, one_line, show_table
 
 
 @pytest.mark.parametrize(
@@ -81,7 +80,7 @@ def test_a_cell_wider_than_the_terminal_is_not_truncated():
 def test_control_characters_do_not_reach_a_terminal(call):
     text = r"a\x1b]0;title\x07\x9b\u202e[red]"
 
-    shown = terminal_of([sys.executable, "-c", f"from zdynamo.cli.output import *; t = '{text}'; {call}"])
+    shown = terminal_of([sys.executable, "-c", f"from zdynamo.console import *; t = '{text}'; {call}"])
 
     assert text in shown
 

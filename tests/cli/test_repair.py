@@ -4,10 +4,10 @@ import pytest
 import typer
 from support.nodes import PARTITIONS, LoneNode, answers, request_id, view
 
-from zdynamo.cli.repair import ALL, NodeRepair, progress_of, targets
+from zdynamo.cli.commands.repair import ALL, NodeRepair, progress_of, targets
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import DescribeCluster, RepairProgress, Topology
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 
 
 def topology(seen: View | None = None) -> Topology:

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from zdynamo.cli.commands.simulate import FAULTS, _command, _document, _tell
 from zdynamo.cli.main import main
 from zdynamo.cli.seeds import first_seed
-from zdynamo.cli.simulate import FAULTS, _command, _document, _tell
-from zdynamo.simulation.fault_kinds import KINDS
-from zdynamo.simulation.promises import Violation
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.runs import RunPlan, run
 
 

@@ -3,11 +3,11 @@
 from msgspec.structs import replace
 from support.snapshots import description, snapshot
 
-from zdynamo.cli import status, top
-from zdynamo.cli.tables import short_bytes, short_count, short_latency, short_span
+from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
+from zdynamo.cli.commands import status, top
+from zdynamo.console import short_bytes, short_count, short_latency, short_span
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.statistics import HintsHeld
-from zdynamo.stats.snapshot import ClusterSnapshot, snapshot_of
 
 HELD = (HintsHeld("c", 12_345, 2**20, 90_000),)
 

@@ -10,8 +10,8 @@ import pytest
 from scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import AsyncClient, Client, Value, errors
-from zdynamo.client.batches import K
-from zdynamo.client.window import WINDOW
+from zdynamo.client.api.operations import K
+from zdynamo.client.engine.window import WINDOW
 from zdynamo.protocol.client import DescribeCluster, Get, ListKeys, Put, QuorumNotMet, Refused
 
 

@@ -5,10 +5,11 @@ from msgspec.structs import replace
 from support.nodes import layout_owned_by
 from support.snapshots import description
 
-from zdynamo.client.calls import Call
-from zdynamo.client.core import IN_FLIGHT_BYTES_MAX, ClientCore
-from zdynamo.client.events import (
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.core import IN_FLIGHT_BYTES_MAX, ClientCore
+from zdynamo.client.engine.events import (
     Answered,
+    Cancelled,
     Complete,
     Connect,
     Connected,
@@ -16,9 +17,8 @@ from zdynamo.client.events import (
     Disconnected,
     Send,
     Tick,
-    Withdrawn,
 )
-from zdynamo.client.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
+from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
 from zdynamo.protocol.client import (
     Absent,
     ClientRequest,
@@ -543,7 +543,7 @@ def test_a_question_that_is_over_before_its_node_could_be_connected_waits_there_
     core = core_that_knows(A)
     status = submitted(core, STATUS, 300, only_at="d:7400")
 
-    ended = core.step(Withdrawn(status) if is_withdrawn else Tick(), 300)
+    ended = core.step(Cancelled(status) if is_withdrawn else Tick(), 300)
 
     assert ended == ([] if is_withdrawn else [Complete(status, DeadlinePassed(300, 0, ""))])
     assert core.step(Disconnected(D), 1_000) == []

@@ -5,10 +5,11 @@ from hypothesis import strategies as st
 from test_client_core import CLIENT, GET, PUT, STATUS, A, B, C, D, call, question, topology
 from test_client_core_many import batch
 
-from zdynamo.client.calls import Submission
-from zdynamo.client.core import ClientCore
-from zdynamo.client.events import (
+from zdynamo.client.engine.calls import Submission
+from zdynamo.client.engine.core import ClientCore
+from zdynamo.client.engine.events import (
     Answered,
+    Cancelled,
     Complete,
     Connect,
     Connected,
@@ -16,7 +17,6 @@ from zdynamo.client.events import (
     Disconnected,
     Send,
     Tick,
-    Withdrawn,
 )
 from zdynamo.protocol.client import (
     ClientRequest,
@@ -101,7 +101,7 @@ class World:
         if waiting:
             submission = waiting[choice % len(waiting)]
             self.withdrawn.add(submission)
-            self.step(Withdrawn(submission))
+            self.step(Cancelled(submission))
 
     def answer(self, choice) -> None:
         at, make = choice

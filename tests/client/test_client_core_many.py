@@ -21,11 +21,21 @@ from test_client_core import (
     topology,
 )
 
-from zdynamo.client.calls import Batch
-from zdynamo.client.core import ClientCore
-from zdynamo.client.events import Answered, Complete, Connect, Connected, Disconnected, Effect, Send, Tick, Withdrawn
-from zdynamo.client.outcomes import NO_TURN, DeadlinePassed, Outcome
-from zdynamo.client.window import WINDOW
+from zdynamo.client.engine.calls import Batch
+from zdynamo.client.engine.core import ClientCore
+from zdynamo.client.engine.events import (
+    Answered,
+    Cancelled,
+    Complete,
+    Connect,
+    Connected,
+    Disconnected,
+    Effect,
+    Send,
+    Tick,
+)
+from zdynamo.client.engine.outcomes import NO_TURN, DeadlinePassed, Outcome
+from zdynamo.client.engine.window import WINDOW
 from zdynamo.protocol.client import (
     Absent,
     ClientLimits,
@@ -177,7 +187,7 @@ def test_what_is_withdrawn_has_no_end_and_leaves_nothing_behind():
     put = submitted(core, replace(PUT, value=b"v" * 100), 1_000)
     core.step(many := batch(gets(WINDOW + 5), 1_000), 0)
 
-    effects = core.step(Withdrawn(many), 1) + core.step(Withdrawn(put), 1)
+    effects = core.step(Cancelled(many), 1) + core.step(Cancelled(put), 1)
 
     assert effects == []
     assert core.step(Answered(A, Done(put.id, b"")), 2) == []
@@ -191,7 +201,7 @@ def test_a_withdrawn_batch_makes_room_for_those_that_wait():
     core.step(many := batch(gets(WINDOW), 1_000), 0)
     core.step(batch([PUT, GET], 1_000), 0)
 
-    assert requests_in(core.step(Withdrawn(many), 1)) == [PUT, GET]
+    assert requests_in(core.step(Cancelled(many), 1)) == [PUT, GET]
 
 
 def told(limits: ClientLimits | None, *addresses: str):

@@ -8,9 +8,9 @@ from harness.cluster import wait_until
 from scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
-from zdynamo.client.connection import ANSWER_BYTES_MAX
-from zdynamo.client.events import Disconnected
-from zdynamo.client.sockets import Sockets
+from zdynamo.client.engine.events import Disconnected
+from zdynamo.client.io.connection import ANSWER_BYTES_MAX
+from zdynamo.client.io.sockets import Sockets
 from zdynamo.protocol.client import DescribeNode
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00NULL".ljust(55, b"\0")  # of ZeroMQ 3.0 and later

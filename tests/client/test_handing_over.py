@@ -8,8 +8,8 @@ from harness.cluster import wait_until
 from scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
-from zdynamo.client.connection import FRAME_BYTES, REQUEST_BYTES, cut
-from zdynamo.client.loop_delivery import LoopDelivery
+from zdynamo.client.io.connection import FRAME_BYTES, REQUEST_BYTES, cut
+from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.protocol.client import Delete, Get, Put
 
 

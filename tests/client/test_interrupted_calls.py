@@ -12,9 +12,9 @@ from harness.cluster import wait_until
 from scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
-from zdynamo.client import operations
-from zdynamo.client.completions import GRACE_MS, wait_for_outcome
-from zdynamo.client.futures import CallFuture
+from zdynamo.client.api import operations
+from zdynamo.client.io.completions import GRACE_MS, wait_for_outcome
+from zdynamo.client.io.futures import CallFuture
 from zdynamo.protocol.client import Get
 
 PROGRAM = Path(__file__).with_name("interrupted_program.py")

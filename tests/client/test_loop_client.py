@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from scripted_node import ScriptedCluster, ScriptedNode
 
-from zdynamo.client.io_loop import LoopClient
-from zdynamo.client.requests import make_get, make_put
+from zdynamo.client.api.validation import make_get, make_put
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import encode_value
 from zdynamo.errors import DeadlineExceeded, RequestError, Unreachable
 from zdynamo.protocol.client import Absent, Done, Found

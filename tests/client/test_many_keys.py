@@ -4,8 +4,8 @@ import pytest
 from scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, Value, errors
-from zdynamo.client.listing import Listing
-from zdynamo.client.window import WINDOW
+from zdynamo.client.api.listing import Listing
+from zdynamo.client.engine.window import WINDOW
 from zdynamo.protocol.client import Found, Get, KeysListed, ListKeys, Put, QuorumNotMet, Refused, SiblingValue
 
 

@@ -9,9 +9,9 @@ from harness.cluster import wait_until
 from scripted_node import ScriptedCluster, ScriptedNode
 from support.names import NameServer
 
-from zdynamo.client.events import Connected, Disconnected, Event
-from zdynamo.client.outcomes import NoNodeReached, fail
-from zdynamo.client.sockets import Sockets
+from zdynamo.client.engine.events import Connected, Disconnected, Event
+from zdynamo.client.engine.outcomes import NoNodeReached, fail
+from zdynamo.client.io.sockets import Sockets
 from zdynamo.errors import Unreachable
 
 UNKNOWN = "the host a.test is not known (Name or service not known): use a name or an address of a member"

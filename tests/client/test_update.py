@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zdynamo import DELETE, errors, merge_function
-from zdynamo.client.outcomes import DeadlinePassed
-from zdynamo.client.updates import Pause, Update
+from zdynamo.client.api.update import Pause, Update
+from zdynamo.client.engine.outcomes import DeadlinePassed
 from zdynamo.client.values import decode_value, encode_value, no_resolver
 from zdynamo.protocol.client import (
     Absent,

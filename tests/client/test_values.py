@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zdynamo.admin.json_values import json_value
 from zdynamo.client import Value
 from zdynamo.client.values import NESTED_MAX, decode_value, encode_value
 from zdynamo.errors import Malformed, SiblingsFound
-from zdynamo.stats.json_values import json_value
 
 numbers = st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False)
 moments = st.datetimes(timezones=st.sampled_from([UTC, timezone(timedelta(hours=5, minutes=30))]))

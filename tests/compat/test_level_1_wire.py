@@ -19,6 +19,20 @@ GOLDEN = json.loads(Path(__file__).with_name("wire_0_2.json").read_text())
 CLOSED = ("Addresses", "MemberRecord", "LayoutMember", "Layout", "Constants", "Bucket", "Record", "Clock", "Sibling")
 # These raise the level, and are exchanged only with nodes that report support for them.
 FINALIZING = {"FinalizeUpgrade", "FinalizeStarted"}
+# Class names are private. These are the names in the frozen schema.
+FORMER_NAMES = {
+    "LayoutPrepare": "LayoutBid",
+    "LayoutPromise": "BidHeard",
+    "LayoutAccept": "LayoutVote",
+    "LayoutAccepted": "LayoutVoted",
+    "LayoutStatusRequest": "LayoutAsked",
+    "LayoutStatusResponse": "LayoutTold",
+    "RoundsRequest": "RoundsWanted",
+    "RoundsResponse": "RoundsTold",
+    "MemberStatusChange": "MemberWish",
+    "BatchedRecord": "GroupedRecord",
+    "BatchedKey": "GroupedKey",
+}
 
 
 def reachable_structs(*roots):
@@ -26,7 +40,7 @@ def reachable_structs(*roots):
 
     def visit(node):
         if isinstance(node, inspect.StructType):
-            found[node.cls.__name__] = node
+            found[FORMER_NAMES.get(node.cls.__name__, node.cls.__name__)] = node
         if isinstance(node, inspect.Type | inspect.Field):
             for name in node.__struct_fields__:
                 visit(getattr(node, name))

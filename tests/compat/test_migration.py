@@ -19,7 +19,7 @@ from zdynamo.core.replica.partitions import LAYOUT_KEY, Partitions
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.errors import ConfigError, StoreDamaged, StoreFailed
 from zdynamo.protocol.levels import NEWEST
-from zdynamo.server.data_folder import DataFolder
+from zdynamo.server.data_directory import DataDirectory
 from zdynamo.storage.space import FreeSpace
 from zdynamo.testkit.cluster import Logging
 
@@ -51,7 +51,7 @@ def edit_membership(directory, **fields):
 
 def start(directory, **store_options):
     """Open the directory as a starting node does."""
-    with closing(DataFolder(directory)) as folder:
+    with closing(DataDirectory(directory)) as folder:
         saved = folder.load()
         with opened_store(directory, **store_options) as store:
             folder.prepare(saved, store, Logging("a"))
@@ -121,7 +121,7 @@ def test_a_full_disk_is_reported_before_anything_is_converted(directory):
 def test_the_rollback_checkpoint_is_kept_until_finalizing(directory):
     start(directory)
 
-    with closing(DataFolder(directory)) as folder:
+    with closing(DataDirectory(directory)) as folder:
         folder.save(folder.load())
         assert (directory / ROLLBACK / "membership.json").exists()
         folder.save(replace(folder.load(), level=NEWEST))

@@ -14,7 +14,7 @@ from support.local import local
 from support.programs import ENVIRONMENT
 
 from zdynamo import Client
-from zdynamo.cli.cluster import free_ports
+from zdynamo.devtools.local_cluster import free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # The first test builds the release.
 

@@ -13,7 +13,7 @@ from harness.releases import build_release
 from support.programs import ENVIRONMENT, in_text, zdynamo
 
 from zdynamo import Client
-from zdynamo.cli.cluster import PORTS_PER_NODE, free_ports
+from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -12,6 +12,7 @@ from support.programs import zdynamo
 from support.reachable import reachable
 from support.snapshots import description, snapshot
 
+from zdynamo.admin.documents import cluster_document
 from zdynamo.compat.answers import RECENT_MAX, AnswerAdapter
 from zdynamo.compat.documents import moment_document, with_former_top_fields
 from zdynamo.compat.keys_argument import CHECKS_MAX
@@ -19,9 +20,8 @@ from zdynamo.compat.names import with_former_counters
 from zdynamo.compat.settings import raise_disk_free_min
 from zdynamo.config.loading import load
 from zdynamo.errors import ConfigError
-from zdynamo.http.metrics import exposition
+from zdynamo.http.routes.metrics import exposition
 from zdynamo.server.log import Log
-from zdynamo.stats.documents import cluster_document
 from zdynamo.testing.runs import Plan, run
 
 MIB = 2**20

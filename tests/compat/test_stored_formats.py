@@ -15,13 +15,13 @@ from zdynamo.core.membership.events import SavedMembership, SavedVote
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.records import dots
 from zdynamo.core.records.record import Clock, Record, Sibling
-from zdynamo.core.replica import hints, partition, partitions, quarantine, session, tombstones
+from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones
 from zdynamo.errors import ConfigError
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, LayoutStep, MemberRecord, MemberStatus
 from zdynamo.protocol.layouts import Ballot
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.security.tokens import Grant
-from zdynamo.server.data_folder import DataFolder
+from zdynamo.server.data_directory import DataDirectory
 
 # Released fields never change. Before appending one, check that a rollback may safely erase it.
 STORED_FIELDS = {
@@ -40,10 +40,10 @@ STORED_FIELDS = {
     Record: "clock siblings",
     Clock: "entries cloud",
     Sibling: "dot time expires_ms tombstone content_type value request gone",
-    partition.SavedPartition: "round state reason transfers quarantined_to told_round taken_under left_over unproven",
-    partition.Transfer: "after sure whole taken durable",
+    partitions.SavedPartition: "round state reason transfers quarantined_to told_round taken_under left_over unproven",
+    partitions.Transfer: "after sure whole taken durable",
     partitions._NodeState: "cluster layout owned reason rounds_lost",
-    session._SavedSession: "generation machine clean old_copy place fsyncs_always",
+    startup_check._SavedSession: "generation machine clean old_copy place fsyncs_always",
     Manifest: "format version made_at cluster files partial",
     BackedUpCluster: "backup id constants members layout level",
     BackedUpFile: "size digest",
@@ -59,12 +59,12 @@ def directory(tmp_path, monkeypatch):
 
 
 def save_level(directory, level):
-    with closing(DataFolder(directory)) as folder:
+    with closing(DataDirectory(directory)) as folder:
         folder.save(replace(folder.load(), level=level))
 
 
 def loaded(directory):
-    with closing(DataFolder(directory)) as folder:
+    with closing(DataDirectory(directory)) as folder:
         return folder.load()
 
 
@@ -76,11 +76,11 @@ def test_stored_fields_keep_their_names_and_order(struct):
 
 
 def test_internal_keys_and_stored_enums_keep_their_values():
-    keys = [dots.COUNTER_KEY, partitions.LAYOUT_KEY, hints.KEY, partition.KEY, quarantine.KEY, session.KEY]
+    keys = [dots.COUNTER_KEY, partitions.LAYOUT_KEY, hints.KEY, partitions.KEY, quarantine.KEY, startup_check.KEY]
     names = [b"counter", b"layout", b"hint", b"partition", b"quarantine", b"session", b"dead"]
 
     assert [*keys, tombstones.KEY] == [b"\xff\xff" + name for name in names]
-    assert " ".join(get_args(partition.State)) == "settled comparing quarantining quarantined dropping restoring"
+    assert " ".join(get_args(partitions.State)) == "settled comparing quarantining quarantined dropping restoring"
     assert " ".join(get_args(MemberStatus)) == "waiting member leaving removed"
     assert " ".join(get_args(LayoutStep)) == "rest taking leaving"
 

@@ -11,20 +11,20 @@ from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, answers, reque
 from support.records import merged, record, sibling
 
 from zdynamo.core.anti_entropy.exchange import AGAIN_MS, ANSWER_MS
-from zdynamo.core.anti_entropy.exchanges import EXCHANGES_MAX, QUIET_MS
 from zdynamo.core.anti_entropy.hashes import ALL, digest_of, root_of, roots_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, LOOK_RECORDS, SWAP_KEYS
 from zdynamo.core.anti_entropy.repair_sessions import RECORDS_REFUSED
+from zdynamo.core.anti_entropy.runner import EXCHANGES_MAX, QUIET_MS
 from zdynamo.core.anti_entropy.scheduler import SESSION_INTERVAL_MS
-from zdynamo.core.events import Effect, Noted, Send, Tick, ViewChanged
+from zdynamo.core.events import Effect, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.record import Clock, Record, Sibling, decode_record, encode_record
-from zdynamo.core.replica.hash_tree import BUILDING, UNKNOWN, digest, leaves_of
+from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, digest, leaves_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.client import Refused, Repair, RepairProgress
 from zdynamo.protocol.cluster import Bucket
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import PeerMessage, StoreReplica
 from zdynamo.storage.memory import MemoryStore
 
@@ -506,7 +506,7 @@ def test_whoever_hears_a_round_far_above_its_own_finds_that_it_holds_an_old_copy
 
     effects = node.hears("b", message)
 
-    assert [effect.name for effect in effects if isinstance(effect, Noted)] == ["partition.quarantined"]
+    assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["partition.quarantined"]
     assert [effect for effect in effects if isinstance(effect, Send)] == []
     assert not node.node.replica.partitions[3].is_settled
 

@@ -3,7 +3,7 @@
 import pytest
 from support.nodes import LoneNode, answers, delete, get, put, sent, view
 
-from zdynamo.core.records.buckets import Buckets, table_digest
+from zdynamo.core.buckets.catalog import Buckets, table_digest
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Delete, Done, Get, Put, QuorumNotMet, Refused

@@ -5,10 +5,10 @@ from support.deaths import holding as holding_dead
 from support.five import RECORD, Five, handed_over
 from support.nodes import LoneNode, put, request_id, sent
 
-from zdynamo.core.checkpoints import HELD_MS, UNREAD_MS
+from zdynamo.core.admin.checkpoints import HELD_MS, UNREAD_MS
 from zdynamo.core.events import Reply, Send, Tick
-from zdynamo.core.handoff import AGAIN_MS
-from zdynamo.core.reaping.participant import BACKED_UP
+from zdynamo.core.handoff.replay import AGAIN_MS
+from zdynamo.core.tombstone_gc.participant import BACKED_UP
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, RoundBegun
 from zdynamo.protocol.client import (
     Checkpoint,

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, answers, delete, get, put, request_id, touch, view
 
-from zdynamo.core.clock_monitor import MEASURING
-from zdynamo.core.events import Noted, Send, Tick, ViewChanged
+from zdynamo.core.events import LogEvent, Send, Tick, ViewChanged
+from zdynamo.core.peers.clock_monitor import MEASURING
 from zdynamo.core.records.hybrid_clock import DOUBT_MS
 from zdynamo.protocol.client import Done, ListKeys, Refused
 from zdynamo.protocol.peer import ClockReading, Forward, Forwarded, Ping, Pong
@@ -83,7 +83,7 @@ def test_a_clock_step_stops_coordination_before_the_next_ping(request_):
     (notice,) = node.describes().notices
     assert "clock is 3600.0 s behind" in notice
     assert answers(effects) == [Refused(request_id(1), notice, retry=True)]
-    assert [effect.fields["state"] for effect in effects if isinstance(effect, Noted)] == ["skewed"]
+    assert [effect.fields["state"] for effect in effects if isinstance(effect, LogEvent)] == ["skewed"]
 
 
 def test_a_skewed_node_refuses_a_forwarded_request_that_another_owner_can_coordinate():

@@ -17,7 +17,6 @@ from support.nodes import (
 from support.records import merged
 
 from zdynamo.core.events import Effect, Tick
-from zdynamo.core.records.conditions import holds
 from zdynamo.core.records.context import clock_in, encode_context
 from zdynamo.core.records.record import (
     EMPTY,
@@ -28,6 +27,7 @@ from zdynamo.core.records.record import (
     covers,
     decode_record,
     encode_record,
+    holds,
 )
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (

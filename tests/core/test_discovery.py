@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from support.memberships import LoneMembership
 from support.nodes import layout_of
 
-from zdynamo.core.events import Noted
+from zdynamo.core.events import LogEvent
 from zdynamo.core.membership.discovery import OCCUPIED_MS, UNNAMED_MS, Discovery, Join
 from zdynamo.core.membership.events import AskSeed, Profile, SeedAnswered, StopNode
 from zdynamo.core.ring.layout import first_layout
@@ -63,10 +63,10 @@ def test_all_seeds_are_asked_but_not_this_node_itself() -> None:
 def test_seeds_that_do_not_answer_are_said_with_how_long_and_again_now_and_then() -> None:
     node = discovery("s:1", "t:1")
 
-    said = [effect for ms in range(0, 10_000, 50) for effect in node.ask(ms) if isinstance(effect, Noted)]
+    said = [effect for ms in range(0, 10_000, 50) for effect in node.ask(ms) if isinstance(effect, LogEvent)]
 
     assert {effect.name for effect in said} == {"seeds.unanswered"}
-    assert said[0] == Noted("seeds.unanswered", {"seeds": ["s:1", "t:1"], "for_ms": 1500}, "warning")
+    assert said[0] == LogEvent("seeds.unanswered", {"seeds": ["s:1", "t:1"], "for_ms": 1500}, "warning")
     assert 5 <= len(said) <= 6
 
 

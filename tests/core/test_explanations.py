@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, answers, request_id, sent, view
 
 from zdynamo.core.coordinator.admission import LATE
-from zdynamo.core.coordinator.key_range import digest_of
+from zdynamo.core.coordinator.list_keys import digest_of
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
 from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
 from zdynamo.core.ring.ring import Ring

@@ -4,15 +4,15 @@ import pytest
 from support.memberships import LoneMembership, noted
 from support.nodes import member
 
-from zdynamo.core.events import Noted, Send, Tick
+from zdynamo.core.events import LogEvent, Send, Tick
+from zdynamo.core.membership.detector.failure_detector import INDIRECT_PINGS_MAX, TOLD_MAX
+from zdynamo.core.membership.detector.flap_damping import CRASHES_MS
+from zdynamo.core.membership.detector.suspicion import RELAYS_MAX
 from zdynamo.core.membership.events import MembershipEffect, NewView, Publish
-from zdynamo.core.membership.failure_detector import INDIRECT_PINGS_MAX, TOLD_MAX
-from zdynamo.core.membership.flap_damping import CRASHES_MS
-from zdynamo.core.membership.gossiper import BEAT_APART_MS
-from zdynamo.core.membership.suspicion import RELAYS_MAX
+from zdynamo.core.membership.gossip import BEAT_APART_MS
 from zdynamo.protocol.cluster import MemberState, NodeId
 from zdynamo.protocol.gossip import Heartbeat
-from zdynamo.protocol.local import PathLost
+from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import IndirectPing, IndirectPong, PeerMessage, Ping, Pong
 
 
@@ -89,7 +89,7 @@ def test_a_lost_path_makes_the_member_suspect_at_once_and_it_is_pinged_and_three
     now_ms = a.ms
     effects = a.tick()
 
-    assert [type(effect) for effect in lost] == [Noted, NewView]
+    assert [type(effect) for effect in lost] == [LogEvent, NewView]
     assert (noted(lost), a.state("b")) == (["member.suspected"], "suspect")
     assert a.ms == now_ms + 1
     assert [type(message) for message in sent(effects, "b")] == [Ping]
@@ -161,7 +161,7 @@ def test_a_node_that_is_cut_off_from_all_blames_them_later() -> None:
     effects = a.run(5_000)
 
     downs = [
-        number for number, effect in enumerate(effects) if isinstance(effect, Noted) and effect.name == "member.down"
+        number for number, effect in enumerate(effects) if isinstance(effect, LogEvent) and effect.name == "member.down"
     ]
     a = Cluster("b", "c", "d", "e")
     early = noted(a.run(2_400))
@@ -427,7 +427,7 @@ def test_a_flapping_member_is_noted_and_kept_down_until_it_has_been_steady() -> 
             if a.state("b") == "alive":
                 break
             a.run(200, answering=("b", "c", "d"))
-    notes = [effect for effect in a.effects if isinstance(effect, Noted) and effect.name == "member.flapping"]
+    notes = [effect for effect in a.effects if isinstance(effect, LogEvent) and effect.name == "member.flapping"]
 
     assert [note.fields["steady_ms"] for note in notes] == [1_000, 2_000]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zdynamo.core.membership.flap_damping import CRASHES_MS, FORGIVEN_MS, FlapDamping, steady_ms
+from zdynamo.core.membership.detector.flap_damping import CRASHES_MS, FORGIVEN_MS, FlapDamping, steady_ms
 
 
 @pytest.mark.parametrize(

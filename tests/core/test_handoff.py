@@ -5,8 +5,8 @@ from support.five import RECORD, Five, handed_over, number_of
 from support.nodes import LoneNode, layout_owned_by, put, sent, view
 from support.records import record
 
-from zdynamo.core.events import Effect, Noted, PeerUnreachable, Tick, ViewChanged
-from zdynamo.core.handoff import AGAIN_MS, ANSWER_MS, LOOKED_MAX, LOOKED_REST_MS, WINDOW, WINDOW_BYTES
+from zdynamo.core.events import Effect, LogEvent, PeerUnreachable, Tick, ViewChanged
+from zdynamo.core.handoff.replay import AGAIN_MS, ANSWER_MS, LOOKED_MAX, LOOKED_REST_MS, WINDOW, WINDOW_BYTES
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
@@ -51,7 +51,7 @@ def test_paper_4_6_once_the_owner_has_it_the_fallback_forgets_it() -> None:
 
     effects = answered(node, handed_over(node.after(0)))
 
-    assert effects == [Noted("hints.replayed", {"member": node.others[0]})]
+    assert effects == [LogEvent("hints.replayed", {"member": node.others[0]})]
     assert (node.held, node.store.get(node.key)) == ({}, None)
     assert node.next_due_ms is None or node.after(AGAIN_MS) == []
 

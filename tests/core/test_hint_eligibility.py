@@ -6,8 +6,8 @@ from support.five import RECORD, Five, to_hold
 from support.nodes import PARTITIONS, LoneNode, answers, put, sent, view
 
 from zdynamo.core.events import Effect, Send, ViewChanged
-from zdynamo.core.replica.session import OLD_FOLDER, POWER_CUT
-from zdynamo.protocol.background import RoundsTold, RoundsWanted
+from zdynamo.core.replica.startup_check import OLD_FOLDER, POWER_CUT
+from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint
 
@@ -20,15 +20,15 @@ def fallback(*, down: int = 0, store: object = None) -> Five:
 
 
 def asks(effects: list[Effect]) -> list[str]:
-    return [to for to, _ in sent(effects, RoundsWanted)]
+    return [to for to, _ in sent(effects, RoundsRequest)]
 
 
 def hold(node: Five, round: int = 0) -> list[Effect]:
     return node.hears("b", StoreHint(7, 1000, 1, round, node.key, RECORD, (node.others[0],)))
 
 
-def told(node: Five, *, round: int = 0, but_not: int | None = None) -> RoundsTold:
-    return RoundsTold(tuple(-1 if partition == but_not else round for partition in range(PARTITIONS)))
+def told(node: Five, *, round: int = 0, but_not: int | None = None) -> RoundsResponse:
+    return RoundsResponse(tuple(-1 if partition == but_not else round for partition in range(PARTITIONS)))
 
 
 def notices(node: Five) -> str:
@@ -60,7 +60,7 @@ def test_who_leaves_the_cluster_takes_nothing_for_others() -> None:
     leaves = replace(stays, number=2, me=replace(stays.me, status="leaving"))
     node = LoneNode(stays)
     for peer in "bcde":
-        node.hears(peer, RoundsTold((0,) * PARTITIONS))
+        node.hears(peer, RoundsResponse((0,) * PARTITIONS))
     hint = StoreHint(7, 1000, 1, 0, node.key(b"k"), RECORD, tuple("bcde"))
 
     before = node.hears("b", hint)
@@ -130,7 +130,7 @@ def test_who_owns_nothing_of_a_partition_has_nothing_to_tell_of_it() -> None:
     node = fallback()
 
     node.hears(node.fallbacks[0], told(node, round=5))
-    node.hears(node.others[0], RoundsTold((0,)))
+    node.hears(node.others[0], RoundsResponse((0,)))
 
     assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
@@ -139,7 +139,7 @@ def test_an_owner_tells_the_rounds_of_what_it_owns() -> None:
     node = Five()
     node.node.replica.partitions[node.partition].begin_round(4)
 
-    ((_, answer),) = sent(node.hears("b", RoundsWanted()), RoundsTold)
+    ((_, answer),) = sent(node.hears("b", RoundsRequest()), RoundsResponse)
 
     rounds = answer.rounds  # type: ignore[attr-defined]
     assert rounds[node.partition] == 4
@@ -163,7 +163,7 @@ def test_an_owner_knows_its_rounds_after_a_power_cut_and_after_nothing_worse(wor
     for reason in (POWER_CUT, worse):
         node.node.replica.partitions.doubt_owned(reason)
 
-    ((_, answer),) = sent(node.hears("b", RoundsWanted()), RoundsTold)
+    ((_, answer),) = sent(node.hears("b", RoundsRequest()), RoundsResponse)
 
     assert {answer.rounds[partition] for partition in node.owned} == rounds  # type: ignore[attr-defined]
 
@@ -171,7 +171,7 @@ def test_an_owner_knows_its_rounds_after_a_power_cut_and_after_nothing_worse(wor
 def test_an_owner_that_is_not_sure_itself_tells_none() -> None:
     node = Five(took_over=True)
 
-    assert sent(node.hears("b", RoundsWanted()), RoundsTold) == [("b", RoundsTold((-1,) * PARTITIONS))]
+    assert sent(node.hears("b", RoundsRequest()), RoundsResponse) == [("b", RoundsResponse((-1,) * PARTITIONS))]
 
 
 def test_a_restart_does_not_make_up_for_what_was_lost() -> None:

@@ -5,11 +5,11 @@ from support.deaths import RECREATED, VALUE, digest, node_round
 from support.nodes import PARTITIONS, LoneNode, answers, get, put, request_id, sent, view
 
 from zdynamo.core.events import Effect, Send, Tick
-from zdynamo.core.handoff import AGAIN_MS, ANSWER_MS
-from zdynamo.core.reaping.participant import RESTARTED
+from zdynamo.core.handoff.replay import AGAIN_MS, ANSWER_MS
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
+from zdynamo.core.tombstone_gc.participant import RESTARTED
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import BeginRound, ReapAsk, ReapHeld, RoundBegun
 from zdynamo.protocol.client import Done, Found, QuorumNotMet

@@ -1,7 +1,7 @@
 """Pings on behalf of others."""
 
 from zdynamo.core.events import Send
-from zdynamo.core.membership.indirect_pings import RELAYED_MAX, WAIT_MAX_MS, RelayedPings
+from zdynamo.core.membership.detector.indirect_pings import RELAYED_MAX, WAIT_MAX_MS, RelayedPings
 from zdynamo.protocol.peer import IndirectPing, IndirectPong
 
 

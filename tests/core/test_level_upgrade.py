@@ -5,11 +5,11 @@ from msgspec.structs import replace
 from support.memberships import LoneMembership
 from support.nodes import CLUSTER, LoneNode, answers, layout_changing, member, request_id, sent, view
 
-from zdynamo.core.events import FromPeer, News, SendStranger, Tick, ViewChanged
+from zdynamo.core.events import FromPeer, SendToAddress, Tick, ToRouter, ViewChanged
 from zdynamo.core.membership.events import Persist
 from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade
+from zdynamo.protocol.internal import PrepareLevel
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
-from zdynamo.protocol.local import PrepareLevel
 from zdynamo.protocol.peer import Frame, Ping, Pong
 
 LEVEL_1, PREPARED = FeatureLevel(1, 1), FeatureLevel(1, 2)
@@ -33,7 +33,7 @@ def test_a_new_cluster_starts_at_the_newest_level():
 def test_finalizing_is_passed_to_the_router_when_every_member_supports_the_level():
     effects = level_1_node().asked(FINALIZE)
 
-    assert effects[0] == News(CLUSTER, "a", PrepareLevel(2))
+    assert effects[0] == ToRouter(CLUSTER, "a", PrepareLevel(2))
     assert answers(effects) == [FinalizeStarted(FINALIZE.request)]
 
 
@@ -74,7 +74,7 @@ def test_a_prepared_node_rejects_a_peer_that_was_rolled_back_after_the_check():
     node.step(ViewChanged(replace(node.seen, number=2, level=PREPARED)))
 
     assert not sent(node.hears("b", Ping(2)), Pong)
-    assert SendStranger in map(type, node.hears("b", old_hello))
+    assert SendToAddress in map(type, node.hears("b", old_hello))
     assert sent(node.hears("c", Ping(3)), Pong)
 
 
@@ -86,7 +86,7 @@ def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_pe
     before = node.step(frame)
     node.step(ViewChanged(replace(node.seen, number=2, level=NEWEST)))
 
-    assert before == [News(CLUSTER, "b", hello)]
+    assert before == [ToRouter(CLUSTER, "b", hello)]
     assert sent(node.step(frame), Pong)
 
 

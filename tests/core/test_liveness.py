@@ -3,10 +3,10 @@
 import pytest
 from support.nodes import member
 
-from zdynamo.core.membership.flap_damping import CRASHES_MS
-from zdynamo.core.membership.indirect_pings import IndirectProbe, Outcome
-from zdynamo.core.membership.liveness import ASK_AGAIN_MS, Liveness
-from zdynamo.core.membership.suspicion import FIRST_CONTACT_MS, Relays
+from zdynamo.core.membership.detector.flap_damping import CRASHES_MS
+from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outcome
+from zdynamo.core.membership.detector.liveness import ASK_AGAIN_MS, Liveness
+from zdynamo.core.membership.detector.suspicion import FIRST_CONTACT_MS, Relays
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.cluster import MemberState
 

@@ -2,7 +2,14 @@
 
 import pytest
 
-from zdynamo.core.membership.local_health import CALM_MS, RECENT_MS, SCORE_MAX, STALL_MS, STALLS_MAX, LocalHealth
+from zdynamo.core.membership.detector.local_health import (
+    CALM_MS,
+    RECENT_MS,
+    SCORE_MAX,
+    STALL_MS,
+    STALLS_MAX,
+    LocalHealth,
+)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from support.deaths import KEY, LIMITS, PARTITION, digest, holding, node_round, 
 from support.nodes import WALL_MS, LoneNode, get, sent
 from support.records import merged, sibling
 
-from zdynamo.core.coordinator.reads import LINGER
+from zdynamo.core.coordinator.get import LINGER
 from zdynamo.core.events import Send, Tick
 from zdynamo.core.records.record import EMPTY, Record, encode_record
 from zdynamo.core.replica.tombstones import KEY as INDEX

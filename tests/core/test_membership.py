@@ -5,8 +5,7 @@ from msgspec.structs import replace
 from support.memberships import LoneMembership, noted
 from support.nodes import layout_of, member
 
-from zdynamo.core.credibility import LEAP_MAX
-from zdynamo.core.events import Noted, Send, Tick
+from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import (
     AskSeed,
     NewView,
@@ -16,8 +15,9 @@ from zdynamo.core.membership.events import (
     SeedAnswered,
     StopNode,
 )
-from zdynamo.core.membership.gossiper import CATCH_UPS_MAX, EXCHANGE_AGAIN_MS
+from zdynamo.core.membership.gossip import CATCH_UPS_MAX, EXCHANGE_AGAIN_MS
 from zdynamo.core.membership.member_table import MEMBERS_MAX
+from zdynamo.core.membership.validation import LEAP_MAX
 from zdynamo.core.ring.layout import signed_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
@@ -41,7 +41,7 @@ def test_a_rumor_of_a_new_member_is_kept_told_and_shown_in_this_order() -> None:
 
     effects = a.rumor(member("b"))
 
-    assert [type(effect) for effect in effects] == [Persist, Noted, Publish, NewView]
+    assert [type(effect) for effect in effects] == [Persist, LogEvent, Publish, NewView]
     assert a.names == ["b", "a"] or a.names == ["a", "b"]
 
 
@@ -272,7 +272,7 @@ def test_a_member_is_suspect_until_its_first_pong_and_then_alive() -> None:
 
     assert before == {"a": "alive", "b": "suspect"}
     assert [effect for effect in ticked if isinstance(effect, Send)] == [Send("b", Ping(1)), Send(a.id, Ping(0))]
-    assert [type(effect) for effect in effects] == [Noted, NewView]
+    assert [type(effect) for effect in effects] == [LogEvent, NewView]
     assert noted(effects) == ["member.alive"]
 
 
@@ -327,7 +327,7 @@ def test_a_node_that_belongs_to_a_cluster_never_ends_for_what_a_seed_says() -> N
     refused = a.step(SeedAnswered("s:1", Refused(bytes(16), "this node is of cluster theirs")))
     told = a.step(SeedAnswered("s:1", Topology(bytes(16), "theirs", "x", CONSTANTS, (), layout, 1, 1)))
 
-    assert [type(effect) for effect in refused + told] == [Noted, Noted]
+    assert [type(effect) for effect in refused + told] == [LogEvent, LogEvent]
     assert noted(refused + told) == ["cluster.refused"] * 2
 
 
@@ -339,7 +339,7 @@ def test_a_node_that_its_seed_has_let_in_outlives_that_another_cluster_takes_the
     effects = a.step(SeedAnswered("s:1", Refused(bytes(16), "this node is of cluster theirs")))
 
     fields: dict[str, object] = {"seed": "s:1", "reason": "this node is of cluster theirs"}
-    assert effects == [Noted("cluster.refused", fields, "warning")]
+    assert effects == [LogEvent("cluster.refused", fields, "warning")]
 
 
 def cluster_with_data(*members: str) -> Topology:

@@ -7,7 +7,18 @@ import pytest
 from support.nodes import CLUSTER, PARTITIONS, LoneNode, answers, get, layout_of, put, request_id, sent, view
 from support.records import record
 
-from zdynamo.core.events import FromClients, FromPeer, News, Noted, Now, PeerUnreachable, Reply, Send, Tick, ViewChanged
+from zdynamo.core.events import (
+    FromClients,
+    FromPeer,
+    LogEvent,
+    Now,
+    PeerUnreachable,
+    Reply,
+    Send,
+    Tick,
+    ToRouter,
+    ViewChanged,
+)
 from zdynamo.core.node import Node
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Malformed
@@ -23,13 +34,13 @@ from zdynamo.protocol.background import (
     Reap,
     ReapAsk,
     RecordsCompared,
-    RoundsTold,
-    RoundsWanted,
+    RoundsRequest,
+    RoundsResponse,
     SwapRecords,
 )
 from zdynamo.protocol.client import DescribeCluster, DescribeNode, NodeDescription, Refused, Topology
-from zdynamo.protocol.layouts import Ballot, LayoutAsked, LayoutBid, LayoutTold, LayoutVote
-from zdynamo.protocol.local import PathLost
+from zdynamo.protocol.internal import PathLost
+from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import (
     FetchReplica,
     Forward,
@@ -58,18 +69,18 @@ def test_a_ping_is_answered_at_once() -> None:
 def test_membership_messages_go_to_the_router_with_their_sender() -> None:
     messages = [
         Pong(1), Table((), layout_of("abc"), answer=True), IndirectPing(2, "c", 300), IndirectPong(2, "c", True, False),
-        LayoutBid(2, Ballot(1, "b")), LayoutTold(1, 0, 0, 0),
+        LayoutPrepare(2, Ballot(1, "b")), LayoutStatusResponse(1, 0, 0, 0),
     ]  # fmt: skip
 
     effects = LoneNode().hears("b", *messages)
 
-    assert effects == [News(CLUSTER, "b", message) for message in messages]
+    assert effects == [ToRouter(CLUSTER, "b", message) for message in messages]
 
 
 def test_a_lost_connection_is_told_to_the_router() -> None:
     effects = LoneNode().step(PeerUnreachable("b"))
 
-    assert effects == [News(CLUSTER, "a", PathLost("b", "lost"))]
+    assert effects == [ToRouter(CLUSTER, "a", PathLost("b", "lost"))]
 
 
 def test_a_full_queue_accuses_nobody() -> None:
@@ -86,7 +97,7 @@ def test_a_connection_of_nobody_that_is_known_is_no_news() -> None:
 def test_a_refusal_is_noted_with_its_reason() -> None:
     effects = LoneNode().hears("b", Refusal("n differs"))
 
-    assert effects == [Noted("peer.refused_us", {"sender": "b", "reason": "n differs"}, "warning")]
+    assert effects == [LogEvent("peer.refused_us", {"sender": "b", "reason": "n differs"}, "warning")]
 
 
 def test_before_the_first_view_clients_are_told_to_try_another_and_only_hellos_are_heard() -> None:
@@ -99,7 +110,7 @@ def test_before_the_first_view_clients_are_told_to_try_another_and_only_hellos_a
     ((answer,),) = (answers(asked),)
     assert isinstance(answer, Refused)
     assert answer.retry
-    assert heard == [News(CLUSTER, "b", hello)]
+    assert heard == [ToRouter(CLUSTER, "b", hello)]
 
 
 def test_a_node_that_is_stopping_takes_nothing_new_and_finishes_what_it_has() -> None:
@@ -152,7 +163,7 @@ def test_a_client_of_another_cluster_is_refused_and_noted() -> None:
     reason = f"this node is of cluster {CLUSTER}, the other of another: check the address"
     assert effects == [
         Reply(b"client", Refused(request_id(1), reason)),
-        Noted("cluster.refused", {"reason": reason}, "warning"),
+        LogEvent("cluster.refused", {"reason": reason}, "warning"),
     ]
 
 
@@ -192,11 +203,12 @@ def test_mutated_frames_of_a_known_peer_never_raise_and_what_follows_can_be_sent
         *(ReplicaStored(message.request, ((1, 2, 3),)) for _, message in sent(begun, StoreReplica)),  # type: ignore[attr-defined]
         StoreHint(9, 900, 1, 0, key, record(), ("c", "d")), ReplayHint(9, 900, 0, key, record()),
         ListReplica(9, 900, key, key + b"z", 10, 1), FetchPartition(9, number, b"", 1000, 0, 1),
-        PartitionPage(9, number, True, 0, records, last=True, layout=1), RoundsWanted(), RoundsTold((0,) * PARTITIONS),
+        PartitionPage(9, number, True, 0, records, last=True, layout=1), RoundsRequest(),
+        RoundsResponse((0,) * PARTITIONS),
         ReapAsk(9, number, 1, 0, items), BeginRound(9, number, 1, 1), Reap(9, number, 1, 0, items),
         CompareHashes(9, 1, number, 5), CompareKeys(9, number, 0, (1, 2), b""),
         SwapRecords(9, number, 0, records), CompareRecords(9, number, 1, items), RecordsCompared(9, 1, (0, 7)),
-        LayoutAsked(1), LayoutBid(2, Ballot(1, "b")), LayoutVote(Ballot(1, "b"), layout_of("abcd")),
+        LayoutStatusRequest(1), LayoutPrepare(2, Ballot(1, "b")), LayoutAccept(Ballot(1, "b"), layout_of("abcd")),
     )  # fmt: skip
     frames = [codec.encode(Frame(CLUSTER, "b", 1, "a", 1, (message,))) for message in messages]  # type: ignore[arg-type]
     decoded = 0
@@ -211,7 +223,7 @@ def test_mutated_frames_of_a_known_peer_never_raise_and_what_follows_can_be_sent
         for effect in node.step(FromPeer(heard)) + node.step(Tick()):
             if isinstance(effect, Send):
                 codec.encode(node.node.frame(effect.to, (effect.message,)))
-            elif not isinstance(effect, Noted):
+            elif not isinstance(effect, LogEvent):
                 codec.encode(effect)
 
     assert decoded > 100
@@ -239,7 +251,7 @@ def test_mutated_requests_never_raise_and_get_an_answer_that_can_be_sent(seed: i
             for effect in node.asked(request) + node.step(Tick()):
                 if isinstance(effect, Send):
                     codec.encode(node.node.frame(effect.to, (effect.message,)))
-                elif not isinstance(effect, Noted):
+                elif not isinstance(effect, LogEvent):
                     msgspec.msgpack.encode(effect)
 
 

@@ -2,7 +2,7 @@
 
 from zdynamo.core.congestion import Congestion
 from zdynamo.core.coordinator.pending import Pending
-from zdynamo.core.coordinator.write import Write
+from zdynamo.core.coordinator.put_state import Write
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
 

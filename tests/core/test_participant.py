@@ -22,9 +22,9 @@ from support.five import Five
 from support.nodes import PARTITIONS, LoneNode, sent, view
 from support.records import record_of, sibling
 
-from zdynamo.core.events import Noted, Send, ViewChanged
-from zdynamo.core.reaping.participant import KEYS_MAX, OLD_COPY, PASSES_MAX, RESTARTED
+from zdynamo.core.events import LogEvent, Send, ViewChanged
 from zdynamo.core.replica.tombstones import KEY as INDEX
+from zdynamo.core.tombstone_gc.participant import KEYS_MAX, OLD_COPY, PASSES_MAX, RESTARTED
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.peer import PeerMessage, ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
@@ -217,7 +217,7 @@ def test_an_owner_two_behind_the_leader_finds_out_that_it_holds_an_old_copy() ->
     effects = node.hears("b", ReapAsk(7, PARTITION, 1, 2, (ITEM,)))
 
     assert sent(effects, ReapHeld) == [("b", ReapHeld(7, PARTITION, 2, "is recovering", ()))]
-    assert [effect.name for effect in effects if isinstance(effect, Noted)] == ["partition.quarantined"]
+    assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["partition.quarantined"]
 
 
 def test_a_round_that_no_owner_can_be_in_is_not_believed() -> None:

@@ -5,8 +5,8 @@ from typing import get_args
 
 import pytest
 
-from zdynamo.core.replica.partition import CHANGES, Partition, State, Transfer
-from zdynamo.core.replica.session import COPIED, LOST_DISK, POWER_CUT
+from zdynamo.core.replica.partitions import CHANGES, Partition, State, Transfer
+from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, POWER_CUT
 from zdynamo.core.store import Store
 from zdynamo.storage.memory import MemoryStore
 

@@ -4,9 +4,8 @@ import pytest
 from support.nodes import layout_changing, placement_owning, view
 from support.records import record
 
-from zdynamo.core.replica.partition import TAKES_OVER, Transfer
-from zdynamo.core.replica.partitions import TOOK_OVER, Partitions
-from zdynamo.core.replica.session import COPIED, LOST_DISK, POWER_CUT
+from zdynamo.core.replica.partitions import TAKES_OVER, TOOK_OVER, Partitions, Transfer
+from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, POWER_CUT
 from zdynamo.core.ring.layout import at_rest, signed_layout, with_reads_moved
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zdynamo.core.peer_timeouts import BYTES_PER_MS, SAVED_MAX, SHARE, SLOWEST, TIMEOUTS, PeerTimeouts
+from zdynamo.core.peers.timeouts import BYTES_PER_MS, SAVED_MAX, SHARE, SLOWEST, TIMEOUTS, PeerTimeouts
 from zdynamo.protocol.peer import FetchReplica, PeerMessage, Ping, ReplicaFetched, ReplicaRefused, ReplicaStored
 
 TIMEOUT_MS = 100

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zdynamo.core.membership.phi_accrual import WINDOW, ArrivalWindow, deviations_at, phi
+from zdynamo.core.membership.detector.phi_accrual import WINDOW, ArrivalWindow, deviations_at, phi
 
 
 def beating(*intervals_ms: int) -> ArrivalWindow:

@@ -11,7 +11,7 @@ from support.five import Five
 from support.nodes import PARTITIONS, view
 
 from zdynamo.core.coordinator.preference_list import PreferenceList, WriteTargets
-from zdynamo.core.peer_timeouts import PeerTimeouts
+from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import Ring
 from zdynamo.keyspace import partition_of_storage_key, storage_key

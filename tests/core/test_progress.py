@@ -2,7 +2,7 @@
 
 import pytest
 
-from zdynamo.core.recovery.progress import STALL_MS, SpaceCheck, StallCheck
+from zdynamo.core.transfer.progress import STALL_MS, SpaceCheck, StallCheck
 
 
 @pytest.mark.parametrize(("free_bytes", "lacks_space"), [(300, True), (500, False)])

@@ -3,8 +3,8 @@
 import pytest
 from support.nodes import LoneNode, answers, get, sent, view
 
+from zdynamo.core.coordinator.get import HEALS_MAX, LINGER, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
-from zdynamo.core.coordinator.reads import HEALS_MAX, LINGER, LINGERING_MAX
 from zdynamo.core.events import Effect, PeerUnreachable, Tick
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, decode_record, encode_record, merge, write
 from zdynamo.core.settings import NodeLimits

@@ -26,14 +26,20 @@ from support.five import Five
 from support.nodes import CLUSTER, WALL_MS, LoneNode, delete, put, sent, view
 from support.records import record_of, sibling
 
-from zdynamo.core.events import Effect, FromPeer, Noted, PeerUnreachable, Send, Tick, ViewChanged
-from zdynamo.core.reaping.participant import KEYS_MAX
-from zdynamo.core.reaping.reaper import ANSWER_MS, LOOKS_MAX, PASSES_MAX, SLOW_MS
-from zdynamo.core.reaping.scan import BYTES_MAX, ENTRIES_MAX, KEYS_AFTER_FAILURE, KEYS_OF_STEP_MAX
-from zdynamo.core.reaping.schedule import SOON_MS, TAKEN_MAX
-from zdynamo.core.replica.session import LOST_DISK
+from zdynamo.core.events import Effect, FromPeer, LogEvent, PeerUnreachable, Send, Tick, ViewChanged
+from zdynamo.core.replica.startup_check import LOST_DISK
 from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.tombstone_gc.leader import ANSWER_MS, LOOKS_MAX, PASSES_MAX, SLOW_MS
+from zdynamo.core.tombstone_gc.participant import KEYS_MAX
+from zdynamo.core.tombstone_gc.schedule import (
+    BYTES_MAX,
+    ENTRIES_MAX,
+    KEYS_AFTER_FAILURE,
+    KEYS_OF_STEP_MAX,
+    SOON_MS,
+    TAKEN_MAX,
+)
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.peer import Frame, PeerMessage, ReplicaRefused, StoreReplica
@@ -280,7 +286,7 @@ def test_a_leader_two_behind_another_owner_finds_out_that_it_holds_an_old_copy()
 
     effects = node.hears("b", held_by(ask, round=2))
 
-    assert [effect.name for effect in effects if isinstance(effect, Noted)] == ["partition.quarantined"]
+    assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["partition.quarantined"]
     assert node.hears("c", held_by(ask)) == []
     assert not node.inspected(KEY).settled
 

@@ -15,7 +15,7 @@ from zdynamo.protocol import codec
 from zdynamo.protocol.background import PartitionPage
 from zdynamo.protocol.client import Delete, Get, Put
 from zdynamo.protocol.cluster import Constants, MemberView
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import Frame, ReplayHint, ReplicaFetched, StoreHint, StoreReplica
 from zdynamo.simulation.disk import SimulatedStore
 

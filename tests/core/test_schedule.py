@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from zdynamo.core.reaping.schedule import LATE_MS_MAX, Sweep, TombstoneSchedule
 from zdynamo.core.timers import NEVER
+from zdynamo.core.tombstone_gc.schedule import LATE_MS_MAX, Sweep, TombstoneSchedule
 
 
 def empty_schedule() -> TombstoneSchedule:

@@ -5,15 +5,15 @@ from support.five import LIMITS, RECORD, Five, evidence
 from support.nodes import answers, delete, get, put, request_id, sent
 from support.records import record
 
-from zdynamo.core.coordinator.reads import LINGER
+from zdynamo.core.coordinator.get import LINGER
 from zdynamo.core.events import Effect, PeerUnreachable
-from zdynamo.core.peer_timeouts import SAVED_MAX, TIMEOUTS
+from zdynamo.core.peers.timeouts import SAVED_MAX, TIMEOUTS
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.replica.tombstones import ends_ms
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Delete, Done, Found, QuorumNotMet
-from zdynamo.protocol.local import PathLost
+from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaRefused, StoreReplica
 
 TIMEOUT_MS = LIMITS.replica_timeout_ms

@@ -5,16 +5,16 @@ from msgspec.structs import replace
 from support.five import LIMITS, Five, evidence, number_of, to_hold, to_store
 from support.nodes import CLUSTER, LoneNode, answers, delete, member, put, request_id, sent, view
 
-from zdynamo.core.coordinator.forwards import PATIENCE
+from zdynamo.core.coordinator.forwarding import PATIENCE
 from zdynamo.core.coordinator.pending import SCAN_MS
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Tick, ViewChanged
-from zdynamo.core.peer_timeouts import SAVED_MAX, TIMEOUTS
+from zdynamo.core.peers.timeouts import SAVED_MAX, TIMEOUTS
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Delete, Done, OutcomeUnknown, Overloaded, Put, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import MemberView
-from zdynamo.protocol.local import PathLost
+from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import Forward, Frame, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 
 TIMEOUT_MS = LIMITS.replica_timeout_ms

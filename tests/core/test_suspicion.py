@@ -2,8 +2,8 @@
 
 import pytest
 
-from zdynamo.core.membership.indirect_pings import IndirectProbe, Outcome
-from zdynamo.core.membership.suspicion import (
+from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outcome
+from zdynamo.core.membership.detector.suspicion import (
     Relays,
     state_of_suspect,
     state_when_asked_again,

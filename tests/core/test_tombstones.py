@@ -4,7 +4,7 @@ import pytest
 from support.deaths import EXPIRES_MS
 from support.records import sibling
 
-from zdynamo.core.records.buckets import Buckets
+from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record
 from zdynamo.core.replica.tombstones import Tombstones, ends_ms, is_dead
 from zdynamo.core.settings import NodeLimits

@@ -17,19 +17,19 @@ from support.nodes import (
 )
 from support.records import record
 
-from zdynamo.core.events import Effect, FromPeer, Noted, Send, Tick, ViewChanged
+from zdynamo.core.events import Effect, FromPeer, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.record import decode_record
-from zdynamo.core.recovery.pages import PAGE_RECORDS_MAX
-from zdynamo.core.recovery.transfers import AGAIN_MS, ANSWER_MS, LINK_MS, PAGE_BYTES
-from zdynamo.core.replica.partition import Transfer
+from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.quarantine import SLICE_RECORDS
 from zdynamo.core.settings import NodeLimits
+from zdynamo.core.transfer.fetch import AGAIN_MS, ANSWER_MS, LINK_MS, PAGE_BYTES
+from zdynamo.core.transfer.pages import PAGE_RECORDS_MAX
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
 from zdynamo.protocol.client import Absent, Found, OutcomeUnknown, QuorumNotMet
 from zdynamo.protocol.cluster import Bucket
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import (
     FetchReplica,
     Frame,
@@ -138,7 +138,7 @@ def quarantined(node: LoneNode) -> list[bytes]:
 
 
 def names_noted(effects: list[Effect]) -> list[str]:
-    return [effect.name for effect in effects if isinstance(effect, Noted)]
+    return [effect.name for effect in effects if isinstance(effect, LogEvent)]
 
 
 def fetches(effects: list[Effect]) -> list[tuple[str, FetchPartition]]:
@@ -370,7 +370,7 @@ def test_a_transfer_that_skipped_a_record_stores_the_rest_and_starts_again(malfo
     effects = node.gets(((first, malformed),), last=False)
     node.gets(((second, record(b"2")),))
 
-    assert [effect.name for effect in effects if isinstance(effect, Noted)] == ["transfer.skipped"]
+    assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["transfer.skipped"]
     assert node.record(second) == record(b"2")
     assert node.transfer() == Transfer()
 
@@ -610,7 +610,7 @@ def test_of_an_old_copy_only_what_is_in_buckets_without_proof_comes_back() -> No
 
     assert node.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
     assert node.fetched(cached).record == record(b"cached")
-    assert [effect.fields.get("buckets") for effect in effects if isinstance(effect, Noted)] == [None, "cache"]
+    assert [effect.fields.get("buckets") for effect in effects if isinstance(effect, LogEvent)] == [None, "cache"]
 
 
 ONE, THREE = Bucket("one", w=1), Bucket("three", w=3)

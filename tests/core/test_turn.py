@@ -5,12 +5,12 @@ from random import Random
 import pytest
 from support.nodes import CLUSTER, LoneNode, delete, get, put, request_id, view
 
-from zdynamo.core.events import Mailed, News, PeerUnreachable
-from zdynamo.core.store import Room
+from zdynamo.core.events import FromRouter, PeerUnreachable, ToRouter
+from zdynamo.core.store import DiskSpace
 from zdynamo.core.turn import Incoming, Turn
 from zdynamo.errors import StoreFailed
 from zdynamo.protocol.client import Done, Found
-from zdynamo.protocol.local import PathLost
+from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import FetchReplica, Frame, Ping, Pong, ReplicaFetched, StoreReplica
 from zdynamo.simulation.disk import SimulatedStore
 
@@ -27,7 +27,7 @@ def test_what_follows_is_grouped_by_who_is_to_get_it() -> None:
     turn.begin(Incoming(unreachable=[PeerUnreachable("c")], frames=[frame(Ping(7))], requests=requests), node.now)
     out = turn.end()
 
-    assert out.to_router == [News(CLUSTER, "a", PathLost("c", "lost"))]
+    assert out.to_router == [ToRouter(CLUSTER, "a", PathLost("c", "lost"))]
     assert [type(message) for message in out.to_peers["b"]] == [Pong, StoreReplica]
     assert {client: [type(answer) for answer in told] for client, told in out.to_clients.items()} == {
         b"one": [Done, Found],
@@ -39,7 +39,7 @@ def test_letters_go_to_members_that_the_view_of_the_same_turn_brings() -> None:
     node = LoneNode(view(others="b"))
     turn = Turn(node.node)
 
-    turn.begin(Incoming(view=view(others="bc", number=2), letters=[Mailed("c", Ping(1))]), node.now)
+    turn.begin(Incoming(view=view(others="bc", number=2), letters=[FromRouter("c", Ping(1))]), node.now)
 
     assert Ping(1, node.monotonic_ms) in turn.end().to_peers["c"]
 
@@ -109,7 +109,7 @@ def test_the_log_says_when_a_disk_becomes_full_and_when_it_has_room_again() -> N
     node = LoneNode()
     turn, noted = Turn(node.node), []
 
-    rooms: list[Room] = ["enough", "little", "little", "none", "enough"]
+    rooms: list[DiskSpace] = ["enough", "little", "little", "none", "enough"]
     for node.store.room in rooms:
         turn.begin(Incoming(), node.now)
         noted.append([event.name for event in turn.end().to_log])

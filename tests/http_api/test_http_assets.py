@@ -5,7 +5,7 @@ import re
 import pytest
 from support.asgi import Http
 
-from zdynamo.http.assets import page_files
+from zdynamo.http.routes.assets import page_files
 
 TYPES = {
     "html": "text/html; charset=utf-8",

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 from support.served import Place, served
 
-from zdynamo.http.browsers import check_host
-from zdynamo.http.problems import Problem
+from zdynamo.http.framework.csrf import check_host
+from zdynamo.http.framework.problems import Problem
 from zdynamo.testkit.cluster import InProcessCluster
 
 NAMES = frozenset({"node-1", "proxy.example"})

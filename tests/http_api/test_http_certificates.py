@@ -12,9 +12,9 @@ from structlog.testing import capture_logs
 
 from zdynamo.config.options import SecuritySettings
 from zdynamo.errors import ConfigError
-from zdynamo.http.certificates import Certificate, files_of
 from zdynamo.http.log import ProcessLog
 from zdynamo.http.settings import HttpSettings, command
+from zdynamo.http.tls import Certificate, files_of
 
 WITHIN_S = 10.0
 

@@ -4,11 +4,11 @@ import msgpack
 import pytest
 from support.asgi import over_http
 
-from zdynamo.client.requests import make_put
+from zdynamo.client.api.validation import make_put
 from zdynamo.client.values import MSGPACK
 from zdynamo.errors import Malformed
-from zdynamo.http.documents import CONTAINERS_MAX, is_json_too_complex
-from zdynamo.http.responses import JSON
+from zdynamo.http.framework.documents import CONTAINERS_MAX, is_json_too_complex
+from zdynamo.http.framework.responses import JSON
 from zdynamo.testkit.cluster import InProcessCluster
 
 KEYS = "/v1/buckets/default/keys"

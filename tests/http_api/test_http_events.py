@@ -10,9 +10,9 @@ from msgspec import to_builtins
 from support.asgi import Http, over_http
 from support.served import served
 
+from zdynamo.admin.explanations import explanation
 from zdynamo.http.broadcaster import PEER_STREAMS_MAX, STREAMS_MAX, Subscriber
-from zdynamo.http.problems import Problem
-from zdynamo.stats.explanations import explanation
+from zdynamo.http.framework.problems import Problem
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 

@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, answers, layout_changing, layout_owned_by, request_id, view
 
-from zdynamo.http.health import clock_problems, readiness_problems
+from zdynamo.http.routes.health import clock_problems, readiness_problems
 from zdynamo.protocol.client import DescribeCluster, DescribeNode, NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberState
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 
 
 def described(seen: View) -> tuple[Topology, NodeDescription]:

@@ -5,9 +5,9 @@ from email import message_from_bytes
 import pytest
 from support.asgi import VALUE_BYTES_MAX, Answer, Http, over_http
 
-from zdynamo.client.requests import make_put
+from zdynamo.client.api.validation import make_put
 from zdynamo.client.values import MSGPACK, NESTED_MAX
-from zdynamo.http.siblings import likes_multipart
+from zdynamo.http.routes.siblings import likes_multipart
 from zdynamo.testkit.cluster import InProcessCluster
 
 KEYS = "/v1/buckets/full/keys"

@@ -12,9 +12,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 from support.nodes import LoneNode, answers, get, put, request_id, view
 
-from zdynamo.core.request_statistics import RequestStatistics
-from zdynamo.http.metric_names import METRICS
-from zdynamo.http.metrics import exposition
+from zdynamo.core.admin.request_metrics import RequestStatistics
+from zdynamo.http.routes.metrics import METRICS, exposition
 from zdynamo.protocol.client import (
     Absent,
     ClientAnswer,

@@ -11,7 +11,7 @@ from support.asgi import Http
 from support.served import Place, served
 
 from zdynamo.http.app import OPERATIONS as DESCRIBED
-from zdynamo.http.openapi import document
+from zdynamo.http.framework.openapi import document
 from zdynamo.testkit.cluster import InProcessCluster
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from support.asgi import Http
 
 from zdynamo import errors
 from zdynamo.http.app_state import BODIES_BYTES_MAX, AppState
-from zdynamo.http.problems import Problem, problem_of
+from zdynamo.http.framework.problems import Problem, problem_of
 
 
 @pytest.mark.parametrize(

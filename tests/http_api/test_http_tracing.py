@@ -9,8 +9,8 @@ from server.clusters import eventually, running
 from support.asgi import Http
 from support.spans import Recorder, told
 
-from zdynamo.client.io_loop import LoopClient
-from zdynamo.http.spans import RequestSpans
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.http.tracing import RequestSpans
 
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 UNSAMPLED = TRACEPARENT[:-1] + "0"

@@ -24,12 +24,12 @@ from support.secured import key_file
 from support.served import Place, served
 from support.snapshots import description, snapshot
 
-from zdynamo.cli.cluster import free_ports
+from zdynamo.admin.documents import cluster_document, layout_document
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.http.broadcaster import RETRY_AFTER_S, STREAMS_MAX
 from zdynamo.protocol.statistics import HintsHeld
 from zdynamo.security.tokens import Grant, token_for
-from zdynamo.stats.documents import cluster_document, layout_document
-from zdynamo.stats.snapshot import ClusterSnapshot
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 

@@ -14,10 +14,10 @@ from support.local import Local, local
 from support.processes import Nodes
 from support.programs import zdynamo
 
-from zdynamo.backup.making import make_backup
-from zdynamo.cli.cluster import free_ports
+from zdynamo.backup.create import create_backup
 from zdynamo.client import Client
-from zdynamo.client.io_loop import LoopClient
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import BackupError
 
 RECORDS = 300
@@ -100,7 +100,7 @@ def test_a_backup_that_was_cut_off_is_refused_and_the_next_goes_on_from_there(cl
 
     async def make() -> None:
         async with LoopClient(cluster.addresses[0]) as client:
-            await make_backup(client, tmp_path, rests=False, progress=cut_off)
+            await create_backup(client, tmp_path, rests=False, progress=cut_off)
 
     with pytest.raises(BackupError, match="the disk is full"):
         asyncio.run(make())

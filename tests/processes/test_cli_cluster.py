@@ -16,7 +16,7 @@ from harness.cluster import wait_until
 from support.local import WITHIN_SECONDS, Local, local
 from support.screens import LEAVE_SCREEN, terminal
 
-from zdynamo.cli.cluster import ClusterFailed, check_ports, free_ports
+from zdynamo.devtools.local_cluster import ClusterFailed, check_ports, free_ports
 
 COMMAND_LINE = Path(__file__).parent.parent.parent / "docs" / "command-line.md"
 

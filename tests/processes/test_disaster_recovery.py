@@ -9,7 +9,7 @@ from support.processes import all_own
 from support.programs import in_text, zdynamo
 
 from zdynamo import Client
-from zdynamo.cli.cluster import free_ports
+from zdynamo.devtools.local_cluster import free_ports
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from harness.cluster import has_recovered, kill, states_at, wait_until
 from support.processes import Nodes, is_whole, terminate
 
 from zdynamo import Client
-from zdynamo.cli.cluster import Child
+from zdynamo.devtools.local_cluster import Child
 
 pytestmark = pytest.mark.slow
 

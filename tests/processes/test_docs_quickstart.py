@@ -15,7 +15,7 @@ from harness.cluster import wait_until
 from support.local import Local, local
 from support.programs import ENVIRONMENT
 
-from zdynamo.cli.cluster import free_ports
+from zdynamo.devtools.local_cluster import free_ports
 
 PAGE = Path(__file__).parent.parent.parent / "docs" / "quickstart.md"
 BLOCK = re.compile(r"^```(bash|python|)\n(.*?)^```$", re.DOTALL | re.MULTILINE)

@@ -11,7 +11,7 @@ from harness.cluster import wait_until
 from support.local import WITHIN_SECONDS
 from support.programs import ENVIRONMENT
 
-from zdynamo.cli.cluster import free_ports
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.system.processes import command
 
 pytestmark = pytest.mark.slow

@@ -12,7 +12,7 @@ from support.local import WITHIN_SECONDS
 from support.programs import ENVIRONMENT
 
 from zdynamo import Client
-from zdynamo.cli.cluster import free_ports
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.system.processes import command
 
 pytestmark = pytest.mark.slow

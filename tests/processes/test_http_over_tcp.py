@@ -20,7 +20,7 @@ from support.local import WITHIN_SECONDS, local
 from support.processes import Nodes, terminate
 from support.programs import ENVIRONMENT
 
-from zdynamo.cli.cluster import Child, free_ports
+from zdynamo.devtools.local_cluster import Child, free_ports
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from harness.cluster import wait_until
 from support.processes import Nodes, all_own, is_whole, terminate
 from support.secured import key_file
 
-from zdynamo.cli.cluster import Child
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import Child
 from zdynamo.security.keys import ClusterKey
 from zdynamo.security.tokens import VARIABLE, Grant, credentials_of, token_for
 

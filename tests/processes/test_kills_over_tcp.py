@@ -13,8 +13,8 @@ from experiment.workers import working
 from harness.cluster import kill, states_at, wait_until
 from support.processes import Nodes, is_whole, terminate
 
-from zdynamo.cli.cluster import Child
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import Child
 
 STOPPED_WITHIN_SECONDS = 2.0
 WITHOUT_SERVICE_SECONDS_MAX = 1.0

@@ -10,7 +10,7 @@ from faults.cluster import ChaosCluster
 from harness.cluster import wait_until
 from relay.links import ImpairedLink, Impairment
 
-from zdynamo.cli.ask import ask
+from zdynamo.admin.rpc import ask
 from zdynamo.protocol.client import Done, Put
 
 pytestmark = pytest.mark.slow

@@ -6,8 +6,8 @@ import pytest
 from harness.cluster import description_of, has_recovered, kill, wait_until
 from support.processes import Nodes, Trio, is_whole, terminate
 
-from zdynamo.cli.cluster import Child
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import Child
 
 pytestmark = pytest.mark.slow
 

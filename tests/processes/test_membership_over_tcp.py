@@ -6,9 +6,9 @@ import pytest
 from harness.cluster import kill, members_of, states_at, wait_until
 from support.processes import Nodes, Trio, all_own, is_whole, terminate
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.cluster import Child
+from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import Child
 
 pytestmark = pytest.mark.slow
 

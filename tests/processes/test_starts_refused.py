@@ -7,7 +7,7 @@ from harness.cluster import kill, members_of, wait_until
 from support.processes import Nodes, ended, is_whole
 
 from zdynamo import Client
-from zdynamo.cli.cluster import Child
+from zdynamo.devtools.local_cluster import Child
 
 pytestmark = pytest.mark.slow
 

@@ -23,9 +23,9 @@ from harness.cluster import KillableCluster
 from rich.console import Console
 from rivals import grpc, redis
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.cluster import Child
-from zdynamo.cli.load_generator import LoadGenerator, Measurement
+from zdynamo.admin.rpc import topology_of
+from zdynamo.devtools.load import LoadGenerator, Measurement
+from zdynamo.devtools.local_cluster import Child
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from zdynamo.core.records.record import Record, decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.keyspace import partition_of, storage_key
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, Delete, Done, Found, Get, Put
-from zdynamo.simulation import audits
+from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.simulator import Simulation
 
 NAMES = ("a", "b", "c")
@@ -28,7 +28,9 @@ def cluster(seed: int = 1, names: tuple[str, ...] = NAMES, **options: object) ->
 
 def all_own(simulation: Simulation) -> bool:
     """Whether every member owns what it is due, and every node knows it."""
-    return not any(True for audit in (audits.all_own, audits.one_view) for _ in audit(simulation))
+    return not any(
+        True for audit in (cluster_invariants.all_own, cluster_invariants.one_view) for _ in audit(simulation)
+    )
 
 
 def faulty_cluster(seed: int) -> tuple[Simulation, Random]:

@@ -3,7 +3,7 @@
 import pytest
 
 from scenarios.scenes import all_own, ask, cluster, get, held_values, put, request_id, values
-from zdynamo.core.recovery.progress import STALL_MS
+from zdynamo.core.transfer.progress import STALL_MS
 from zdynamo.protocol.background import PartitionPage
 from zdynamo.protocol.client import ChangeMember, DescribeNode, MemberChanged, Refused
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 import pytest
 
 from scenarios.scenes import cluster, owners, request_id
-from zdynamo.core.membership.failure_detector import INDIRECT_PINGS_MAX
-from zdynamo.core.membership.suspicion import RELAYS_MAX
+from zdynamo.core.membership.detector.failure_detector import INDIRECT_PINGS_MAX
+from zdynamo.core.membership.detector.suspicion import RELAYS_MAX
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, Get, Put
 from zdynamo.protocol.peer import IndirectPing, PeerMessage

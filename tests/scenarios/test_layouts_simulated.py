@@ -7,13 +7,19 @@ import pytest
 from scenarios.scenes import all_own, ask, cluster, get, owners, put, request_id, values
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
 from zdynamo.protocol.cluster import FIRST
-from zdynamo.simulation import audits
+from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.simulator import Simulation
 
 SEEDS = range(8)
 KEYS = [b"key-%d" % number for number in range(30)]
-RESTS = (audits.all_own, audits.one_view, audits.settled, audits.convergence, audits.hints_drained)
+RESTS = (
+    cluster_invariants.all_own,
+    cluster_invariants.one_view,
+    cluster_invariants.settled,
+    cluster_invariants.convergence,
+    cluster_invariants.hints_drained,
+)
 
 
 def comes_to_rest(simulation: Simulation) -> None:

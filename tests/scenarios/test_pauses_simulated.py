@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from scenarios.scenes import BUCKET, NAMES, cluster, get, put, values
-from zdynamo.client.requests import make_delete, make_put
-from zdynamo.client.routes import Routes
+from zdynamo.client.api.validation import make_delete, make_put
+from zdynamo.client.engine.routing import Routes
 from zdynamo.protocol.client import ConditionFailed, Done, Put
 from zdynamo.simulation.virtual_driver import VirtualDriver
 

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from zdynamo.client.outcomes import DeadlinePassed, NoNodeReached, Outcome
-from zdynamo.client.requests import make_delete, make_get, make_put
+from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.simulation.clients import RandomRoutes
 from zdynamo.simulation.simulator import Simulation

@@ -9,8 +9,8 @@ import zmq
 
 from server.clusters import WITHIN_S, eventually, own_context
 from zdynamo.errors import ConfigError
-from zdynamo.server.channels import CAPACITY, Channels, Socket, offer, waiting
-from zdynamo.server.sockets import bind, border, connect, disconnect
+from zdynamo.server.net.sockets import bind, border, connect, disconnect
+from zdynamo.server.threads.channels import CAPACITY, Channels, Socket, offer, waiting
 
 
 def pipe(context: zmq.Context[Any], name: str, node: str = "a") -> tuple[Socket, Socket]:

@@ -8,12 +8,12 @@ import zmq
 from support.secured import config
 
 from server.clusters import own_context
-from zdynamo.cli.cluster import free_ports
 from zdynamo.core.membership.member_table import MEMBERS_MAX
-from zdynamo.server.channels import Socket
-from zdynamo.server.connection_limit import ConnectionLimit
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.server.log import Log
+from zdynamo.server.net.connection_limit import ConnectionLimit
 from zdynamo.server.server import Server
+from zdynamo.server.threads.channels import Socket
 
 WITHIN_MS = 5_000
 

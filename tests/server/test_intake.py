@@ -5,9 +5,9 @@ from support.nodes import LoneNode, get, put
 
 from server.clusters import own_context
 from zdynamo.protocol.pieces import split
-from zdynamo.server.client_links import ClientLinks, charge_age
-from zdynamo.server.intake import MESSAGE_BYTES, Intake
-from zdynamo.server.sockets import border
+from zdynamo.server.net.client_links import ClientLinks, charge_age
+from zdynamo.server.net.intake import MESSAGE_BYTES, Intake
+from zdynamo.server.net.sockets import border
 
 
 def test_a_border_socket_has_no_receive_limit():

@@ -5,8 +5,7 @@ from collections.abc import Iterator
 import pytest
 import zmq
 
-from zdynamo.server.channels import Channels, Context, Socket
-from zdynamo.server.readiness import Readiness
+from zdynamo.server.threads.channels import Channels, Context, Readiness, Socket
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from support.names import NameServer
 
 from server.clusters import WITHIN_S, eventually, open_sockets, own_context
-from zdynamo.core.events import News
+from zdynamo.core.events import ToRouter
 from zdynamo.core.membership.events import Profile, SavedMembership
 from zdynamo.core.membership.membership import Membership
 from zdynamo.core.settings import MembershipTiming
@@ -21,16 +21,16 @@ from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol import codec
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord
 from zdynamo.protocol.gossip import Heartbeat, Rumor
-from zdynamo.protocol.layouts import Ballot, BidHeard, LayoutBid
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
+from zdynamo.protocol.layouts import Ballot, LayoutPrepare, LayoutPromise
 from zdynamo.protocol.peer import Hello, Table
-from zdynamo.server import router
-from zdynamo.server.channels import CAPACITY, Channels, Socket, offer, waiting
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
-from zdynamo.server.router import STOP, Router
-from zdynamo.server.seeds import SEEDS_MAX
-from zdynamo.server.sockets import border
+from zdynamo.server.net.seeds import SEEDS_MAX
+from zdynamo.server.net.sockets import border
+from zdynamo.server.threads import router
+from zdynamo.server.threads.channels import CAPACITY, Channels, Socket, offer, waiting
+from zdynamo.server.threads.router import STOP, Router
 from zdynamo.system.resolver import LookUp, NameResolver
 
 CONSTANTS = Constants(16, 3, HASH_VERSION, min_members=9)  # it goes on forming, and hears of other clusters
@@ -72,7 +72,7 @@ class Routing:
         return codec.decode_view(self.views.recv())
 
     def hears(self, message: object, cluster: str | None = None) -> None:
-        letter = News(self.cluster if cluster is None else cluster, "b", message)  # type: ignore[arg-type]
+        letter = ToRouter(self.cluster if cluster is None else cluster, "b", message)  # type: ignore[arg-type]
         offer(self.news, [router.NEWS, router.encode_letter(letter)])
 
     def is_alive(self) -> bool:
@@ -153,14 +153,14 @@ def test_a_vote_that_cannot_be_kept_is_given_to_nobody_and_new_members_are_shown
         node.hears(Table((record("b"),), node.layout, answer=False))
         seen = node.next_view()
         disk.full = True
-        node.hears(LayoutBid(node.layout.number + 1, Ballot(1, "process-b")))
+        node.hears(LayoutPrepare(node.layout.number + 1, Ballot(1, "process-b")))
         node.hears(Hello(1, 1, record("c"), CONSTANTS, 0, ""))
         while "c" not in names(seen):
             seen = node.next_view()
         letters = [router.decode_mail(parts[0]).message for parts in waiting(node.mail, CAPACITY)]
 
     assert all(member.state != "down" for member in seen.members)  # else it is a later view, shown for that
-    assert not any(isinstance(letter, BidHeard) for letter in letters)
+    assert not any(isinstance(letter, LayoutPromise) for letter in letters)
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
@@ -361,7 +361,9 @@ def mutated(random: Random, frame: bytes) -> bytes:
 def test_letters_for_which_there_is_no_room_are_dropped_and_their_number_is_told_when_there_is_again() -> None:
     with own_context() as context, routing(context) as node:
         node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
-        letter = router.encode_letter(News(node.cluster, "b", Table((), node.layout, answer=True)))  # each is answered
+        letter = router.encode_letter(
+            ToRouter(node.cluster, "b", Table((), node.layout, answer=True))
+        )  # each is answered
 
         for _ in range(CAPACITY + 500):
             node.news.send_multipart([router.NEWS, letter])

@@ -7,8 +7,8 @@ from server.clusters import WITHIN_S, own_context
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import Refused
 from zdynamo.server.log import Log
-from zdynamo.server.seeds import SEEDS_MAX, Seeds
-from zdynamo.server.sockets import border
+from zdynamo.server.net.seeds import SEEDS_MAX, Seeds
+from zdynamo.server.net.sockets import border
 from zdynamo.system.resolver import NameResolver
 
 

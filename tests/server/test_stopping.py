@@ -20,12 +20,12 @@ from zdynamo.core.settings import MembershipTiming
 from zdynamo.errors import ConfigError, StoreFailed
 from zdynamo.protocol.client import Done, Found, OutcomeUnknown, Overloaded, Refused
 from zdynamo.protocol.cluster import Addresses, Constants
-from zdynamo.server.channels import Channels, offer
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
-from zdynamo.server.router import STOP, NodeFailed, Router
+from zdynamo.server.net.sockets import border
 from zdynamo.server.server import Server
-from zdynamo.server.sockets import border
+from zdynamo.server.threads.channels import Channels, offer
+from zdynamo.server.threads.router import STOP, NodeFailed, Router
 from zdynamo.storage.memory import MemoryStore
 from zdynamo.system.resolver import NameResolver
 from zdynamo.testkit.shape import Shape

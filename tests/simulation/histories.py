@@ -3,8 +3,8 @@
 from itertools import count
 from typing import Any
 
-from zdynamo.simulation.history import History, Operation, OperationKind
-from zdynamo.simulation.promises import check
+from zdynamo.simulation.checks.client_invariants import check
+from zdynamo.simulation.checks.history import History, Operation, OperationKind
 
 BUCKET, KEY = "default", b"k"
 

@@ -7,9 +7,9 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Sibling, encode_record
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Done
-from zdynamo.simulation.acknowledgements import CommitLog, puts_overwrite
-from zdynamo.simulation.faults import FaultRecord
-from zdynamo.simulation.history import History, Operation
+from zdynamo.simulation.checks.acknowledgements import CommitLog, puts_overwrite
+from zdynamo.simulation.checks.history import History, Operation
+from zdynamo.simulation.faults.schedule import FaultRecord
 
 
 def operation(kind, at_ms, **fields):

@@ -6,8 +6,8 @@ import pytest
 from scenarios.scenes import cluster
 
 from simulation.histories import get, put
-from zdynamo.client.outcomes import DeadlinePassed, NoNodeReached, Outcome
-from zdynamo.client.requests import make_get, make_put
+from zdynamo.client.api.validation import make_get, make_put
+from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.protocol.client import (
     Absent,
     ClientRequest,
@@ -19,8 +19,8 @@ from zdynamo.protocol.client import (
     QuorumNotMet,
     Refused,
 )
+from zdynamo.simulation.checks.history import Operation
 from zdynamo.simulation.clients import SimulatedClient, outcome_of
-from zdynamo.simulation.history import Operation
 from zdynamo.simulation.simulator import Simulation
 
 KEY = b"k"

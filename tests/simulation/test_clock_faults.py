@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from simulation.histories import broken, delete, get, put
-from zdynamo.simulation.clock_faults import ALL_NODES, set_clock, undetectable_errors
-from zdynamo.simulation.faults import FaultSchedule
-from zdynamo.simulation.history import ClockError, History
-from zdynamo.simulation.promises import check
+from zdynamo.simulation.checks.client_invariants import check
+from zdynamo.simulation.checks.history import ClockError, History
+from zdynamo.simulation.faults.clocks import ALL_NODES, set_clock, undetectable_errors
+from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.runs import RunPlan, run
 from zdynamo.simulation.simulator import Simulation
 

@@ -7,14 +7,14 @@ from random import Random
 import pytest
 
 from zdynamo.core.membership.events import SavedMembership
+from zdynamo.simulation.checks.client_invariants import check
 from zdynamo.simulation.disk import SimulatedStore
-from zdynamo.simulation.fault_kinds import KINDS
-from zdynamo.simulation.faults import ActiveFault, FaultSchedule, FaultSkipped
-from zdynamo.simulation.promises import check
+from zdynamo.simulation.faults.kinds import KINDS
+from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.runs import RandomRun, RunPlan, run, story
 
 PRINT_RUN = """
-from zdynamo.simulation.promises import check
+from zdynamo.simulation.checks.client_invariants import check
 from zdynamo.simulation.runs import RunPlan, RandomRun
 for _ in range(2):
     run = RandomRun(RunPlan(seed=5, nodes=4, seconds=4))

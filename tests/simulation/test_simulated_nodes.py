@@ -5,9 +5,9 @@ from random import Random
 import pytest
 from scenarios.scenes import NAMES, ask, cluster, get, held_values, put, request_id, values
 
-from zdynamo.client.outcomes import DeadlinePassed, Outcome
-from zdynamo.client.requests import make_put
-from zdynamo.core.store import Room
+from zdynamo.client.api.validation import make_put
+from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
+from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import ClientAnswer, Done, Put, Refused
 from zdynamo.simulation.network import QUEUE_MAX
 from zdynamo.simulation.simulator import Simulation
@@ -80,7 +80,7 @@ def test_a_paused_node_takes_what_has_waited_when_it_goes_on() -> None:
 
 
 @pytest.mark.parametrize("room", ["little", "none"])
-def test_a_full_disk_refuses_and_has_written_nothing(room: Room) -> None:
+def test_a_full_disk_refuses_and_has_written_nothing(room: DiskSpace) -> None:
     simulation = cluster()
     simulation.disks["a"].store.room = room
 

@@ -15,12 +15,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from zdynamo.config.options import StorageSettings
-from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Room, Store
+from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, DiskSpace, Store
 from zdynamo.errors import ConfigError, StoreDamaged, StoreFailed
 from zdynamo.storage import open_store
 from zdynamo.storage.memory import MemoryStore
 from zdynamo.storage.rocksdb import WRITE_FREE_MIN, RocksStore
-from zdynamo.storage.rocksdb_folder import open_database
+from zdynamo.storage.rocksdb_directory import open_database
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.watermark import Watermark
 
@@ -349,7 +349,7 @@ def test_sizes_are_those_of_the_disk_and_memory_has_none(tmp_path: Path) -> None
     ],
 )
 def test_room_is_told_by_the_free_space_and_what_is_committed_is_written_all_the_same(
-    tmp_path: Path, free: int, room: Room
+    tmp_path: Path, free: int, room: DiskSpace
 ) -> None:
     store = on_disk(tmp_path / "store", disk_free_min=256 * MIB, space=FreeSpace(lambda: free))
     told = store.room

@@ -6,10 +6,10 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar
 
-from zdynamo.client.io_loop import LoopClient
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.http.app import application
 from zdynamo.http.app_state import AppState
-from zdynamo.http.spans import RequestSpans
+from zdynamo.http.tracing import RequestSpans
 from zdynamo.testkit.cluster import InProcessCluster
 
 T = TypeVar("T")

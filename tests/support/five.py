@@ -4,13 +4,13 @@ from msgspec.structs import replace
 
 from support.nodes import LoneNode, sent, view
 from support.records import record
-from zdynamo.core.events import Effect, News, Tick, ViewChanged
+from zdynamo.core.events import Effect, Tick, ToRouter, ViewChanged
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.cluster import Bucket
-from zdynamo.protocol.local import PathLost
+from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import ReplayHint, StoreHint, StoreReplica
 from zdynamo.storage.memory import MemoryStore
 
@@ -102,5 +102,5 @@ def number_of(effects: list[Effect]) -> int:
 
 def evidence(effects: list[Effect]) -> list[PathLost]:
     """What the router is told of paths that data does not get through."""
-    news = [effect.message for effect in effects if isinstance(effect, News)]
+    news = [effect.message for effect in effects if isinstance(effect, ToRouter)]
     return [message for message in news if isinstance(message, PathLost)]

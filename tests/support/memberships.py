@@ -2,7 +2,7 @@
 
 from random import Random
 
-from zdynamo.core.events import News, Noted, Now, Tick
+from zdynamo.core.events import LogEvent, Now, Tick, ToRouter
 from zdynamo.core.membership.events import (
     MembershipEffect,
     MembershipEvent,
@@ -15,7 +15,7 @@ from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol import codec
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, MemberState, NodeId
 from zdynamo.protocol.gossip import Heartbeat, Rumor
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 
 WALL_MS = 1_800_000_000_000
 
@@ -85,13 +85,13 @@ class LoneMembership:
     def step(self, event: MembershipEvent) -> list[MembershipEffect]:
         """Step; whatever comes out can be encoded."""
         effects = self.membership.step(event, self.now)
-        codec.encode([effect for effect in effects if not isinstance(effect, Noted)])
+        codec.encode([effect for effect in effects if not isinstance(effect, LogEvent)])
         self.effects += effects
         return effects
 
     def hears(self, sender: str, message: object) -> list[MembershipEffect]:
         """Over the streams; of `a` itself, from its process thread."""
-        return self.step(News(self.cluster, sender, message))  # type: ignore[arg-type]
+        return self.step(ToRouter(self.cluster, sender, message))  # type: ignore[arg-type]
 
     def rumor(self, *records: MemberRecord, layout: Layout | None = None) -> list[MembershipEffect]:
         return self.step(Rumor(self.cluster, "b", records, layout))
@@ -109,4 +109,4 @@ class LoneMembership:
 
 def noted(effects: list[MembershipEffect]) -> list[str]:
     """The names of what is logged."""
-    return [effect.name for effect in effects if isinstance(effect, Noted)]
+    return [effect.name for effect in effects if isinstance(effect, LogEvent)]

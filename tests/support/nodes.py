@@ -34,8 +34,8 @@ from zdynamo.protocol.cluster import (
     MemberView,
     NodeId,
 )
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
-from zdynamo.protocol.local import View
 from zdynamo.protocol.peer import ClockReading, Frame, Hello, Inspect, Inspected, PeerMessage, Pong
 from zdynamo.storage.memory import MemoryStore
 

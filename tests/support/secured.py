@@ -5,9 +5,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from zdynamo.cli.cluster import free_ports
 from zdynamo.config.loading import config_of
 from zdynamo.config.options import Config
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.security.keys import ClusterKey, read_keys, write_key
 from zdynamo.security.tokens import Grant, token_for
 from zdynamo.server.server import Server

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from zdynamo.client.io_loop import LoopClient
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.http.app_state import AppState
 from zdynamo.http.server import Server, own_names
 from zdynamo.http.settings import HttpSettings

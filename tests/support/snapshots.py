@@ -3,11 +3,11 @@
 from msgspec.structs import replace
 
 from support.nodes import view
-from zdynamo.core.request_statistics import BOUNDS_US, RequestStatistics
+from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
+from zdynamo.core.admin.request_metrics import BOUNDS_US, RequestStatistics
 from zdynamo.protocol.client import Done, Found, Get, NodeDescription, Put, QuorumNotMet, Topology
 from zdynamo.protocol.cluster import Constants
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, Statistics, StoreSizes
-from zdynamo.stats.snapshot import ClusterSnapshot, snapshot_of
 
 NOTHING = Histogram(0, (0,) * (len(BOUNDS_US) + 1))
 CONSTANTS = Constants(16, 3, 1, 1)

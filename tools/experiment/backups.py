@@ -11,8 +11,8 @@ from harness.cluster import KillableCluster
 from experiment.convergence import THREADS, Key, read_everywhere
 from experiment.history import BackupMade, FinalValues, Recorder, RestoredValues
 from experiment.plan import Plan
-from zdynamo.cli.cluster import ClusterFailed
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.system.processes import command
 
 FOLDER = "backups"

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from zdynamo.errors import ZdynamoError
-from zdynamo.simulation.history import History, Operation, OperationKind, OperationOutcome
+from zdynamo.simulation.checks.history import History, Operation, OperationKind, OperationOutcome
 
 STRICT, SLOPPY = "strict", "sloppy"  # buckets: with pr=2 and pw=2, and with the defaults
 EVERYWHERE = "every replica"

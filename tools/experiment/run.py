@@ -29,8 +29,8 @@ from experiment.history import (
 )
 from experiment.plan import KINDS, Plan
 from experiment.workers import working
-from zdynamo.cli.cluster import ClusterFailed
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import ClusterFailed
 
 WHOLE_SECONDS = 60.0  # that nodes have to see each other again when all faults have ended
 RECOVERED_SECONDS = 120.0  # that a lost disk has to be refilled

@@ -31,8 +31,8 @@ from experiment.statistics import (
     longest_gap_of_one_ms,
     spread,
 )
-from zdynamo.cli.output import note, show_table
-from zdynamo.simulation.promises import Violation, check
+from zdynamo.console import note, show_table
+from zdynamo.simulation.checks.client_invariants import Violation, check
 
 PROMISES = (
     "no-lost-write",

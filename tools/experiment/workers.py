@@ -18,9 +18,9 @@ import msgspec
 from experiment.clients import LoadClient
 from experiment.history import SLOPPY, STRICT, Call, Recorder
 from experiment.plan import LoadPlan
-from zdynamo.cli.cluster import ClusterFailed
+from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import DeadlineExceeded, OutcomeUnknown, RequestError
-from zdynamo.simulation.history import OperationKind, OperationOutcome
+from zdynamo.simulation.checks.history import OperationKind, OperationOutcome
 
 UNSURE = (OutcomeUnknown, DeadlineExceeded)  # of a write: it may or may not have been kept
 DELETED_OF = 200  # own keys, the latest: deletes come soon after a put, and late

@@ -21,7 +21,7 @@ from relay.links import ImpairedLink
 from relay.process import PORT, LoopbackNetwork, RelayProcess
 
 from faults.tmpfs import FREE_MIN_MIB, SmallDisks
-from zdynamo.cli.cluster import Child
+from zdynamo.devtools.local_cluster import Child
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.server.clock import SHIFT, TEST_CLOCK
 

@@ -10,7 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from zdynamo.cli.cluster import ClusterFailed
+from zdynamo.devtools.local_cluster import ClusterFailed
 
 SIZE_MIB = 512  # memory that a node's disk may take
 FREE_MIN_MIB = 128  # storage.disk_free_min of these nodes: below, client puts are refused

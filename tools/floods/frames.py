@@ -16,7 +16,7 @@ from zdynamo.protocol import codec
 from zdynamo.protocol.client import Delete, DescribeCluster, DescribeNode, Done, Get, Put, Topology
 from zdynamo.protocol.cluster import Addresses, MemberRecord
 from zdynamo.protocol.gossip import Heartbeat, Rumor
-from zdynamo.protocol.layouts import AgreementMessage, LayoutTold
+from zdynamo.protocol.layouts import LayoutStatusResponse, PaxosMessage
 from zdynamo.protocol.peer import (
     FetchReplica,
     Forward,
@@ -40,7 +40,7 @@ RANDOM_BYTES_MAX = 2000
 NESTED = 50_000
 WRONG: list[Any] = [None, True, -1, 2**63, 1.5, "", "\ud7ff", b"", b"\xff" * 40, [], [[]], {}, {"a": 1}]
 HUGE = [b"\xdd\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff", b"\xdb\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff"]
-FORGERIES = (Hello, Table, AgreementMessage, LayoutTold)
+FORGERIES = (Hello, Table, PaxosMessage, LayoutStatusResponse)
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
 READY = b"\x04\x1b\x05READY\x0bSocket-Type\x00\x00\x00\x06DEALER"

@@ -13,9 +13,9 @@ from harness.cluster import READY_SECONDS, KillableCluster, kill, wait_until
 from harness.resources import MIB, NodeProcess, processes_of
 from msgspec import Struct, field
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.cluster import ClusterFailed
+from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
+from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import MemberRecord

@@ -11,9 +11,9 @@ from harness.cluster import KillableCluster
 from harness.resources import MIB, NodeProcess, cores_used, processes_of, thread_cores
 from msgspec import Struct, field
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.load_generator import LoadGenerator
+from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
+from zdynamo.devtools.load import LoadGenerator
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import Topology
 

@@ -34,9 +34,6 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from zdynamo import Client
 from zdynamo.cli import main as cli
-from zdynamo.cli.cluster import free_ports
-from zdynamo.http.metric_names import METRICS
-from zdynamo.http.metrics import exposition
 
 Facts = Iterator[str]
 
@@ -76,6 +73,12 @@ def available(*names: str) -> Iterator[ModuleType]:
             yield import_module(name)
 
 
+# Private modules, under their current and their earlier names.
+free_ports = next(available("zdynamo.devtools.local_cluster", "zdynamo.cli.cluster")).free_ports
+exposition = next(available("zdynamo.http.routes.metrics", "zdynamo.http.metrics")).exposition
+METRICS = next(available("zdynamo.http.routes.metrics", "zdynamo.http.metric_names")).METRICS
+
+
 def public_names(value: object) -> list[str]:
     return [name for name in dir(value) if not name.startswith("_") and not hasattr(Exception, name)]
 
@@ -101,7 +104,9 @@ def python_facts() -> Facts:
 
 def testkit_facts() -> Facts:
     plugin = next(available("zdynamo.testkit.plugin", "zdynamo.pytest_plugin"))
-    faults = next(available("zdynamo.simulation.fault_kinds", "zdynamo.testing.fault_kinds")).KINDS
+    faults = next(
+        available("zdynamo.simulation.faults.kinds", "zdynamo.simulation.fault_kinds", "zdynamo.testing.fault_kinds")
+    ).KINDS
     yield from (f"command simulate --faults = {name}" for name in faults)
     yield from (f"pytest fixture {name}" for name in dir(plugin) if name.startswith("zdynamo_"))
     for module, name in {"cluster": "InProcessCluster", "simulated": "SimulatedCluster", "shape": "Shape"}.items():

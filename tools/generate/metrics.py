@@ -7,8 +7,7 @@ from typing import Any, NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from zdynamo.http.metric_names import METRICS
-from zdynamo.http.metrics import exposition
+from zdynamo.http.routes.metrics import METRICS, exposition
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, MemberRecord, MemberView
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Self
 
 from harness.verdict import run_folder
-from zdynamo.cli.ask import ask, topology_of
-from zdynamo.cli.cluster import Child, ClusterFailed, LocalCluster, free_ports
+from zdynamo.admin.rpc import ask, topology_of
+from zdynamo.devtools.local_cluster import Child, ClusterFailed, LocalCluster, free_ports
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import ChangeMember, DescribeNode, MemberChanged, NodeDescription, Topology
 from zdynamo.protocol.cluster import Layout, MemberView

@@ -9,10 +9,10 @@ from typing import Any, Self
 
 import zmq
 
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.cluster import HOST
+from zdynamo.admin.rpc import topology_of
 from zdynamo.core.membership.member_table import MemberTable
 from zdynamo.core.settings import MembershipTiming
+from zdynamo.devtools.local_cluster import HOST
 from zdynamo.protocol import codec
 from zdynamo.protocol.cluster import Addresses, MemberRecord
 from zdynamo.protocol.gossip import Heartbeat

@@ -17,7 +17,7 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.codec import decode_answers, encode
-from zdynamo.security.curve import knock
+from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import own_credentials
 
 ANSWER_SECONDS = 0.5
@@ -41,7 +41,7 @@ class Observer:
         dealer.linger = 0
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # nothing waits in a queue for a node that is gone
         dealer.setsockopt(zmq.RECONNECT_IVL, 20)
-        knock(dealer, self._credential.port_key)
+        set_curve_client(dealer, self._credential.port_key)
         dealer.connect(f"tcp://{address}")
 
     def forget(self, name: str) -> None:

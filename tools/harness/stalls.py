@@ -6,7 +6,7 @@ from multiprocessing import get_context
 from typing import Any, Self
 
 from harness.cluster import description_of
-from zdynamo.cli.cluster import Child
+from zdynamo.devtools.local_cluster import Child
 from zdynamo.system.processes import end_with_parent
 
 LONG_US = 50_000

@@ -9,7 +9,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from harness.verdict import V, conclude, run_folder
-from zdynamo.cli.load_generator import LoadGenerator
+from zdynamo.devtools.load import LoadGenerator
 
 OPERATIONS = ("put", "get")
 KEPT_MIN = 0.7  # of their throughput, while something else goes on

@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeVar
 
 from msgspec import to_builtins
 
-from zdynamo.cli.output import DONE, FAILED, INTERRUPTED, USAGE, note, show_json
+from zdynamo.console import DONE, FAILED, INTERRUPTED, USAGE, note, show_json
 from zdynamo.errors import ZdynamoError
 from zdynamo.system.processes import end_as_interrupted
 

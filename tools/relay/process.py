@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from relay.links import ForwardedPort, ImpairedLink, Setup, merged
-from zdynamo.cli.cluster import ClusterFailed
+from zdynamo.devtools.local_cluster import ClusterFailed
 
 PORT = 7400  # of every node: each has a host of its own
 PORTS = 3  # for clients, peers and gossip

@@ -8,7 +8,7 @@ from urllib.request import urlopen
 
 from rivals.grpc import Calls, head_of, message_of
 from rivals.system import NAMES, VALUE, Connection, free_node_ports, running
-from zdynamo.cli.cluster import HOST
+from zdynamo.devtools.local_cluster import HOST
 
 METHODS = {"put": "/etcdserverpb.KV/Put", "get": "/etcdserverpb.KV/Range"}
 ANSWER_BYTES_MIN = {"put": 1, "get": len(VALUE)}

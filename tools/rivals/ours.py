@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from harness.cluster import KillableCluster, running_cluster
 
 from rivals.system import KEYS, VALUE_BYTES, Turn
-from zdynamo.cli.ask import topology_of
-from zdynamo.cli.load_generator import BUCKET, LoadGenerator
+from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
+from zdynamo.devtools.load import BUCKET, LoadGenerator
 
 
 class Zdynamo:
@@ -29,7 +29,7 @@ class Zdynamo:
 
 @contextmanager
 def zdynamo(*, fsync: bool) -> Iterator[Zdynamo]:
-    """One that has all keys, in memory, or on disk before a put is done. Raises: ClusterFailed, NothingPut."""
+    """One that has all keys, in memory, or on disk before a put is done. Raises: ClusterFailed, WarmUpFailed."""
     environment = {"ZDYNAMO_STORAGE_DURABILITY": "always"} if fsync else {}
     with running_cluster("peers", memory=not fsync, environment=environment) as cluster:
         topology = topology_of(cluster.addresses[0], deadline_ms=5_000)

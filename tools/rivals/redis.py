@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from rivals.system import NAMES, VALUE, Connection, free_node_ports, running
-from zdynamo.cli.cluster import HOST
+from zdynamo.devtools.local_cluster import HOST
 
 WAIT = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$4\r\n5000\r\n"  # for one replica, up to 5 s
 REPLICATED = (b":1\r\n", b":2\r\n")  # what it says then

@@ -15,7 +15,7 @@ from harness.cluster import POLL_SECONDS, READY_SECONDS
 from harness.verdict import run_folder
 from msgspec import Struct
 
-from zdynamo.cli.cluster import HOST, PORTS_PER_NODE, free_ports
+from zdynamo.devtools.local_cluster import HOST, PORTS_PER_NODE, free_ports
 from zdynamo.errors import ZdynamoError
 
 KEYS = 10_000

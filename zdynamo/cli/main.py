@@ -11,7 +11,7 @@ from typing import Any
 import typer
 from typer.core import TyperGroup
 
-from zdynamo.cli.output import DONE, FAILED, INTERRUPTED, QUORUM_NOT_MET, USAGE, WrongUsage, note, one_line
+from zdynamo.console import DONE, FAILED, INTERRUPTED, QUORUM_NOT_MET, USAGE, WrongUsage, note, one_line
 from zdynamo.errors import QuorumNotMet, ZdynamoError
 from zdynamo.system.processes import end_as_interrupted
 
@@ -19,21 +19,21 @@ from zdynamo.system.processes import end_as_interrupted
 SECTIONS = {
     "Run nodes": {"start": "start", "local": "local", "gateway": "gateway"},
     "Read and write data": {
-        "put": "data", "get": "data", "delete": "data", "touch": "data", "keys": "keys", "dump": "dump", "load": "load",
+        "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "keys": "keys", "dump": "dump", "load": "load",
     },
     "Inspect the cluster": {
         "members": "views", "ring": "views", "status": "status", "top": "top", "health": "health", "explain": "explain",
     },
     "Change membership": {
-        "join": "membership", "leave": "membership", "remove": "membership", "plan": "plan", "safe": "safe",
+        "join": "members", "leave": "members", "remove": "members", "plan": "plan", "safe": "safe",
     },
     "Maintenance": {
         "backup": "backup", "restore": "backup", "repair": "repair", "compact": "compact", "upgrade": "upgrade",
     },
-    "Security": {"keygen": "secrets", "token": "secrets"},
+    "Security": {"keygen": "auth", "token": "auth"},
     "Test and measure": {"check-merge": "check_merge", "bench": "bench", "simulate": "simulate"},
 }  # fmt: skip
-VERBS = {command: module for commands in SECTIONS.values() for command, module in commands.items()}
+COMMANDS = {command: module for commands in SECTIONS.values() for command, module in commands.items()}
 CALLED_ELSEWHERE = {
     "set": "put",
     "del": "delete",
@@ -55,16 +55,16 @@ NO_ROCKSDB = (
 PLAIN: dict[str, Any] = {"rich_markup_mode": None, "pretty_exceptions_enable": False}
 
 
-class Verbs(TyperGroup):
+class LazyCommands(TyperGroup):
     """Makes the command of a verb when it is asked for."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.commands = {**dict.fromkeys(VERBS), **self.commands}  # type: ignore[dict-item]
+        self.commands = {**dict.fromkeys(COMMANDS), **self.commands}  # type: ignore[dict-item]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
-        if self.commands.get(cmd_name) is None and cmd_name in VERBS:
-            function = getattr(import_module(f"zdynamo.cli.{VERBS[cmd_name]}"), cmd_name.replace("-", "_"))
+        if self.commands.get(cmd_name) is None and cmd_name in COMMANDS:
+            function = getattr(import_module(f"zdynamo.cli.commands.{COMMANDS[cmd_name]}"), cmd_name.replace("-", "_"))
             if isinstance(function, typer.Typer):  # A group of subcommands.
                 alone = function
             else:
@@ -76,7 +76,7 @@ class Verbs(TyperGroup):
         return self.commands.get(cmd_name)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        name_width = max(map(len, VERBS))
+        name_width = max(map(len, COMMANDS))
         for title, commands in SECTIONS.items():
             summaries = {name: self.get_command(ctx, name).help.partition("\n")[0] for name in commands}
             with formatter.section(title):
@@ -84,7 +84,7 @@ class Verbs(TyperGroup):
 
 
 app = typer.Typer(
-    cls=Verbs,
+    cls=LazyCommands,
     epilog="Exit codes: 0 done, 1 refused or failed, 2 wrong usage or settings, 3 not found, 4 quorum not met.",
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     **PLAIN,

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from hypothesis.errors import Flaky, NoSuchExample
 
 from zdynamo.cli.merge_values import Values, annotated, anything, kinds, like
-from zdynamo.cli.output import one_line
 from zdynamo.client.values import decode_value, encode_value
+from zdynamo.console import one_line
 from zdynamo.errors import Malformed, MergeFunctionError
 from zdynamo.merge.marking import MergeFunction
 
@@ -55,7 +55,7 @@ class Report(NamedTuple):
         return all(verdict.holds for verdict in self.verdicts)
 
 
-class Unfit(Exception):
+class InvalidMergeFunction(Exception):
     """The function did what no merge function may; the message says what."""
 
     def __init__(self, words: str, cause: BaseException | None = None) -> None:
@@ -78,7 +78,7 @@ class Trial:
                 return f"{self._call(a, b)} gives {shown(merged)}, and when it is called again {shown(again)}"
             self._merge(merged, c)
             self._merge(a, self._merge(b, c))
-        except Unfit as unfit:
+        except InvalidMergeFunction as unfit:
             return str(unfit)
         return ""
 
@@ -88,7 +88,7 @@ class Trial:
         left, right = LAWS[law]
         try:
             one, other = self._evaluated(left, given), self._evaluated(right, given)
-        except Unfit:
+        except InvalidMergeFunction:
             return ""
         if same(one, other):
             return ""
@@ -99,7 +99,7 @@ class Trial:
     def takes(self, one: Any, other: Any) -> bool:
         try:
             self._merge(one, other)
-        except Unfit as unfit:
+        except InvalidMergeFunction as unfit:
             return unfit.taken
         return True
 
@@ -107,7 +107,7 @@ class Trial:
         """How merging a value with itself changes it."""
         try:
             merged = self._merge(value, value)
-        except Unfit:
+        except InvalidMergeFunction:
             return ""
         return "" if same(merged, value) else f"{self._call(value, value)} gives {shown(merged)}"
 
@@ -121,14 +121,16 @@ class Trial:
         try:
             merged = self._function(*given)
         except (Exception, SystemExit) as error:
-            raise Unfit(f"{call} raises {type(error).__name__}: {one_line(error)}", error) from None
+            raise InvalidMergeFunction(f"{call} raises {type(error).__name__}: {one_line(error)}", error) from None
         try:
             stored = decode_value(*encode_value(merged))
         except (TypeError, Malformed) as error:
-            raise Unfit(f"{call} gives {shown(merged)}: {one_line(error)}") from None
+            raise InvalidMergeFunction(f"{call} gives {shown(merged)}: {one_line(error)}") from None
         for before, after in zip((one, other), given, strict=True):
             if not same(before, after):
-                raise Unfit(f"{call} changes its arguments: {shown(before)} is {shown(after)} afterwards")
+                raise InvalidMergeFunction(
+                    f"{call} changes its arguments: {shown(before)} is {shown(after)} afterwards"
+                )
         return stored
 
     def _call(self, one: Any, other: Any) -> str:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, TypeVar
 
 import typer
 
-from zdynamo.cli.output import as_usage
 from zdynamo.compat.names import ADDRESS_VARIABLE
+from zdynamo.console import as_usage
 from zdynamo.errors import ConfigError, Unreachable
 from zdynamo.parsing.values import parse_duration_ms, parse_path, parse_size
 from zdynamo.system.addresses import NODES_VARIABLE
@@ -96,7 +96,7 @@ def connect(nodes: Sequence[str], timeout_ms: int) -> "Client":
 
 def addresses_in(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
     """As `--node` has them. Raises: typer.BadParameter for what is no address, Unreachable if no host is known."""
-    from zdynamo.cli.ask import leads_to
+    from zdynamo.admin.rpc import leads_to
     from zdynamo.security.tokens import own_credentials
     from zdynamo.system.addresses import parse_addresses
 
@@ -115,7 +115,7 @@ def addresses_in(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
 
 def member_called(name: str, topology: "Topology") -> "MemberView":
     """The member of that name, id or address. Raises: typer.BadParameter."""
-    from zdynamo.stats.snapshot import by_name, is_called
+    from zdynamo.admin.snapshot import by_name, is_called
 
     members = by_name(topology)
     called = [member for member in members if is_called(member, name)]

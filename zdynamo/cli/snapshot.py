@@ -3,11 +3,11 @@
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-from zdynamo.cli.output import one_line
+from zdynamo.admin.snapshot import DOWN, ClusterSnapshot, by_name, snapshot_of
+from zdynamo.console import one_line
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
-from zdynamo.stats.snapshot import DOWN, ClusterSnapshot, by_name, snapshot_of
 
 if TYPE_CHECKING:
     from zdynamo.client import Client

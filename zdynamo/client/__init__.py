@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
+from zdynamo.client.api.update import DELETE
 from zdynamo.client.blocking import Client
-from zdynamo.client.updates import DELETE
 from zdynamo.client.values import Value
 
 if TYPE_CHECKING:

@@ -8,14 +8,14 @@ from typing import Any, Concatenate, Self
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client import operations
+from zdynamo.client.api import operations
+from zdynamo.client.api.listing import Listing
+from zdynamo.client.api.operations import Operation, P, documented
+from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.base import BaseClient
-from zdynamo.client.calls import Submission, T
-from zdynamo.client.driver import Driver
-from zdynamo.client.listing import Listing
-from zdynamo.client.loop_delivery import LoopDelivery
-from zdynamo.client.operations import Operation, P, documented
-from zdynamo.client.updates import Pause, Steps
+from zdynamo.client.engine.calls import Submission, T
+from zdynamo.client.engine.driver import Driver
+from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.compat import keys_argument
 
 Awaited = Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Self
 
 import zmq
 
-from zdynamo.client.calls import Submission
-from zdynamo.client.core import ClientCore
-from zdynamo.client.driver import Driver
-from zdynamo.client.events import Withdrawn
-from zdynamo.client.io_thread import IoThread
-from zdynamo.client.requests import check_deadline, check_hedge
+from zdynamo.client.api.validation import check_deadline, check_hedge
+from zdynamo.client.engine.calls import Submission
+from zdynamo.client.engine.core import ClientCore
+from zdynamo.client.engine.driver import Driver
+from zdynamo.client.engine.events import Cancelled
+from zdynamo.client.io.thread import IoThread
 from zdynamo.errors import RequestError
 from zdynamo.security.tokens import Credential, credentials_of, own_credentials
 from zdynamo.system import monotonic
@@ -26,7 +26,7 @@ from zdynamo.system.addresses import NODES_VARIABLE, parse_addresses
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
 
-    from zdynamo.client.spans import CallSpans
+    from zdynamo.client.tracing import CallSpans
 
 DEADLINE_MS = 5_000
 
@@ -137,10 +137,10 @@ class BaseClient:
         """Nobody waits for it any more."""
         if self._spans is not None:
             self._spans.withdraw(submission)
-        driver.tell(Withdrawn(submission))
+        driver.tell(Cancelled(submission))
 
     def _open_spans(self) -> "CallSpans":
-        from zdynamo.client.spans import CallSpans
+        from zdynamo.client.tracing import CallSpans
 
         return CallSpans(None if isinstance(self._tracing, bool) else self._tracing, only_below=self._only_below)
 

@@ -9,15 +9,15 @@ from typing import Any, Concatenate
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client import operations
+from zdynamo.client.api import operations
+from zdynamo.client.api.listing import Listing
+from zdynamo.client.api.operations import Operation, P, documented
+from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.base import BaseClient
-from zdynamo.client.calls import Submission, T
-from zdynamo.client.completions import wait_for_outcome
-from zdynamo.client.futures import CallFuture
-from zdynamo.client.io_thread import IoThread
-from zdynamo.client.listing import Listing
-from zdynamo.client.operations import Operation, P, documented
-from zdynamo.client.updates import Pause, Steps
+from zdynamo.client.engine.calls import Submission, T
+from zdynamo.client.io.completions import wait_for_outcome
+from zdynamo.client.io.futures import CallFuture
+from zdynamo.client.io.thread import IoThread
 from zdynamo.compat import keys_argument
 
 

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import msgpack
 from msgspec import Struct
 
-from zdynamo.client.outcomes import Outcome, fail
+from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.errors import Malformed, SiblingsFound
 from zdynamo.protocol.client import Absent, Found, SiblingValue
 

@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from zdynamo.admin.rates import load_between
+from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.compat.names import FORMER_COUNTERS
-from zdynamo.stats.load import load_between
-from zdynamo.stats.snapshot import ClusterSnapshot
 
 Document = dict[str, Any]
 

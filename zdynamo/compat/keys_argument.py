@@ -10,10 +10,10 @@ from weakref import WeakKeyDictionary
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client.calls import Batch, Submission
-from zdynamo.client.listing import Listing
-from zdynamo.client.outcomes import Outcome
-from zdynamo.client.requests import UNSENT
+from zdynamo.client.api.listing import Listing
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.engine.calls import Batch, Submission
+from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.compat.names import COMPAT_VARIABLE
 from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
 from zdynamo.protocol.client import ClientRequest, KeysListed, ListKeys

@@ -2,7 +2,7 @@
 
 from msgspec.structs import asdict
 
-from zdynamo.simulation.promises import Violation
+from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.runs import RandomRun, RunPlan, RunResult
 
 

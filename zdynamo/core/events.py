@@ -10,7 +10,7 @@ from msgspec import Struct
 from zdynamo.keyspace import hash_of_storage_key, split_storage_key
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.local import MembershipMessage, View
+from zdynamo.protocol.internal import MembershipMessage, View
 from zdynamo.protocol.peer import Frame, PeerMessage
 
 
@@ -41,7 +41,7 @@ class FromClients(Struct, frozen=True):
     waited_ms: int = 0  # at most so long before this node took it
 
 
-class Mailed(Struct, frozen=True):
+class FromRouter(Struct, frozen=True):
     """The router wants a message sent over the streams."""
 
     to: NodeId
@@ -72,7 +72,7 @@ class Send(Struct, frozen=True):
     message: PeerMessage
 
 
-class SendStranger(Struct, frozen=True):
+class SendToAddress(Struct, frozen=True):
     """Send to an address that is no member's, once."""
 
     address: str
@@ -86,7 +86,7 @@ class Reply(Struct, frozen=True):
     answer: ClientAnswer
 
 
-class News(Struct, frozen=True):
+class ToRouter(Struct, frozen=True):
     """Hand a membership message to the router."""
 
     cluster: str  # of its sender
@@ -94,7 +94,7 @@ class News(Struct, frozen=True):
     message: MembershipMessage
 
 
-class Noted(Struct, frozen=True):
+class LogEvent(Struct, frozen=True):
     """A rare change of state, for the log."""
 
     name: str
@@ -108,5 +108,5 @@ def fields_of_key(key: bytes) -> dict[str, object]:
     return {"bucket": bucket.decode(errors="backslashreplace"), "key": f"{hash_of_storage_key(key):016x}"}
 
 
-Event = FromPeer | FromClients | Mailed | ViewChanged | PeerUnreachable | Tick
-Effect = Send | SendStranger | Reply | News | Noted
+Event = FromPeer | FromClients | FromRouter | ViewChanged | PeerUnreachable | Tick
+Effect = Send | SendToAddress | Reply | ToRouter | LogEvent

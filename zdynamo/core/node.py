@@ -10,57 +10,55 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from zdynamo import __version__
+from zdynamo.core.admin.checkpoints import Checkpoints
+from zdynamo.core.admin.compaction import compact, compaction_notices, compaction_statistics
+from zdynamo.core.admin.explain import Explanations
+from zdynamo.core.admin.member_changes import change_member
+from zdynamo.core.admin.request_metrics import DurationRecorder, RequestStatistics
+from zdynamo.core.admin.status import describe_cluster, notices, statistics_of
+from zdynamo.core.admin.upgrades import finalize_upgrade, upgrade_notices
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
-from zdynamo.core.checkpoints import Checkpoints
-from zdynamo.core.clock_monitor import ClockMonitor
-from zdynamo.core.compaction import compact, compaction_notices, compaction_statistics
+from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.congestion import Congestion
-from zdynamo.core.coordinator.evidence import path_lost
-from zdynamo.core.coordinator.explanations import Explanations
-from zdynamo.core.coordinator.listings import Listings
-from zdynamo.core.coordinator.operation import answer
-from zdynamo.core.coordinator.pending import Pending
-from zdynamo.core.coordinator.requests import Requests
-from zdynamo.core.describe import describe_cluster, notices, statistics_of
+from zdynamo.core.coordinator.dispatch import Dispatcher
+from zdynamo.core.coordinator.list_keys import Listings
+from zdynamo.core.coordinator.pending import Pending, answer
 from zdynamo.core.events import (
     Effect,
     Event,
     FromClients,
     FromPeer,
-    Mailed,
-    News,
+    FromRouter,
     Now,
     PeerUnreachable,
     Randomness,
     Reply,
     Send,
     Tick,
+    ToRouter,
     ViewChanged,
 )
-from zdynamo.core.fence import FENCED, Fence
-from zdynamo.core.handoff import Handoff
-from zdynamo.core.handshakes import Handshakes
-from zdynamo.core.peer_timeouts import PeerTimeouts
-from zdynamo.core.reaping.reaper import Reaper
-from zdynamo.core.records.buckets import Buckets
+from zdynamo.core.handoff.eligibility import HintEligibility
+from zdynamo.core.handoff.replay import Handoff
+from zdynamo.core.peers.clock_monitor import ClockMonitor
+from zdynamo.core.peers.fencing import FENCED, Fence
+from zdynamo.core.peers.handshake import Handshakes
+from zdynamo.core.peers.timeouts import PeerTimeouts, path_lost
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
-from zdynamo.core.recovery.hint_eligibility import HintEligibility
-from zdynamo.core.recovery.leftovers import Leftovers
-from zdynamo.core.recovery.progress import LayoutProgress
-from zdynamo.core.recovery.transfers import PartitionTransfers
 from zdynamo.core.replica.deferred_fetches import DeferredFetches
-from zdynamo.core.replica.incoming import IncomingRecords
+from zdynamo.core.replica.handlers import ReplicaHandlers
 from zdynamo.core.replica.replica import Replica
-from zdynamo.core.replica.session import Session
-from zdynamo.core.request_statistics import DurationRecorder, RequestStatistics
+from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timer, Timers
-from zdynamo.core.upgrades import finalize_upgrade, upgrade_notices
-from zdynamo.core.wishes import change_member
+from zdynamo.core.tombstone_gc.leader import Reaper
+from zdynamo.core.transfer.cleanup import Leftovers
+from zdynamo.core.transfer.fetch import PartitionTransfers
+from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import background, layouts, peer
 from zdynamo.protocol.client import (
     NOT_JOINED,
@@ -78,14 +76,14 @@ from zdynamo.protocol.client import (
     Repair,
 )
 from zdynamo.protocol.cluster import Bucket, NodeId
+from zdynamo.protocol.internal import MembershipMessage
 from zdynamo.protocol.levels import NEWEST_LEVEL, level_of, level_required
-from zdynamo.protocol.local import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
 
 STOPPING = "this node is stopping: ask another"
 ANSWERS = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed, peer.Inspected)
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
-ANSWERS_TO_ROUTER = (peer.Pong, layouts.LayoutTold)
+ANSWERS_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)
 GROUPED = (peer.StoreReplicas, peer.FetchReplicas)
 NEED_ROOM = (*background.IN_PASSES, background.PartitionPage, background.SwapRecords, background.RecordsSwapped)
 
@@ -129,7 +127,7 @@ class Node:
         self._clock = HybridClock(limits.clock_skew_ms)
         self._clock.look(now)
         self.clock_monitor = ClockMonitor(self._clock)
-        self._session = Session(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
+        self._session = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
         self._throttle = Throttle(limits.background_bytes_per_s)
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
@@ -160,11 +158,11 @@ class Node:
             replica.partitions, self.timers.add(), linked=linked, heard_round=heard_round
         )
         deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._hear)
-        self._incoming = IncomingRecords(replica, counters, deferred, heard_round=heard_round)
+        self._incoming = ReplicaHandlers(replica, counters, deferred, heard_round=heard_round)
         pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
         self.unanswered_bytes = pending.bytes_to  # By peer.
         self.asked_by = pending.asked_by  # for the driver, which may trace requests
-        requests = self._requests = Requests(
+        requests = self._requests = Dispatcher(
             replica, pending, buckets=buckets, clock=clock, dots=dots, limits=limits,
             peer_timeouts=peer_timeouts, counters=counters, heard_round=heard_round,
         )  # fmt: skip
@@ -196,7 +194,7 @@ class Node:
         return {
             FromPeer: self._from_peer,
             FromClients: self._from_clients,
-            Mailed: self._mailed,
+            FromRouter: self._mailed,
             ViewChanged: self._view_changed,
             PeerUnreachable: self._peer_unreachable,
             Tick: self._tick,
@@ -221,15 +219,15 @@ class Node:
             peer.Refusal: self._handshakes.refused,
             peer.ListReplica: self._listings.list_replica,
             peer.Inspect: self._explanations.inspect,
-            **dict.fromkeys(ANSWERS, self._pending.heard),
+            **dict.fromkeys(ANSWERS, self._pending.on_response),
             **dict.fromkeys(TO_ROUTER, self._to_router),
             background.FetchPartition: self._transfers.page_wanted,
             background.PartitionPage: self._transfers.page,
-            background.RoundsWanted: self._hint_eligibility.wanted,
-            background.RoundsTold: self._hint_eligibility.told,
+            background.RoundsRequest: self._hint_eligibility.wanted,
+            background.RoundsResponse: self._hint_eligibility.told,
             background.CompareRecords: self._leftovers.compare,
             background.RecordsCompared: self._leftovers.compared,
-            layouts.LayoutAsked: self._progress.asked,
+            layouts.LayoutStatusRequest: self._progress.asked,
             **dict.fromkeys(background.IN_PASSES, self._reaper.hears),
             background.CompareHashes: responder.hashes_wanted,
             background.Hashes: self._anti_entropy.hashes,
@@ -292,14 +290,14 @@ class Node:
             effects += self._requests.missing(member, placement, now, gone=True)
         return effects
 
-    def _mailed(self, event: Mailed, now: Now) -> list[Effect]:
+    def _mailed(self, event: FromRouter, now: Now) -> list[Effect]:
         placement = self.placement
         if placement is None or event.to not in placement.members:
             return []
         if event.to == placement.me:  # the router asks this thread, as it asks those of others
             answers = self._handlers[type(event.message)](event.to, event.message, placement, now)
             return [
-                News(placement.view.cluster, event.to, told.message)
+                ToRouter(placement.view.cluster, event.to, told.message)
                 for told in answers
                 if isinstance(told, Send) and isinstance(told.message, ANSWERS_TO_ROUTER)
             ]
@@ -324,7 +322,7 @@ class Node:
         placement = self.placement
         for timer in self.timers.due(now.monotonic_ms):
             if placement and (timer is self._requests_timer or not self.stopping):
-                effects += timer.ring(placement, now)
+                effects += timer.callback(placement, now)
         return effects
 
     def _from_peer(self, event: FromPeer, now: Now) -> list[Effect]:
@@ -357,19 +355,19 @@ class Node:
         return handlers[kind](sender, message, placement, now)
 
     def _hello(self, sender: NodeId, message: peer.Hello, placement: Placement, now: Now) -> list[Effect]:
-        news = News(placement.view.cluster, sender, message)
+        news = ToRouter(placement.view.cluster, sender, message)
         if message.member.generation > self._handshakes.generation_of(sender):
             self._requests.ended(sender, placement)
         return [news, *self._handshakes.hello(sender, message, placement, now.monotonic_ms)]
 
     def _to_router(self, sender: NodeId, message: MembershipMessage, placement: Placement, now: Now) -> list[Effect]:
-        return [News(placement.view.cluster, sender, message)]
+        return [ToRouter(placement.view.cluster, sender, message)]
 
     def _ping(self, sender: NodeId, message: peer.Ping, placement: Placement, now: Now) -> list[Effect]:
         return [Send(sender, self.clock_monitor.pong_for(message, now))]
 
     def _pong(self, sender: NodeId, message: peer.Pong, placement: Placement, now: Now) -> list[Effect]:
-        news = News(placement.view.cluster, sender, message)
+        news = ToRouter(placement.view.cluster, sender, message)
         return [news, *self.clock_monitor.on_pong(sender, message, placement, now)]
 
     def _forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:

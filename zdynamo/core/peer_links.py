@@ -10,8 +10,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
-from zdynamo.core.handshakes import CONTROL
 from zdynamo.core.node import Node
+from zdynamo.core.peers.handshake import CONTROL
 from zdynamo.protocol import codec
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.levels import PIECES_LEVEL

@@ -10,7 +10,7 @@ from zdynamo.protocol.cluster import CheckpointFile
 
 # enough: all is taken. little: below `disk_free_min`, what takes room is refused; the reserve is for deletes and for
 # what the node keeps for itself. none: the reserve is nearly used up, and nothing is written.
-Room = Literal["enough", "little", "none"]
+DiskSpace = Literal["enough", "little", "none"]
 
 
 class CompactionStatus(Struct):
@@ -30,7 +30,7 @@ class Store(Protocol):
     engine: str  # "memory" or "rocksdb"
     durability: str  # "always", "interval" or "never"
     durable: bool  # false: nothing outlives the process, and a restart is a lost disk
-    room: Room  # on its disk, as of the last commit or sync
+    room: DiskSpace  # on its disk, as of the last commit or sync
     commits: int  # so far: what was staged before the last of them is as durable as configured
     # Obsolete bytes by two-byte key prefix. Code that replaces or deletes a record adds the size of the old value,
     # which the engine does not know without a read. The engine subtracts the bytes that it has reclaimed.
@@ -93,5 +93,5 @@ class Store(Protocol):
 
 
 OWN_KEYS = b"\xff\xff"  # keys of the node itself start with this; no partition does
-# An engine stores this key when it finds that committed writes are missing. `Session` removes it and starts a recovery.
+# An engine stores this key if committed writes are missing. `StartupCheck` removes it and starts a recovery.
 LOST_WRITES_KEY = OWN_KEYS + b"lost writes"

@@ -7,11 +7,11 @@ NEVER = 2**63
 
 
 class Timer:
-    """Of one part, whose `ring` is called when it is due. Then it is to be set again."""
+    """Of one part, whose `callback` is called when it is due. Then it is to be set again."""
 
-    __slots__ = ("_timers", "due_ms", "ring")
+    __slots__ = ("_timers", "callback", "due_ms")
 
-    ring: Callable[..., Any]
+    callback: Callable[..., Any]
 
     def __init__(self, timers: "Timers") -> None:
         self._timers = timers

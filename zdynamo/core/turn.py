@@ -10,23 +10,23 @@ from zdynamo.core.events import (
     Effect,
     FromClients,
     FromPeer,
-    Mailed,
-    News,
-    Noted,
+    FromRouter,
+    LogEvent,
     Now,
     PeerUnreachable,
     Reply,
     Send,
-    SendStranger,
+    SendToAddress,
     Tick,
+    ToRouter,
     ViewChanged,
 )
-from zdynamo.core.handshakes import comes_later
 from zdynamo.core.node import Node
-from zdynamo.core.store import Room
+from zdynamo.core.peers.handshake import comes_later
+from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import Frame, PeerMessage
 
 
@@ -35,7 +35,7 @@ class Incoming(Struct):
 
     waited_ms: int = 0  # at most so long, before it looked
     view: View | None = None
-    letters: list[Mailed] = field(default_factory=list)
+    letters: list[FromRouter] = field(default_factory=list)
     unreachable: list[PeerUnreachable] = field(default_factory=list)
     frames: list[Frame] = field(default_factory=list)
     requests: list[tuple[bytes, list[ClientRequest]]] = field(default_factory=list)  # by connection
@@ -47,9 +47,9 @@ class Outgoing(Struct):
     effects: list[Effect]  # all, as they came about
     to_peers: dict[NodeId, list[PeerMessage]] = field(default_factory=dict)
     to_clients: dict[bytes, list[ClientAnswer]] = field(default_factory=dict)
-    to_router: list[News] = field(default_factory=list)
-    to_strangers: list[SendStranger] = field(default_factory=list)
-    to_log: list[Noted] = field(default_factory=list)
+    to_router: list[ToRouter] = field(default_factory=list)
+    to_strangers: list[SendToAddress] = field(default_factory=list)
+    to_log: list[LogEvent] = field(default_factory=list)
 
 
 class Turn:
@@ -58,7 +58,7 @@ class Turn:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._effects: list[Effect] = []
-        self._room: Room = "enough"  # as the log knows it
+        self._room: DiskSpace = "enough"  # as the log knows it
 
     def begin(self, arrived: Incoming, now: Now) -> None:
         """Step the node with all that has arrived, and with the time if that is due. Nothing is told to anybody yet."""
@@ -94,19 +94,19 @@ class Turn:
                 out.to_peers.setdefault(effect.to, []).append(effect.message)
             elif type(effect) is Reply:
                 out.to_clients.setdefault(effect.client, []).append(effect.answer)
-            elif type(effect) is News:
+            elif type(effect) is ToRouter:
                 out.to_router.append(effect)
-            elif type(effect) is Noted:
+            elif type(effect) is LogEvent:
                 out.to_log.append(effect)
-            elif type(effect) is SendStranger:
+            elif type(effect) is SendToAddress:
                 out.to_strangers.append(effect)
             else:
                 raise AssertionError(f"nobody carries out {effect}")
         return out
 
 
-def _of_room(room: Room) -> Noted:
+def _of_room(room: DiskSpace) -> LogEvent:
     """For the log: how much room there is on the disk has changed."""
     if room == "enough":
-        return Noted("store.has_room", {})
-    return Noted("store.full", {}, "error") if room == "none" else Noted("store.nearly_full", {}, "warning")
+        return LogEvent("store.has_room", {})
+    return LogEvent("store.full", {}, "error") if room == "none" else LogEvent("store.nearly_full", {}, "warning")

@@ -3,11 +3,11 @@
 from starlette.routing import Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from zdynamo.http import assets, bulk, events, keys, listing, monitoring, simple
 from zdynamo.http.app_state import AppState
-from zdynamo.http.openapi import documentation
-from zdynamo.http.operation import Operation, by_path
-from zdynamo.http.resource import Resource, unknown_path
+from zdynamo.http.framework.openapi import documentation
+from zdynamo.http.framework.operation import Operation, by_path
+from zdynamo.http.framework.resource import Resource, unknown_path
+from zdynamo.http.routes import assets, bulk, events, keys, listing, monitoring, simple
 
 GROUPS = (simple, keys, listing, bulk, monitoring, events)
 OPERATIONS: tuple[Operation, ...] = tuple(each for group in GROUPS for each in group.OPERATIONS)

@@ -2,16 +2,16 @@
 
 from typing import TYPE_CHECKING
 
-from zdynamo.client.io_loop import LoopClient
-from zdynamo.client.limits import DEFAULTS
+from zdynamo.client.engine.limits import DEFAULTS
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.http.broadcaster import Broadcaster
-from zdynamo.http.callers import Callers, token_shown
+from zdynamo.http.framework.auth import Callers, token_shown
+from zdynamo.http.framework.problems import busy
 from zdynamo.http.log import ProcessLog
-from zdynamo.http.problems import busy
-from zdynamo.http.stalls import StallDetector
+from zdynamo.http.stall_guard import StallDetector
 
 if TYPE_CHECKING:
-    from zdynamo.http.spans import RequestSpans
+    from zdynamo.http.tracing import RequestSpans
 
 BODIES_BYTES_MAX = 64 * 2**20  # of requests being read or served; beyond, requests are answered *overloaded*
 UNSENT_BYTES_MAX = 128 * 2**20  # Memory for large responses that clients have yet to read. Further ones get 429.

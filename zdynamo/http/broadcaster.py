@@ -13,15 +13,15 @@ from typing import Any
 
 import msgspec
 
-from zdynamo.client.io_loop import LoopClient
+from zdynamo.admin.documents import cluster_document, layout_document
+from zdynamo.admin.snapshot import DOWN, ClusterSnapshot, by_name, keep_descriptions, snapshot_of
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.compat.documents import moment_document
 from zdynamo.errors import RequestError
-from zdynamo.http.problems import Problem
+from zdynamo.http.framework.problems import Problem
 from zdynamo.http.topology import topology_at
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
-from zdynamo.stats.documents import cluster_document, layout_document
-from zdynamo.stats.snapshot import DOWN, ClusterSnapshot, by_name, keep_descriptions, snapshot_of
 
 STREAMS_MAX = 32  # open at a time in one process; the next is refused
 PEER_STREAMS_MAX = 16  # of these to one address

@@ -11,7 +11,7 @@ import httptools
 from starlette.types import ASGIApp, Scope
 
 from zdynamo.http.exchange import CLOSE, Exchange, encode_head
-from zdynamo.http.problems import Problem, busy, malformed
+from zdynamo.http.framework.problems import Problem, busy, malformed
 from zdynamo.system.processes import files_max
 
 CONNECTIONS_MAX = 1_000  # One more replaces the connection that was idle longest, or gets 429 if none is idle.

@@ -10,7 +10,7 @@ from http import HTTPStatus
 
 from starlette.types import Message, Scope
 
-from zdynamo.http.problems import Problem
+from zdynamo.http.framework.problems import Problem
 
 PIECE_BYTES = 256 * 2**10  # Bodies are buffered and written in pieces of this size, so that progress is visible.
 STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}".encode() for status in HTTPStatus}

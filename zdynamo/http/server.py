@@ -10,14 +10,14 @@ import sys
 from functools import partial
 from typing import Any
 
-from zdynamo.client.io_loop import LoopClient
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import ConfigError
 from zdynamo.http.app import application
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
-from zdynamo.http.certificates import Certificate
 from zdynamo.http.connections import READING_S, Connection
 from zdynamo.http.log import ProcessLog
 from zdynamo.http.settings import HttpSettings
+from zdynamo.http.tls import Certificate
 from zdynamo.http.token_expiry import watch_expiry
 from zdynamo.security.tokens import own_credentials
 from zdynamo.system.processes import collect_seldom, end_with_stdin, ending_signals, files_max
@@ -104,7 +104,7 @@ async def _serve(settings: HttpSettings) -> None:
     export = open_export(settings.tracing, instance=f"{settings.served_by}/http", say=_say_lost)
     spans = None
     if export:
-        from zdynamo.http.spans import RequestSpans
+        from zdynamo.http.tracing import RequestSpans
 
         spans = RequestSpans(export.provider, sample_ratio=settings.tracing.sample_ratio, chance=random.random)
     client = LoopClient(*settings.members, tracing=export.provider if export else False)

@@ -1,8 +1,8 @@
 """Asking one node, or any, what the cluster is like."""
 
-from zdynamo.client.io_loop import LoopClient
-from zdynamo.client.outcomes import answer_of
-from zdynamo.client.requests import UNSENT
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import DescribeCluster, Topology
 
 

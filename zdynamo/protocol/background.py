@@ -166,11 +166,11 @@ class RecordsCompared(Struct, array_like=True, tag=45, frozen=True):
     differs: tuple[int, ...]  # places in `items`
 
 
-class RoundsWanted(Struct, array_like=True, tag=36, frozen=True):
+class RoundsRequest(Struct, array_like=True, tag=36, frozen=True):
     """In which reaping rounds are the partitions that you own?"""
 
 
-class RoundsTold(Struct, array_like=True, tag=37, frozen=True):
+class RoundsResponse(Struct, array_like=True, tag=37, frozen=True):
     """Which rounds those are, by partition."""
 
     rounds: tuple[int, ...]  # -1: the sender is no owner, or not sure of the round

@@ -13,7 +13,7 @@ import msgspec
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, Refused, RequestId
 from zdynamo.protocol.gossip import Gossip
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import Frame, PeerMessage
 
 T = TypeVar("T")

@@ -25,7 +25,7 @@ class Recall(NamedTuple):
     process_id: str
 
 
-class LayoutBid(Struct, array_like=True, tag=38, frozen=True):
+class LayoutPrepare(Struct, array_like=True, tag=38, frozen=True):
     """Will you hear no lower ballot about the layout of this number?"""
 
     number: int
@@ -34,7 +34,7 @@ class LayoutBid(Struct, array_like=True, tag=38, frozen=True):
     generation: int = 0  # The sender's generation.
 
 
-class BidHeard(Struct, array_like=True, tag=39, frozen=True):
+class LayoutPromise(Struct, array_like=True, tag=39, frozen=True):
     """The ballot that the sender has promised to hear, and what it has voted for until now."""
 
     number: int
@@ -46,14 +46,14 @@ class BidHeard(Struct, array_like=True, tag=39, frozen=True):
     recalls: tuple[Recall, ...] = ()  # The recalls for this layout number that the sender knows.
 
 
-class LayoutVote(Struct, array_like=True, tag=40, frozen=True):
+class LayoutAccept(Struct, array_like=True, tag=40, frozen=True):
     """Vote for this layout."""
 
     ballot: Ballot
     layout: Layout
 
 
-class LayoutVoted(Struct, array_like=True, tag=41, frozen=True):
+class LayoutAccepted(Struct, array_like=True, tag=41, frozen=True):
     """The sender has voted for the layout of that ballot."""
 
     number: int
@@ -61,13 +61,13 @@ class LayoutVoted(Struct, array_like=True, tag=41, frozen=True):
     generation: int = 0  # The sender's generation.
 
 
-class LayoutAsked(Struct, array_like=True, tag=42, frozen=True):
+class LayoutStatusRequest(Struct, array_like=True, tag=42, frozen=True):
     """How far have you come with the layout of this number?"""
 
     number: int
 
 
-class LayoutTold(Struct, array_like=True, tag=43, frozen=True):
+class LayoutStatusResponse(Struct, array_like=True, tag=43, frozen=True):
     """What the sender has still to do, under the layout that it has adopted."""
 
     number: int
@@ -79,7 +79,7 @@ class LayoutTold(Struct, array_like=True, tag=43, frozen=True):
     keeps_replicas: bool = False  # False if the sender may leave even if fewer than N owners remain.
 
 
-class MemberWish(Struct, array_like=True, tag=46, frozen=True):
+class MemberStatusChange(Struct, array_like=True, tag=46, frozen=True):
     """Somebody wishes that this member has this status from now on."""
 
     member: NodeId
@@ -87,5 +87,5 @@ class MemberWish(Struct, array_like=True, tag=46, frozen=True):
     keeps_replicas: bool = False  # The member may leave only if N owners remain.
 
 
-TO_ROUTER = (LayoutBid, BidHeard, LayoutVote, LayoutVoted, LayoutTold, MemberWish)
-AgreementMessage = LayoutBid | BidHeard | LayoutVote | LayoutVoted
+TO_ROUTER = (LayoutPrepare, LayoutPromise, LayoutAccept, LayoutAccepted, LayoutStatusResponse, MemberStatusChange)
+PaxosMessage = LayoutPrepare | LayoutPromise | LayoutAccept | LayoutAccepted

@@ -20,8 +20,8 @@ from zdynamo.protocol.background import (
     RecordsCompared,
     RecordsSwapped,
     RoundBegun,
-    RoundsTold,
-    RoundsWanted,
+    RoundsRequest,
+    RoundsResponse,
     SwapRecords,
 )
 from zdynamo.protocol.client import (
@@ -37,7 +37,15 @@ from zdynamo.protocol.client import (
     ReplicaState,
 )
 from zdynamo.protocol.cluster import Constants, Dot, Layout, MemberRecord, NodeId
-from zdynamo.protocol.layouts import BidHeard, LayoutAsked, LayoutBid, LayoutTold, LayoutVote, LayoutVoted, MemberWish
+from zdynamo.protocol.layouts import (
+    LayoutAccept,
+    LayoutAccepted,
+    LayoutPrepare,
+    LayoutPromise,
+    LayoutStatusRequest,
+    LayoutStatusResponse,
+    MemberStatusChange,
+)
 from zdynamo.protocol.levels import FeatureLevel
 
 
@@ -169,10 +177,10 @@ class ReplicaRefused(Struct, array_like=True, tag=12, frozen=True):
     layout: int = 0  # with "stale layout": the number that the replica has adopted
 
 
-GroupNumber = Annotated[int, Meta(ge=0, le=2**62)]  # the next ones belong to those in the group
+BatchNumber = Annotated[int, Meta(ge=0, le=2**62)]  # the next ones belong to those in the group
 
 
-class GroupedRecord(Struct, array_like=True, frozen=True):
+class BatchedRecord(Struct, array_like=True, frozen=True):
     """One record among those of a group; what else there is to say is the same for all."""
 
     round: int
@@ -183,10 +191,10 @@ class GroupedRecord(Struct, array_like=True, frozen=True):
 class StoreReplicas(Struct, array_like=True, tag=47, frozen=True):
     """Merge all of these records into yours."""
 
-    request: GroupNumber
+    request: BatchNumber
     deadline_ms: int
     layout: int
-    group: tuple[GroupedRecord, ...]
+    group: tuple[BatchedRecord, ...]
 
     def alone(self, place: int) -> StoreReplica:
         """One of them as a message of its own: they are numbered from after `request` on."""
@@ -194,7 +202,7 @@ class StoreReplicas(Struct, array_like=True, tag=47, frozen=True):
         return StoreReplica(self.request + 1 + place, self.deadline_ms, self.layout, one.round, one.key, one.record)
 
 
-class GroupedKey(Struct, array_like=True, frozen=True):
+class BatchedKey(Struct, array_like=True, frozen=True):
     """One key among those of a group, and what its coordinator holds."""
 
     round: int
@@ -205,10 +213,10 @@ class GroupedKey(Struct, array_like=True, frozen=True):
 class FetchReplicas(Struct, array_like=True, tag=48, frozen=True):
     """Do you hold the same under all of these keys?"""
 
-    request: GroupNumber
+    request: BatchNumber
     deadline_ms: int
     layout: int
-    group: tuple[GroupedKey, ...]
+    group: tuple[BatchedKey, ...]
 
     def alone(self, place: int) -> FetchReplica:
         """One of them as a message of its own, numbered in the same way."""
@@ -340,17 +348,17 @@ PeerMessage = (
     | LeafKeys
     | SwapRecords
     | RecordsSwapped
-    | RoundsWanted
-    | RoundsTold
+    | RoundsRequest
+    | RoundsResponse
     | CompareRecords
     | RecordsCompared
-    | LayoutBid
-    | BidHeard
-    | LayoutVote
-    | LayoutVoted
-    | LayoutAsked
-    | LayoutTold
-    | MemberWish
+    | LayoutPrepare
+    | LayoutPromise
+    | LayoutAccept
+    | LayoutAccepted
+    | LayoutStatusRequest
+    | LayoutStatusResponse
+    | MemberStatusChange
 )
 
 

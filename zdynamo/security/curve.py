@@ -28,7 +28,7 @@ def serve(socket: Socket, pair: CurvePair | None) -> None:
         socket.curve_secretkey = pair.secret
 
 
-def knock(socket: Socket, port_key: bytes) -> None:
+def set_curve_client(socket: Socket, port_key: bytes) -> None:
     """Connect to who is served with that pair, as nobody in particular; b"": in the clear."""
     if port_key:
         socket.curve_publickey, socket.curve_secretkey = zmq.curve_keypair()

@@ -23,22 +23,21 @@ from zdynamo.core.membership.membership import Membership
 from zdynamo.core.node import Node
 from zdynamo.core.store import Store
 from zdynamo.errors import StoreError
-from zdynamo.security.curve import knock, serve
+from zdynamo.security.curve import serve, set_curve_client
 from zdynamo.security.tokens import credentials_of, visitor_token
-from zdynamo.server import pump
-from zdynamo.server.channels import LINGER_MS, Channels, Context, Socket, offer, waiting
-from zdynamo.server.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
+from zdynamo.server.auth import Authorizer
 from zdynamo.server.clock import now
-from zdynamo.server.connection_limit import ConnectionLimit, connection_limits
-from zdynamo.server.data_folder import DataFolder, Folder, MemoryFolder
-from zdynamo.server.gate import Gate
+from zdynamo.server.data_directory import DataDirectory, Folder, MemoryDirectory
 from zdynamo.server.log import Log
-from zdynamo.server.own_address import own_ip_address
-from zdynamo.server.processor import DRAIN_MS, END, STOP, Processor
-from zdynamo.server.router import NodeFailed, Router
-from zdynamo.server.sender import Sender
+from zdynamo.server.net.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
+from zdynamo.server.net.connection_limit import ConnectionLimit, connection_limits
+from zdynamo.server.net.sockets import STRANGE_MS, bind, border, own_ip_address
 from zdynamo.server.settings import addresses_of, buckets_of, keys_of, limits_of, profile_of, timing_of
-from zdynamo.server.sockets import STRANGE_MS, bind, border
+from zdynamo.server.threads import receive
+from zdynamo.server.threads.channels import LINGER_MS, Channels, Context, Socket, offer, waiting
+from zdynamo.server.threads.process import DRAIN_MS, END, STOP, Processor
+from zdynamo.server.threads.router import NodeFailed, Router
+from zdynamo.server.threads.send import Sender
 from zdynamo.storage import open_store
 from zdynamo.system.connections import HEARTBEATS, new_context, set_options
 from zdynamo.system.machine import machine_boot
@@ -124,7 +123,8 @@ class Server:
 
         processor = Processor(
             node, channels, clients=clients, flush_interval_ms=config.storage.flush_interval_ms,
-            log=self._log_of(self._name), gate=self._gate(), tracer=self._tracer(node, spans) if spans else None,
+            log=self._log_of(self._name), authorizer=self._authorizer(),
+            tracer=self._tracer(node, spans) if spans else None,
             short_topology=config.compat.short_topology,
         )  # fmt: skip
         routing = Router(
@@ -133,12 +133,10 @@ class Server:
             credentials=credentials_of(self.visitor_token),
         )  # fmt: skip
         process_id = membership.cluster.me.process_id.encode()
-        sending = Sender(
-            channels, process_id=process_id, resolver=self._resolver(), port_keys=self._port_keys,
-        )  # fmt: skip
+        sending = Sender(channels, process_id=process_id, resolver=self._resolver(), port_keys=self._port_keys)
         inbox = channels.sink("inbox")
         self._threads = [
-            self._thread("receive", lambda: pump.pump(peers, inbox, pump_stopped)),
+            self._thread("receive", lambda: receive.pump(peers, inbox, pump_stopped)),
             self._thread("process", processor.run),
             self._thread("send", sending.run),
             self._thread("router", routing.run),
@@ -149,8 +147,8 @@ class Server:
         """With which peers may be reached."""
         return tuple(key.peers.public if key else b"" for key in self._keys)
 
-    def _gate(self) -> Gate | None:
-        return Gate(self._keys, self._config.security.revoked) if any(self._keys) else None
+    def _authorizer(self) -> Authorizer | None:
+        return Authorizer(self._keys, self._config.security.revoked) if any(self._keys) else None
 
     def _open_sockets(self) -> tuple[Socket, Socket, Socket, list[Socket]]:
         """To clients, peers, and subscribers of gossip, bound; and to hear gossip. Raises: ConfigError."""
@@ -175,7 +173,7 @@ class Server:
         sub.setsockopt(zmq.SUBSCRIBE, b"")
         if port_key:  # who has another one is knocked at again and again
             sub.setsockopt(zmq.RECONNECT_IVL, STRANGE_MS)
-        knock(sub, port_key)
+        set_curve_client(sub, port_key)
         return sub
 
     def _thread(self, name: str, body: Callable[[], None]) -> threading.Thread:
@@ -185,12 +183,12 @@ class Server:
     def _open(self) -> tuple[Folder, SavedMembership, Store]:
         """Open the data directory and its store, migrating them if necessary. Raises ConfigError or StoreError."""
         storage, path = self._config.storage, Path(self._config.node.data)
-        folder = self._folder or (MemoryFolder() if storage.engine == "memory" else DataFolder(path))
+        folder = self._folder or (MemoryDirectory() if storage.engine == "memory" else DataDirectory(path))
         self._cleanup.callback(folder.close)
         kept = folder.load()
         store = self._store or open_store(storage, path / "store")
         self._cleanup.callback(store.close)
-        if isinstance(folder, DataFolder):
+        if isinstance(folder, DataDirectory):
             folder.prepare(kept, store, self._log_of(self._name))
         return folder, kept, store
 
@@ -258,7 +256,7 @@ class Server:
         offer(self._orders, [STOP])
         if self._threads[PROCESS].is_alive():
             self._drained.poll(DRAIN_MS + 100)
-        pump.stop(self._pump_control)
+        receive.stop(self._pump_control)
         for thread in self._threads[:PROCESS]:
             thread.join(max(0.0, deadline - time.monotonic()))
         offer(self._orders, [END])

@@ -3,9 +3,9 @@
 import msgspec
 
 from zdynamo.config.options import Config
+from zdynamo.core.buckets.catalog import Buckets, table_digest
 from zdynamo.core.membership.discovery import constants_for
 from zdynamo.core.membership.events import Profile
-from zdynamo.core.records.buckets import Buckets, table_digest
 from zdynamo.core.settings import MembershipTiming, NodeLimits
 from zdynamo.protocol.cluster import Addresses, Bucket
 from zdynamo.security.keys import Keyring, read_keys

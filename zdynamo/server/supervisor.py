@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from zdynamo.errors import ConfigError
 from zdynamo.server.log import Log
-from zdynamo.server.own_address import own_ip_address
+from zdynamo.server.net.sockets import own_ip_address
 from zdynamo.system.addresses import joined
 
 PAUSE_S = 0.2  # before it is started again; twice as long each time

@@ -8,12 +8,12 @@ from functools import partial
 from random import Random
 from typing import Literal
 
-from zdynamo.core import checkpoints
+from zdynamo.core.admin import checkpoints
+from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, needed
-from zdynamo.core.records.buckets import Buckets
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, ClientAnswer, DescribeCluster, Topology
 from zdynamo.protocol.cluster import Bucket
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation

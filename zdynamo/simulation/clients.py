@@ -9,11 +9,11 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from random import Random
 
-from zdynamo.client.calls import Call
-from zdynamo.client.outcomes import DeadlinePassed, Outcome, raw_outcome
-from zdynamo.client.routes import Link, Routes
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome, raw_outcome
+from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found, OutcomeUnknown
-from zdynamo.simulation.history import Operation, OperationOutcome
+from zdynamo.simulation.checks.history import Operation, OperationOutcome
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver, name_of
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
-from zdynamo.simulation.agenda import Agenda
+from zdynamo.simulation.event_queue import EventQueue
 
 QUEUE_MAX = 1_000  # messages that a connection that stands still keeps; beyond, its sender is told that it is full
 KEPT_MS = 4_000  # and for so long: nodes close a connection whose heartbeats (each second) are missing for three
@@ -30,8 +30,8 @@ def between(some: Iterable[str], others: Iterable[str]) -> set[OneWayLink]:
 class Network:
     """All links between machines. Chances are of each message."""
 
-    def __init__(self, agenda: Agenda, random: Random) -> None:
-        self._agenda = agenda
+    def __init__(self, events: EventQueue, random: Random) -> None:
+        self._events = events
         self._random = random
         self.delay_ms = USUAL_MS
         self.loss = 0.0
@@ -49,26 +49,26 @@ class Network:
         if held is not None:
             if len(held) >= QUEUE_MAX:
                 return False
-            held.append((self._agenda.time_ms, deliver, arguments))
+            held.append((self._events.time_ms, deliver, arguments))
             return True
         if link in self.cut or (self.loss and self._random.random() < self.loss):
             return True
-        self._agenda.at(self._arrival_ms(link), deliver, *arguments)
+        self._events.at(self._arrival_ms(link), deliver, *arguments)
         if self.duplication and self._random.random() < self.duplication:
-            self._agenda.at(self._arrival_ms(link), deliver, *arguments)
+            self._events.at(self._arrival_ms(link), deliver, *arguments)
         return True
 
     def transmit(self, link: OneWayLink, size: int, deliver: Callable[[], None], *, is_bulk: bool) -> None:
         """Deliver a message after its transmission time. It is lost if that alone exceeds the heartbeat timeout."""
         duration_ms = size / self.bytes_per_ms[link] if link in self.bytes_per_ms else 0
-        start_ms = max(self._agenda.time_ms, self._busy_until_ms.get((link, is_bulk), 0))
+        start_ms = max(self._events.time_ms, self._busy_until_ms.get((link, is_bulk), 0))
         end_ms = self._busy_until_ms[link, is_bulk] = start_ms + min(duration_ms, KEPT_MS)
         if duration_ms >= KEPT_MS:
             return
         if is_bulk:
-            self._agenda.at(int(end_ms) + USUAL_MS[0], self._deliver_piece, link, deliver)
+            self._events.at(int(end_ms) + USUAL_MS[0], self._deliver_piece, link, deliver)
         else:
-            self._agenda.at(int(end_ms), self._carry_transmitted, link, deliver)
+            self._events.at(int(end_ms), self._carry_transmitted, link, deliver)
 
     def _carry_transmitted(self, link: OneWayLink, deliver: Callable[[], None]) -> None:
         self.carry(*link, deliver)
@@ -90,11 +90,11 @@ class Network:
 
     def resume(self, links: Iterable[OneWayLink]) -> None:
         """Deliver what has waited on these links, unless it is too late for that."""
-        oldest_ms = self._agenda.time_ms - KEPT_MS
+        oldest_ms = self._events.time_ms - KEPT_MS
         for link in sorted(links):  # a set has another order in every process
             for sent_ms, deliver, arguments in self._held.pop(link, ()):
                 if sent_ms >= oldest_ms:
-                    self._agenda.at(self._arrival_ms(link), deliver, *arguments)
+                    self._events.at(self._arrival_ms(link), deliver, *arguments)
 
     def heal(self) -> None:
         """Make all links as fast and as safe as by default."""
@@ -107,10 +107,10 @@ class Network:
 
     def delayed_ms(self) -> int:
         """When what is sent now to or by a client arrives."""
-        return self._agenda.time_ms + self._drawn(self.delay_ms)
+        return self._events.time_ms + self._drawn(self.delay_ms)
 
     def _arrival_ms(self, link: OneWayLink) -> int:
-        return self._agenda.time_ms + self._drawn(self.slow.get(link, self.delay_ms) if self.slow else self.delay_ms)
+        return self._events.time_ms + self._drawn(self.slow.get(link, self.delay_ms) if self.slow else self.delay_ms)
 
     def _drawn(self, span: Span) -> int:
         low, high = span

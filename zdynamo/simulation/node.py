@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 from typing import Literal, Protocol, TypeVar
 
-from zdynamo.core.events import Mailed, Noted, Now, PeerUnreachable, Send, Tick
+from zdynamo.core.events import FromRouter, LogEvent, Now, PeerUnreachable, Send, Tick
 from zdynamo.core.membership.events import (
     AskSeed,
     MembershipEffect,
@@ -33,7 +33,7 @@ from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, Refused, Topology
 from zdynamo.protocol.cluster import Bucket, NodeId
 from zdynamo.protocol.gossip import Gossip
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import PeerMessage
 from zdynamo.protocol.pieces import MARKER
 from zdynamo.simulation.disk import Disk
@@ -64,7 +64,7 @@ class World(Protocol):
     def publish(self, sender: str, message: Gossip) -> None: ...
     def ask(self, sender: str, address: str, cluster: str) -> None: ...
     def answered(self, node: str, client: bytes, frame: bytes) -> None: ...
-    def note(self, name: str, noted: Noted) -> None: ...
+    def note(self, name: str, noted: LogEvent) -> None: ...
     def end(self, name: str, reason: str, *, has_left: bool) -> None: ...
 
 
@@ -107,7 +107,7 @@ class SimulatedNode:
         self.links = PeerLinks(self.node)
         self.membership = Membership(saved=disk.kept, profile=profile, timing=world.timing, random=random, now=now)
         self._new_view: View | None = None
-        self._mail: deque[Mailed] = deque()
+        self._mail: deque[FromRouter] = deque()
         self._lost: dict[NodeId, bool] = {}  # peers whose connection is gone; true: whose queue is full
         self._frames: deque[bytes] = deque()
         self._requests: deque[tuple[bytes, bytes]] = deque()
@@ -355,13 +355,13 @@ class SimulatedNode:
                     self.members = {member.record.id: member.record.name for member in view.members}
                     self._wake()
                 case Send(to, message):
-                    self._mail.append(Mailed(to, message))
+                    self._mail.append(FromRouter(to, message))
                     self._wake()
                 case Publish(message):
                     world.publish(self.name, message)
                 case AskSeed(address, cluster):
                     world.ask(self.name, address, cluster)
-                case Noted():
+                case LogEvent():
                     world.note(self.name, effect)
                 case StopNode(reason, has_left):
                     self._fail(reason, has_left=has_left)

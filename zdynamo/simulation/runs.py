@@ -14,20 +14,20 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.cluster import FIRST
-from zdynamo.protocol.layouts import LayoutAsked, LayoutTold
+from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
-from zdynamo.simulation import audits
-from zdynamo.simulation.acknowledgements import CommitLog, puts_overwrite
-from zdynamo.simulation.audits import Audit, DotRegistry
 from zdynamo.simulation.backups import SimulatedBackup
-from zdynamo.simulation.clock_faults import undetectable_errors
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.acknowledgements import CommitLog, puts_overwrite
+from zdynamo.simulation.checks.client_invariants import Violation, check
+from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry
+from zdynamo.simulation.checks.history import History, Key
+from zdynamo.simulation.checks.trace import Versions, tell
 from zdynamo.simulation.disk import Disk, SimulatedStore
-from zdynamo.simulation.fault_kinds import KINDS, TOLD_WITHIN_MS
-from zdynamo.simulation.faults import FaultRecord, FaultSchedule
-from zdynamo.simulation.history import History, Key
-from zdynamo.simulation.promises import Violation, check
+from zdynamo.simulation.faults.clocks import undetectable_errors
+from zdynamo.simulation.faults.kinds import KINDS, TOLD_WITHIN_MS
+from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.simulator import Simulation
-from zdynamo.simulation.story import Versions, tell
 from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
 from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
 
@@ -98,8 +98,12 @@ class RandomRun:
         try:
             if self.form() and self.work() and self.come_to_rest():
                 self.stay_quiet()
-            self.violations += [*self._told_late(), *self.dots.violations, *audits.answered_once(self.simulation)]
-            self.violations += audits.goes_on(self.simulation)
+            self.violations += [
+                *self._told_late(),
+                *self.dots.violations,
+                *cluster_invariants.answered_once(self.simulation),
+            ]
+            self.violations += cluster_invariants.goes_on(self.simulation)
             self.violations += self._check_history()
             if self.backup.made and not self.violations:
                 self.begin_from_backup()
@@ -120,7 +124,7 @@ class RandomRun:
         self.simulation.at(FOUNDED_MS, self._keep_early, first)
         for name in others:
             self.simulation.start(name, first)
-        return self._until([audits.one_view, audits.all_own], FORMING_MS)
+        return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
 
     def work(self) -> bool:
         """Let clients work while things break, then mend everything; returns whether all sessions have ended."""
@@ -132,7 +136,7 @@ class RandomRun:
         end_ms = self.simulation.time_ms + for_ms
         while self.simulation.time_ms < end_ms and not self.violations:
             self.simulation.run(LOOK_MS)
-            self.violations += audits.bounded(self.simulation)
+            self.violations += cluster_invariants.bounded(self.simulation)
         self.faults.end_all()
         deadline_ms = max(self.workload.plan.deadlines_ms)
         self.simulation.run(3 * deadline_ms + LOOK_MS)
@@ -142,11 +146,11 @@ class RandomRun:
 
     def come_to_rest(self) -> bool:
         """Whether the cluster heals by itself, in time."""
-        mended = self._until([audits.one_view, audits.settled], REST_MS)
+        mended = self._until([cluster_invariants.one_view, cluster_invariants.settled], REST_MS)
         if not mended or not self._until(RESTS, REST_MS):
             return False
         self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)  # nothing expires any more from now on
-        return self._until([audits.reaped], REAPED_MS)
+        return self._until([cluster_invariants.reaped], REAPED_MS)
 
     def stay_quiet(self) -> bool:
         """Whether nothing goes on any more but what goes on for ever."""
@@ -155,7 +159,7 @@ class RandomRun:
         before = Counter(simulation.messages)
         simulation.run(QUIET_MS)
         leave_waits = any(node.view and node.view.me.status == "leaving" for node in simulation.nodes.values())
-        expected = IDLE_TALK | {LayoutAsked, LayoutTold} if leave_waits else IDLE_TALK
+        expected = IDLE_TALK | {LayoutStatusRequest, LayoutStatusResponse} if leave_waits else IDLE_TALK
         said = {kind: number for kind, number in (simulation.messages - before).items() if kind not in expected}
         for kind, number in said.items():
             self.violations.append(
@@ -173,7 +177,7 @@ class RandomRun:
 
     def history(self) -> History:
         """The history as it is now."""
-        owners, untold = audits.owners_by_partition(self.simulation), self._untold()
+        owners, untold = cluster_invariants.owners_by_partition(self.simulation), self._untold()
         for operation in self.workload.operations:
             operation.vouched = not any(
                 name in owners[partition_of(operation.bucket.encode(), operation.key, len(owners))]
@@ -192,7 +196,9 @@ class RandomRun:
         return History(
             operations=self.workload.operations,
             ended_ms=self.simulation.time_ms,
-            final=audits.final_values(self.simulation, {operation.place for operation in self.workload.operations}),
+            final=cluster_invariants.final_values(
+                self.simulation, {operation.place for operation in self.workload.operations}
+            ),
             lww=frozenset({LATEST}),
             clock_skew_ms=self.simulation.limits.clock_skew_ms,
             clock_errors=undetectable_errors(self.faults),
@@ -260,9 +266,14 @@ class RandomRun:
 
 
 RESTS: list[Audit] = [
-    audits.at_rest, audits.one_view, audits.all_own, audits.settled, audits.convergence, audits.hints_drained,
+    cluster_invariants.at_rest,
+    cluster_invariants.one_view,
+    cluster_invariants.all_own,
+    cluster_invariants.settled,
+    cluster_invariants.convergence,
+    cluster_invariants.hints_drained,
     one_level,
-]  # fmt: skip
+]
 
 
 def run(plan: RunPlan) -> RunResult:

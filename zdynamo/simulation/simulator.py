@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
 
-from zdynamo.core.events import Noted, Now
+from zdynamo.core.buckets.catalog import Buckets, table_digest
+from zdynamo.core.events import LogEvent, Now
 from zdynamo.core.membership.discovery import constants_for
 from zdynamo.core.membership.events import Profile
-from zdynamo.core.records.buckets import Buckets, table_digest
 from zdynamo.core.settings import MembershipTiming, NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
@@ -19,8 +19,8 @@ from zdynamo.protocol.cluster import Addresses, Bucket
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
-from zdynamo.simulation.agenda import Agenda
 from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.event_queue import EventQueue
 from zdynamo.simulation.network import Network
 from zdynamo.simulation.node import SimulatedNode
 
@@ -54,22 +54,22 @@ class Simulation:
         self.nodes: dict[str, SimulatedNode] = {}
         self.disks: dict[str, Disk] = {}
         self.make_disk: Callable[[str], Disk] = lambda name: Disk()
-        self.notes: list[tuple[int, str, Noted]] = []
+        self.notes: list[tuple[int, str, LogEvent]] = []
         self.ended: list[tuple[int, str, str]] = []  # when which node has ended by itself, and why
         self.messages: Counter[type[PeerMessage]] = Counter()  # between peers
         self.handed_on: Counter[bytes] = Counter()  # how often one node has handed a client's request to another
         self.bulk_bytes = 0  # Sent in pieces.
         self.spare_answers = 0  # to requests that had been answered before
-        self._agenda = Agenda()
-        self.network = Network(self._agenda, self.random)
-        self.at = self._agenda.at
+        self._events = EventQueue()
+        self.network = Network(self._events, self.random)
+        self.at = self._events.at
         self.without_power: set[str] = set()  # machines without power: nobody is told that a connection has broken
         self._waiting: dict[tuple[bytes, bytes], Callable[[ClientAnswer], None]] = {}  # by client and request
         self._asked = 0
 
     @property
     def time_ms(self) -> int:
-        return self._agenda.time_ms
+        return self._events.time_ms
 
     def start(self, name: str, *seeds: str, listen: bool = False, replaces: str = "") -> SimulatedNode:
         """Start a node, or start it again with what is on its disk. Its public address is `NAME:client`.
@@ -147,7 +147,7 @@ class Simulation:
 
     def run(self, for_ms: int) -> None:
         """Let virtual time pass."""
-        self._agenda.run_to(self.time_ms + for_ms)
+        self._events.run_to(self.time_ms + for_ms)
 
     def run_until(self, condition: Callable[[], bool], at_most_ms: int = 60_000) -> None:
         """Raises: AssertionError if it does not come about in time."""
@@ -157,7 +157,7 @@ class Simulation:
             self.run(self.tick_ms)
 
     def now(self, name: str) -> Now:
-        time_ms = self._agenda.time_ms
+        time_ms = self._events.time_ms
         return Now(time_ms, START_WALL_MS + time_ms + self.shared_clock_offset_ms + self.clock_skew_ms.get(name, 0))
 
     def request(self, node: str, request: ClientRequest, then: Callable[[ClientAnswer], None]) -> None:
@@ -226,7 +226,7 @@ class Simulation:
             else:
                 self.spare_answers += 1
 
-    def note(self, name: str, noted: Noted) -> None:
+    def note(self, name: str, noted: LogEvent) -> None:
         self.notes.append((self.time_ms, name, noted))
 
     def all_see(self, names: Iterable[str], state: str = "alive") -> bool:

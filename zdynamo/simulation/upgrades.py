@@ -5,7 +5,7 @@ from random import Random
 
 from zdynamo.protocol.client import FinalizeUpgrade
 from zdynamo.protocol.levels import NEWEST, NEWEST_LEVEL, FeatureLevel
-from zdynamo.simulation.promises import Violation
+from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.simulator import Simulation
 
 OLD_CLUSTER_RATIO = 0.2  # The share of runs that start at the oldest level.

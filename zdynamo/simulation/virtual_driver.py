@@ -11,12 +11,12 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from zdynamo.client.calls import Call, Submission
-from zdynamo.client.core import ClientCore
-from zdynamo.client.driver import Driver
-from zdynamo.client.events import Answered, Connected, Disconnected, Event, Withdrawn
-from zdynamo.client.outcomes import CLOSED, DriverEnded, Outcome, raw_outcome
-from zdynamo.client.routes import Routes
+from zdynamo.client.engine.calls import Call, Submission
+from zdynamo.client.engine.core import ClientCore
+from zdynamo.client.engine.driver import Driver
+from zdynamo.client.engine.events import Answered, Cancelled, Connected, Disconnected, Event
+from zdynamo.client.engine.outcomes import CLOSED, DriverEnded, Outcome, raw_outcome
+from zdynamo.client.engine.routing import Routes
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.simulation.node import SimulatedNode
@@ -65,7 +65,7 @@ class VirtualDriver(Driver):
         """Calls `then` with the outcome, in virtual time."""
         self.tell(Call(request, only_at=only_at, read=raw_outcome, deadline_ms=deadline_ms, completion=then))
 
-    def tell(self, *events: Submission[Any] | Withdrawn) -> None:
+    def tell(self, *events: Submission[Any] | Cancelled) -> None:
         for event in events:
             if isinstance(event, Submission):
                 event.due_ms = self.simulation.time_ms + event.deadline_ms

@@ -10,13 +10,13 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
-from zdynamo.client.outcomes import Outcome
-from zdynamo.client.requests import make_delete, make_get, make_put, make_touch
+from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
+from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Done, Found
 from zdynamo.protocol.cluster import Bucket
+from zdynamo.simulation.checks.history import Key, Operation, OperationKind
 from zdynamo.simulation.clients import RecordedCall, SimulatedClient
-from zdynamo.simulation.history import Key, Operation, OperationKind
 from zdynamo.simulation.simulator import Simulation
 
 STRICT, LATEST, SHORT, OPEN = "strict", "latest", "short", "default"

@@ -17,7 +17,7 @@ from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import CheckpointFailed, StoreDamaged, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
-from zdynamo.storage.rocksdb_folder import MEMORY_BYTES_MIN, open_database, remedy
+from zdynamo.storage.rocksdb_directory import MEMORY_BYTES_MIN, open_database, remedy
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
 from zdynamo.storage.watermark import Watermark

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from heapq import merge
 from operator import itemgetter
 
-from zdynamo.core.store import OWN_KEYS, CompactionStatus, Room
+from zdynamo.core.store import OWN_KEYS, CompactionStatus, DiskSpace
 
 
 class StagingStore(ABC):
     """What all engines have in common. Each says itself how it commits, and what is committed."""
 
     def __init__(self) -> None:
-        self.room: Room = "enough"
+        self.room: DiskSpace = "enough"
         self.commits = 0
         self.garbage = defaultdict[bytes, int](int)
         self.compaction = CompactionStatus()

@@ -9,7 +9,7 @@ from pathlib import Path
 from rocksdict import AccessType, Options, Rdict
 
 from zdynamo.errors import StoreDamaged
-from zdynamo.storage.rocksdb_folder import is_environment_error, table_options
+from zdynamo.storage.rocksdb_directory import is_environment_error, table_options
 
 OPEN_FILES_MAX = 64
 REWRITTEN_FILE = "rocksdict-config.json"  # rocksdict rewrites this file even when it opens a store read-only.

@@ -13,8 +13,8 @@ from zdynamo.client import AsyncClient, Client
 from zdynamo.config.options import Config
 from zdynamo.errors import ConfigError
 from zdynamo.server.log import LEVELS, Log
-from zdynamo.server.router import NodeFailed
 from zdynamo.server.server import Server
+from zdynamo.server.threads.router import NodeFailed
 from zdynamo.testkit.disk import MemoryDisk
 from zdynamo.testkit.looks import change_member, missing, states, topology_of
 from zdynamo.testkit.shape import NODES_MAX, Shape

@@ -1,7 +1,7 @@
 """A disk in memory: it outlives the threads of its node, and a node that is killed leaves it as a process would."""
 
 from zdynamo.errors import StoreFailed
-from zdynamo.server.data_folder import MemoryFolder
+from zdynamo.server.data_directory import MemoryDirectory
 from zdynamo.storage.memory import MemoryStore
 
 
@@ -36,4 +36,4 @@ class MemoryDisk:
 
     def __init__(self) -> None:
         self.store = LastingStore()
-        self.folder = MemoryFolder()
+        self.folder = MemoryDirectory()

@@ -11,7 +11,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Refused as RequestRefused
 from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
 from zdynamo.protocol.cluster import Bucket, NodeId
-from zdynamo.simulation.audits import all_own
+from zdynamo.simulation.checks.cluster_invariants import all_own
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient

@@ -9,12 +9,12 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from zdynamo.client import Client
-from zdynamo.client.calls import Call, Submission
-from zdynamo.client.completions import complete
-from zdynamo.client.driver import Driver
-from zdynamo.client.futures import CallFuture
-from zdynamo.client.outcomes import answer_of
-from zdynamo.client.requests import DEADLINE_MS_MAX, UNSENT
+from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT
+from zdynamo.client.engine.calls import Call, Submission
+from zdynamo.client.engine.driver import Driver
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.io.completions import complete
+from zdynamo.client.io.futures import CallFuture
 from zdynamo.compat.names import with_former_counters
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import DescribeNode, NodeDescription

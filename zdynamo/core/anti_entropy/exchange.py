@@ -12,7 +12,7 @@ from typing import Literal
 from zdynamo.core.anti_entropy.hashes import root_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, RecordExchange
 from zdynamo.core.events import Now
-from zdynamo.core.replica.hash_tree import BUILDING, UNKNOWN, leaves_of
+from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, leaves_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, stretch
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords

@@ -4,9 +4,8 @@ from collections.abc import Iterable
 
 from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.replica.hash_tree import BUILDING, UNKNOWN
-from zdynamo.core.replica.partition import Partition
-from zdynamo.core.replica.partitions import Partitions
+from zdynamo.core.replica.merkle import BUILDING, UNKNOWN
+from zdynamo.core.replica.partitions import Partition, Partitions
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.cluster import NodeId

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_record
-from zdynamo.core.replica.hash_tree import digest
+from zdynamo.core.replica.merkle import digest
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import LOOKS, RECORD_BYTES, Throttle
@@ -30,7 +30,7 @@ Entries = tuple[tuple[bytes, int], ...]
 Records = tuple[tuple[bytes, bytes], ...]
 
 
-class KeyStretch(NamedTuple):
+class KeySlice(NamedTuple):
     """A stretch of this node's keys."""
 
     entries: Entries
@@ -54,7 +54,7 @@ class RecordExchange:
         self.throttle = throttle
         self._counters = counters
 
-    def look(self, number: int, places: Collection[int], after: bytes, upto: bytes = b"") -> KeyStretch:
+    def look(self, number: int, places: Collection[int], after: bytes, upto: bytes = b"") -> KeySlice:
         """A range of the keys in some leaves of a partition ((): in all), from behind a storage key on.
 
         `upto`: the last storage key that is wanted; b"": all of the partition.
@@ -78,7 +78,7 @@ class RecordExchange:
                 if counted:
                     found.append((key, counted))
         self.throttle.spend((size + records * RECORD_BYTES) // LOOKS)
-        return KeyStretch(tuple(found), reached, last)
+        return KeySlice(tuple(found), reached, last)
 
     def keys_for(self, message: CompareKeys) -> LeafKeys | None:
         """The keys that another owner wants; None: that was no sensible question."""

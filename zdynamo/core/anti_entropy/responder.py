@@ -3,7 +3,7 @@
 from zdynamo.core.anti_entropy.hashes import both_own, hashes_for
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.replica.incoming import HeardRound
+from zdynamo.core.replica.handlers import HeardRound
 from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.background import CompareHashes, CompareKeys, SwapRecords

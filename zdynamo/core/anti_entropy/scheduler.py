@@ -13,15 +13,15 @@ from itertools import count
 from msgspec import Struct
 
 from zdynamo.core.anti_entropy.exchange import ANSWER_MS, DOWN, GARBLED, NOT_BUILT, RECOVERING, SILENT
-from zdynamo.core.anti_entropy.exchanges import Exchanges
 from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, digest_of, root_of, roots_of, shared
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Place, RepairSessions
 from zdynamo.core.anti_entropy.responder import Responder
+from zdynamo.core.anti_entropy.runner import Exchanges
 from zdynamo.core.congestion import TransferDelays
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.replica.hash_tree import BUILDING, UNKNOWN
-from zdynamo.core.replica.incoming import HeardRound
+from zdynamo.core.replica.handlers import HeardRound
+from zdynamo.core.replica.merkle import BUILDING, UNKNOWN
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import LOOKS, Throttle
@@ -71,7 +71,7 @@ class AntiEntropy:
         self._throttle = throttle
         self._counters = counters
         self._timer = timer
-        timer.ring = self.tick
+        timer.callback = self.tick
         self._interval_ms = interval_ms
         self._linked = linked
         self._heard_round = heard_round

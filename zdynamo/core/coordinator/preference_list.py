@@ -9,7 +9,7 @@ from collections.abc import Container, Mapping
 
 from msgspec import Struct
 
-from zdynamo.core.peer_timeouts import PeerTimeouts
+from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.cluster import NodeId

@@ -6,8 +6,7 @@ and copies of tombstones would be passed round for ever.
 
 from typing import Protocol
 
-from zdynamo.core.coordinator.operation import Operation
-from zdynamo.core.coordinator.pending import Pending
+from zdynamo.core.coordinator.pending import Operation, Pending
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.record import Record, encode_record
 from zdynamo.core.replica.replica import Replica
@@ -80,19 +79,19 @@ class ReadRepair:
             self._counters["repairs.skipped" if isinstance(mine, ReplicaRefused) else "repairs.sent"] += 1
         return self._send(key, encoded, least, less, placement, now) if less else []
 
-    def heard(
+    def on_response(
         self, replica: NodeId, message: ReplicaStored, operation: RecordRepair, placement: Placement, now: Now
     ) -> list[Effect]:
-        return self.missed(replica, operation, placement, now)
+        return self.on_failure(replica, operation, placement, now)
 
-    def missed(
+    def on_failure(
         self, replica: NodeId, operation: RecordRepair, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
         """The replica has taken it, or will not; the next read finds that."""
         self._pending.gave_up(operation, replica)
-        return [] if operation.waiting else self.expired(operation, placement, now)
+        return [] if operation.waiting else self.on_timeout(operation, placement, now)
 
-    def expired(self, operation: RecordRepair, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, operation: RecordRepair, placement: Placement, now: Now) -> list[Effect]:
         """Answers are not waited for any longer."""
         self._pending.drop(operation)
         self._in_flight -= 1

@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from zdynamo.core.credibility import LEAP_MAX, is_credible
-from zdynamo.core.events import Noted, Now, Randomness
+from zdynamo.core.events import LogEvent, Now, Randomness
 from zdynamo.core.membership.events import Profile, SavedMembership, SavedVote
 from zdynamo.core.membership.member_table import MemberTable
+from zdynamo.core.membership.validation import LEAP_MAX, is_valid_record
 from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_genuine
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
@@ -24,7 +24,7 @@ class ClusterState:
         self.layout = saved.layout
         self.took_over = saved.took_over  # this and the next as in `View`
         self.old_copy = saved.old_copy
-        self.vote = saved.vote  # this and the next belong to `Agreement`
+        self.vote = saved.vote  # this and the next belong to `LayoutPaxos`
         self.votes_forgotten_to = saved.votes_forgotten_to
         self.level = saved.level
         self.fenced = saved.fenced
@@ -132,15 +132,15 @@ class ClusterState:
         if is_replaced(claim.generation, by=me.generation):
             return False
         later_start = claim.process_id != me.process_id and claim.generation >= me.generation
-        return claim != me and is_credible(claim, me) and (claim.version >= me.version or later_start)
+        return claim != me and is_valid_record(claim, me) and (claim.version >= me.version or later_start)
 
-    def outdo(self, claim: MemberRecord) -> list[Noted]:
+    def outdo(self, claim: MemberRecord) -> list[LogEvent]:
         """Raise this node's record above `claim`. A later generation proves that the data directory is stale."""
         me, generation = self.me, self.me.generation
-        noted: list[Noted] = []
+        noted: list[LogEvent] = []
         if claim.process_id != me.process_id and claim.generation >= generation:  # a clock would prove nothing
             told: dict[str, object] = {"generation": generation, "remembered": claim.generation}
-            noted.append(Noted("member.old_copy", told, "warning"))
+            noted.append(LogEvent("member.old_copy", told, "warning"))
             generation = self.old_copy = claim.generation + 1
             self.votes_forgotten_to, self.vote = NUMBER_MAX, replace(self.vote, recalled=0)
         self.me = replace(me, version=max(me.version, claim.version), generation=generation)

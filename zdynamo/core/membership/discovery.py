@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from zdynamo.core.events import Noted
+from zdynamo.core.events import LogEvent
 from zdynamo.core.membership.events import AskSeed, MembershipEffect, Profile, StopNode
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
@@ -108,7 +108,7 @@ class Discovery:
         if self.seeds and now_ms >= self._say_due_ms:
             self._say_due_ms = now_ms + self._timing.seed_retry_max_ms
             fields: dict[str, object] = {"seeds": list(self.seeds), "for_ms": now_ms - self._since_ms}
-            effects.append(Noted("seeds.unanswered", fields, "warning"))
+            effects.append(LogEvent("seeds.unanswered", fields, "warning"))
         return effects
 
     def gives_way(self, mine: str, members: int, theirs: Topology) -> bool:

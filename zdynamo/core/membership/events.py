@@ -3,13 +3,13 @@
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.core.events import News, Noted, Send, Tick
+from zdynamo.core.events import LogEvent, Send, Tick, ToRouter
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip
+from zdynamo.protocol.internal import View
 from zdynamo.protocol.layouts import Ballot, Recall
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
-from zdynamo.protocol.local import View
 
 
 class Profile(Struct, frozen=True, kw_only=True):
@@ -55,7 +55,7 @@ class SavedMembership(Struct, frozen=True):
     level: FeatureLevel = FeatureLevel()
     fenced: str = ""  # If not empty, the reason why this data directory must never serve again.
     is_rejoining: bool = False  # An operator restored this directory, so it may adopt a later replacement epoch.
-    keeps_replicas: bool = False  # See `MemberWish`.
+    keeps_replicas: bool = False  # See `MemberStatusChange`.
 
     def may_wait_since(self, before: "SavedMembership") -> bool:
         """Whether all that is new is what members will tell again, or a vote that nobody has heard of yet."""
@@ -101,8 +101,8 @@ class StopNode(Struct, frozen=True):
     has_left: bool = False  # as somebody has wished: all is in order
 
 
-MembershipEvent = Tick | Gossip | News | SeedAnswered
-MembershipEffect = Persist | Publish | Send | AskSeed | NewView | StopNode | Noted
+MembershipEvent = Tick | Gossip | ToRouter | SeedAnswered
+MembershipEffect = Persist | Publish | Send | AskSeed | NewView | StopNode | LogEvent
 
 
 def log_fields(record: MemberRecord, **more: object) -> dict[str, object]:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import msgspec
 import xxhash
 
-from zdynamo.core.credibility import is_credible
+from zdynamo.core.membership.validation import is_valid_record
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 from zdynamo.protocol.epochs import epoch_of, is_replaced
 
@@ -34,7 +34,7 @@ class MemberTable:
             known = self._by_id.get(record.id)
             joins = known is None and record.status != "removed"
             newer = not joins or room > 0 if known is None else _rank(record) > _rank(known)
-            if newer and is_credible(record, known):
+            if newer and is_valid_record(record, known):
                 room -= joins
                 self._compare_starts(record)
                 self._by_id[record.id] = news[record.id] = record

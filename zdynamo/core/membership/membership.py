@@ -8,12 +8,11 @@ from collections.abc import Sequence
 
 from msgspec.structs import asdict, replace
 
-from zdynamo.core.credibility import is_credible
-from zdynamo.core.events import News, Noted, Now, Randomness, Send, Tick
-from zdynamo.core.membership.agreement import Agreement
+from zdynamo.core.events import LogEvent, Now, Randomness, Send, Tick, ToRouter
 from zdynamo.core.membership.cluster_state import ClusterState, random_id
-from zdynamo.core.membership.disagreement import BUCKETS_REMEDY, VIEWS_LASTING_MS, VIEWS_REMEDY, Disagreement
+from zdynamo.core.membership.detector.failure_detector import FailureDetector, Findings
 from zdynamo.core.membership.discovery import Discovery, Join
+from zdynamo.core.membership.divergence import BUCKETS_REMEDY, VIEWS_LASTING_MS, VIEWS_REMEDY, Divergence
 from zdynamo.core.membership.events import (
     AskSeed,
     MembershipEffect,
@@ -25,20 +24,28 @@ from zdynamo.core.membership.events import (
     SeedAnswered,
     StopNode,
 )
-from zdynamo.core.membership.failure_detector import FailureDetector, Findings
 from zdynamo.core.membership.fencing import removed_reason, replaced_reason
-from zdynamo.core.membership.gossiper import Gossiper
+from zdynamo.core.membership.gossip import Gossiper
 from zdynamo.core.membership.id_conflict import IdConflict
+from zdynamo.core.membership.layout_paxos import LayoutPaxos
 from zdynamo.core.membership.level_upgrade import LevelUpgrade
-from zdynamo.core.membership.steward import Steward
+from zdynamo.core.membership.rebalancer import Rebalancer
+from zdynamo.core.membership.validation import is_valid_record
 from zdynamo.core.ring.layout import is_genuine
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
-from zdynamo.protocol.layouts import BidHeard, LayoutBid, LayoutTold, LayoutVote, LayoutVoted, MemberWish
+from zdynamo.protocol.internal import LayoutOutdated, PathLost, PrepareLevel, View
+from zdynamo.protocol.layouts import (
+    LayoutAccept,
+    LayoutAccepted,
+    LayoutPrepare,
+    LayoutPromise,
+    LayoutStatusResponse,
+    MemberStatusChange,
+)
 from zdynamo.protocol.levels import FeatureLevel
-from zdynamo.protocol.local import LayoutOutdated, PathLost, PrepareLevel, View
 from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Ping, Pong, Refusal, Table
 
 JOINING_MS = 50  # between two ticks while there is no cluster
@@ -64,12 +71,12 @@ class Membership:
         self._discovery = Discovery(profile, timing, now.monotonic_ms)
         self._id_conflict = IdConflict()
         self._listens_until_ms = now.monotonic_ms + timing.listen_ms if saved.cluster else 0
-        self._agreement = Agreement(self.cluster)
-        self._steward = Steward(self.cluster, self._agreement, self.detector, profile.quorums, now.monotonic_ms)
+        self._agreement = LayoutPaxos(self.cluster)
+        self._rebalancer = Rebalancer(self.cluster, self._agreement, self.detector, profile.quorums, now.monotonic_ms)
         self._upgrade = LevelUpgrade(self.cluster)
         self._leaves_at_ms: int | None = None
-        self._views = Disagreement("views", VIEWS_REMEDY, VIEWS_LASTING_MS)
-        self._buckets = Disagreement("buckets", BUCKETS_REMEDY)
+        self._views = Divergence("views", VIEWS_REMEDY, VIEWS_LASTING_MS)
+        self._buckets = Divergence("buckets", BUCKETS_REMEDY)
         self._view_number = 0
         self._ticked_at_ms = self._stepped_at_ms = now.monotonic_ms
         self._exchange_due_ms = now.monotonic_ms + timing.exchange_ms
@@ -91,7 +98,7 @@ class Membership:
                 effects += self._tick(now_ms)
             case Heartbeat() | Rumor():
                 effects += self._gossip(event, now_ms)
-            case News(cluster, sender, message):
+            case ToRouter(cluster, sender, message):
                 self.detector.process_heard_ms = now_ms
                 if self.cluster.id and cluster == self.cluster.id:
                     effects += self._news(sender, message, now_ms)
@@ -107,7 +114,7 @@ class Membership:
         if not self.cluster.id:
             return self._ticked_at_ms + JOINING_MS
         due_ms = min(self._gossiper.heartbeat_due_ms, self.detector.next_due_ms, self._ticked_at_ms + LOOK_MS)
-        return due_ms if self._steward.next_due_ms is None else min(due_ms, self._steward.next_due_ms)
+        return due_ms if self._rebalancer.next_due_ms is None else min(due_ms, self._rebalancer.next_due_ms)
 
     def view(self, now_ms: int) -> View:
         cluster = self.cluster
@@ -132,17 +139,17 @@ class Membership:
         if isinstance(answer, Refused):
             fields: dict[str, object] = {"seed": address, "reason": answer.reason}
             if cluster.id and not answer.retry:
-                return [Noted("cluster.refused", fields, "warning")]
-            return [Noted("seed.refused", fields, "warning")]
+                return [LogEvent("cluster.refused", fields, "warning")]
+            return [LogEvent("seed.refused", fields, "warning")]
         if answer.cluster == cluster.id:
             return self._merge_topology(answer, now_ms)
         if not self._discovery.may_join(answer, cluster.id):
             reason = f"no seed of this node belongs to cluster {answer.cluster}"
-            return [Noted("cluster.refused", {"seed": address, "reason": reason}, "warning")]
+            return [LogEvent("cluster.refused", {"seed": address, "reason": reason}, "warning")]
         if cluster.id:
             if not cluster.is_forming or not self._discovery.gives_way(cluster.id, len(cluster.table.members), answer):
                 reason = f"the seed is of cluster {answer.cluster}"
-                return [Noted("cluster.refused", {"seed": address, "reason": reason}, "warning")]
+                return [LogEvent("cluster.refused", {"seed": address, "reason": reason}, "warning")]
             cluster.give_up()
             self.detector.forget_members()
             self._discovery.begin_again(address)
@@ -170,14 +177,14 @@ class Membership:
     def _join(self, address: str, join: Join, now_ms: int) -> list[MembershipEffect]:
         cluster, topology = self.cluster, join.topology
         if not is_genuine(topology.layout, topology.constants):
-            return [Noted("seed.refused", {"seed": address, "reason": "its layout is not whole"}, "warning")]
+            return [LogEvent("seed.refused", {"seed": address, "reason": "its layout is not whole"}, "warning")]
         cluster.join(topology, join.replaced)
         fields: dict[str, object] = {"cluster": cluster.id, "seed": address, "took_over": cluster.took_over}
-        return [Noted("cluster.joined", fields), *self._publish_me(now_ms)]
+        return [LogEvent("cluster.joined", fields), *self._publish_me(now_ms)]
 
     def _found(self, now_ms: int) -> list[MembershipEffect]:
         self.cluster.found(random_id(self._random))
-        return [Noted("cluster.founded", {"cluster": self.cluster.id}), *self._publish_me(now_ms)]
+        return [LogEvent("cluster.founded", {"cluster": self.cluster.id}), *self._publish_me(now_ms)]
 
     def _ask(self, address: str) -> AskSeed:
         """A node whose cluster has taken no data hears of others too."""
@@ -231,13 +238,13 @@ class Membership:
                 return [self._ask(record.addresses.client)]  # The topology shows whether this node is fenced.
             case Table():
                 return self._table(sender, message, now_ms)
-            case MemberWish():
+            case MemberStatusChange():
                 return self._wished(message, now_ms)
             case LayoutOutdated(member) if mine and member in detector:
                 return [*self._gossiper.exchange(member, now_ms)]
-            case LayoutTold() if mine or sender in detector:
-                return self._decide(self._steward.told(sender, message, now_ms), now_ms)
-            case LayoutBid() | BidHeard() | LayoutVote() | LayoutVoted() if sender in detector:
+            case LayoutStatusResponse() if mine or sender in detector:
+                return self._decide(self._rebalancer.told(sender, message, now_ms), now_ms)
+            case LayoutPrepare() | LayoutPromise() | LayoutAccept() | LayoutAccepted() if sender in detector:
                 return self._decide(self._agreement.hears(sender, message), now_ms)
             case PathLost(member, cause) if mine and member in detector:
                 return self._show(detector.path_lost(member, cause, now_ms), now_ms)
@@ -253,10 +260,10 @@ class Membership:
         """Persist and announce the feature level if it is higher than this node's."""
         if not self._upgrade.adopt(level):
             return []
-        raised = Noted("level.raised", asdict(self.cluster.level))
+        raised = LogEvent("level.raised", asdict(self.cluster.level))
         return [*self._changed([], now_ms), raised, *self._gossiper.heartbeat(now_ms)]
 
-    def _wished(self, wish: MemberWish, now_ms: int) -> list[MembershipEffect]:
+    def _wished(self, wish: MemberStatusChange, now_ms: int) -> list[MembershipEffect]:
         """Apply a removal or a change of this node's status. Forward any other change to the member concerned."""
         cluster, member, status = self.cluster, wish.member, wish.status
         if member == cluster.me.id:
@@ -287,7 +294,7 @@ class Membership:
         effects = [effect for record in records if record.id == me for effect in self._heard_of_myself(record, now_ms)]
         newer = cluster.take_layout(layout)
         if newer:
-            self._steward.layout_changed(now_ms)
+            self._rebalancer.layout_changed(now_ms)
         if newer or news:
             effects += self._changed(news, now_ms)
         for record in news:
@@ -298,7 +305,7 @@ class Membership:
     def _heard_of_myself(self, claim: MemberRecord, now_ms: int) -> list[MembershipEffect]:
         """Handle a record with this node's ID: stop if it fences this node, and refute it if it is wrong."""
         cluster = self.cluster
-        if claim.status == "removed" and is_credible(claim, cluster.me):
+        if claim.status == "removed" and is_valid_record(claim, cluster.me):
             return self._stop_as_removed()
         if not cluster.contradicts(claim):
             return []
@@ -321,7 +328,7 @@ class Membership:
         """Keep, tell and show a change of the table or the layout. `decided`: that, if this node has decided on it."""
         effects: list[MembershipEffect] = [Persist(self.cluster.saved)]
         for record in news:
-            self._steward.member_changed(record.id)
+            self._rebalancer.member_changed(record.id)
             if record.id != self.cluster.me.id:
                 effects += self.detector.follow(record, now_ms)
         return [*effects, *self._gossiper.rumor(news, decided), self._new_view(now_ms)]
@@ -331,7 +338,7 @@ class Membership:
         late_ms = now_ms - max(self.next_due_ms, self._stepped_at_ms)
         self._stepped_at_ms = now_ms
         stalled_ms = self.detector.woken(late_ms, now_ms)
-        return [Noted("node.paused", {"gap_ms": stalled_ms}, "warning")] if stalled_ms >= PAUSE_MS else []
+        return [LogEvent("node.paused", {"gap_ms": stalled_ms}, "warning")] if stalled_ms >= PAUSE_MS else []
 
     def _tick(self, now_ms: int) -> list[MembershipEffect]:
         self._ticked_at_ms = now_ms
@@ -349,12 +356,12 @@ class Membership:
         if now_ms >= self._exchange_due_ms:
             self._exchange_due_ms = now_ms + self._timing.exchange_ms
             effects += self._exchange_with_one(now_ms)
-        if self._steward.has_left:
+        if self._rebalancer.has_left:
             return effects + self._leave(now_ms)
-        for member in self._steward.gone():
+        for member in self._rebalancer.gone():
             effects += self._remove(member, now_ms)
         effects += self._agreement.tick(now_ms)
-        return effects + self._decide(self._steward.tick(now_ms), now_ms)
+        return effects + self._decide(self._rebalancer.tick(now_ms), now_ms)
 
     def _leave(self, now_ms: int) -> list[MembershipEffect]:
         """Tell all that this node is no member any more, and end when they have had time to hear it."""
@@ -386,7 +393,7 @@ class Membership:
 
     def _show(self, findings: Findings, now_ms: int) -> list[MembershipEffect]:
         """A view that has changed goes ahead of what is sent: whom to greet depends on it."""
-        noted = [finding for finding in findings if isinstance(finding, Noted)]
+        noted = [finding for finding in findings if isinstance(finding, LogEvent)]
         return [*noted, *([self._new_view(now_ms)] if noted else ()), *findings[len(noted) :]]
 
     def _decide(self, effects: list[MembershipEffect], now_ms: int) -> list[MembershipEffect]:
@@ -394,10 +401,10 @@ class Membership:
         cluster, decided = self.cluster, self._agreement.decided
         if decided is None or not cluster.take_layout(decided):
             return effects
-        self._steward.layout_changed(now_ms)
+        self._rebalancer.layout_changed(now_ms)
         fields: dict[str, object] = {"number": decided.number, "step": decided.step, "members": len(decided.members)}
         told = [
-            Noted("layout.decided", fields),
+            LogEvent("layout.decided", fields),
             *self._changed([], now_ms, decided),
             *self._gossiper.exchange_with_all(now_ms),
         ]

@@ -8,11 +8,14 @@ time to live may change, and only grow: whoever prolongs it writes nothing that 
 
 An expired sibling may be *stripped*: it becomes a tombstone that keeps its expiry time. A stripped copy replaces a full
 copy with the same expiry time, and is replaced by one with a later time.
+
+Does a conditional put find what its writer wants (optimistic: two that run at a time may both)?
 """
 
 from collections.abc import Iterable
 from itertools import pairwise
 from operator import attrgetter
+from typing import Literal
 
 import msgspec
 import xxhash
@@ -322,3 +325,21 @@ def _check_canonical(record: Record) -> None:
 
 def _by_time(sibling: Sibling) -> tuple[int, Dot]:
     return sibling.time, sibling.dot
+
+
+Condition = Literal["", "absent", "unchanged"]
+
+
+def holds(condition: Condition, record: Record, seen: Clock, sibling: Sibling, wall_ms: int, *, lww: bool) -> bool:
+    """Whether the record that R replicas hold lets the sibling be written over it.
+
+    *absent*: nothing is shown of it. *unchanged*: the writer has seen all that is in it; what it has seen and is gone
+    without a trace has changed too. Neither, if the same client has written later: this attempt comes late.
+    """
+    if any(is_later(old, sibling) for old in record.siblings):
+        return False
+    if condition == "absent":
+        return not shown(record, wall_ms, lww=lww)
+    if record == EMPTY:
+        return seen == NOTHING_SEEN
+    return all(covers(seen, old.dot) for old in record.siblings)

@@ -22,7 +22,7 @@ class DeferredFetches:
     def __init__(self, budget: ResponseBudget, timer: Timer, dispatch: Dispatch) -> None:
         self.budget = budget
         self._timer = timer
-        timer.ring = self._resume
+        timer.callback = self._resume
         self._dispatch = dispatch
         self._waiting: dict[NodeId, deque[tuple[FetchReplica, int]]] = {}  # Each request with its deadline.
 

@@ -11,7 +11,7 @@ would be taken for done.
 
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.record import EMPTY, decode_record, encode_record, merge
-from zdynamo.core.replica.partition import Partition
+from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.keyspace import stretch

@@ -9,7 +9,7 @@ from itertools import islice, pairwise
 
 from msgspec import Struct
 
-from zdynamo.core.records.buckets import Buckets
+from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.hybrid_clock import TIME_MAX, HybridClock
 from zdynamo.core.records.record import (
@@ -23,8 +23,8 @@ from zdynamo.core.records.record import (
     last_written,
     merge,
 )
-from zdynamo.core.replica.hash_tree import TreeBuilder
 from zdynamo.core.replica.hints import Hints
+from zdynamo.core.replica.merkle import TreeBuilder
 from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.replica.quarantine import Quarantine
 from zdynamo.core.replica.tombstones import Tombstones, is_dead
@@ -38,7 +38,7 @@ from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored,
 UNBORN = bytes(BIRTH_BYTES)
 
 
-class Copy(Struct, frozen=True):
+class StoredRecord(Struct, frozen=True):
     """A record as this node holds it."""
 
     birth: int  # 0: this node has minted nothing in it
@@ -46,7 +46,7 @@ class Copy(Struct, frozen=True):
     encoded: bytes  # the record, b"" if there is none
 
 
-NO_COPY = Copy(0, EMPTY, b"")
+NO_COPY = StoredRecord(0, EMPTY, b"")
 
 
 class Replica:
@@ -64,7 +64,7 @@ class Replica:
         handoff_timer: Timer,
         reaping_timer: Timer,
     ) -> None:
-        """`loss`: why something may be missing from all that is here (see `Session`).
+        """`loss`: why something may be missing from all that is here (see `StartupCheck`).
 
         The timers are set when there is work for the hinted handoff, or for the reaper.
         """
@@ -93,12 +93,12 @@ class Replica:
             self.tombstones.owned(number)
         return reason
 
-    def load(self, key: bytes) -> Copy:
+    def load(self, key: bytes) -> StoredRecord:
         stored = self._stored(key)
         if stored is None:
             return NO_COPY
         encoded = stored[BIRTH_BYTES:]
-        return Copy(int.from_bytes(stored[:BIRTH_BYTES], "big"), decode_record(encoded), encoded)
+        return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES], "big"), decode_record(encoded), encoded)
 
     def fetch(self, key: bytes) -> bytes:
         """The encoded record, b"" if there is none."""
@@ -140,7 +140,7 @@ class Replica:
         """The wall time by which a value must have expired before it may be removed."""
         return self.clock.safe_wall_ms
 
-    def stage(self, key: bytes, birth: int, record: Record, held: Copy) -> bytes:
+    def stage(self, key: bytes, birth: int, record: Record, held: StoredRecord) -> bytes:
         """The record, encoded. `held`: the copy that it replaces."""
         encoded = encode_record(record)
         self._put(key, birth.to_bytes(BIRTH_BYTES, "big"), held.record, held.encoded, record, encoded)

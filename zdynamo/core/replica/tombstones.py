@@ -14,7 +14,7 @@ bucket is given back its siblings before it has been removed.
 
 from collections.abc import Iterator
 
-from zdynamo.core.records.buckets import Buckets
+from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.records.record import Record, deciding, has_ended
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import NEVER, Timer

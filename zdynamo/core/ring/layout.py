@@ -13,7 +13,7 @@ from itertools import pairwise
 import msgspec
 import xxhash
 
-from zdynamo.core.ring.next_owners import next_owners
+from zdynamo.core.ring.assignment import next_owners
 from zdynamo.protocol.cluster import FIRST, Constants, Layout, LayoutMember, LayoutStep, NodeId
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -6,7 +6,7 @@ from zdynamo.core.ring.ring import ring_of
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import OTHER_CLUSTER
 from zdynamo.protocol.cluster import FIRST, MemberView, NodeId, Owners
-from zdynamo.protocol.local import View
+from zdynamo.protocol.internal import View
 
 NOT_THERE = ("down", "unreachable")  # whether or not others reach it: this node does not
 

@@ -1,0 +1,68 @@
+"""What a change of members would move, before it is made."""
+
+import pytest
+import typer
+from msgspec.structs import replace
+from support.nodes import layout_changing
+from support.snapshots import description, snapshot
+
+from zdynamo.admin.plans import Plan, plan_of
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.cli.commands.plan import wanted_by
+from zdynamo.core.ring.layout import with_reads_moved
+from zdynamo.errors import Refused
+
+THREE = snapshot(*(description(name) for name in "abc"))  # of 16 partitions each, with 7 keys in 4,096 bytes
+
+
+def planned(change: str, *names: str, seen: ClusterSnapshot = THREE) -> Plan:
+    return plan_of(seen, wanted_by(change, list(names), seen.topology))
+
+
+def test_a_fourth_node_takes_a_quarter_and_the_estimate_follows() -> None:
+    plan = planned("join", "1")
+
+    assert [(share.name, share.before, share.after) for share in plan.members] == [
+        ("a", 16, 12), ("b", 16, 12), ("c", 16, 12), ("new 1", 0, 12),
+    ]  # fmt: skip
+    assert (plan.copies, plan.keys, plan.bytes) == (12, 5, 3072)
+    assert (plan.before.fullest, plan.after.fullest) == (1.0, 1.0)
+
+
+def test_a_node_less_than_n_leaves_fewer_copies() -> None:
+    plan = planned("leave", "c")
+
+    assert (plan.copies, plan.before.copies, plan.after.copies) == (0, 3, 2)
+
+
+def test_who_has_no_room_for_what_it_would_take_over_is_marked() -> None:
+    nodes = [description("a"), description("b", free_bytes=1_000), description("c")]
+    seen = snapshot(*nodes)
+    alone = replace(seen.topology, layout=layout_changing("a", "a"))
+
+    plan = plan_of(seen._replace(topology=alone))
+
+    assert [(share.name, share.has_room) for share in plan.members] == [("a", True), ("b", False), ("c", True)]
+
+
+def test_without_a_wish_it_is_the_change_that_is_under_way() -> None:
+    taking = layout_changing("ab", "abc")
+    for layout in (taking, with_reads_moved(taking)):
+        plan = plan_of(THREE._replace(topology=replace(THREE.topology, layout=layout)))
+
+        assert {share.name: (share.before, share.after) for share in plan.members} == {
+            "a": (16, 16), "b": (16, 16), "c": (0, 16),
+        }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    "change", [("grow", "a"), ("leave",), ("leave", "nobody"), ("join", "0"), ("join", "7" * 5_000)]
+)
+def test_what_cannot_be_planned_is_wrong_usage(change: tuple[str, ...]) -> None:
+    with pytest.raises(typer.BadParameter):
+        planned(*change)
+
+
+def test_somebody_has_to_be_left() -> None:
+    with pytest.raises(Refused, match="nobody would be left"):
+        planned("remove", "a", "b", "c")

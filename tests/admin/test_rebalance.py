@@ -1,0 +1,105 @@
+"""What is said of members that come and go, from what nodes tell."""
+
+from msgspec.structs import replace
+from support.nodes import layout_changing, layout_of, member
+from support.snapshots import CONSTANTS, description
+
+from zdynamo.admin.rebalance import change_of, in_words
+from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
+from zdynamo.core.ring.layout import at_rest, with_reads_moved
+from zdynamo.protocol.client import NodeDescription, Topology
+from zdynamo.protocol.cluster import Layout, MemberStatus, MemberView
+from zdynamo.protocol.statistics import HintsHeld
+
+JOINING = layout_changing("abc", "abcd")  # d takes 12 partitions over
+LEAVING = layout_changing("abcd", "abc")  # a, b and c take 4 over each
+
+
+def seen(layout: Layout, *told: NodeDescription, down: str = "", **statuses: MemberStatus) -> ClusterSnapshot:
+    """Members a to d; who does not tell anything is silent, unless it is down."""
+    members = tuple(
+        MemberView(member(name, status=statuses.get(name, "member")), "down" if name in down else "alive", 0.0)
+        for name in "abcd"
+        if statuses.get(name) != "removed"
+    )
+    by_name = {node.name: node for node in told}
+    answers = [by_name.get(each.record.name, "down" if each.state == "down" else "silent") for each in members]
+    return snapshot_of(Topology(bytes(16), "c", "a", CONSTANTS, members, layout, 1, 0), answers)
+
+
+def node(name: str, layout: Layout, held: tuple[HintsHeld, ...] = (), **counters: int) -> NodeDescription:
+    """That has adopted this layout."""
+    told = description(name, held=held, **counters)
+    digests = replace(told.statistics.digests, layout=layout.digest)
+    return replace(told, statistics=replace(told.statistics, digests=digests))
+
+
+def said(snapshot: ClusterSnapshot) -> str:
+    change = change_of(snapshot)
+    return in_words(change) if change else ""
+
+
+def all_of(layout: Layout, **of_d: int) -> list[NodeDescription]:
+    return [*(node(name, layout) for name in "abc"), node("d", layout, **of_d)]
+
+
+def test_nothing_is_under_way_when_everybody_owns_what_it_should() -> None:
+    layout = layout_of("abcd")
+
+    assert change_of(seen(layout, *all_of(layout))) is None
+
+
+def test_of_a_node_that_joins_it_is_counted_what_it_has_taken_over() -> None:
+    layout = layout_of("abc")
+    moved = with_reads_moved(JOINING)
+
+    assert said(seen(layout, *all_of(layout))) == "the owners are about to change; d takes over"
+    assert said(seen(JOINING, *all_of(layout))) == "0 of 12 partitions taken over; d takes over"
+    assert (
+        said(seen(JOINING, *all_of(JOINING, partitions__taking_over=5)))
+        == "7 of 12 partitions taken over; d takes over"
+    )
+    assert said(seen(moved, *all_of(moved))) == "12 of 12 partitions taken over; d takes over"
+
+
+def test_who_leaves_is_there_until_it_has_brought_home_what_it_holds() -> None:
+    taken = "12 of 12 partitions taken over; a, b and c take over; d leaves"
+    left = "3 partitions and 7 hints left to bring home; d leaves"
+    rest = at_rest(with_reads_moved(LEAVING))
+    *others, d = all_of(rest, partitions__left_over=3)
+    d = replace(d, hints=(HintsHeld("c", 7, 100, 185_000),))
+
+    assert said(seen(LEAVING, *all_of(LEAVING), d="leaving")) == taken
+    assert said(seen(rest, *others, d, d="leaving")) == left
+    assert said(seen(rest, *others[:2], d, d="leaving", down="c")).endswith("; waits for c (down for 3 min)")
+
+
+def test_who_is_waited_for_is_named_and_who_is_not_is_not() -> None:
+    a, b, c, d = all_of(JOINING, partitions__taking_over=5)
+
+    assert "waits" not in said(seen(JOINING, a, b, d, down="c"))
+    assert said(seen(JOINING, a, d, down="bc")).endswith("; waits for b (down) and c (down)")
+    assert said(seen(JOINING, a, b, c, down="d")).endswith("; waits for d (down)")
+    assert said(seen(JOINING, a, b, c)).endswith("; waits for d (silent)")
+
+
+def test_where_all_who_stay_are_needed_for_n_copies_they_are_waited_for() -> None:
+    layout = layout_of("abcd")
+    a, b, _, d = all_of(layout)
+
+    assert said(seen(layout, a, b, d, down="c", d="leaving")) == (
+        "the owners are about to change; d leaves; waits for c (down)"
+    )
+
+
+def test_in_the_place_of_a_removed_member_others_take_over() -> None:
+    *others, _ = all_of(LEAVING)
+
+    assert said(seen(LEAVING, *others, d="removed")) == "12 of 12 partitions taken over; a, b and c take over"
+    assert said(seen(layout_of("abcd"), *others, d="removed")) == "the owners are about to change"
+
+
+def test_a_live_receiver_that_is_stuck_is_named_with_the_reason():
+    nodes = all_of(JOINING, partitions__taking_over=5, rebalance__lacks_space=1)
+
+    assert said(seen(JOINING, *nodes)).endswith("waits for d (disk full)")

@@ -1,0 +1,71 @@
+"""Whether the cluster can do without a node."""
+
+from msgspec.structs import replace
+from support.nodes import layout_changing, layout_owned_by, view
+from support.snapshots import description, snapshot
+
+from zdynamo.admin.safety import SafetyViolation, bars_to_removal, dangers
+from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
+from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.statistics import HintsHeld
+
+ALL = list(range(16))
+NODES = [description(name) for name in "abc"]
+WHOLE = snapshot(*NODES)
+MAJORITY = "a majority of the owners has to be up to give its partitions to others"
+
+
+def reasons(loss: str, node: str, seen: ClusterSnapshot) -> list[str]:
+    return [danger.reason for danger in dangers(loss, node, seen)]  # type: ignore[arg-type]
+
+
+def test_of_three_nodes_that_are_well_each_may_be_stopped_or_lost() -> None:
+    assert [reasons(loss, node, WHOLE) for loss in ("stop", "remove") for node in "abc"] == [[]] * 6
+
+
+def test_with_one_of_three_down_no_other_may_be_stopped_but_it_may_be_removed() -> None:
+    seen = snapshot(*NODES[:2], "down", down="c")
+
+    assert dangers("stop", "b", seen) == [
+        SafetyViolation("writes need 2 owners that are up", ALL),
+        SafetyViolation("reads need 2 owners that are up and have all their data", ALL),
+    ]
+    assert dangers("remove", "c", seen) == []
+    assert MAJORITY in reasons("remove", "b", seen)
+
+
+def test_who_gets_back_what_it_missed_does_not_count_for_reads() -> None:
+    recovering = snapshot(NODES[0], NODES[1], description("c", partitions__recovering=3))
+    behind = snapshot(NODES[0], description("b", held=(HintsHeld("c", 1, 10),)), NODES[2])
+
+    for seen in (recovering, behind):
+        assert reasons("stop", "a", seen) == ["reads need 2 owners that are up and have all their data"]
+        assert dangers("stop", "c", seen) == []
+
+
+def test_a_bucket_that_needs_all_owners_is_named() -> None:
+    topology = replace(WHOLE.topology, buckets=(Bucket("carts", w=3),))
+
+    assert reasons("stop", "a", WHOLE._replace(topology=topology)) == [
+        "writes of bucket carts need 3 owners that are up"
+    ]
+
+
+def test_while_partitions_change_hands_old_and_new_owners_are_needed() -> None:
+    topology = replace(WHOLE.topology, layout=layout_changing("ab", "bc"))
+
+    assert dangers("stop", "c", WHOLE._replace(topology=topology)) == [
+        SafetyViolation("writes need 2 owners that are up", ALL)
+    ]
+
+
+def test_who_owns_nothing_of_a_partition_that_nobody_holds_may_be_removed_all_the_same() -> None:
+    layout = layout_owned_by("ax", "yz", "be", "fa")
+    up = view(others="befxyz", down="xyz", layout=layout)
+    topology = replace(WHOLE.topology, members=up.members, layout=layout)
+    seen = snapshot_of(topology, [description(name) if name in "abef" else "down" for name in "abefxyz"])
+
+    assert [bars_to_removal(node, seen) for node in "xy"] == [
+        [],
+        [SafetyViolation("no other owner is up and has all its data", [1])],
+    ]

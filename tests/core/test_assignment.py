@@ -1,0 +1,166 @@
+"""Who owns what in the next layout: exact shares, the fewest moves, distinct owners and zones."""
+
+import hashlib
+from collections import Counter
+from collections.abc import Sequence
+from math import ceil, floor
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from zdynamo.core.ring.assignment import due_shares, next_owners
+from zdynamo.protocol.cluster import LayoutMember, NodeId
+
+PARTITIONS = 256
+Members = list[LayoutMember]
+Owners = Sequence[tuple[NodeId, ...]]
+
+
+def node(number: int) -> NodeId:
+    return hashlib.sha256(b"%d" % number).hexdigest()[:16]
+
+
+def members(*given: tuple[str, int], first: int = 0) -> Members:
+    """Of (zone, weight); the i-th always has the same id."""
+    return sorted(LayoutMember(node(first + i), zone, weight) for i, (zone, weight) in enumerate(given))
+
+
+def plain(count: int) -> Members:
+    return members(*[("", 1)] * count)
+
+
+def owners(of: Members, before: Owners = (), partitions: int = PARTITIONS, n: int = 3) -> Owners:
+    return [tuple(of[place].id for place in group) for group in next_owners(before, of, partitions, n)]
+
+
+def loads(owned: Owners) -> Counter[NodeId]:
+    return Counter(owner for group in owned for owner in group)
+
+
+def moved(before: Owners, after: Owners) -> int:
+    """Copies that someone has to fetch."""
+    return sum(len(set(new) - set(old)) for old, new in zip(before, after, strict=True))
+
+
+def fewest_moves(before: Owners, after: Members) -> int:
+    """What has to move by the shares alone: all that members hold who have gone, or what others are short of."""
+    had = loads(before)
+    dues = due_shares(after, PARTITIONS, min(3, len(after)))
+    short = sum(max(0, floor(due) - had[member.id]) for member, due in zip(after, dues, strict=True))
+    return max(short, sum(had.values()) - sum(had[member.id] for member in after))
+
+
+memberships = st.lists(st.tuples(st.sampled_from(["", "x", "y", "z", "u"]), st.integers(1, 5)), min_size=1, max_size=9)
+
+
+@given(memberships, memberships, st.integers(0, 9), st.integers(1, 5), st.integers(1, 5))
+@settings(max_examples=200)
+def test_after_every_change_owners_are_distinct_in_as_many_zones_as_there_are_and_each_has_its_share(
+    before: list[tuple[str, int]], after: list[tuple[str, int]], first: int, n_before: int, n: int
+) -> None:
+    """Members come and go, and change their zones and weights."""
+    of = members(*after, first=first)
+    copies, zones = min(n, len(of)), {member.id: member.zone for member in of}
+
+    owned = owners(of, owners(members(*before), partitions=64, n=n_before), partitions=64, n=n)
+
+    assert {len(set(group)) for group in owned} == {copies}
+    assert {len({zones[owner] for owner in group}) for group in owned} == {min(copies, len(set(zones.values())))}
+    load = loads(owned)
+    dues = due_shares(of, 64, copies)
+    assert all(floor(due) <= load[member.id] <= ceil(due) for member, due in zip(of, dues, strict=True))
+
+
+KINDS = {
+    "plain": lambda i: ("", 1),
+    "three zones": lambda i: ("xyz"[i % 3], 1),
+    "five zones": lambda i: ("xyzuv"[i % 5], 1),
+    "weights": lambda i: ("", (1, 2, 4)[i % 3]),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("count", [3, 5, 10, 30])
+def test_a_join_moves_the_fewest_copies_possible_and_a_leave_hardly_more(kind: str, count: int) -> None:
+    fewer, more = (members(*map(KINDS[kind], range(size))) for size in (count, count + 1))
+
+    small = owners(fewer)
+    large = owners(more, small)
+    small_again = owners(fewer, large)
+
+    assert moved(small, large) == fewest_moves(small, more)
+    assert moved(large, small_again) <= 1.02 * fewest_moves(large, fewer)
+
+
+def test_shares_stay_even_over_many_changes() -> None:
+    of = plain(5)
+    owned = owners(of)
+    fullest = []
+    for change in range(40):
+        of = plain(5 + (change * 7) % 13)
+        owned = owners(of, owned)
+        load = loads(owned).values()
+        fullest.append(max(load) / (sum(load) / len(of)))
+
+    assert max(fullest) <= 1.02
+
+
+def test_nothing_moves_where_nobody_comes_or_goes() -> None:
+    owned = owners(plain(5))
+
+    assert owners(plain(5), owned) == owned
+
+
+def test_fewer_members_than_copies_own_everything() -> None:
+    assert {frozenset(group) for group in owners(plain(2))} == {frozenset({node(0), node(1)})}
+    assert set(owners(plain(1))) == {(node(0),)}
+
+
+@pytest.mark.parametrize("count", [3, 4, 10])
+def test_members_coordinate_equally_many_partitions(count: int) -> None:
+    first = owners(plain(count))
+
+    for owned in (first, owners(plain(count + 1), first)):
+        leads = Counter(group[0] for group in owned)
+        assert max(leads.values()) - min(leads.values()) <= 4
+
+
+def test_who_coordinates_a_partition_goes_on_while_its_owners_stay() -> None:
+    before = owners(plain(10))
+
+    after = owners(plain(11), before)
+
+    assert all(new == old for new, old in zip(after, before, strict=True) if set(new) == set(old))
+
+
+def test_each_member_shares_partitions_with_all_others() -> None:
+    """They have its load while it is away, and all of them refill it."""
+    for member in plain(10):
+        shares = loads([group for group in owners(plain(10)) if member.id in group])
+
+        assert len(shares) == 10
+        assert max(count for other, count in shares.items() if other != member.id) < 2.5 * 2 * 77 / 9
+
+
+def dues_of(*given: tuple[str, int]) -> list[int]:
+    """Of three copies, in the order given."""
+    of = members(*given)
+    by_id = {member.id: due for member, due in zip(of, due_shares(of, 240, 3), strict=True)}
+    return [round(by_id[node(i)]) for i in range(len(given))]
+
+
+def test_shares_follow_weights() -> None:
+    assert dues_of(("", 1), ("", 1), ("", 2), ("", 2), ("", 3)) == [80, 80, 160, 160, 240]
+
+
+def test_a_member_is_due_no_more_than_one_copy_of_each_partition_and_the_others_share_the_rest() -> None:
+    assert dues_of(("", 100), ("", 1), ("", 1), ("", 2)) == [240, 120, 120, 240]
+
+
+def test_with_zones_enough_a_zone_is_due_no_more_than_one_copy_of_each_partition() -> None:
+    assert dues_of(("x", 1), ("x", 1), ("x", 1), ("y", 1), ("z", 1)) == [80, 80, 80, 240, 240]
+
+
+def test_with_fewer_zones_than_copies_each_zone_is_due_a_copy_of_each_partition() -> None:
+    assert dues_of(("x", 1), ("y", 1), ("y", 1), ("y", 1), ("y", 1)) == [240, 120, 120, 120, 120]

@@ -1,0 +1,537 @@
+"""Puts and gets that arrive together: one message to each owner, and everybody's answer as if he had been alone."""
+
+import pytest
+from support.nodes import (
+    PARTITIONS,
+    LoneNode,
+    answers,
+    delete,
+    get,
+    layout_changing,
+    layout_owned_by,
+    put,
+    request_id,
+    sent,
+    view,
+)
+
+from zdynamo.core.coordinator.batch import GROUP_BYTES_MAX
+from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick, ViewChanged
+from zdynamo.core.records.record import EMPTY, Record, Sibling, decode_record, digest_of, encode_record, write
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import Absent, ClientRequest, Done, Found, OutcomeUnknown, Overloaded, Refused
+from zdynamo.protocol.peer import (
+    BatchedKey,
+    FetchReplica,
+    FetchReplicas,
+    ReplicaFetched,
+    ReplicaRefused,
+    ReplicasAgreed,
+    ReplicaStored,
+    StoreHint,
+    StoreReplica,
+    StoreReplicas,
+)
+from zdynamo.protocol.traces import packed
+
+TIMEOUT_MS = 100
+ANOTHER_CLIENT = 1 << 64
+TRACED = packed(1, 2, 1)
+
+
+def puts(*names: bytes, **fields: object) -> list[ClientRequest]:
+    return [put(number, name, name.upper(), **fields) for number, name in enumerate(names, 1)]  # type: ignore[arg-type]
+
+
+def gets(*names: bytes, **fields: object) -> list[ClientRequest]:
+    return [get(number, name, **fields) for number, name in enumerate(names, 100)]  # type: ignore[arg-type]
+
+
+def grouped(effects: list[Effect], kind: type[StoreReplicas] | type[FetchReplicas] = StoreReplicas) -> StoreReplicas:
+    """The one message that goes to both peers."""
+    (first, message), (second, same) = sent(effects, kind)
+    assert {first, second} == {"b", "c"} and message is same
+    return message  # type: ignore[return-value]
+
+
+def told(effects: list[Effect]) -> dict[int, type]:
+    """What clients are answered, by the numbers of their requests."""
+    return {int.from_bytes(answer.request, "big"): type(answer) for answer in answers(effects)}
+
+
+def written(node: LoneNode, *names: bytes) -> None:
+    """All replicas hold these."""
+    group = grouped(node.asked(*puts(*names)))
+    for peer in "bc":
+        node.hears(peer, ReplicasAgreed(group.request))
+
+
+def concurrent(name: bytes, node: LoneNode) -> tuple[bytes, Record]:
+    """What somebody else has written under a key through another node."""
+    dot = (77, 1, 1)
+    sibling = Sibling(dot, node.wall_ms << 16, 0, False, "", b"other", request_id(ANOTHER_CLIENT))
+    return node.key(name), write(EMPTY, EMPTY.clock, sibling)
+
+
+def test_puts_that_arrive_together_share_a_message_to_each_owner_and_its_answer() -> None:
+    node = LoneNode()
+
+    begun = node.asked(*puts(b"one", b"two", b"three"))
+    first = node.hears("b", ReplicasAgreed(grouped(begun).request))
+    second = node.hears("c", ReplicasAgreed(grouped(begun).request))
+
+    assert [one.key for one in grouped(begun).group] == [node.key(name) for name in (b"one", b"two", b"three")]
+    assert [decode_record(one.record).siblings[0].value for one in grouped(begun).group] == [b"ONE", b"TWO", b"THREE"]
+    assert (told(begun), told(first), second) == ({}, {1: Done, 2: Done, 3: Done}, [])
+    assert node.busy == {}
+
+
+def test_gets_that_arrive_together_are_answered_when_another_owner_holds_the_same() -> None:
+    node = LoneNode()
+    written(node, b"one", b"two")
+
+    begun = node.asked(*gets(b"one", b"two", b"none"))
+    first = node.hears("b", ReplicasAgreed(grouped(begun, FetchReplicas).request))
+    second = node.hears("c", ReplicasAgreed(grouped(begun, FetchReplicas).request))
+
+    found = {int.from_bytes(answer.request, "big"): answer for answer in answers(first)}
+    assert {number: type(answer) for number, answer in found.items()} == {100: Found, 101: Found, 102: Absent}
+    assert found[101].siblings[0].value == b"TWO"  # type: ignore[union-attr]
+    assert (told(begun), second, node.busy) == ({}, [], {})
+
+
+def test_the_context_of_a_put_in_company_covers_it() -> None:
+    node = LoneNode()
+    begun = node.asked(*puts(b"one", b"two"))
+    first, _ = answers(node.hears("b", ReplicasAgreed(grouped(begun).request)))
+    assert isinstance(first, Done)
+
+    node.asked(put(9, b"one", b"over", context=first.context))
+
+    (left,) = decode_record(node.record(node.key(b"one"))).siblings
+    assert left.value == b"over"
+
+
+def test_a_request_that_comes_twice_is_written_once() -> None:
+    node = LoneNode()
+    written(node, b"one", b"two")
+    before = node.record(node.key(b"one"))
+
+    node.asked(*puts(b"one", b"two"))
+
+    assert node.record(node.key(b"one")) == before
+
+
+def test_a_late_put_leaves_no_group_behind() -> None:
+    """Its client has written later: it goes alone, and beside that."""
+    node = LoneNode()
+    node.asked(put(7, b"one", b"later"))
+
+    begun = node.asked(put(3, b"one", b"late"), put(ANOTHER_CLIENT, b"two"))
+
+    assert (sent(begun, StoreReplicas), len(sent(begun, StoreReplica))) == ([], 4)
+
+
+def test_puts_with_other_quorums_travel_apart() -> None:
+    node = LoneNode()
+
+    begun = node.asked(*puts(b"one", b"two"), *[put(number, b"%d" % number, w=3) for number in (8, 9)])
+    agreed = [
+        node.hears("b", ReplicasAgreed(message.request)) for to, message in sent(begun, StoreReplicas) if to == "b"
+    ]  # type: ignore[attr-defined]
+    rest = [node.hears("c", ReplicasAgreed(message.request)) for to, message in sent(begun, StoreReplicas) if to == "c"]  # type: ignore[attr-defined]
+
+    assert [told(effects) for effects in agreed] == [{1: Done, 2: Done}, {}]
+    assert [told(effects) for effects in rest] == [{}, {8: Done, 9: Done}]
+
+
+def test_what_a_replica_answers_apart_holds_up_nobody_else() -> None:
+    """It holds something that the writer's coordinator did not know: that put is written once more, over both."""
+    node = LoneNode()
+    begun = node.asked(*puts(b"one", b"two", b"three"))
+    request = grouped(begun).request
+
+    first = node.hears("b", ReplicasAgreed(request, (1,)), ReplicaStored(request + 2, ((77, 1, 1),)))
+    ((_, again), _) = sent(first, StoreReplica)
+    last = node.hears("c", ReplicaStored(again.request))  # type: ignore[attr-defined]
+
+    node.hears("b", ReplicaStored(again.request))  # type: ignore[attr-defined]
+    node.hears("c", ReplicasAgreed(request))
+
+    assert told(first) == {1: Done, 3: Done}
+    assert (77, 1, 1) in decode_record(again.record).clock.entries  # type: ignore[attr-defined]
+    assert told(last) == {2: Done}
+    assert node.busy == {}
+
+
+def test_a_refused_put_goes_on_alone_and_the_others_are_done() -> None:
+    node = LoneNode()
+    request = grouped(node.asked(*puts(b"one", b"two"))).request
+
+    first = node.hears("b", ReplicasAgreed(request, (0,)), ReplicaRefused(request + 1, "disk"))
+    second = node.hears("c", ReplicasAgreed(request))
+
+    assert (told(first), told(second)) == ({2: Done}, {1: Done})
+
+
+def test_a_read_of_which_replicas_hold_different_things_shows_both_and_is_repaired() -> None:
+    node = LoneNode()
+    written(node, b"one", b"two")
+    key, other = concurrent(b"one", node)
+    request = grouped(node.asked(*gets(b"one", b"two")), FetchReplicas).request
+
+    answer = ReplicaFetched(request + 1, True, 0, encode_record(other))
+    first = node.hears("b", ReplicasAgreed(request, (0,)), answer)
+    second = node.hears("c", ReplicasAgreed(request))
+
+    (one,) = [answer for answer in answers(first) if answer.request == request_id(100)]
+    assert isinstance(one, Found) and {sibling.value for sibling in one.siblings} == {b"ONE", b"other"}
+    assert told(first)[101] is Found
+    assert {to for to, repair in sent(second, StoreReplica) if repair.key == key} == {"b", "c"}  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("late", ["agrees", "is gone"])
+def test_who_waits_for_silent_peers_goes_on_alone_and_still_hears_them(late: str) -> None:
+    node = LoneNode(limits=NodeLimits(w=3, replica_timeout_ms=TIMEOUT_MS))
+    request = grouped(node.asked(*puts(b"one", b"two"))).request
+    node.hears("b", ReplicasAgreed(request))
+    node.monotonic_ms += TIMEOUT_MS
+    waits = node.step(Tick())
+
+    ended = node.hears("c", ReplicasAgreed(request)) if late == "agrees" else node.step(PeerUnreachable("c"))
+
+    assert told(waits) == {}
+    assert set(told(ended)) == {1, 2}
+    assert (set(told(ended).values()) == {Done}) is (late == "agrees")
+
+
+def test_a_peer_that_is_lost_after_the_answer_is_owed_all_of_it() -> None:
+    node = LoneNode()
+    request = grouped(node.asked(*puts(b"one", b"two"))).request
+    node.hears("b", ReplicasAgreed(request))
+
+    node.step(PeerUnreachable("c"))
+
+    assert node.node.replica.hints.held["c"].count == 2
+
+
+def test_a_peer_that_is_lost_before_the_answer_is_replaced_for_each_key() -> None:
+    node = LoneNode(view(others="bcd", layout="abcd"))
+    names = [name for name in (b"%d" % number for number in range(50)) if node.node.placement.peers[node.key(name)[1]]]  # type: ignore[union-attr]
+    begun = node.asked(*[put(number, name) for number, name in enumerate(names, 1)])
+    with_b = {one.key for to, message in sent(begun, StoreReplicas) if to == "b" for one in message.group}  # type: ignore[attr-defined]
+
+    lost = node.step(PeerUnreachable("b"))
+
+    assert with_b and {hint.key for _, hint in sent(lost, StoreHint)} == with_b  # type: ignore[attr-defined]
+    assert {hint.targets for _, hint in sent(lost, StoreHint)} == {("b",)}  # type: ignore[attr-defined]
+
+
+def test_what_a_process_has_agreed_to_counts_no_more_when_it_has_ended() -> None:
+    node = LoneNode(limits=NodeLimits(w=3))
+    request = grouped(node.asked(*puts(b"one", b"two"))).request
+    node.hears("b", ReplicasAgreed(request))
+
+    node.hears("b", node.hello("b", generation=2))
+    short = node.hears("c", ReplicasAgreed(request))
+
+    assert told(short) == {}
+
+
+def test_an_agreement_under_the_old_layout_is_none_of_the_new_owners() -> None:
+    """One partition or more goes from `c` to `d`."""
+    node = LoneNode(view(others="bcd", layout="abc"), limits=NodeLimits(w=2))
+    request = grouped(node.asked(*puts(b"one", b"two", b"three", b"four"))).request
+
+    again = node.step(ViewChanged(view(others="bcd", layout=layout_changing("abc", "abd"), number=2)))
+    changing = {message.request for _, message in sent(again, StoreReplica)}  # type: ignore[attr-defined]
+    late = node.hears("b", ReplicasAgreed(request))
+
+    assert changing and len(told(late)) == 4 - len(changing)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        delete(9, b"one"),
+        put(9, b"one", attempt=2),
+        put(9, b"one", condition="absent"),
+        put(9, b"one", trace=TRACED),
+        put(9, b"one", b"x" * 2**15),
+    ],
+    ids=["a delete", "a second attempt", "a condition", "traced", "large"],
+)
+def test_what_is_not_plain_goes_alone_and_after_what_came_before_it(other: ClientRequest) -> None:
+    node = LoneNode(view(layout=layout_owned_by(*["abc"] * PARTITIONS)))
+
+    begun = node.asked(*puts(b"one", b"two"), other)
+
+    assert len(grouped(begun).group) == 2
+    kinds = [type(effect.message) for effect in begun if hasattr(effect, "message")]
+    assert kinds[:2] == [StoreReplicas, StoreReplicas]
+
+
+def test_a_get_that_is_traced_goes_alone() -> None:
+    begun = LoneNode().asked(*gets(b"one", b"two"), get(9, b"one", trace=TRACED))
+
+    assert len(grouped(begun, FetchReplicas).group) == 2
+    assert len(sent(begun, FetchReplica)) == 2
+
+
+def test_requests_that_are_gathered_count_as_in_progress() -> None:
+    node = LoneNode(limits=NodeLimits(requests_max=2))
+
+    begun = node.asked(*puts(b"one", b"two", b"three"))
+
+    assert told(begun) == {3: Overloaded}
+
+
+def test_no_more_is_gathered_for_a_peer_than_it_may_have_to_work_off() -> None:
+    node = LoneNode(limits=NodeLimits(peer_bytes_max=10_000))
+
+    node.asked(*[put(number, b"%d" % number, bytes(1_000)) for number in range(100)])
+
+    assert 10_000 <= node.busy["bytes sent to one peer"] < 12_000
+
+
+def test_many_puts_are_several_groups_and_all_have_their_own_deadline() -> None:
+    node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
+    many = [put(number, b"%d" % number, bytes(10_000), deadline_ms=149 - number) for number in range(100)]
+
+    begun = node.asked(*many)
+    sizes = [sum(len(one.record) for one in message.group) for to, message in sent(begun, StoreReplicas) if to == "b"]  # type: ignore[attr-defined]
+    node.monotonic_ms += 60
+    late = node.step(Tick())
+
+    assert len(sizes) > 1 and max(sizes) < GROUP_BYTES_MAX + 2**14
+    assert told(late) == dict.fromkeys(range(89, 100), OutcomeUnknown)
+
+
+def test_a_late_agreement_counts_until_the_last_deadline() -> None:
+    node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
+    request = grouped(node.asked(put(1, b"one", deadline_ms=200), put(2, b"two", deadline_ms=1_000))).request
+    for _ in range(5):
+        node.monotonic_ms += TIMEOUT_MS
+        node.step(Tick())
+
+    assert told(node.hears("b", ReplicasAgreed(request))) == {2: Done}
+
+
+def test_a_get_from_one_replica_asks_nobody() -> None:
+    node = LoneNode()
+
+    begun = node.asked(*gets(b"one", b"two", r=1))
+
+    assert (told(begun), sent(begun, FetchReplicas)) == ({100: Absent, 101: Absent}, [])
+
+
+def test_a_get_from_owners_that_know_counts_no_others_when_it_goes_on_alone() -> None:
+    node = LoneNode()
+    written(node, b"one", b"two")
+    request = grouped(node.asked(*gets(b"one", b"two", pr=2)), FetchReplicas).request
+
+    unsure = ReplicaFetched(request + 1, False, 0, node.record(node.key(b"one")))
+    first = node.hears("b", ReplicasAgreed(request, (0,)), unsure)
+    second = node.hears("c", ReplicasAgreed(request))
+
+    assert (told(first), told(second)) == ({101: Found}, {100: Found})
+
+
+def test_a_get_that_goes_on_alone_has_the_answers_of_its_group() -> None:
+    node = LoneNode()
+    written(node, b"one", b"two")
+    _, other = concurrent(b"one", node)
+    request = grouped(node.asked(*gets(b"one", b"two", r=3)), FetchReplicas).request
+    node.hears("b", ReplicasAgreed(request))
+
+    last = node.hears("c", ReplicasAgreed(request, (0,)), ReplicaFetched(request + 1, True, 0, encode_record(other)))
+
+    assert told(last) == {100: Found, 101: Found}
+
+
+def test_nothing_is_left_where_one_answer_is_the_first_and_the_last() -> None:
+    node = LoneNode(view(others="b", layout="ab"))
+    ((_, stores),) = sent(node.asked(*puts(b"one", b"two")), StoreReplicas)
+    node.hears("b", ReplicasAgreed(stores.request))  # type: ignore[attr-defined]
+    ((_, asks),) = sent(node.asked(*gets(b"one", b"two")), FetchReplicas)
+
+    assert told(node.hears("b", ReplicasAgreed(asks.request))) == {100: Found, 101: Found}  # type: ignore[attr-defined]
+    assert node.busy == {}
+
+
+@pytest.mark.parametrize("together", [True, False])
+def test_w_is_no_more_than_there_are_owners(together: bool) -> None:
+    """Also where one goes on alone, or finds no company."""
+    node = LoneNode(view(others="b", layout="ab"), limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
+    begun = node.asked(put(1, b"one", w=3), put(2, b"two", w=3) if together else get(2, b"two", r=1))
+    ((_, message),) = sent(begun, StoreReplicas if together else StoreReplica)
+    node.monotonic_ms += TIMEOUT_MS
+    node.step(Tick())
+
+    agreed = ReplicasAgreed(message.request) if together else ReplicaStored(message.request)  # type: ignore[attr-defined]
+    ended = node.hears("b", agreed)
+
+    assert told(ended) == ({1: Done, 2: Done} if together else {1: Done})
+
+
+def test_puts_of_one_key_arrive_in_their_order_whatever_they_wait_for() -> None:
+    node = LoneNode()
+
+    begun = node.asked(
+        put(ANOTHER_CLIENT + 1, b"x"),
+        put(1, b"k", b"first", w=3),
+        put(ANOTHER_CLIENT + 2, b"k", b"second"),
+        put(2, b"y", w=3),
+    )
+
+    to_b = [effect.message for effect in begun if isinstance(effect, Send) and effect.to == "b"]
+    records = [
+        one.record for message in to_b for one in getattr(message, "group", (message,)) if one.key == node.key(b"k")
+    ]
+    assert [decode_record(record).siblings[0].value for record in records] == [b"first", b"second"]
+
+
+def test_a_get_is_compared_with_what_is_held_when_it_goes_out() -> None:
+    """A put that has come after it goes out before it: else all owners would differ, and be repaired."""
+    node = LoneNode()
+    written(node, b"one", b"two")
+
+    begun = node.asked(*gets(b"one", b"two"), put(7, b"one", b"new"), put(8, b"two", b"new"))
+
+    known = [one.known for one in grouped(begun, FetchReplicas).group]  # type: ignore[attr-defined]
+    assert known == [digest_of(node.record(node.key(name))) for name in (b"one", b"two")]
+
+
+def test_reads_that_linger_for_a_silent_owner_count_and_end() -> None:
+    node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
+    written(node, b"one", b"two")
+    request = grouped(node.asked(*gets(b"one", b"two", deadline_ms=60_000)), FetchReplicas).request
+    node.hears("b", ReplicasAgreed(request))
+    lingering = node.busy
+
+    node.monotonic_ms += 10 * TIMEOUT_MS
+    node.step(Tick())
+
+    assert lingering["reads that linger"] == 2
+    assert lingering["bytes in flight"] == sum(len(node.record(node.key(name))) for name in (b"one", b"two"))
+    assert node.busy == {}
+
+
+def test_who_recovers_does_not_ask_whether_others_hold_the_same() -> None:
+    node = LoneNode(view(took_over=True))
+
+    assert sent(node.asked(*gets(b"one", b"two")), FetchReplicas) == []
+
+
+def test_where_an_owner_is_lost_everybody_goes_alone() -> None:
+    node = LoneNode(view(others="bcd", layout="abcd"))
+    node.step(PeerUnreachable("b"))
+
+    names = [b"%d" % number for number in range(20)]
+    begun = node.asked(*puts(*names), *gets(*names))
+
+    assert sent(begun, StoreReplicas) + sent(begun, FetchReplicas) == []
+
+
+def test_a_full_disk_refuses_puts_that_arrive_together() -> None:
+    node = LoneNode()
+    node.store.room = "little"
+
+    assert told(node.asked(*puts(b"one", b"two"))) == {1: Refused, 2: Refused}
+
+
+def test_puts_to_a_bucket_that_nobody_has_named_are_refused_together() -> None:
+    node = LoneNode(limits=NodeLimits(buckets="named"))
+
+    assert told(node.asked(*puts(b"one", b"two", bucket="other"))) == {1: Refused, 2: Refused}
+
+
+def test_a_stale_context_covers_nothing_that_came_later() -> None:
+    node = LoneNode()
+    begun = node.asked(*puts(b"one", b"two"))
+    first, _ = answers(node.hears("b", ReplicasAgreed(grouped(begun).request)))
+    assert isinstance(first, Done)
+    node.asked(put(ANOTHER_CLIENT, b"one", b"later"))
+
+    node.asked(put(9, b"one", b"stale", context=first.context), put(10, b"two"))
+
+    assert {sibling.value for sibling in decode_record(node.record(node.key(b"one"))).siblings} == {b"later", b"stale"}
+
+
+class TestReplica:
+    """The other end."""
+
+    def test_it_stores_all_and_answers_once(self) -> None:
+        coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
+        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+
+        (answer,) = sent(replica.hears("a", message), ReplicasAgreed)
+
+        assert answer == ("a", ReplicasAgreed(message.request))
+        for one in message.group:
+            assert replica.record(one.key) == one.record
+
+    def test_it_answers_apart_where_it_holds_more(self) -> None:
+        coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
+        key, other = concurrent(b"two", replica)
+        replica.hears("c", StoreReplica(1, 1000, 1, 0, key, encode_record(other)))
+        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+
+        told = replica.hears("a", message)
+
+        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (1,)))]
+        ((_, stored),) = sent(told, ReplicaStored)
+        assert stored.request == message.request + 2 and (77, 1, 1) in stored.beyond  # type: ignore[attr-defined]
+
+    def test_it_says_where_it_holds_the_same(self) -> None:
+        replica = LoneNode(view("b", "ac"))
+        key, held = concurrent(b"one", replica)
+        replica.hears("c", StoreReplica(1, 1000, 1, 0, key, encode_record(held)))
+        same, other = BatchedKey(0, key, digest_of(encode_record(held))), BatchedKey(0, key, 5)
+        nothing = BatchedKey(0, replica.key(b"no"), 0)
+
+        told = replica.hears("a", FetchReplicas(7, 1000, 1, (same, other, nothing)))
+
+        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(7, (1,)))]
+        assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(9, True, 0, encode_record(held)))]
+
+    @pytest.mark.parametrize(("round", "took_over"), [(1, False), (0, True)], ids=["an old copy", "recovering"])
+    def test_who_may_lack_something_does_not_say_that_it_holds_the_same(self, round: int, took_over: bool) -> None:
+        replica = LoneNode(view("b", "ac", took_over=took_over))
+
+        told = replica.hears("a", FetchReplicas(7, 1000, 1, (BatchedKey(round, replica.key(b"no"), 0),)))
+
+        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(7, (0,)))]
+        assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(8, not took_over, 0, b""))]
+
+    def test_who_is_no_owner_takes_nothing(self) -> None:
+        coordinator, other = LoneNode(), LoneNode(view("d", "abc", layout="abc"))
+        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+
+        told = other.hears("a", message)
+
+        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (0, 1)))]
+        assert len(sent(told, ReplicaRefused)) == 2
+        assert not other.record(message.group[0].key)
+
+    def test_what_is_no_storage_key_is_refused_and_the_rest_is_stored(self) -> None:
+        coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
+        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+        broken = StoreReplicas(5, 1000, 1, (type(message.group[0])(0, b"", b""), message.group[1]))
+
+        told = replica.hears("a", broken)
+
+        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(5, (0,)))]
+        assert sent(told, ReplicaRefused) == [("a", ReplicaRefused(6, "malformed"))]
+        assert replica.record(message.group[1].key)
+
+    def test_under_another_layout_each_is_judged_alone(self) -> None:
+        coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
+        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+        newer = StoreReplicas(message.request, 1000, 2, message.group)
+
+        waits = replica.hears("a", newer)
+
+        assert sent(waits, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (0, 1)))]
+        assert sent(waits, ReplicaStored) == []
+        assert not replica.record(message.group[0].key)

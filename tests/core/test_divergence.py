@@ -1,0 +1,180 @@
+"""Members that have another table of buckets, or for long another view, are told loudly until they agree."""
+
+import pytest
+from msgspec.structs import replace
+from support.memberships import LoneMembership
+from support.nodes import LoneNode, answers, member, request_id, view
+
+from zdynamo.core.buckets.catalog import table_digest
+from zdynamo.core.events import LogEvent, Tick
+from zdynamo.core.membership.divergence import (
+    AGAIN_MS,
+    BUCKETS_REMEDY,
+    VIEWS_LASTING_MS,
+    VIEWS_REMEDY,
+    Divergence,
+)
+from zdynamo.core.membership.events import MembershipEffect, NewView, Publish
+from zdynamo.protocol.client import DescribeNode, NodeDescription
+from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.gossip import Heartbeat
+from zdynamo.simulation.simulator import Simulation
+
+UNKNOWN, MINE, OTHER = 0, 1, 2  # digests of tables
+FIELDS = {"member": "b", "id": "b", "address": "b:client"}
+BUCKETS_DIFFER = LogEvent("buckets.differ", {**FIELDS, "remedy": BUCKETS_REMEDY}, "warning")
+VIEWS_DIFFER = LogEvent("views.differ", {**FIELDS, "remedy": VIEWS_REMEDY}, "warning")
+
+
+class WithB(LoneMembership):
+    """Member `b` is there, too."""
+
+    def __init__(self, buckets_digest: int = MINE) -> None:
+        super().__init__(buckets_digest=buckets_digest)
+        self.joins(1)
+
+    def joins(self, generation: int) -> None:
+        """Node `b` starts, for the so-many-eth time."""
+        self.rumor(member("b", generation, generation))
+
+    def hears_of_buckets(self, digest: int, generation: int = 1) -> list[MembershipEffect]:
+        return self.heartbeat("b", generation=generation, buckets_digest=digest)
+
+
+def lasting() -> Divergence:
+    return Divergence("views", VIEWS_REMEDY, VIEWS_LASTING_MS)
+
+
+def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> None:
+    views = lasting()
+
+    told = {
+        now_ms: views.heartbeat(member("b"), differs=True, now_ms=now_ms)
+        for now_ms in range(1_000, 1_000 + VIEWS_LASTING_MS + AGAIN_MS + 200, 200)
+    }
+
+    assert {now_ms: noted for now_ms, noted in told.items() if noted} == {
+        1_000 + VIEWS_LASTING_MS: VIEWS_DIFFER,
+        1_000 + VIEWS_LASTING_MS + AGAIN_MS: VIEWS_DIFFER,
+    }
+    assert views.members == {"b"}
+
+
+def test_differences_that_end_in_between_do_not_add_up() -> None:
+    views = lasting()
+    views.heartbeat(member("b"), differs=True, now_ms=0)
+    views.heartbeat(member("b"), differs=False, now_ms=VIEWS_LASTING_MS - 1)
+
+    assert views.heartbeat(member("b"), differs=True, now_ms=VIEWS_LASTING_MS) is None
+    assert views.members == set()
+
+
+def test_the_end_of_a_lasting_difference_is_told() -> None:
+    views = lasting()
+    for now_ms in (0, VIEWS_LASTING_MS):
+        views.heartbeat(member("b"), differs=True, now_ms=now_ms)
+
+    ended = views.heartbeat(member("b"), differs=False, now_ms=VIEWS_LASTING_MS + 1)
+
+    assert ended == LogEvent("views.agree", FIELDS)
+    assert views.members == set()
+
+
+def test_heartbeats_with_another_table_of_members_for_long_make_a_new_view_that_says_so() -> None:
+    a = WithB()
+
+    told: list[MembershipEffect] = []
+    for _ in range(0, VIEWS_LASTING_MS + 1, 200):
+        told += a.heartbeat("b", table_digest=OTHER)
+        a.ms += 200
+    differing = a.view.views_differ
+    ended = a.heartbeat("b")
+
+    assert VIEWS_DIFFER in told
+    assert [effect.view.views_differ for effect in told if isinstance(effect, NewView)] == [("b",)] == [differing]
+    assert ended == [LogEvent("views.agree", FIELDS), NewView(a.view)]
+    assert a.view.views_differ == ()
+
+
+def test_an_operator_is_told_who_sees_another_cluster_for_long() -> None:
+    node = LoneNode(replace(view(), views_differ=("c",)))
+
+    (described,) = answers(node.asked(DescribeNode(request_id(1), "")))
+
+    assert isinstance(described, NodeDescription) and described.statistics is not None
+    assert described.statistics.views_differ == ("c",)
+    assert described.notices == ("other members or another layout are seen by c, for long (check the links)",)
+
+
+def test_a_heartbeat_carries_the_digest_of_the_own_table_of_buckets() -> None:
+    a = WithB()
+    a.ms += 1_000
+
+    told = [effect.message for effect in a.step(Tick()) if isinstance(effect, Publish)]
+
+    assert [message.buckets_digest for message in told if isinstance(message, Heartbeat)] == [MINE]
+
+
+def test_a_member_with_other_buckets_is_told_once_and_shown_in_the_view() -> None:
+    a = WithB()
+
+    first, second = a.hears_of_buckets(OTHER), a.hears_of_buckets(OTHER)
+
+    assert first == [BUCKETS_DIFFER, NewView(a.view)]
+    assert second == []
+    assert a.view.buckets_differ == ("b",)
+
+
+def test_a_member_that_is_started_again_with_the_right_buckets_is_no_longer_shown() -> None:
+    a = WithB()
+    a.hears_of_buckets(OTHER)
+
+    a.joins(2)
+    effects = a.hears_of_buckets(MINE, generation=2)
+
+    assert effects == [LogEvent("buckets.agree", FIELDS), NewView(a.view)]
+    assert a.view.buckets_differ == ()
+
+
+@pytest.mark.parametrize(("mine", "theirs"), [(MINE, MINE), (MINE, UNKNOWN), (UNKNOWN, OTHER)])
+def test_the_same_buckets_and_those_that_are_not_known_are_no_difference(mine: int, theirs: int) -> None:
+    a = WithB(mine)
+
+    assert a.hears_of_buckets(theirs) == []
+
+
+def test_a_late_heartbeat_of_an_earlier_process_says_nothing_of_the_buckets_now() -> None:
+    a = WithB()
+    a.joins(2)
+    a.hears_of_buckets(MINE, generation=2)
+
+    assert a.hears_of_buckets(OTHER, generation=1) == []
+
+
+def test_the_order_of_the_buckets_makes_no_difference_but_every_rule_does() -> None:
+    carts, sessions = Bucket("carts", r=1), Bucket("sessions", conflict="lww")
+
+    assert table_digest([carts, sessions]) == table_digest([sessions, carts])
+    assert len({table_digest(table) for table in ([], [carts], [Bucket("carts", w=1)], [Bucket("cart", r=1)])}) == 4
+
+
+def test_a_cluster_sees_who_was_started_with_another_table_until_it_is_started_with_theirs() -> None:
+    simulation = Simulation(1)
+    simulation.buckets = (Bucket("carts", conflict="lww"),)
+    simulation.other_buckets["c"] = (Bucket("carts"),)
+    simulation.start("a")
+    simulation.start("b", "a")
+    simulation.start("c", "a")
+
+    def seen_by(name: str) -> set[str]:
+        view = simulation.nodes[name].view
+        assert view is not None
+        return {member.record.name for member in view.members if member.record.id in view.buckets_differ}
+
+    simulation.run_until(lambda: simulation.all_see("abc"))
+    simulation.run_until(lambda: [seen_by(name) for name in "abc"] == [{"c"}, {"c"}, {"a", "b"}])
+
+    simulation.kill("c")
+    del simulation.other_buckets["c"]
+    simulation.start("c", "a")
+    simulation.run_until(lambda: simulation.all_see("abc") and not any(seen_by(name) for name in "abc"))

@@ -1,0 +1,89 @@
+"""What replicas do with messages that were sent under another layout than theirs."""
+
+import pytest
+from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
+from support.records import record
+
+from zdynamo.core.events import Effect, Send, ToRouter, ViewChanged
+from zdynamo.core.peers.fencing import EARLY_MAX
+from zdynamo.keyspace import partition_of_storage_key, storage_key
+from zdynamo.protocol.internal import LayoutOutdated
+from zdynamo.protocol.peer import (
+    FetchReplica,
+    ListReplica,
+    ReplicaFetched,
+    ReplicaRefused,
+    ReplicaStored,
+    StoreHint,
+    StoreReplica,
+)
+
+TAKING = layout_changing("abc", "abcd")  # number 2
+KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(99)]
+MOVES = next(key for key in KEYS if TAKING.others[partition_of_storage_key(key)])
+STAYS = next(key for key in KEYS if not TAKING.others[partition_of_storage_key(key)])
+
+
+def settled_node() -> LoneNode:
+    """Node `a`, under the first layout."""
+    return LoneNode(view(others="bcd"))
+
+
+def adopts(node: LoneNode) -> list[Effect]:
+    """It adopts the second layout."""
+    return node.step(ViewChanged(view(others="bcd", layout=TAKING, number=2)))
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        StoreReplica(7, 1000, 1, 0, MOVES, record()),
+        StoreHint(7, 1000, 1, 0, MOVES, record(), ("c",)),
+        FetchReplica(7, 1000, 1, MOVES),
+        ListReplica(7, 1000, MOVES, MOVES + b"\0", 10, 1),
+    ],
+    ids=type,
+)
+def test_what_was_sent_before_a_partition_began_to_change_hands_is_refused(message: StoreReplica) -> None:
+    """Its sender counts the owners of then."""
+    node = settled_node()
+    adopts(node)
+
+    assert node.hears("b", message) == [Send("b", ReplicaRefused(7, "stale layout", layout=2))]
+    assert node.record(MOVES) == b""
+
+
+def test_where_the_owners_stay_it_makes_no_difference_under_which_layout_something_was_sent() -> None:
+    node = settled_node()
+    adopts(node)
+
+    assert node.hears("b", StoreReplica(7, 1000, 1, 0, STAYS, record())) == [Send("b", ReplicaStored(7))]
+
+
+def test_what_comes_under_a_later_layout_is_done_when_that_is_adopted() -> None:
+    node = settled_node()
+
+    at_first = node.hears("d", FetchReplica(7, 1000, 2, MOVES))
+    then = adopts(node)
+
+    assert at_first == [ToRouter(node.seen.cluster, "a", LayoutOutdated("d"))]
+    assert sent(then, ReplicaFetched) == [("d", ReplicaFetched(7, True, 0, b""))]
+
+
+def test_nothing_is_done_for_which_nobody_waits_any_more() -> None:
+    node = settled_node()
+    node.hears("d", FetchReplica(7, 1000, 2, MOVES))
+
+    node.monotonic_ms += 1000
+
+    assert sent(adopts(node), ReplicaFetched) == []
+
+
+def test_what_waits_for_a_layout_is_bounded_and_the_latest_is_kept() -> None:
+    node = settled_node()
+    for number in range(EARLY_MAX + 5):
+        node.hears("d", FetchReplica(number, 1000, 2, MOVES))
+
+    answered = [fetched.request for _, fetched in sent(adopts(node), ReplicaFetched)]  # type: ignore[attr-defined]
+
+    assert answered == list(range(5, EARLY_MAX + 5))

@@ -1,0 +1,278 @@
+"""The owners agree on one next layout, whatever messages are lost, and though some forget what they have said."""
+
+from collections.abc import Callable
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+from support.nodes import PARTITIONS, WALL_MS, layout_of, member
+
+from zdynamo.core.events import Now, Send
+from zdynamo.core.membership.cluster_state import ClusterState
+from zdynamo.core.membership.events import MembershipEffect, Persist, Profile, SavedMembership
+from zdynamo.core.membership.layout_paxos import RECALL_MS, LayoutPaxos
+from zdynamo.core.ring.layout import NUMBER_MAX, signed_layout
+from zdynamo.keyspace import HASH_VERSION
+from zdynamo.protocol.client import Topology
+from zdynamo.protocol.cluster import Constants, Layout, MemberView, NodeId
+from zdynamo.protocol.epochs import GENERATIONS_PER_EPOCH
+from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, PaxosMessage
+from zdynamo.protocol.peer import Table
+
+CONSTANTS = Constants(PARTITIONS, 3, HASH_VERSION, 1)
+LAYOUT = layout_of("abc")
+Message = PaxosMessage | Table
+
+
+class Voters:
+    """Owners over a network that delays, reorders, repeats and loses. `decided`: all layouts of each number."""
+
+    def __init__(self, names: str, seed: int) -> None:
+        self.random = Random(seed)
+        self.names = names
+        self.ms = 0
+        self.on_the_way: list[tuple[NodeId, NodeId, Message]] = []
+        first = layout_of(names)
+        records = tuple(member(name) for name in names)
+        self.kept = {name: [SavedMembership(name, "cluster", 1, CONSTANTS, records, first)] for name in names}
+        self.clusters: dict[NodeId, ClusterState] = {}
+        self.agreements: dict[NodeId, LayoutPaxos] = {}
+        self.told: dict[NodeId, set[NodeId]] = {}  # who has told each process what it knows
+        self.decided: dict[int, set[Layout]] = {1: {first}}
+        for name in names:
+            self.start(name)
+
+    def start(self, name: NodeId, kept: SavedMembership | None = None) -> None:
+        """From what it has kept last, or from an older copy of that."""
+        kept = kept or self.kept[name][-1]
+        self.begin(name, ClusterState(kept, self.profile(name), self.random, Now(0, WALL_MS)))
+
+    def restore(self, name: NodeId) -> None:
+        """An old copy of its folder, from before its last start."""
+        generation = self.clusters[name].me.generation
+        copies = [kept for kept in self.kept[name] if kept.generation < generation]
+        self.start(name, self.random.choice(copies[-20:]))
+
+    def begin(self, name: NodeId, cluster: ClusterState) -> None:
+        cluster.renew()
+        self.clusters[name], self.agreements[name], self.told[name] = cluster, LayoutPaxos(cluster), set()
+        self.carry_out(name, [Persist(cluster.saved)])
+        self.tell_all(name, answer=True)
+
+    def lose_disk(self, name: NodeId) -> None:
+        """It takes its own place again, as another member knows it."""
+        other = self.clusters[self.random.choice(self.names.replace(name, ""))]
+        cluster = ClusterState(SavedMembership(), self.profile(name), self.random, Now(0, WALL_MS))
+        assert other.layout is not None
+        views = tuple(MemberView(record, "alive", 0.0) for record in other.table.members)
+        known = Topology(b"", "cluster", other.me.id, CONSTANTS, views, other.layout, 1, 1)
+        cluster.join(known, other.table.get(name))
+        self.begin(name, cluster)
+
+    @property
+    def all_remember(self) -> bool:
+        """Whether nobody has still to hear that it has forgotten something, or to find out what."""
+        knows = all(len(told) == len(self.names) - 1 for told in self.told.values())
+        return knows and all(cluster.votes_forgotten_to <= self.number(name) for name, cluster in self.clusters.items())
+
+    def number(self, name: NodeId) -> int:
+        """Of the layout that it knows."""
+        layout = self.clusters[name].layout
+        assert layout is not None
+        return layout.number
+
+    def profile(self, name: NodeId) -> Profile:
+        return Profile(
+            name=name, addresses=member(name).addresses, zone="", weight=1, seeds=(), found=False, constants=CONSTANTS
+        )
+
+    def tell_all(self, name: NodeId, *, answer: bool) -> None:
+        for other in self.names.replace(name, ""):
+            self.on_the_way.append((name, other, self.clusters[name].table_for(other, answer=answer)))
+
+    def propose(self, name: NodeId) -> None:
+        """A layout that no other proposes."""
+        layout = self.clusters[name].layout
+        assert layout is not None
+        places = tuple(tuple(self.random.sample(owners, len(owners))) for owners in layout.places)
+        proposed = signed_layout(layout.number + 1, "rest", layout.members, places)
+        self.carry_out(name, self.agreements[name].propose(proposed))
+
+    def tick(self, name: NodeId) -> None:
+        """Time has passed."""
+        self.ms += RECALL_MS
+        self.carry_out(name, self.agreements[name].tick(self.ms))
+
+    def talk(self, names: str) -> None:
+        """All messages between these arrive, and what follows from them, in any order."""
+        for name in names:
+            self.tick(name)
+        for _ in range(1_000):
+            among = [place for place, mail in enumerate(self.on_the_way) if {*mail[:2]} <= {*names}]
+            if not among:
+                return
+            sender, to, message = self.on_the_way.pop(self.random.choice(among))
+            self.hears(to, sender, message)
+        raise AssertionError("they do not come to an end")
+
+    def deliver(self) -> None:
+        """Any message arrives; some arrive again, and some never."""
+        if not self.on_the_way:
+            return
+        place = self.random.randrange(len(self.on_the_way))
+        sender, to, message = self.on_the_way[place]
+        chance = self.random.random()
+        if chance > 0.1:
+            self.on_the_way.pop(place)
+        if chance < 0.9:
+            self.hears(to, sender, message)
+
+    def hears(self, name: NodeId, sender: NodeId, message: Message) -> None:
+        cluster, agreement = self.clusters[name], self.agreements[name]
+        if not isinstance(message, Table):
+            self.carry_out(name, agreement.hears(sender, message))
+            return
+        for record in message.members:
+            if record.id == name and cluster.contradicts(record):
+                cluster.outdo(record)
+                cluster.renew()
+        cluster.table.merge(record for record in message.members if record.id != name)
+        cluster.take_layout(message.layout)
+        agreement.told(sender)
+        self.told[name].add(sender)
+        answer = [Send(sender, cluster.table_for(sender, answer=False))] if message.answer else []
+        self.carry_out(name, [Persist(cluster.saved), *answer])
+
+    def carry_out(self, name: NodeId, effects: list[MembershipEffect]) -> None:
+        for effect in effects:
+            if isinstance(effect, Persist):
+                self.kept[name].append(effect.saved)
+            elif isinstance(effect, Send):
+                self.on_the_way.append((name, effect.to, effect.message))  # type: ignore[arg-type]
+        decided = self.agreements[name].decided
+        if decided is not None and self.clusters[name].take_layout(decided):
+            self.decided.setdefault(decided.number, set()).add(decided)
+            self.carry_out(name, [Persist(self.clusters[name].saved)])
+            self.tell_all(name, answer=False)
+
+
+def disturbed(names: str, seed: int, faults: str, steps: int = 3_000) -> Voters:
+    """So long all propose at random, while that happens to them."""
+    voters = Voters(names, seed)
+    random = voters.random
+    for _ in range(steps):
+        chance, name = random.random(), random.choice(names)
+        if chance < 0.02:
+            voters.propose(name)
+            voters.tick(random.choice(names))
+        elif chance < 0.025:
+            voters.start(name)
+        elif chance < 0.03 and faults == "disks" and voters.all_remember:
+            voters.lose_disk(name)
+        elif chance < 0.03 and faults == "copies" and voters.all_remember:
+            voters.restore(name)
+        else:
+            voters.deliver()
+    return voters
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("faults", ["restarts", "disks", "copies"])
+@pytest.mark.parametrize("names", ["abc", "abcd", "abcde"])
+def test_of_each_number_there_is_one_layout(names: str, faults: str, seed: int) -> None:
+    voters = disturbed(names, seed, faults)
+
+    assert {number: len(layouts) for number, layouts in voters.decided.items()} == dict.fromkeys(voters.decided, 1)
+    assert len(voters.decided) > 5
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("forgets", [Voters.lose_disk, Voters.restore])
+def test_who_has_forgotten_its_vote_helps_nobody_to_another_layout(
+    forgets: Callable[[Voters, NodeId], None], seed: int
+) -> None:
+    voters = Voters("abc", seed)
+    voters.talk("abc")
+    voters.propose("b")
+    voters.talk("ab")
+    decided = voters.decided[2].copy()
+
+    forgets(voters, "a")
+    voters.propose("c")
+    voters.talk("ac")
+    voters.talk("abc")
+
+    assert voters.decided[2] == decided
+    assert {voters.number(name) for name in "abc"} == {2}
+
+
+def test_a_vote_that_is_refused_is_not_taken_for_one_about_a_later_proposal() -> None:
+    """Its proposer has made both, and the first arrives late."""
+    voters = Voters("abc", 1)
+    voters.talk("abc")
+    a, process = voters.agreements["a"], voters.clusters["b"].me.process_id
+    a.hears("b", LayoutPrepare(2, Ballot(2, process)))
+
+    effects = a.hears("b", LayoutAccept(Ballot(1, process), signed_layout(2, "rest", LAYOUT.members, LAYOUT.places)))
+
+    assert effects == []
+
+
+def test_owners_agree_after_two_of_three_have_lost_their_disks_one_after_the_other() -> None:
+    voters = Voters("abc", 1)
+    voters.talk("abc")
+    for name in "ab":
+        voters.lose_disk(name)
+        voters.talk("abc")
+
+    voters.propose("c")
+    voters.talk("abc")
+
+    assert {voters.number(name) for name in "abc"} == {2}
+
+
+def talk_without_gossip(voters, *groups):
+    """Deliver only Paxos messages, in order, within each group in turn."""
+    for names in groups:
+        while mail := next((each for each in voters.on_the_way if {*each[:2]} <= {*names}), None):
+            voters.on_the_way.remove(mail)
+            if not isinstance(mail[2], Table):
+                voters.hears(mail[1], mail[0], mail[2])
+
+
+@pytest.mark.parametrize("forgets", [Voters.lose_disk, Voters.restore])
+def test_a_promise_that_was_lost_with_a_disk_does_not_count(forgets):
+    voters = Voters("abcde", 1)
+    voters.talk("abcde")
+    for _ in range(5):  # The other voters never see these ballots, so theirs stay lower.
+        voters.on_the_way.clear()
+        voters.propose("a")
+    voters.talk("ab")
+    forgets(voters, "b")
+    voters.talk("bcde")
+    voters.talk("bcde")
+
+    voters.propose("d")
+    talk_without_gossip(voters, "bde", "ac", "ace")
+
+    assert voters.number("a") == voters.number("d") == 2
+    assert len(voters.decided[2]) == 1
+
+
+def test_a_replaced_voter_that_still_runs_does_not_count():
+    voters = Voters("abcde", 1)
+    voters.talk("abcde")
+    old = voters.clusters["b"], voters.agreements["b"]
+    voters.start(
+        "b", replace(voters.kept["b"][-1], generation=GENERATIONS_PER_EPOCH + 2, votes_forgotten_to=NUMBER_MAX)
+    )
+    voters.talk("bcde")
+    voters.propose("d")
+    talk_without_gossip(voters, "bde")
+
+    voters.clusters["b"], voters.agreements["b"] = old
+    for _ in range(3):
+        voters.propose("a")
+        talk_without_gossip(voters, "abc")
+
+    assert (voters.number("a"), len(voters.decided[2])) == (1, 1)

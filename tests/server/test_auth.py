@@ -1,0 +1,147 @@
+"""What each request needs, and who is refused it."""
+
+import typing
+
+import pytest
+from msgspec.structs import replace
+from support.secured import KEY, token
+
+from zdynamo.protocol.client import (
+    ChangeMember,
+    Checkpoint,
+    ClientRequest,
+    Compact,
+    Delete,
+    DescribeCluster,
+    DescribeNode,
+    Explain,
+    FinalizeUpgrade,
+    Get,
+    ListKeys,
+    Put,
+    ReadCheckpoint,
+    Refused,
+    Repair,
+    Touch,
+)
+from zdynamo.security.tokens import credentials_of
+from zdynamo.server.auth import ALLOWED_MAX, NEEDS, Authorizer
+
+ID = bytes(16)
+NOW_S = 1_800_000_000
+REQUESTS: dict[type, ClientRequest] = {
+    Get: Get(ID, "", 1, "orders", b"k"),
+    Put: Put(ID, "", 1, "orders", b"k", b"v", ""),
+    Delete: Delete(ID, "", 1, "orders", b"k"),
+    DescribeCluster: DescribeCluster(ID, ""),
+    DescribeNode: DescribeNode(ID, ""),
+    ListKeys: ListKeys(ID, "", 1, "orders", 0),
+    Explain: Explain(ID, "", 1, "orders", b"k"),
+    Compact: Compact(ID, "", True),
+    Repair: Repair(ID, ""),
+    ChangeMember: ChangeMember(ID, "", "b", "leave"),
+    FinalizeUpgrade: FinalizeUpgrade(ID, "", 2),
+    Touch: Touch(ID, "", 1, "orders", b"k"),
+    Checkpoint: Checkpoint(ID, "", "nightly", "hold"),
+    ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
+}
+LOOKING = {DescribeCluster, DescribeNode}
+READING = LOOKING | {Get, ListKeys, Explain}
+WRITING = READING | {Put, Delete, Touch}
+
+
+def shown(text: str) -> bytes:
+    return credentials_of(text)[0].token
+
+
+def judged(authorizer: Authorizer, request: ClientRequest, text: str = "") -> Refused | None:
+    made = type(request)(**{**_fields(request), "token": shown(text) if text else b""})
+    allowed, refused = authorizer.judge([made], NOW_S)
+    assert len(allowed) + len(refused) == 1
+    return refused[0] if refused else None
+
+
+def _fields(request: ClientRequest) -> dict[str, typing.Any]:
+    return {name: getattr(request, name) for name in request.__struct_fields__}
+
+
+def allowed(authorizer: Authorizer, text: str) -> set[type]:
+    return {kind for kind, request in REQUESTS.items() if judged(authorizer, request, text) is None}
+
+
+def test_every_request_that_there_is_needs_something() -> None:
+    assert set(NEEDS) == set(typing.get_args(ClientRequest)) == set(REQUESTS)
+
+
+@pytest.mark.parametrize(
+    ("text", "may"),
+    [
+        (token(), LOOKING),
+        (token(reads=("carts",), writes=("carts",)), LOOKING),
+        (token(reads=("orders",)), READING),
+        (token(reads=("*",)), READING | {Checkpoint, ReadCheckpoint}),
+        (token(writes=("orders",)), WRITING),
+        (token(writes=("*",)), set(REQUESTS)),
+    ],
+    ids=["no rights", "other buckets", "reads", "reads all", "writes", "writes all"],
+)
+def test_a_token_opens_what_it_says_and_nothing_else(text: str, may: set[type]) -> None:
+    assert allowed(Authorizer((KEY,), ()), text) == may
+
+
+def test_without_a_token_nothing_is_done_unless_unencrypted_links_are_taken_too() -> None:
+    assert allowed(Authorizer((KEY,), ()), "") == set()
+    assert allowed(Authorizer((KEY, None), ()), "") == set(REQUESTS)
+    assert allowed(Authorizer((KEY, None), ()), token()) == LOOKING
+
+
+def test_who_is_refused_is_told_why_and_whether_another_token_would_help() -> None:
+    authorizer = Authorizer((KEY,), ["old"])
+    get, put = REQUESTS[Get], REQUESTS[Put]
+
+    told = [
+        judged(authorizer, get),
+        judged(authorizer, get, token("old", reads=("*",))),
+        judged(authorizer, get, token("late", reads=("*",), until_s=NOW_S)),
+        judged(authorizer, put, token("shop", reads=("*",))),
+        judged(authorizer, REQUESTS[Repair], token("shop", writes=("orders",))),
+    ]
+
+    assert [(refused.denied, refused.reason) for refused in told if refused] == [
+        ("token", "this cluster wants a token, and this is none of its: ask its operator for one (zdynamo token)"),
+        ("token", "the token old has been revoked"),
+        ("token", "the token late has expired"),
+        ("rights", "the token shop may not write to the bucket orders"),
+        ("rights", "the token shop may not change the cluster: that takes the right to write all buckets"),
+    ]
+
+
+def test_what_was_allowed_is_refused_once_the_token_has_expired() -> None:
+    authorizer, text = Authorizer((KEY,), ()), token(reads=("*",), until_s=NOW_S + 1)
+    request = replace(REQUESTS[Get], token=shown(text))
+
+    judged_at = [len(authorizer.judge([request], now_s)[0]) for now_s in (NOW_S, NOW_S, NOW_S + 1)]
+
+    assert judged_at == [1, 1, 0]
+
+
+def test_a_token_that_lasts_ends_with_its_last_second() -> None:
+    assert judged(Authorizer((KEY,), ()), REQUESTS[Get], token(reads=("*",), until_s=NOW_S + 1)) is None
+
+
+def test_so_much_is_remembered_and_then_all_is_looked_at_anew() -> None:
+    authorizer = Authorizer((KEY,), ())
+
+    may = [judged(authorizer, REQUESTS[Get], token(f"t{at}", reads=("*",))) is None for at in range(ALLOWED_MAX + 2)]
+
+    assert all(may)
+    assert len(authorizer._allowed) == 2
+
+
+@pytest.mark.parametrize("until_s", [NOW_S - 60, NOW_S + 60])
+def test_a_token_with_an_expiry_is_retried_until_the_node_knows_the_time(until_s: int) -> None:
+    expiring, permanent = (replace(REQUESTS[DescribeNode], token=shown(token(until_s=each))) for each in (until_s, 0))
+
+    served, (refusal,) = Authorizer((KEY,), ()).judge([expiring, permanent], NOW_S, is_time_known=False)
+
+    assert (served, refusal.retry, refusal.denied) == ([permanent], True, "")

@@ -1,0 +1,197 @@
+"""What somebody without the key gets at the ports of a node that has one: nothing, and not for long."""
+
+import select
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+import zmq
+from support.secured import KEY, config, key_file, running, secured_node, token
+
+from zdynamo.client import Client
+from zdynamo.client.io.connection import Connection
+from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.errors import NotAllowed, Unreachable
+from zdynamo.protocol import codec
+from zdynamo.protocol.client import DescribeCluster
+from zdynamo.security.curve import set_curve_client
+from zdynamo.security.keys import ClusterKey
+from zdynamo.security.tokens import Grant, credentials_of, token_for
+
+CLOSED_S = 1.0  # within which a stranger that speaks wrongly is cut off
+SILENT_S = 5.0  # and one that says nothing: after 3 s
+PORTS = {"client": 0, "peer": 1, "gossip": 2}
+
+
+def greeting(mechanism: bytes) -> bytes:
+    """Of ZMTP 3.0 (RFC 23)."""
+    return b"\xff" + bytes(8) + b"\x7f\x03\x00" + mechanism.ljust(20, b"\0") + bytes(32)
+
+
+READY = b"\x04\x19\x05READY\x0bSocket-Type\x00\x00\x00\x06DEALER"
+HELLO = b"\x04\xc8\x05HELLO\x01\x00" + bytes(72)  # RFC 26: version, padding; then a key, a nonce and a box
+MESSAGE = codec.encode([DescribeCluster(bytes(16), "")])
+SAID = {
+    "no encryption": greeting(b"NULL") + READY + b"\x00" + bytes([len(MESSAGE)]) + MESSAGE,
+    "ZMTP 2": b"\xff" + bytes(8) + b"\x7f\x01\x05\x00\x00" + b"\x00" + bytes([len(MESSAGE)]) + MESSAGE,
+    "ZMTP 1": b"\x01\x00" + bytes([len(MESSAGE) + 1, 0]) + MESSAGE,
+    "messages without a handshake": greeting(b"CURVE") + b"\x00" + bytes([len(MESSAGE)]) + MESSAGE,
+    "a handshake made up": greeting(b"CURVE") + HELLO + b"\x17" * 120,
+    "a handshake with a key of zeros": greeting(b"CURVE") + HELLO + bytes(120),
+    "another protocol": b"GET / HTTP/1.1\r\nhost: x\r\n\r\n" * 4,
+}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with secured_node(tmp_path_factory.mktemp("node"), revoked=["thief"]) as address:
+        with Client(address, token=token(writes=("*",))) as client:
+            client.put("a", 1)
+        yield address
+
+
+@pytest.mark.parametrize("port", PORTS)
+@pytest.mark.parametrize("said", SAID)
+def test_who_speaks_wrongly_is_cut_off_and_told_nothing(node: str, port: str, said: str) -> None:
+    host, _, number = node.partition(":")
+    began = time.monotonic()
+
+    with socket.create_connection((host, int(number) + PORTS[port]), timeout=CLOSED_S) as stranger:
+        stranger.sendall(SAID[said])
+        heard = b""
+        with suppress(ConnectionResetError):
+            while chunk := stranger.recv(4096):
+                heard += chunk
+
+    assert time.monotonic() - began < CLOSED_S
+    assert len(heard) <= len(greeting(b"CURVE"))
+
+
+def test_who_says_nothing_is_cut_off_soon_and_others_are_answered_meanwhile(node: str) -> None:
+    host, _, number = node.partition(":")
+    with ExitStack() as stack, Client(node, token=token(reads=("default",)), deadline_ms=1_000) as client:
+        silent = [
+            stack.enter_context(socket.create_connection((host, int(number) + port), timeout=SILENT_S))
+            for port in PORTS.values()
+            for _ in range(30)
+        ]
+        began = time.monotonic()
+        while any(select.select([each], [], [], 0)[0] == [] or not _ended(each) for each in silent):
+            assert client.get("a").value == 1
+            assert time.monotonic() - began < SILENT_S
+
+
+def _ended(connection: socket.socket) -> bool:
+    """Whether the other side has closed; what it said before is thrown away."""
+    with suppress(ConnectionResetError):
+        return connection.recv(4096) == b""
+    return True
+
+
+def test_what_was_overheard_can_be_sent_again_and_does_nothing(node: str) -> None:
+    host, _, number = node.partition(":")
+    with socket.create_server((host, 0)) as listener:
+        heard = Overheard(listener, (host, int(number)))
+        heard.start()
+        with Client(f"{host}:{listener.getsockname()[1]}", token=token(writes=("*",))) as client:
+            client.put("replayed", 1)
+        heard.join()
+    with Client(node, token=token(writes=("*",))) as client:
+        client.delete("replayed")
+
+        with socket.create_connection((host, int(number)), timeout=CLOSED_S) as again:
+            again.sendall(heard.said)
+            while not _ended(again):
+                pass
+
+        assert not client.get("replayed").exists
+
+
+class Overheard(threading.Thread):
+    """Between one client and a node: passes everything on, and keeps what the client said."""
+
+    def __init__(self, listener: socket.socket, node: tuple[str, int]) -> None:
+        super().__init__(daemon=True)
+        self.said = b""
+        self._listener = listener
+        self._node = node
+
+    def run(self) -> None:
+        client, _ = self._listener.accept()
+        with client, socket.create_connection(self._node) as node:
+            while True:
+                for ready in select.select([client, node], [], [])[0]:
+                    chunk = ready.recv(65536)
+                    if not chunk:
+                        return
+                    if ready is client:
+                        self.said += chunk
+                    (node if ready is client else client).sendall(chunk)
+
+
+def test_a_client_without_a_token_or_with_one_of_another_cluster_reaches_nobody(node: str, tmp_path: Path) -> None:
+    _, other = key_file(tmp_path)
+    for given in ("", "none", token_of(other)):
+        with (
+            Client(node, token=given, deadline_ms=2_000) as client,
+            pytest.raises(Unreachable, match="does it want a token"),
+        ):
+            client.get("a")
+
+
+def token_of(key: ClusterKey) -> str:
+    return token_for(key, Grant("x", ("*",), ("*",)))
+
+
+def test_a_token_opens_its_buckets_and_a_revoked_one_nothing(node: str) -> None:
+    with Client(node, token=token(reads=("default",))) as reader:
+        assert reader.get("a").value == 1
+        with pytest.raises(NotAllowed, match="the token shop may not write to the bucket default"):
+            reader.put("a", 2)
+        with pytest.raises(NotAllowed, match="may not read the bucket others"):
+            list(reader.keys(bucket="others"))
+    with Client(node, token=token("thief", writes=("*",))) as thief, pytest.raises(NotAllowed, match="revoked"):
+        thief.get("a")
+
+
+def test_who_knows_the_port_of_clients_is_still_a_stranger_to_peers(node: str) -> None:
+    host, _, number = node.partition(":")
+    with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
+        dealer.linger = 0
+        set_curve_client(dealer, KEY.clients.public)
+        monitor = dealer.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
+        dealer.connect(f"tcp://{host}:{int(number) + 1}")
+
+        event = monitor.recv_multipart()[0]
+
+        monitor.close(0)
+    assert int.from_bytes(event[:2], "little") == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
+
+
+def test_connections_that_are_given_up_in_the_middle_of_a_handshake_hold_up_no_others(node: str) -> None:
+    allowed = credentials_of(token())[0]
+    with zmq.Context() as context:
+        for _ in range(100):
+            turned_away = Connection(context, node, f"tcp://{node}")
+            while not any(kind != zmq.EVENT_CONNECT_DELAYED for kind in turned_away.news()):
+                pass
+            turned_away.close()
+        good = Connection(context, node, f"tcp://{node}", allowed)
+
+        assert good.monitor is not None and good.monitor.poll(5_000)
+
+        good.close()
+
+
+def test_a_client_tries_each_of_its_tokens_also_when_the_node_has_another_key_by_now(tmp_path: Path) -> None:
+    (old_file, old), (new_file, new) = key_file(tmp_path, "old"), key_file(tmp_path, "new")
+    port = free_ports(1)
+
+    with Client(f"127.0.0.1:{port}", token=f"{token_of(new)} {token_of(old)} none", deadline_ms=10_000) as client:
+        for keys in ([old_file], [], [new_file], [old_file, new_file]):
+            with running(config(port, *keys, data=tmp_path / "data")):
+                client.put("a", 1)

@@ -1,0 +1,1 @@
+"""Inspection of a running cluster, shared by the command line and HTTP."""

@@ -1,0 +1,83 @@
+"""What scripts and the page are told of the cluster, as JSON: members, layout, and what each node does."""
+
+from typing import Any
+
+from msgspec.structs import asdict
+
+from zdynamo.admin.ownership import partitions_owned
+from zdynamo.admin.rates import Load, loads_between, total_load
+from zdynamo.admin.rebalance import change_document
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.protocol.client import NodeDescription, Topology
+from zdynamo.protocol.cluster import MemberView
+from zdynamo.protocol.statistics import Digests
+
+# counters that say how a node is
+CONDITION = ("partitions.recovering", "partitions.taking_over", "compare.known", "compare.known_ms")
+UNKNOWN = dict.fromkeys(("uptime_ms", "load", "hints", "store", "counters", "notices"))  # of a node without an answer
+
+
+def member_document(member: MemberView) -> dict[str, Any]:
+    """Who a member is, and the state in which the node that was asked sees it."""
+    record = member.record
+    return {"name": record.name, "id": record.id, "address": record.addresses.client, "state": member.state}
+
+
+def layout_document(topology: Topology) -> dict[str, Any]:
+    """The layout: owners of each partition, in order of preference, as places in `ids`."""
+    layout = topology.layout
+    return {
+        "layout": topology.layout.number,
+        "partitions": topology.constants.partitions,
+        "n": topology.constants.n,
+        "ids": [member.id for member in layout.members],
+        "owners": layout.places,
+    }
+
+
+def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_ms: int) -> dict[str, Any]:
+    """The cluster and its nodes; loads are those since `before`, null where there is nothing to compare with."""
+    topology, nodes = after.topology, after.descriptions.values()
+    loads, owned = loads_between(before, after), partitions_owned(topology.owners)
+    total = total_load(loads.values())
+    return {
+        "at_ms": at_ms,
+        "cluster": topology.cluster,
+        "seen_by": topology.answered_by,
+        "layout": topology.layout.number,
+        "agree": agreement(after),
+        "change": change_document(after),
+        "quorum": max((max(node.statistics.r, node.statistics.w) for node in nodes), default=0),  # 0: nobody answers
+        "total": total.document() if total else None,
+        "nodes": [
+            {
+                **member_document(member),
+                "http": member.record.addresses.http,
+                "zone": member.record.zone,
+                "phi": round(member.phi, 2),
+                "owns": owned[member.record.id],
+                "error": after.errors.get(member.record.id),
+                **_condition(after.descriptions.get(member.record.id), loads.get(member.record.id)),
+            }
+            for member in after.members
+        ],
+    }
+
+
+def agreement(snapshot: ClusterSnapshot) -> dict[str, bool]:
+    """Whether all nodes that have answered have the same table of members, layout and buckets."""
+    digests = [node.statistics.digests for node in snapshot.descriptions.values()]
+    return {name: len({getattr(each, name) for each in digests}) < 2 for name in Digests.__struct_fields__}
+
+
+def _condition(node: NodeDescription | None, load: Load | None) -> dict[str, Any]:
+    if node is None:
+        return UNKNOWN
+    return {
+        "uptime_ms": node.uptime_ms,
+        "load": load.document() if load else None,
+        "hints": [asdict(hints) for hints in node.hints],
+        "store": asdict(node.statistics.store),
+        "counters": {name: node.counters[name] for name in CONDITION if name in node.counters},
+        "notices": node.notices,
+    }

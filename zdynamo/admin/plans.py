@@ -1,0 +1,108 @@
+"""What a change of members would move, cost and leave, worked out as the cluster itself does it."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from statistics import fmean
+
+from msgspec import Struct
+
+from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, wanted_owners
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.core.ring.layout import at_rest, change_to, with_reads_moved
+from zdynamo.protocol.client import NodeDescription
+from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
+
+
+class Spread(Struct):
+    """How the copies lie."""
+
+    copies: int  # of the key that has the fewest
+    zones: int  # in which these are, of the key that has the fewest
+    fullest: float  # what the fullest node owns, against the mean; by weight
+
+
+class Share(Struct):
+    """What a node owns before and after, in partitions, and what it takes over."""
+
+    name: str
+    before: int
+    after: int
+    takes: int
+    keys: int  # about so many with these, and their bytes on disk
+    bytes: int
+    has_room: bool
+
+
+class Plan(Struct):
+    """A change of owners that may be made."""
+
+    copies: int  # of partitions, that are moved
+    keys: int  # about so many with them, and their bytes on disk; each copy counts
+    bytes: int
+    before: Spread
+    after: Spread
+    members: list[Share]
+
+
+def plan_of(snapshot: ClusterSnapshot, wanted: Iterable[LayoutMember] | None = None) -> Plan:
+    """What happens if these are to own the data, once the change that is under way has been made.
+
+    `wanted`: None: that change itself, or the one that is due.
+    """
+    topology, layout = snapshot.topology, snapshot.topology.layout
+    if wanted is not None or layout.step == "rest":
+        owning = wanted_owners(topology) if wanted is None else wanted
+        away = [member.record.id for member in topology.members if member.state != "alive"]
+        layout = change_to(owning, _settled(layout), topology.constants, away)
+    before, after = owners_before_and_after(layout)
+    owned, owns, takes = partitions_owned(before), partitions_owned(after), Counter[NodeId]()
+    keys, size = defaultdict[NodeId, float](float), defaultdict[NodeId, float](float)  # that come to each node
+    sizes = {node: _partition_sizes(told, owned[node]) for node, told in snapshot.descriptions.items() if owned[node]}
+    for old, new in zip(before, after, strict=True):
+        known = [sizes[owner] for owner in old if owner in sizes]
+        for taker in set(new).difference(old):
+            takes[taker] += 1
+            keys[taker] += fmean(each[0] for each in known) if known else 0
+            size[taker] += fmean(each[1] for each in known) if known else 0
+    names = {member.record.id: member.record.name for member in topology.members}
+    shares = [
+        Share(
+            names.get(node, node), owned[node], owns[node], takes[node], round(keys[node]), round(size[node]),
+            _has_room(size[node], snapshot.descriptions.get(node)),
+        )
+        for node in owned | owns
+    ]  # fmt: skip
+    return Plan(
+        takes.total(),
+        round(sum(keys.values())),
+        round(sum(size.values())),
+        _spread(before, layout),
+        _spread(after, layout),
+        sorted(shares, key=lambda share: share.name),
+    )
+
+
+def _settled(layout: Layout) -> Layout:
+    """As it is when the change that is under way has been made."""
+    return at_rest(with_reads_moved(layout) if layout.step == "taking" else layout)
+
+
+def _partition_sizes(told: NodeDescription, partitions: int) -> tuple[float, float]:
+    """About how many keys and bytes a partition has there."""
+    store = told.statistics.store
+    return store.keys / partitions, store.disk_bytes / partitions
+
+
+def _has_room(size: float, told: NodeDescription | None) -> bool:
+    free_bytes = told.statistics.store.free_bytes if told else -1
+    return free_bytes < 0 or size < free_bytes
+
+
+def _spread(table: Owners, layout: Layout) -> Spread:
+    members, owned = {member.id: member for member in layout.members}, partitions_owned(table)
+    weight = sum(members[node].weight for node in owned)
+    return Spread(
+        copies=min(map(len, table)),
+        zones=min(len({members[owner].zone for owner in owners}) for owners in table),
+        fullest=max(count / members[node].weight for node, count in owned.items()) * weight / owned.total(),
+    )

@@ -1,0 +1,129 @@
+"""What nodes do in a second, from two descriptions of each: requests, latencies, repairs, and how busy they are."""
+
+import math
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from statistics import fmean
+from typing import Any, NamedTuple, TypeVar
+
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.protocol.client import NodeDescription
+from zdynamo.protocol.cluster import NodeId
+
+FAILED = ("quorum_not_met", "outcome_unknown", "overloaded", "refused")  # outcomes of requests
+REPAIRS = {  # by name of a counter: the way in which records are brought to replicas that lacked them
+    "repairs.sent": "read_repair",
+    "compare.stored_here": "anti_entropy",
+    "compare.stored_there": "anti_entropy",
+    "transfers.records": "transfer",
+    "hints.replayed": "handoff",
+}
+K = TypeVar("K", bound=Hashable)
+
+
+class Latency(NamedTuple):
+    """Median and 99th percentile in milliseconds; None: nothing was measured."""
+
+    p50: float | None
+    p99: float | None
+
+
+class Load(NamedTuple):
+    """What one node does in a second, or several together."""
+
+    requests: dict[str, float]  # by kind
+    failed: float  # requests
+    repaired: dict[str, float]  # records that replicas lacked, by the way in which they were brought
+    durations: dict[tuple[str, float], float]  # requests by kind and by the upper bound of their time, in ms
+    busy: float  # the share of the time in which the process loop is at work; of several nodes the mean
+
+    def latency(self, kind: str) -> Latency:
+        histogram = {bound_ms: count for (of, bound_ms), count in sorted(self.durations.items()) if of == kind}
+        return Latency(percentile(0.5, histogram), percentile(0.99, histogram))
+
+    def document(self) -> dict[str, Any]:
+        """The load as scripts and the page are told it."""
+        return {
+            "requests_per_s": self.requests,
+            "latency_ms": {kind: self.latency(kind)._asdict() for kind in self.requests},
+            "failed_per_s": self.failed,
+            "repaired_per_s": self.repaired,
+            "busy": self.busy,
+        }
+
+
+def load_between(before: NodeDescription | None, after: NodeDescription) -> Load:
+    """The load since the earlier description; without one, since the node was started."""
+    seconds = max(1, after.uptime_ms - (before.uptime_ms if before else 0)) / 1000
+
+    def per_second(count: Callable[[NodeDescription], Mapping[K, int]]) -> dict[K, float]:
+        past = count(before) if before else {}
+        return {key: max(0, number - past.get(key, 0)) / seconds for key, number in count(after).items()}
+
+    outcomes = per_second(_outcomes)
+    kinds = [requests.kind for requests in after.statistics.requests]
+    return Load(
+        requests={kind: sum(rate for (of, _), rate in outcomes.items() if of == kind) for kind in kinds},
+        failed=sum(rate for (_, outcome), rate in outcomes.items() if outcome in FAILED),
+        repaired=per_second(_repaired),
+        durations=per_second(_durations),
+        busy=min(1.0, per_second(lambda node: {"": node.statistics.turns.sum_us})[""] / 1e6),
+    )
+
+
+def loads_between(before: ClusterSnapshot | None, after: ClusterSnapshot) -> dict[NodeId, Load]:
+    """The load of each node that has answered both times; of none that was started meanwhile."""
+    known = before.descriptions if before else {}
+    pairs = {id: (known[id], now) for id, now in after.descriptions.items() if id in known}
+    return {id: load_between(*pair) for id, pair in pairs.items() if pair[0].uptime_ms < pair[1].uptime_ms}
+
+
+def total_load(loads: Iterable[Load]) -> Load | None:
+    """The load of several nodes together; None if there are none."""
+    nodes = list(loads)
+    if not nodes:
+        return None
+    return Load(
+        requests=_sum(node.requests for node in nodes),
+        failed=sum(node.failed for node in nodes),
+        repaired=_sum(node.repaired for node in nodes),
+        durations=_sum(node.durations for node in nodes),
+        busy=fmean(node.busy for node in nodes),
+    )
+
+
+def percentile(share: float, histogram: Mapping[float, float]) -> float | None:
+    """What so large a share took at most, as if evenly spread within each bucket; None: there is nothing.
+
+    `histogram`: how often, by upper bound, in order. What took longer than every bound is told as the last one.
+    """
+    rank, below, low = share * sum(histogram.values()), 0.0, 0.0
+    for bound, count in histogram.items():
+        if count and below + count >= rank:
+            return low if bound == math.inf else low + (bound - low) * (rank - below) / count
+        below, low = below + count, bound
+    return None
+
+
+def _outcomes(node: NodeDescription) -> dict[tuple[str, str], int]:
+    return {(of.kind, outcome): count for of in node.statistics.requests for outcome, count in of.outcomes.items()}
+
+
+def _durations(node: NodeDescription) -> dict[tuple[str, float], int]:
+    bounds_ms = [*(bound_us / 1000 for bound_us in node.statistics.bounds_us), math.inf]
+    return {
+        (of.kind, bound_ms): count
+        for of in node.statistics.requests
+        for bound_ms, count in zip(bounds_ms, of.durations.counts, strict=False)
+    }
+
+
+def _repaired(node: NodeDescription) -> dict[str, int]:
+    return _sum({way: node.counters.get(name, 0)} for name, way in REPAIRS.items())
+
+
+def _sum(counts: Iterable[Mapping[K, Any]]) -> dict[K, Any]:
+    total: Counter[K] = Counter()
+    for each in counts:
+        total.update(each)
+    return total

@@ -1,0 +1,199 @@
+"""What is under way when members come and go: how many partitions change hands, who takes over, who leaves.
+
+Finds the members that delay a layout change, because they are unavailable or report an obstacle.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Any, Literal
+
+from msgspec import Struct, to_builtins
+
+from zdynamo.admin.ownership import is_due, leavers, owners_before_and_after, wanted_owners
+from zdynamo.admin.snapshot import ClusterSnapshot, by_name
+from zdynamo.protocol.client import Topology
+from zdynamo.protocol.cluster import NodeId
+
+OBSTACLES = {
+    "rebalance.leave_waits": "needed to keep N replicas",
+    "rebalance.lacks_space": "disk full",
+    "rebalance.stalled": "no progress",
+}
+
+
+class Blocker(Struct):
+    """Somebody who is waited for."""
+
+    name: str
+    state: str  # The member's state, "silent" if it is alive but did not respond, or a value of `OBSTACLES`.
+    for_ms: int | None  # for about so long; None: not known
+
+
+def absentees(snapshot: ClusterSnapshot, busy: set[NodeId]) -> Iterator[Blocker]:
+    """Yield the members that delay the change. `busy` contains the members with unfinished transfers."""
+    needed = busy | leavers(snapshot.topology) | _voters(snapshot) | _takers_to_be(snapshot) | _former_owners(snapshot)
+    needed |= _targets_of_leavers(snapshot)
+    for member in by_name(snapshot.topology):
+        id, state = member.record.id, member.state
+        if id in needed and (state != "alive" or id in snapshot.errors):
+            yield Blocker(member.record.name, state if state != "alive" else "silent", _away_ms(id, snapshot))
+        elif (id in needed or snapshot.topology.layout.step == "rest") and (obstacle := _obstacle(id, snapshot)):
+            yield Blocker(member.record.name, obstacle, None)
+
+
+def _obstacle(node: NodeId, snapshot: ClusterSnapshot) -> str:
+    counters = snapshot.descriptions[node].counters if node in snapshot.descriptions else {}
+    return next((reason for gauge, reason in OBSTACLES.items() if counters.get(gauge)), "")
+
+
+def _voters(snapshot: ClusterSnapshot) -> set[NodeId]:
+    """The owners, if too few are there to decide on the next layout."""
+    layout = snapshot.topology.layout
+    return set() if layout.may_change(_alive(snapshot), snapshot.topology.removed) else layout.voters
+
+
+def _takers_to_be(snapshot: ClusterSnapshot) -> set[NodeId]:
+    """Who stays when somebody goes, if all are needed for N copies; else who is away takes nothing over."""
+    topology = snapshot.topology
+    wanted = {member.id for member in wanted_owners(topology)}
+    if topology.layout.step != "rest" or topology.layout.voters <= wanted:
+        return set()
+    return wanted if len(wanted & _alive(snapshot)) < min(topology.constants.n, len(wanted)) else set()
+
+
+def _former_owners(snapshot: ClusterSnapshot) -> set[NodeId]:
+    """Of partitions where too few of them are there to give what they hold, or to know who answers reads now."""
+    layout, told = snapshot.topology.layout, [node.statistics for node in snapshot.descriptions.values()]
+    if not told or layout.step == "rest":
+        return set()
+    quorum = min(each.w if layout.step == "taking" else each.r for each in told)
+    before, after = owners_before_and_after(layout)
+    alive, found = _alive(snapshot), set[NodeId]()
+    for old, new in zip(before, after, strict=True):
+        if new != old and len(set(old) - alive) >= min(quorum, len(old)):
+            found |= set(old)
+    return found
+
+
+def _targets_of_leavers(snapshot: ClusterSnapshot) -> set[NodeId]:
+    """For whom somebody holds something who leaves."""
+    told = [snapshot.descriptions[node] for node in leavers(snapshot.topology) if node in snapshot.descriptions]
+    return {hints.target for node in told for hints in node.hints}
+
+
+def _alive(snapshot: ClusterSnapshot) -> set[NodeId]:
+    return {member.record.id for member in snapshot.topology.members if member.state == "alive"}
+
+
+def _away_ms(node: NodeId, snapshot: ClusterSnapshot) -> int | None:
+    """Since when others hold what it misses; that begins soon after it has gone, if there is anything."""
+    hints = (hints for each in snapshot.descriptions.values() for hints in each.hints if hints.target == node)
+    return max((each.held_ms for each in hints if each.held_ms >= 0), default=None)
+
+
+# due: about to begin. taking, leaving: as the steps of a layout. clearing: who leaves brings home what it still holds.
+Stage = Literal["due", "taking", "leaving", "clearing"]
+
+
+class Change(Struct):
+    """A change of owners, from the wish of somebody until nobody who leaves holds anything any more."""
+
+    stage: Stage
+    copies: int  # of partitions, that change hands
+    moved: int  # of those, taken over whole
+    takers: list[str]
+    leavers: list[str]
+    left_over: int  # partitions of which who leaves still holds something
+    hints: int  # records that who leaves still holds for others
+    waits_for: list[Blocker]
+
+
+def change_of(snapshot: ClusterSnapshot) -> Change | None:
+    """What is under way; None: everybody owns what it should."""
+    topology = snapshot.topology
+    stage = _stage(topology)
+    if stage is None:
+        return None
+    tasks, taking, leaving = _tasks(topology), _takers(topology), leavers(topology)
+    lacking = {node: _lacking(node, copies, snapshot) for node, copies in tasks.items()}
+    left = [snapshot.descriptions[node] for node in leaving if node in snapshot.descriptions]
+    return Change(
+        stage,
+        copies=tasks.total(),
+        moved=tasks.total() - sum(lacking.values()),
+        takers=[member.record.name for member in by_name(topology) if member.record.id in taking],
+        leavers=[member.record.name for member in by_name(topology) if member.record.id in leaving],
+        left_over=sum(node.counters.get("partitions.left_over", 0) for node in left),
+        hints=sum(hints.count for node in left for hints in node.hints),
+        waits_for=list(absentees(snapshot, {node for node, copies in lacking.items() if copies})),
+    )
+
+
+def in_words(change: Change, *, counted: bool = True) -> str:
+    """What is under way, how far it is, and who is waited for, in a line; `counted`: with what is taken over."""
+    said = []
+    if change.stage == "due":
+        said.append("the owners are about to change")
+    elif change.stage == "clearing":
+        said.append(f"{change.left_over} partitions and {change.hints} hints left to bring home")
+    elif counted:
+        said.append(f"{change.moved} of {change.copies} partitions taken over")
+    if change.takers:
+        said.append(f"{_listed(change.takers)} take{'s' * (len(change.takers) == 1)} over")
+    if change.leavers:
+        said.append(f"{_listed(change.leavers)} leave{'s' * (len(change.leavers) == 1)}")
+    if change.waits_for:
+        said.append(f"waits for {_listed(map(_absent, change.waits_for))}")
+    return "; ".join(said)
+
+
+def change_document(snapshot: ClusterSnapshot) -> dict[str, Any] | None:
+    """The same for scripts, with the words for people; None: nothing is under way."""
+    change = change_of(snapshot)
+    return {**to_builtins(change), "says": in_words(change)} if change else None
+
+
+def _stage(topology: Topology) -> Stage | None:
+    step = topology.layout.step
+    if step != "rest":
+        return step
+    return "due" if is_due(topology) else "clearing" if leavers(topology) else None
+
+
+def _takers(topology: Topology) -> set[NodeId]:
+    """Who gets partitions, or is about to, and owns none yet."""
+    before, after = owners_before_and_after(topology.layout)
+    if before == after:
+        return {member.id for member in wanted_owners(topology)}.difference(*before)
+    return {node for old, new in zip(before, after, strict=True) for node in set(new).difference(old)}
+
+
+def _tasks(topology: Topology) -> Counter[NodeId]:
+    """How many partitions each node takes over, or brings to those that stay since nobody comes in its place."""
+    members = {member.record.id for member in topology.members}
+    tasks: Counter[NodeId] = Counter()
+    for old, new in zip(*owners_before_and_after(topology.layout), strict=True):
+        coming, going = sorted(set(new).difference(old)), sorted(set(old).difference(new))
+        tasks.update(coming)
+        tasks.update(node for node in going[len(coming) :] if node in members)
+    return tasks
+
+
+def _lacking(node: NodeId, copies: int, snapshot: ClusterSnapshot) -> int:
+    """Of the partitions that are this node's task, those that are not done yet, as far as it has told."""
+    layout, told = snapshot.topology.layout, snapshot.descriptions.get(node)
+    if layout.step != "taking":
+        return 0
+    if told is None or told.statistics.digests.layout != layout.digest:
+        return copies
+    return min(copies, told.counters.get("partitions.taking_over", 0) + told.counters.get("partitions.given_up", 0))
+
+
+def _absent(absentee: Blocker) -> str:
+    minutes = (absentee.for_ms or 0) // 60_000
+    return f"{absentee.name} ({absentee.state}{f' for {minutes} min' if minutes else ''})"
+
+
+def _listed(names: Iterable[str]) -> str:
+    *most, last = names
+    return f"{', '.join(most)} and {last}" if most else last

@@ -1,0 +1,84 @@
+"""Whether a node may be stopped, or given up, while clients go on: which partitions would be short of owners."""
+
+from collections.abc import Iterable
+from typing import Literal
+
+from msgspec import Struct
+
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.protocol.cluster import NodeId, Owners
+
+Loss = Literal["stop", "remove"]
+
+
+class SafetyViolation(Struct):
+    """What would not go on without the node."""
+
+    reason: str
+    partitions: list[int]  # all if it is none of them alone
+
+
+def dangers(loss: Loss, node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
+    """Why the node is needed; []: it is not."""
+    topology = snapshot.topology
+    readers, others = topology.owners, topology.layout.other_owners
+    up = _up_without(node, snapshot)
+    settled = up - _behind(snapshot)
+    (r, for_reads), (w, for_writes) = _quorums(snapshot)
+    found = [
+        (f"writes{for_writes} need {w} owners that are up", {*_short(readers, up, w), *_short(others, up, w)}),
+        (f"reads{for_reads} need {r} owners that are up and have all their data", {*_short(readers, settled, r)}),
+    ]
+    needed = [SafetyViolation(reason, sorted(partitions)) for reason, partitions in found if partitions]
+    return needed if loss == "stop" else [*needed, *bars_to_removal(node, snapshot)]
+
+
+def bars_to_removal(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
+    """Why it must not be given up for ever: data would be lost, or nobody could take its place."""
+    layout, up = snapshot.topology.layout, _up_without(node, snapshot)
+    readers, found = layout.owners, []
+    if last := [at for at in _short(readers, up - _behind(snapshot), 1) if node in readers[at]]:
+        found.append(SafetyViolation("no other owner is up and has all its data", last))
+    if not layout.may_change(up, snapshot.topology.removed):
+        found.append(
+            SafetyViolation(
+                "a majority of the owners has to be up to give its partitions to others", [*range(len(readers))]
+            )
+        )
+    return found
+
+
+def surviving_replicas(node: NodeId, snapshot: ClusterSnapshot) -> list[int]:
+    """Return the number of responding owners other than `node` for each partition."""
+    up = _up_without(node, snapshot)
+    return [len(up.intersection(owners)) for owners in snapshot.topology.owners]
+
+
+def _up_without(node: NodeId, snapshot: ClusterSnapshot) -> set[NodeId]:
+    """The others that answer."""
+    alive = {each.record.id for each in snapshot.topology.members if each.state == "alive"}
+    return (alive & snapshot.descriptions.keys()) - {node}
+
+
+def _short(table: Owners, there: set[NodeId], needed: int) -> Iterable[int]:
+    """Partitions that have too few of these among their owners."""
+    for partition, owners in enumerate(table):
+        if len(there.intersection(owners)) < min(needed, len(owners)):
+            yield partition
+
+
+def _behind(snapshot: ClusterSnapshot) -> set[NodeId]:
+    """Who lacks something that it is getting back: it recovers, or others still hold what it has missed."""
+    told = snapshot.descriptions
+    recovering = {node for node, each in told.items() if each.counters.get("partitions.recovering", 0)}
+    return recovering | {hints.target for each in told.values() for hints in each.hints if hints.count}
+
+
+def _quorums(snapshot: ClusterSnapshot) -> tuple[tuple[int, str], tuple[int, str]]:
+    """The greatest R and W that requests need, each with the bucket that asks for so much."""
+    told, buckets = [each.statistics for each in snapshot.descriptions.values()], snapshot.topology.buckets
+    reads = [(1, ""), *((each.r, "") for each in told)]
+    writes = [(1, ""), *((each.w, "") for each in told)]
+    reads += [(max(each.r, each.pr), f" of bucket {each.name}") for each in buckets]
+    writes += [(max(each.w, each.pw), f" of bucket {each.name}") for each in buckets]
+    return max(reads, key=lambda each: each[0]), max(writes, key=lambda each: each[0])

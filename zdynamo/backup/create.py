@@ -1,0 +1,303 @@
+"""Making a backup: all nodes hold on to what they have, each makes a checkpoint, and the files of all are copied.
+
+What the last backup has already, or one that was cut off, is not copied again: RocksDB never changes a file of records.
+"""
+
+import asyncio
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterator, Mapping, Set
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+from filelock import FileLock, Timeout
+from msgspec import Struct
+
+from zdynamo import __version__
+from zdynamo.backup.manifest import (
+    NAME,
+    NAME_FORMAT,
+    UNFINISHED,
+    BackedUpFile,
+    Manifest,
+    backups_in,
+    digest_of,
+    is_name,
+    manifest_format,
+    new_digest,
+)
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, needed
+from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
+from zdynamo.protocol.client import (
+    Checkpoint,
+    CheckpointPart,
+    CheckpointStepped,
+    ReadCheckpoint,
+)
+from zdynamo.protocol.cluster import CheckpointFile, MemberRecord, NodeId
+from zdynamo.storage.verify import verify_checkpoint
+from zdynamo.system.durable import create_directory, rename_durably, sync_tree
+
+UNSENT = bytes(16)
+FLUSH_SECONDS = 0.3  # that nodes have to write out what is in memory, so that a checkpoint takes no time
+PROGRESS = ".copied.json"  # behind the id of a node: the files that a backup has so far
+RESTS = 10  # times as long as a part has taken: other clients are to notice little
+TRIES = 3  # if the owners of the data change meanwhile, or a node is started again
+
+Files = tuple[CheckpointFile, ...]
+Copied = dict[str, BackedUpFile]  # by the name of a file
+
+
+class BackupResult(Struct):
+    """A backup."""
+
+    path: Path
+    manifest: Manifest
+    copied: int  # bytes; the others were there already
+
+
+async def create_backup(
+    client: LoopClient,
+    folder: Path,
+    *,
+    rests: bool,
+    progress: Callable[..., Any],
+    keep: int | None = None,
+    allow_partial: bool = False,
+) -> BackupResult:
+    """Add a backup to a directory of backups. It is verified and synced before it is published.
+
+    Args:
+        rests: Pause between requests, to limit the effect on other clients.
+        progress: Called with the keywords of `rich.progress.Progress.update`, in bytes.
+        keep: Afterwards, delete all but this many complete backups of the cluster.
+        allow_partial: Back up the available members even if acknowledged writes may be missing.
+
+    Raises:
+        BackupError, RequestError: The backup failed. The next one reuses the files that were copied.
+    """
+    try:
+        create_directory(folder)
+        with FileLock(folder / "lock", timeout=0):
+            made = await _BackupWriter(client, folder, rests=rests, progress=progress).make(
+                _start_time(folder), allow_partial
+            )
+            _prune(folder, made, keep)
+            return made
+    except Timeout:
+        raise BackupError(f"another backup is being made in {folder}: wait for it") from None
+    except OSError as error:
+        raise BackupError(
+            f"{folder} cannot be written ({error.strerror or error}): fix the cause, and repeat the backup"
+        ) from None
+
+
+def _start_time(folder: Path) -> datetime:
+    """Return the current time, or a time just after the newest backup if the clock was set back."""
+    now = datetime.now(UTC)
+    for _, newest in backups_in(folder)[:1]:
+        with suppress(ValueError, TypeError):  # The time in the manifest is damaged.
+            return max(now, datetime.fromisoformat(newest.made_at) + timedelta(microseconds=1))
+    return now
+
+
+def _prune(folder: Path, made: BackupResult, keep: int | None) -> None:
+    """Delete interrupted backups, and the cluster's oldest complete backups beyond `keep`. All others are kept."""
+    for unfinished in folder.glob(f"*{UNFINISHED}"):
+        shutil.rmtree(unfinished)
+    if keep is None or made.manifest.partial:
+        return
+    cluster = made.manifest.cluster.id
+    older = [path for path, manifest in backups_in(folder) if manifest.cluster.id == cluster and not manifest.partial]
+    for path in [path for path in older if path != made.path and not path.is_symlink()][keep - 1 :]:
+        doomed = path.with_name(path.name + UNFINISHED)
+        rename_durably(path, doomed)  # A partly deleted backup must not look complete.
+        shutil.rmtree(doomed)
+
+
+class _BackupWriter:
+    def __init__(self, client: LoopClient, folder: Path, *, rests: bool, progress: Callable[..., Any]) -> None:
+        self._client = client
+        self._folder = folder
+        self._rests = rests
+        self._progress = progress
+        self._id = os.urandom(8).hex()
+        self._earlier = list(_earlier(folder))
+        self._done = 0  # bytes
+        self._copied = 0
+
+    async def make(self, now: datetime, allow_partial: bool) -> BackupResult:
+        path = self._folder / now.strftime(NAME_FORMAT)
+        draft = path.with_suffix(UNFINISHED)
+        cluster, nodes, made, partial = await self._checkpoints(allow_partial)
+        self._progress(total=sum(file.size for files in made for file in files))
+        _clear(self._folder, {(node.id, *_identity(file)) for node, of in zip(nodes, made, strict=True) for file in of})
+        copying = [asyncio.ensure_future(self._copy_all(*each, draft)) for each in zip(nodes, made, strict=True)]
+        try:  # all at a time: a node drops a checkpoint that nobody reads
+            copied = await asyncio.gather(*copying)
+        finally:
+            for each in copying:
+                each.cancel()
+            await self._drop(nodes)
+        manifest = Manifest(
+            format=manifest_format(cluster, partial=partial),
+            partial=partial,
+            version=__version__,
+            made_at=now.isoformat(timespec="microseconds"),
+            cluster=cluster,
+            files=dict(zip((node.id for node in nodes), copied, strict=True)),
+        )
+        await self._verify(draft, manifest)
+        (draft / NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest), indent=1))
+        for progress in draft.glob(f"*{PROGRESS}"):
+            progress.unlink()
+        sync_tree(draft)
+        rename_durably(draft, path)
+        return BackupResult(path, manifest, self._copied)
+
+    async def _verify(self, draft: Path, manifest: Manifest) -> None:
+        """Read every copied store. File digests cannot reveal damage that was already on the node's disk."""
+        self._progress(description="verifying", completed=0)
+        for node in manifest.there:
+            try:
+                await asyncio.to_thread(verify_checkpoint, draft / node.id, manifest.files[node.id], draft)
+            except StoreDamaged as error:
+                for copy in self._folder.glob(f"*{UNFINISHED}/{node.id}"):  # The next backup must not reuse these.
+                    shutil.rmtree(copy)
+                raise BackupError(
+                    f"the store of {node.name} is damaged ({error}): stop that node or rebuild its store, and repeat "
+                    "the backup; earlier backups are unchanged"
+                ) from None
+            self._progress(advance=manifest.size_of([node]))
+
+    async def _checkpoints(self, allow_partial: bool) -> tuple[BackedUpCluster, list[MemberRecord], list[Files], bool]:
+        """Create mutually consistent checkpoints on all live members that may store data.
+
+        The last result is True if the checkpoints may lack acknowledged writes.
+        """
+        reason = ""
+        for _ in range(TRIES):
+            topology = await self._client.topology()
+            there = holders(topology)
+            if not there:
+                raise BackupError("every node that stores data is down: start at least one")
+            told = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in there))
+            w = min([each.statistics.w for each in told] + [bucket.w for bucket in topology.buckets if bucket.w])
+            whole = {each.id for each in told if not each.counters.get("partitions.recovering", 0)}
+            if (missing := needed(topology, whole, w)) and not allow_partial:
+                raise BackupError(
+                    f"without {', '.join(missing)} keys might be missing: "
+                    "wait until they have recovered, or pass --partial"
+                )
+            try:
+                await asyncio.gather(*(self._step(node, "hold") for node in there))
+                await asyncio.sleep(FLUSH_SECONDS)
+                made = await asyncio.gather(*(self._step(node, "make") for node in there))
+            except RequestError as error:
+                await self._drop(there)
+                if not isinstance(error, Refused):
+                    raise
+                reason = str(error)
+                continue
+            cluster = backed_up(self._id, topology)
+            if cluster.is_current(await self._client.topology()):
+                return cluster, there, made, bool(missing)
+            reason = "the layout or the feature level changed during every attempt"
+        raise BackupError(f"no checkpoints of all nodes could be made at the same time: {reason}")
+
+    async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> Files:
+        """Raises: RequestError."""
+        outcome = await self._client.ask(Checkpoint(UNSENT, "", self._id, step), at=node.addresses.client)
+        return answer_of(outcome, CheckpointStepped).files
+
+    async def _drop(self, nodes: list[MemberRecord]) -> None:
+        await asyncio.gather(*(self._step(node, "drop") for node in nodes), return_exceptions=True)
+
+    async def _copy_all(self, node: MemberRecord, files: Files, draft: Path) -> Copied:
+        (draft / node.id).mkdir(parents=True)
+        copied: Copied = {}
+        for file in files:
+            if not is_name(file.name):
+                raise BackupError(f"{node.name} has a file with the name {file.name!r}: it is not a node to be trusted")
+            target = draft / node.id / file.name
+            copied[file.name] = await self._linked(node, file, target) or await self._fetched(node, file, target)
+            (draft / f"{node.id}{PROGRESS}").write_bytes(msgspec.json.encode(copied))
+        return copied
+
+    async def _linked(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile | None:
+        """The same file of an earlier backup, if there is one and it is whole. Raises: OSError."""
+        for folder, known in self._earlier:
+            same, as_was = folder / node.id / file.name, known.get(node.id, {}).get(file.name)
+            if as_was is None or not same.exists():
+                continue
+            if _identity_of(same) != _identity(file):
+                continue
+            if await asyncio.to_thread(digest_of, same) != as_was.digest:
+                continue
+            try:
+                target.hardlink_to(same)
+            except OSError:  # there are disks without links
+                shutil.copy2(same, target)
+            self._done += file.size
+            self._progress(completed=self._done)
+            return as_was
+        return None
+
+    async def _fetched(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile:
+        """Raises: BackupError, RequestError, OSError."""
+        draft, read, digest = target.with_name(f"{target.name}.part"), 0, new_digest()
+        with draft.open("wb") as opened:
+            while read < file.size:
+                began = time.monotonic()
+                request = ReadCheckpoint(UNSENT, "", self._id, file.name, read)
+                data = answer_of(await self._client.ask(request, at=node.addresses.client), CheckpointPart).data
+                if not data:
+                    raise BackupError(f"{node.name} has less of {file.name} than it said: look at its disk")
+                opened.write(data)
+                digest.update(data)
+                read += len(data)
+                self._done += len(data)
+                self._copied += len(data)
+                self._progress(completed=self._done)
+                if self._rests:
+                    await asyncio.sleep(RESTS * (time.monotonic() - began))
+            opened.flush()
+            await asyncio.to_thread(os.fsync, opened.fileno())
+        os.utime(draft, ns=(file.modified_ns, file.modified_ns))
+        draft.rename(target)
+        return BackedUpFile(file.size, digest.hexdigest())
+
+
+def _identity(file: CheckpointFile) -> tuple[str, int, int]:
+    """What is alike here is the same file."""
+    return file.name, file.size, file.modified_ns
+
+
+def _identity_of(path: Path) -> tuple[str, int, int]:
+    return path.name, path.stat().st_size, path.stat().st_mtime_ns
+
+
+def _clear(folder: Path, wanted: Set[tuple[NodeId, str, int, int]]) -> None:
+    """Delete what is of no use any more of backups that were cut off."""
+    for file in folder.glob(f"*{UNFINISHED}/*/*"):
+        if (file.parent.name, *_identity_of(file)) not in wanted:
+            file.unlink()
+
+
+def _earlier(folder: Path) -> Iterator[tuple[Path, Mapping[NodeId, Copied]]]:
+    """Yield the directories and file lists of the newest readable backup and of all interrupted backups."""
+    for path, manifest in backups_in(folder)[:1]:
+        yield path, manifest.files
+    for unfinished in folder.glob(f"*{UNFINISHED}"):
+        progress = {file.name.removesuffix(PROGRESS): file for file in unfinished.glob(f"*{PROGRESS}")}
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            yield (
+                unfinished,
+                {node: msgspec.json.decode(file.read_bytes(), type=Copied) for node, file in progress.items()},
+            )

@@ -1,0 +1,137 @@
+"""A key as a line of JSON, for `dump` and `load`: exact, and readable wherever JSON can hold the value."""
+
+import base64
+import json
+import re
+from typing import Any
+
+import msgpack
+import msgspec
+from msgspec import UNSET, Struct
+
+from zdynamo.admin.json_values import encode_context, json_value
+from zdynamo.client.api.validation import check_bucket, check_key
+from zdynamo.client.values import MSGPACK, check_nesting, decode_value, encode_value
+from zdynamo.console import CONTROL_CHARACTERS
+from zdynamo.errors import Malformed, Refused
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.text import BOMS
+from zdynamo.protocol.client import Found, SiblingValue
+
+JSON_LINE = re.compile(rb'\s*\{\s*"(key|cursor)"\s*:')  # A line of `keys --json`, `dump` or an HTTP listing.
+KEY_BYTES_MAX = 2**16  # The highest setting of limits.key_bytes_max.
+BYTES = "base64"  # the one name in what stands for bytes that are no text
+
+
+class LineSibling(Struct, forbid_unknown_fields=True):
+    """One value. `expires_ms`: wall clock; 0: never, -1: as its bucket says."""
+
+    value: Any
+    type: str = ""
+    written_ms: int = 0
+    expires_ms: int = -1
+
+
+class KeyLine(Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """A key with its siblings; other programs may write just `value` in place of these."""
+
+    key: Any
+    bucket: str = DEFAULT_BUCKET
+    siblings: list[LineSibling] = []
+    context: str = ""
+    value: Any = UNSET
+
+
+class Stored(Struct):
+    """What a line stands for."""
+
+    bucket: str
+    key: bytes
+    siblings: list[tuple[str, bytes, int]]  # content type, value, when it expires
+
+
+def line_of(bucket: str, key: bytes, found: Found) -> bytes:
+    siblings = [
+        LineSibling(_shown(each), each.content_type, each.written_ms, each.expires_ms) for each in found.siblings
+    ]
+    return msgspec.json.encode(KeyLine(json_value(key), bucket, siblings, encode_context(found.context))) + b"\n"
+
+
+def parse_line(line: bytes) -> Stored:
+    """Raises: ValueError that says what is wrong."""
+    try:
+        given = msgspec.json.decode(line, type=KeyLine)
+        if given.value is not UNSET and given.siblings:
+            raise ValueError("it has a value and siblings: leave one of them out")
+        siblings = [(each.type, _stored(each.type, each.value), each.expires_ms) for each in given.siblings]
+        if not given.context:  # A line from `dump` has a context, and is restored exactly even if it is unreadable.
+            for content_type, value, _ in siblings:
+                check_nesting(decode_value(content_type, value))
+        if given.value is not UNSET:
+            siblings = [(*encode_value(given.value), -1)]
+        if not siblings:
+            raise ValueError("it has no value")
+        return Stored(check_bucket(given.bucket), check_key(key_of(given.key)), siblings)
+    except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
+        raise ValueError(str(error)) from None
+
+
+def text_line(key: bytes, *, is_terminal: bool = False) -> bytes:
+    """Return the key as a line. Use JSON if `key_in` would misread the plain form, or a terminal would interpret it."""
+    is_ambiguous = b"\n" in key or key.endswith(b"\r") or key.isspace() or key.startswith(BOMS) or JSON_LINE.match(key)
+    if is_ambiguous or (is_terminal and CONTROL_CHARACTERS.search(key.decode(errors="replace"))):
+        return json_line(key)
+    return key + b"\n"
+
+
+def json_line(key: bytes) -> bytes:
+    return json.dumps({"key": json_value(key)}).encode() + b"\n"
+
+
+def key_in(line: bytes) -> bytes:
+    """Return the key in a line without its line ending, or b"" for the cursor line of a listing. Raises: ValueError."""
+    key = line
+    if match := JSON_LINE.match(line):
+        try:
+            key = b"" if match[1] == b"cursor" else key_of(msgspec.json.decode(line, type=KeyLine).key)
+        except msgspec.MsgspecError as error:
+            raise ValueError(str(error)) from None
+    if len(key) > KEY_BYTES_MAX:
+        raise ValueError(f"the key has {len(key)} bytes, more than any cluster allows: write one key per line")
+    return key
+
+
+def key_of(coded: Any) -> bytes:
+    """The key that text, or what stands for bytes, is in JSON. Raises: ValueError."""
+    return coded.encode() if isinstance(coded, str) else _bytes(coded)
+
+
+def _shown(sibling: SiblingValue) -> Any:
+    """As text or data if exactly the same comes back from that."""
+    stored = sibling.value
+    try:
+        shown = decode_value(MSGPACK, stored) if sibling.content_type == MSGPACK else stored.decode()
+        written = json.loads(json.dumps(shown, allow_nan=False))
+        if _stored(sibling.content_type, written) == stored:
+            return written
+    except (Malformed, TypeError, ValueError, RecursionError, OverflowError):
+        pass
+    return {BYTES: base64.b64encode(stored).decode()}
+
+
+def _stored(content_type: str, value: Any) -> bytes:
+    """The bytes that this stands for. Raises: ValueError, TypeError."""
+    if isinstance(value, dict) and value.keys() == {BYTES}:
+        return _bytes(value)
+    if content_type == MSGPACK:
+        return bytes(msgpack.packb(value, use_bin_type=True))
+    if not isinstance(value, str):
+        raise ValueError(f'a value of the type "{content_type}" is text, or {{"{BYTES}": ...}}')
+    return value.encode()
+
+
+def _bytes(coded: Any) -> bytes:
+    """Raises: ValueError."""
+    if not isinstance(coded, dict) or coded.keys() != {BYTES} or not isinstance(coded[BYTES], str):
+        raise ValueError(f'a key is text, or {{"{BYTES}": ...}}')
+    return base64.b64decode(coded[BYTES], validate=True)

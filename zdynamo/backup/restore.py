@@ -1,0 +1,73 @@
+"""Making data folders from a backup: of a cluster that begins anew, or of one node whose cluster lives on."""
+
+import shutil
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from pathlib import Path
+
+from zdynamo.backup.manifest import Manifest, check_node
+from zdynamo.compat.directory_v1 import ROLLBACK
+from zdynamo.core.admin.checkpoints import begin_anew, rejoin
+from zdynamo.protocol.cluster import MemberRecord
+from zdynamo.server.data_directory import DRAFT, MEMBERSHIP, DataDirectory
+from zdynamo.storage.rocksdb import RocksStore
+from zdynamo.system.durable import sync_path, sync_tree
+
+
+def restore(
+    backup: Path, manifest: Manifest, nodes: Mapping[Path, MemberRecord], cluster: str, done: Callable[[], None]
+) -> None:
+    """Verify the backup of each node, then durably replace the contents of the nodes' data directories.
+
+    Args:
+        cluster: The ID of a new cluster, or of the original cluster if the nodes rejoin it.
+        done: Called after each node is copied.
+
+    Raises:
+        BackupError, ConfigError, OSError: The restore failed, and the existing data is unchanged.
+    """
+    with ExitStack() as stack:
+        for target in nodes:
+            stack.callback(DataDirectory(target).close)  # no node may start there meanwhile
+            stack.callback(shutil.rmtree, target / DRAFT, ignore_errors=True)
+        for target, node in nodes.items():
+            _make(target / DRAFT, backup, manifest, node, cluster)
+            done()
+        _swap_all(list(nodes))
+
+
+def _make(draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, cluster: str) -> None:
+    check_node(backup, manifest, node, scratch=draft.parent)
+    shutil.rmtree(draft, ignore_errors=True)
+    (draft / "store").mkdir(parents=True)
+    for name in manifest.files[node.id]:
+        shutil.copyfile(backup / node.id / name, draft / "store" / name)
+    folder = DataDirectory(draft)
+    folder.save(manifest.cluster.membership_of(node, cluster))
+    folder.close()
+    store = RocksStore(draft / "store", durability="always", disk_free_min=0)
+    if cluster == manifest.cluster.id:
+        rejoin(store)
+    else:
+        begin_anew(store, cluster)
+    store.commit()
+    store.close()
+    sync_tree(draft)
+
+
+def _swap_all(targets: list[Path]) -> None:
+    """Replace the contents of each data directory with its draft. If a step fails, undo all steps.
+
+    `membership.json` is removed first and installed last. A node refuses to start with records and no membership, so
+    a crash cannot pair a store with the wrong identity.
+    """
+    with ExitStack() as undo:
+        for target in targets:
+            draft = target / DRAFT
+            old = [(target / name, draft / f"{name}.before") for name in (MEMBERSHIP, "store", ROLLBACK)]
+            new = [(draft / name, target / name) for name in ("store", MEMBERSHIP)]
+            for source, destination in [move for move in old if move[0].exists()] + new:
+                source.rename(destination)
+                undo.callback(destination.rename, source)
+                sync_path(target)
+        undo.pop_all()

@@ -1,0 +1,193 @@
+"""The verbs `backup` and `restore`: all that a cluster holds as a folder, and such a folder as a cluster."""
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from typer import Argument, Option
+
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    FullSpeed,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    addresses_in,
+    path_parser,
+)
+from zdynamo.console import WrongUsage, counted, note, progress_bar, short_bytes, show_json, show_line
+from zdynamo.errors import BackupError
+
+if TYPE_CHECKING:
+    from zdynamo.backup.manifest import Manifest
+    from zdynamo.protocol.cluster import MemberRecord
+
+PARTIAL_WARNING = "warning: this backup is partial: writes that only the unavailable nodes stored are missing"
+REJOIN_WARNING = (
+    "warning: if several owners rejoin from a backup, keys that were deleted since then can return; "
+    "to prevent that, start the node with an empty data directory instead"
+)
+
+BackupsArgument = Annotated[
+    Path, Argument(metavar="FOLDER", parser=path_parser, help="Where backups are kept; each gets a folder there.")
+]
+KeepOption = Annotated[int | None, Option("--keep", metavar="N", min=1, help="Then delete all but the latest N.")]
+PartialOption = Annotated[bool, Option("--partial", help="Back up the available nodes even if writes may be missing.")]
+BackupArgument = Annotated[
+    Path, Argument(metavar="FOLDER", parser=path_parser, help="A backup, or where they are kept: then the latest.")
+]
+MemberArgument = Annotated[str, Argument(metavar="[NODE]", help="Only this one, by its name, id or address.")]
+DataOption = Annotated[
+    Path,
+    Option(
+        "--data",
+        metavar="FOLDER",
+        parser=path_parser,
+        help="The data folder of NODE; without NODE, a folder for each in it.",
+    ),
+]
+AsOption = Annotated[
+    str, Option("--as", metavar="WORD", help="With NODE: names the new cluster. Give all its nodes the same word.")
+]
+RejoinOption = Annotated[bool, Option("--rejoin", help="NODE goes back to its cluster, which lives on.")]
+CheckOption = Annotated[bool, Option("--check", help="Verify every file and record; restore nothing.")]
+ForceOption = Annotated[bool, Option("--force", help="Replace what is in the data folder, without a question.")]
+
+
+def backup(
+    folder: BackupsArgument,
+    nodes: NodesOption = DEFAULT_NODES,
+    keep: KeepOption = None,
+    partial: PartialOption = False,
+    full_speed: FullSpeed = False,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Back up the whole cluster while it serves requests.
+
+    The backup contains every write that was acknowledged before it started, and reuses the files of the previous one.
+    It is verified and synced to disk before --keep deletes older backups. An interrupted backup resumes next time.
+
+    Example: zdynamo backup /backups --keep 7
+    """
+    addresses = addresses_in(nodes, timeout_ms)
+    import asyncio
+
+    from zdynamo.backup.create import BackupResult, create_backup
+    from zdynamo.client.io.loop import LoopClient
+
+    async def make() -> BackupResult:
+        async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
+            return await create_backup(
+                client, folder, rests=not full_speed, progress=update, keep=keep, allow_partial=partial
+            )
+
+    with progress_bar("backing up") as update:
+        made = asyncio.run(make())
+    manifest = made.manifest
+    size = manifest.size_of(manifest.there)
+    missing = [member.name for member in manifest.cluster.members if member not in manifest.there]
+    if manifest.partial:
+        note(PARTIAL_WARNING)
+    if as_json:
+        names = [member.name for member in manifest.there]
+        contents = {"nodes": names, "missing": missing, "partial": manifest.partial}
+        show_json({"backup": str(made.path), **contents, "bytes": size, "copied": made.copied})
+        return
+    print(
+        f"{made.path}: {counted(len(manifest.there), 'node')}, {short_bytes(size)}, {short_bytes(made.copied)} copied"
+    )
+    if missing:
+        show_line(f"without {', '.join(missing)}" + ", whose keys the others have as well" * (not manifest.partial))
+
+
+def restore(
+    folder: BackupArgument,
+    name: MemberArgument = "",
+    data: DataOption = Path("data"),
+    begins: AsOption = "",
+    rejoin: RejoinOption = False,
+    check_only: CheckOption = False,
+    force: ForceOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Make the data folders of a backup, to start nodes with.
+
+    On one machine, or on each of several, also at other addresses: then give each node --seed. They are a cluster of
+    its own, with all that the old one held; nodes of the old one do not mix with it.
+
+    Example: zdynamo restore /backups --data restored; zdynamo local --data restored
+    """
+    from zdynamo.backup.manifest import read_manifest
+
+    if rejoin and not name:
+        raise WrongUsage("--rejoin is for one node, so name it: a whole cluster begins anew")
+    if name and not (rejoin or begins or check_only):
+        raise WrongUsage("say which cluster the node is to begin: --as WORD, the same for all its nodes; or --rejoin")
+    path, manifest = read_manifest(folder)
+    nodes = [manifest.member(name)] if name else manifest.there
+    document = {"backup": str(path), "made_at": manifest.made_at, "nodes": [node.name for node in nodes]}
+    if manifest.partial:
+        note(PARTIAL_WARNING)
+    if check_only:
+        _check(path, manifest, nodes)
+        verdict = "readable, but partial" if manifest.partial else "whole"
+        said = f"{path} is {verdict}: {counted(len(nodes), 'node')}, {short_bytes(manifest.size_of(nodes))}"
+    else:
+        if rejoin:
+            note(REJOIN_WARNING)
+        targets = [data if name else data / node.name for node in nodes]
+        cluster = manifest.cluster.id if rejoin else manifest.new_cluster(begins)
+        _restore(path, manifest, dict(zip(targets, nodes, strict=True)), cluster, force=force)
+        document["folders"] = [str(target) for target in targets]
+        said = "\n".join(f"{node.name} is in {target}" for node, target in zip(nodes, targets, strict=True))
+        said = f"from the backup of {manifest.made_at[:19].replace('T', ' ')} UTC:\n{said}"
+        missing = [member.name for member in manifest.cluster.members if member not in manifest.there]
+        if missing and not name:
+            said += f"\n{', '.join(missing)} had no part in it: start an empty node for each, with --replace NAME"
+    if as_json:
+        show_json({**document, "partial": manifest.partial})
+    else:
+        for line in said.splitlines():
+            show_line(line)
+
+
+def _check(path: Path, manifest: "Manifest", nodes: "list[MemberRecord]") -> None:
+    """Raise BackupError for the first node that cannot be restored."""
+    from zdynamo.backup.manifest import check_node
+
+    with progress_bar("checking", manifest.size_of(nodes)) as update:
+        for node in nodes:
+            check_node(path, manifest, node, scratch=path)
+            update(advance=manifest.size_of([node]))
+
+
+def _restore(path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]", cluster: str, *, force: bool) -> None:
+    """Raises: BackupError, WrongUsage where somebody would have to be asked; then all is as it was."""
+    from zdynamo.backup.manifest import is_name
+    from zdynamo.backup.restore import restore as restore_nodes
+
+    if (len(nodes) < len(manifest.there) and len(nodes) > 1) or not all(is_name(node.name) for node in nodes.values()):
+        raise BackupError("names of nodes are alike, or no names of folders: restore one by one, by their ids")
+    for target in nodes:
+        _make_sure(target, force=force)
+    with progress_bar("restoring", len(nodes)) as update:
+        restore_nodes(path, manifest, nodes, cluster, done=lambda: update(advance=1))
+
+
+def _make_sure(target: Path, *, force: bool) -> None:
+    """That nothing goes which somebody still wants. Raises: BackupError, WrongUsage where nobody can be asked."""
+    from zdynamo.server.data_directory import in_use
+
+    if not (target / "store").exists() and not (target / "membership.json").exists():
+        return
+    if in_use(target):
+        raise BackupError(f"{target} is in use by a node: stop it first")
+    if force:
+        return
+    if not sys.stdin.isatty():
+        raise WrongUsage(f"{target} has the data of a node: to replace it, say --force")
+    if not typer.confirm(f"{target} has the data of a node. Replace it?", err=True):
+        raise BackupError("nothing was changed")

@@ -1,0 +1,175 @@
+"""The verb `bench`: throughput and latency of a cluster."""
+
+import os
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import product
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, NoReturn
+
+import typer
+from msgspec import to_builtins
+from typer import Option
+
+from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, addresses_in, duration_parser, size_parser
+from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_table
+from zdynamo.errors import ZdynamoError
+
+if TYPE_CHECKING:
+    from zdynamo.devtools.load import LoadGenerator, Measurement
+    from zdynamo.protocol.client import Topology
+
+OPERATIONS = ("put", "get")
+IN_FLIGHT = "1,16,64,256"
+NODES = 3
+START_SECONDS = 30.0
+CLEAN_UP_MS = 60_000
+BESIDE_CEILING = Path("tools", "beside_ceiling.py")  # In a clone; it is not installed.
+CLONES = (Path(__file__).parents[3], Path())
+
+
+def bench(
+    node: Annotated[
+        list[str] | None,
+        Option("--node", metavar="HOST:PORT", help="A running cluster. Default: three nodes of its own."),
+    ] = None,
+    in_flight: Annotated[
+        list[str] | None, Option("--in-flight", metavar="N[,N...]", help=f"Default: {IN_FLIGHT}.")
+    ] = None,
+    seconds: Annotated[
+        float,
+        Option("--seconds", metavar="N", parser=duration_parser("s", 0.1), help="The length of each measurement."),
+    ] = 3.0,
+    requests: Annotated[int, Option("--requests", metavar="N", min=0, help="So many requests each, not seconds.")] = 0,
+    value_bytes: Annotated[
+        int, Option("--value-bytes", metavar="SIZE", parser=size_parser, help="Bytes of each value.")
+    ] = 100,
+    keys: Annotated[int, Option("--keys", metavar="N", min=1, help="How many different keys.")] = 10_000,
+    storage: Annotated[
+        str | None, Option("--storage", metavar="memory|rocksdb", help="Of nodes of its own. Default: memory.")
+    ] = None,
+    ceiling: Annotated[bool, Option("--ceiling", help="Compare with bare pyzmq, in turn; in a clone.")] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Measure puts and gets.
+
+    On a running cluster (--node) it writes to the bucket `bench`, and deletes what it has written.
+
+    Example: zdynamo bench --node 127.0.0.1:7400 --in-flight 64,256
+    """
+    levels = _levels(in_flight)
+    nodes = _checked(node, storage)
+    if ceiling:
+        settings = {"seconds": seconds, "value-bytes": value_bytes, "keys": keys, "storage": storage or "memory"}
+        _compare(levels, settings | {"requests": requests}, nodes, as_json=as_json)
+    from zdynamo.devtools.load import LoadGenerator
+
+    with (
+        _nodes(nodes, storage or "memory") as addresses,
+        LoadGenerator(_topology(addresses, value_bytes), keys=keys, value_bytes=value_bytes) as load,
+        cleaned_up(nodes, load),
+        progress_bar("measuring", len(OPERATIONS) * len(levels)) as update,
+    ):
+        warm_up_errors = load.fill()
+        results = []
+        for op, level in product(OPERATIONS, levels):
+            results.append(load.measure(op, level, seconds=0 if requests else seconds, requests=requests))
+            update(advance=1)
+    if as_json:
+        about = {"nodes": addresses, "value_bytes": value_bytes, "keys": keys, "warm_up_errors": warm_up_errors}
+        show_json({**about, "results": to_builtins(results)})
+    else:
+        _show(results)
+    for kind, count in warm_up_errors.items():
+        note(f"warm-up: {counted(count, 'error')} ({kind})")
+    if not all(result.ops_s for result in results):
+        raise typer.Exit(FAILED)
+
+
+@contextmanager
+def cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
+    """On exit, delete the benchmark's keys from the cluster at `nodes`, if any are given."""
+    try:
+        yield
+    finally:
+        if nodes:
+            from zdynamo.client import Client
+            from zdynamo.devtools.load import BUCKET
+
+            with Client(*nodes, deadline_ms=CLEAN_UP_MS) as client:
+                answers = client.delete_many(load.names, bucket=BUCKET)
+            if left := sum(isinstance(answer, ZdynamoError) for answer in answers.values()):
+                note(f"{counted(left, 'key')} could not be deleted: zdynamo delete --all --bucket {BUCKET}")
+
+
+def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str], *, as_json: bool) -> NoReturn:
+    """Replace this process with the tool that compares a cluster with bare pyzmq."""
+    tool = next(filter(Path.exists, (clone / BESIDE_CEILING for clone in CLONES)), None)
+    if tool is None:
+        raise typer.BadParameter(f"needs {BESIDE_CEILING.name}: run it in a clone of zdynamo", param_hint="--ceiling")
+    flags = [f"--{name}={value}" for name, value in settings.items()] + [f"--node={node}" for node in nodes]
+    command = [sys.executable, str(tool), *flags, *["--json"] * as_json]
+    os.execv(sys.executable, [*command, "--in-flight", *map(str, levels)])
+
+
+def _levels(texts: list[str] | None) -> list[int]:
+    parts = [part.strip() for text in texts or [IN_FLIGHT] for part in text.split(",")]
+    if not all(part.isdigit() and int(part) > 0 for part in parts):
+        raise typer.BadParameter("write numbers from 1 on, such as 1,16,64", param_hint="--in-flight")
+    return [int(part) for part in parts]
+
+
+def _checked(given: list[str] | None, storage: str | None) -> tuple[str, ...]:
+    """The addresses of the nodes to measure. Raises: typer.BadParameter, Unreachable."""
+    nodes = addresses_in(given, DEFAULT_TIMEOUT_MS) if given else ()
+    if storage not in (None, "memory", "rocksdb"):
+        raise typer.BadParameter(f"{storage!r} is neither memory nor rocksdb", param_hint="--storage")
+    if storage and nodes:
+        raise typer.BadParameter("the nodes of a running cluster have their own", param_hint="--storage")
+    return nodes
+
+
+@contextmanager
+def _nodes(given: Sequence[str], storage: str) -> Iterator[Sequence[str]]:
+    """The addresses of the cluster to measure; starts one if none is given."""
+    if given:
+        yield given
+        return
+    from zdynamo.devtools.local_cluster import LocalCluster, free_ports
+    from zdynamo.security.keys import PLAIN
+    from zdynamo.security.tokens import VARIABLE
+
+    os.environ[VARIABLE] = PLAIN  # it may hold the token of another cluster
+    memory, port = storage == "memory", free_ports(NODES)
+    with (
+        tempfile.TemporaryDirectory(prefix="zdynamo-bench-") as folder,
+        LocalCluster(nodes=NODES, port=port, folder=Path(folder), memory=memory) as cluster,
+    ):
+        cluster.start()
+        cluster.wait_ready(START_SECONDS)
+        yield cluster.addresses
+
+
+def _topology(addresses: Sequence[str], value_bytes: int) -> "Topology":
+    """Raises: RequestError, typer.BadParameter for values that are too large: thousands of puts would be refused."""
+    from zdynamo.client import Client
+
+    with Client(*addresses) as client:
+        topology = client.topology()
+    if topology.limits is not None and value_bytes > (most := topology.limits.value_bytes_max):
+        raise typer.BadParameter(f"the cluster takes at most {most} bytes", param_hint="--value-bytes")
+    return topology
+
+
+def _show(results: "list[Measurement]") -> None:
+    columns = ("OP", "IN FLIGHT", "OPS/S", "P50 MS", "P99 MS", "ERRORS")
+    rows = [
+        (of.op, of.in_flight, f"{of.ops_s:,.0f}", f"{of.p50_ms:.2f}", f"{of.p99_ms:.2f}", sum(of.errors.values()))
+        for of in results
+    ]
+    show_table(columns, rows, right=columns[1:])
+    for of in results:
+        for kind, count in of.errors.items():
+            note(f"{of.op} at {of.in_flight} in flight: {counted(count, 'error')} ({kind})")

@@ -1,0 +1,112 @@
+"""The verb `check-merge`: look for values with which a merge function breaks its laws."""
+
+import os
+import sys
+import tempfile
+from contextlib import redirect_stdout
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from zdynamo.admin.json_values import json_value
+from zdynamo.cli.options import JsonOption, parse_json
+from zdynamo.console import FAILED, as_usage, note, show_json, show_table
+from zdynamo.errors import MergeFunctionError
+
+if TYPE_CHECKING:
+    from zdynamo.cli.merge_laws import Report
+
+DEFAULT_EXAMPLES = 300
+HOLDS = {True: "yes", False: "no", None: "unknown"}
+UNMARKED = "is not marked with @zdynamo.merge_function: clients do not call it before it is"
+
+
+def check_merge(
+    function: Annotated[
+        str, typer.Argument(metavar="MODULE:FUNCTION", help="As in `merge:MODULE:FUNCTION`; modules here are found.")
+    ],
+    like: Annotated[
+        list[str] | None,
+        typer.Option("--like", metavar="JSON", help="A value of the kind that it merges; repeatable."),
+    ] = None,
+    values: Annotated[
+        Path | None,
+        typer.Option(
+            "--values", metavar="FILE", exists=True, dir_okay=False, help="A JSON list of values that it merges."
+        ),
+    ] = None,
+    examples: Annotated[
+        int, typer.Option("--examples", metavar="N", min=1, max=1_000_000, help="How many to try for each law.")
+    ] = DEFAULT_EXAMPLES,
+    as_json: JsonOption = False,
+) -> None:
+    """Look for values with which a merge function breaks its laws.
+
+    Siblings come in any order, and more than once. So a merge function has to be commutative, associative and
+    idempotent, and has to leave its arguments alone. It is tried on values like those given, or as its annotations
+    say, or of every kind that it takes. Exit code 1: an example was found that breaks a law;
+    2: it could not be tried.
+
+    Example: zdynamo check-merge zdynamo.merge:union
+
+    Example: zdynamo check-merge shop.carts:merge --like '{"milk": 1}'
+    """
+    samples = [parse_json(text, "--like") for text in like or ()] + (_samples_in(values) if values else [])
+    with tempfile.TemporaryDirectory(prefix="zdynamo-check-") as scratch, as_usage(MergeFunctionError):
+        os.environ["HYPOTHESIS_STORAGE_DIRECTORY"] = scratch  # it would leave a folder here
+        try:
+            from zdynamo.cli.merge_laws import check
+        except ImportError as error:
+            if error.name != "hypothesis":
+                raise
+            raise MergeFunctionError("check-merge needs hypothesis: pip install 'zdynamo[check]'") from None
+        from zdynamo.merge.marking import is_merge_function, load_function
+
+        if os.getcwd() not in sys.path:
+            sys.path.append(os.getcwd())  # last: a file random.py there is not Python's own
+        with redirect_stdout(sys.stderr):  # what the function or its module prints is no verdict
+            loaded = load_function(function)
+            report = check(loaded, function.rpartition(":")[2], samples, examples)
+    marked = is_merge_function(loaded)
+    if as_json:
+        show_json(_document(function, report, marked))
+    else:
+        _show(function, report, marked)
+        if not samples and not report.verdicts[0].holds:
+            note("if it is not for such values: say by --like what it merges")
+    if not report.holds:
+        raise typer.Exit(FAILED)
+
+
+def _show(function: str, report: "Report", marked: bool) -> None:
+    print(f"{function}, tried on: {', '.join(report.values)}")
+    laws = {verdict.law.replace("_", " "): verdict for verdict in report.verdicts}
+    show_table(("LAW", "HOLDS", "WHICH SAYS"), [(name, HOLDS[law.holds], law.says) for name, law in laws.items()])
+    for name, law in laws.items():
+        if law.holds is False:
+            print(f"not {name}: {law.broken}")
+    sys.stdout.flush()
+    if report.normal_form:
+        harm = "no harm, if that is the same to readers"
+        note(f"merging a value with itself may change it: {report.normal_form}; {harm}")
+    if not marked:
+        note(f"{function} {UNMARKED}")
+
+
+def _document(function: str, report: "Report", marked: bool) -> dict[str, Any]:
+    return {
+        "function": function,
+        "holds": report.holds,
+        "marked": marked,
+        "values": report.values,
+        "laws": [verdict._asdict() | {"example": json_value(verdict.example)} for verdict in report.verdicts],
+        "normal_form": report.normal_form,
+    }
+
+
+def _samples_in(path: Path) -> list[Any]:
+    found = parse_json(path.read_bytes(), "--values")
+    if not isinstance(found, list) or not found:
+        raise typer.BadParameter(f"{path} holds no JSON list of at least one value", param_hint="--values")
+    return found

@@ -1,0 +1,129 @@
+"""The verb `explain`: where a key belongs, what each of its owners holds, and how they differ."""
+
+import os
+import time
+from collections.abc import Iterable
+from datetime import UTC, datetime
+
+from msgspec import to_builtins
+
+from zdynamo.admin.explanations import KeyExplanation, ReplicaSummary, SiblingSummary, explanation
+from zdynamo.cli.commands.kv import KeyArgument
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    BucketOption,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+)
+from zdynamo.console import show_json, show_line, show_table
+from zdynamo.keyspace import DEFAULT_BUCKET
+
+ACTOR_SHOWN = 6  # hex digits of an actor for people; --json has all 16
+TYPES = {"": "bytes", "text/plain": "text", "application/msgpack": "data"}
+
+
+def explain(
+    key: KeyArgument,
+    nodes: NodesOption = DEFAULT_NODES,
+    bucket: BucketOption = DEFAULT_BUCKET,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Show where a key belongs, and what each owner holds.
+
+    Each write has a dot, ACTOR.BIRTH.COUNTER. An owner whose clock has seen a dot, but that does not hold it, has seen
+    it overwritten. A deleted value stays as a tombstone until every owner is known to hold it. In an lww bucket
+    what the last write hides stays until the next write, or goes with the last one when that is deleted or expired.
+
+    STATE: settled, or recovering while the owner may lack records, such as after a lost disk, and copies them anew.
+
+    ROUND: counts up as tombstones of the partition are removed; owners in sound health are at most one apart.
+
+    RECORD: a fingerprint of all that the owner holds for the key. The same fingerprint: the same record.
+
+    Example: zdynamo explain greeting
+    """
+    with connect(nodes, timeout_ms) as client:
+        explained = client.explain(os.fsencode(key), bucket)
+        shown = explanation(os.fsencode(key), explained, client.topology())
+    if as_json:
+        show_json(to_builtins(shown))
+    else:
+        show(key, shown)
+
+
+def show(key: str, shown: KeyExplanation) -> None:
+    """Print an explanation for people."""
+    rules = shown.rules
+    strict = "".join(f" {name}={number}" for name, number in (("pr", rules.pr), ("pw", rules.pw)) if number)
+    expiry = f"values expire after {rules.expiry_ms} ms" if rules.expiry_ms else "values do not expire"
+    show_line(f"key        {key}, in partition {shown.partition}")
+    show_line(f"bucket     {shown.bucket}: r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}")
+    show_line(f"owners     {_listed(owner.name for owner in shown.owners)}")
+    if shown.takes_over or shown.leaves:
+        change = [f"{node.name} takes over" for node in shown.takes_over] + [
+            f"{node.name} leaves" for node in shown.leaves
+        ]
+        show_line(f"change     {_listed(change)}")
+    show_line(f"fallbacks  {_listed(fallback.name for fallback in shown.fallbacks)}")
+    print()
+    numbers = {sibling.dot: str(number) for number, sibling in enumerate(shown.siblings, 1)}
+    show_table(
+        ("NODE", "STATE", "ROUND", "RECORD", "SIBLINGS", "DIFFERS FROM", "CLOCK"),
+        [_replica_row(replica, numbers) for replica in shown.replicas],
+        right=("ROUND",),
+    )
+    if shown.siblings:
+        print(flush=True)
+        show_table(
+            ("SIBLING", "DOT", "KIND", "TYPE", "SIZE", "WRITTEN", "EXPIRES"),
+            [(numbers[sibling.dot], *_sibling_row(sibling)) for sibling in shown.siblings],
+            right=("SIBLING", "SIZE"),
+        )
+    waiting = [(replica.name, replica.waits) for replica in shown.replicas if replica.waits]
+    if waiting:
+        print("\nwhat is dead waits to be removed", flush=True)
+        show_table(("AT", "BECAUSE"), waiting)
+
+
+def _replica_row(replica: ReplicaSummary, numbers: dict[str, str]) -> tuple[object, ...]:
+    if replica.state == "unreachable":
+        return (replica.name, replica.state, *"-----")
+    return (
+        replica.name,
+        replica.state + (f", holds it for {_listed(replica.hints)}" if replica.hints else ""),
+        replica.round,
+        replica.digest[:8] if replica.digest else "none",
+        _listed(numbers[dot] for dot in replica.siblings),
+        _listed(replica.differs_from),
+        " ".join(map(_short_dot, (*replica.clock, *replica.cloud))) or "-",
+    )
+
+
+def _sibling_row(sibling: SiblingSummary) -> tuple[object, ...]:
+    expires = _time(sibling.expires_ms) if sibling.expires_ms else "-"
+    kind, content, size = "tombstone", "-", "-"
+    if not sibling.tombstone:
+        kind = "expired" if 0 < sibling.expires_ms <= time.time() * 1000 else "value"
+        content, size = TYPES.get(sibling.content_type, sibling.content_type), str(sibling.size)
+    return (_short_dot(sibling.dot), kind, content, size, _time(sibling.written_ms), expires)
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(names) or "-"
+
+
+def _short_dot(dot: str) -> str:
+    actor, _, rest = dot.partition(".")
+    return f"{actor[:ACTOR_SHOWN]}.{rest}"
+
+
+def _time(wall_ms: int) -> str:
+    try:
+        moment = datetime.fromtimestamp(wall_ms / 1000, UTC)
+    except (ValueError, OverflowError, OSError):
+        return f"{wall_ms} ms"
+    return moment.strftime("%Y-%m-%d %H:%M:%S.") + f"{wall_ms % 1000:03} UTC"

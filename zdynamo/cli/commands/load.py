@@ -1,0 +1,84 @@
+"""The command `load`: writes keys from JSON Lines, with the same result as applying the lines in order."""
+
+from collections import Counter
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from typer import Argument, Option
+
+from zdynamo.admin.json_values import json_value
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    FullSpeed,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    addresses_in,
+    path_parser,
+    size_parser,
+    standard_input,
+)
+from zdynamo.console import FAILED, counted, note, progress_bar, show_json
+from zdynamo.parsing.text import read_lines
+
+LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default maximum size six times as long.
+
+FileArgument = Annotated[
+    Path | None, Argument(metavar="[FILE]", parser=path_parser, help="JSON Lines. Default, or -: standard input.")
+]
+TargetOption = Annotated[str, Option("--bucket", metavar="NAME", help="Write to this bucket, not that of each line.")]
+LineLimitOption = Annotated[
+    int, Option("--line-bytes-max", metavar="SIZE", parser=size_parser, help="Stop at a line longer than this.")
+]
+
+
+def load(
+    file: FileArgument = None,
+    nodes: NodesOption = DEFAULT_NODES,
+    bucket: TargetOption = "",
+    full_speed: FullSpeed = False,
+    line_bytes_max: LineLimitOption = LINE_BYTES_MAX,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Write keys from JSON Lines, such as the output of dump.
+
+    Each line overwrites its key, so the last line for a key wins. A minimal line is {"key": ..., "value": ...}. Expired
+    lines are skipped. A line that fails is reported with its number, loading continues, and the exit code is 1. With
+    --json, the outcome of every line is printed.
+
+    Example: zdynamo load carts.json
+    """
+    addresses = addresses_in(nodes, timeout_ms)
+    import asyncio
+
+    from zdynamo.backup.loader import Line, load_lines
+    from zdynamo.client.io.loop import LoopClient
+
+    outcomes: Counter[str] = Counter()
+
+    def report(line: Line) -> None:
+        outcomes["failed" if line.error else "expired" if line.is_expired else "put"] += 1
+        if as_json:
+            outcome = {"written": False, "expired": True} if line.is_expired else {"written": True}
+            key = line.stored and json_value(line.stored.key)
+            show_json({"line": line.number, "key": key, **({"error": line.error} if line.error else outcome)})
+        elif line.error:
+            note(f"line {line.number}: {line.error}")
+        update(advance=1)
+
+    async def run() -> None:
+        async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
+            await load_lines(client, read_lines(stream, line_bytes_max), bucket, report, rests=not full_speed)
+
+    source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
+    with source as stream, progress_bar("loading", is_shown=not as_json and not stream.isatty()) as update:
+        asyncio.run(run())
+    if not as_json:
+        others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
+        print(", ".join([f"{counted(outcomes['put'], 'key')} put", *others]))
+    if outcomes["failed"]:
+        raise typer.Exit(FAILED)

@@ -1,0 +1,141 @@
+"""The verb `local`: a cluster of processes on this machine, until Ctrl-C."""
+
+import os
+import shlex
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+from string import ascii_lowercase
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from zdynamo.cli.options import JsonOption, path_parser
+from zdynamo.console import as_usage, note, show_json
+from zdynamo.errors import ConfigError
+from zdynamo.system.processes import program
+
+if TYPE_CHECKING:
+    from zdynamo.devtools.local_cluster import Child, LocalCluster
+
+WATCH_SECONDS = 0.2
+HTTP_SECONDS = 10.0  # that the processes beside the nodes have to answer
+DEFAULT_DATA = Path("zdynamo-data")
+
+
+def local(
+    nodes: Annotated[
+        int | None, typer.Option("--nodes", metavar="N", min=1, max=26, help="Default: the nodes in --data, or 3.")
+    ] = None,
+    data: Annotated[
+        Path | None,
+        typer.Option(
+            "--data", metavar="DIR", parser=path_parser, help=f"One folder a node in here. Default: {DEFAULT_DATA}."
+        ),
+    ] = None,
+    memory: Annotated[
+        bool, typer.Option("--memory", help="Keep records in memory only; a clean stop leaves nothing.")
+    ] = False,
+    config: Annotated[
+        Path | None,
+        typer.Option(
+            "--config", metavar="FILE", parser=path_parser, help="A TOML file for all of them, such as for buckets."
+        ),
+    ] = None,
+    port: Annotated[
+        int, typer.Option("--port", metavar="N", min=1, max=65000, help="The first node's; the next have +10.")
+    ] = 7400,
+    as_json: JsonOption = False,
+) -> None:
+    """Run a cluster on this machine, until Ctrl-C.
+
+    What it stores survives a restart with the same folder. A node that dies is reported and not restarted.
+
+    Example: zdynamo local --nodes 3 --data data
+    """
+    if memory and data is not None:
+        raise typer.BadParameter("--memory keeps nothing in a folder: leave out one of the two", param_hint="--data")
+    from zdynamo.config.loading import load
+    from zdynamo.devtools.local_cluster import DEFAULT_COUNT, LocalCluster, check_folders, check_ports, node_names
+    from zdynamo.security.keys import PLAIN
+    from zdynamo.security.tokens import VARIABLE
+
+    with as_usage(ConfigError):
+        settings = load(config, os.environ, {})
+        http = settings.node.http == "process"
+        if not settings.security.keys:
+            os.environ[VARIABLE] = PLAIN  # it may hold the token of another cluster
+    names = list(ascii_lowercase[: nodes or DEFAULT_COUNT]) if memory else node_names(data or DEFAULT_DATA, nodes)
+    nodes = len(names)
+    check_ports(nodes, port)
+    folder = Path(tempfile.mkdtemp(prefix="zdynamo-")) if memory else data or DEFAULT_DATA
+    if not memory:
+        check_folders(names, folder)
+    flags = (f"--config={config}",) if config else ()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's background processes begin without it
+    try:
+        with LocalCluster(
+            nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names
+        ) as cluster:
+            cluster.start()
+            starting = "1 node is starting; its log" if nodes == 1 else f"{nodes} nodes are starting; their logs"
+            note(f"{starting}: {folder}/*.log")
+            cluster.wait_ready()
+            _say_ready(cluster, as_json, http)
+            _watch(cluster, flags, memory=memory)
+    except KeyboardInterrupt:
+        note("stopped")
+        if memory:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def _say_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
+    if not as_json:
+        print(f"cluster ready: {' '.join(cluster.addresses)}", flush=True)
+    silent = cluster.silent_over_http(HTTP_SECONDS) if http else []
+    for child in silent:
+        note(f"node {child.name} does not answer over HTTP ({child.http}): {child.last_words()} (log: {child.log})")
+    served = {child.name: child.http for child in cluster.children if http and child not in silent}
+    if as_json:
+        nodes = [
+            {
+                "name": child.name,
+                "address": child.address,
+                "http": served.get(child.name),
+                "pid": child.process.pid,
+                "log": str(child.log),
+            }
+            for child in cluster.children
+            if child.process
+        ]
+        show_json({"ready": cluster.addresses, "nodes": nodes})
+        return
+    if served:
+        print(f"over HTTP, and in a browser: {' '.join(served.values())}", flush=True)
+    if sys.stdout.isatty():
+        name = program()
+        print(f"in another terminal: {name} put greeting hello; {name} get greeting; Ctrl-C here stops the cluster")
+
+
+def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> None:
+    """Say which node has died, and go on; ends when none is left."""
+    reported: set[str] = set()
+    while len(reported) < len(cluster.children):
+        for child, code in cluster.ended():
+            if child.name not in reported:
+                reported.add(child.name)
+                how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
+                reason = f": {child.last_words()}" if code > 0 else ""
+                hint = "" if memory else f"; to have it back: {_start_command(child, flags)}"
+                note(f"node {child.name} ({child.address}) {how}{reason} (log: {child.log}){hint}")
+        time.sleep(WATCH_SECONDS)
+    note("no node is left")
+    raise typer.Exit(1)
+
+
+def _start_command(child: "Child", flags: tuple[str, ...]) -> str:
+    identity = ("--name", child.name, "--port", str(child.port), "--data", str(child.data))
+    return f"{program()} start {shlex.join([*identity, *flags])}"

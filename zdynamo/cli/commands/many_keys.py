@@ -1,0 +1,124 @@
+"""What `get` and `delete` do with many keys: those that come over standard input, or begin with a prefix."""
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice, starmap
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+from zdynamo.admin.json_values import encode_context, json_value
+from zdynamo.backup.jsonl import key_in
+from zdynamo.cli.options import standard_input
+from zdynamo.client.values import Value
+from zdynamo.console import FAILED, NOT_FOUND, WrongUsage, counted, note, one_line, progress_bar, show_json
+from zdynamo.errors import MergeFunctionError, SiblingsFound, ZdynamoError
+from zdynamo.parsing.text import read_lines
+
+if TYPE_CHECKING:
+    from zdynamo.client import Client
+
+AT_ONCE = 1_000
+LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consist of the lines of a dump.
+
+
+def get_lines(client: "Client", **options: Any) -> None:
+    """Print a line of JSON for each key."""
+    absent = failed = 0
+    for page in _pages():
+        for key, found in client.get_many(page, **options).items():
+            line: dict[str, object] = {"key": json_value(key)}
+            try:
+                line |= shown(found)
+            except ZdynamoError as error:
+                line |= {"error": str(error)}
+            failed += "error" in line
+            absent += line.get("found") is False
+            print(json.dumps(line))
+    if failed or absent:
+        raise typer.Exit(FAILED if failed else NOT_FOUND)
+
+
+def shown(found: Value | ZdynamoError) -> dict[str, object]:
+    """What was found, as JSON has it. Raises: the error, if it is one."""
+    if isinstance(found, ZdynamoError):
+        raise found
+    context = {"context": encode_context(found.context)}
+    if not found.exists:
+        return {"found": False, **context}
+    merged = merge_siblings(found)
+    held = {"value": json_value(merged[0])} if len(merged) == 1 else {}
+    held |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
+    return {"found": True, **held, **({"expires_ms": found.expires_ms} if found.expires_ms else {}), **context}
+
+
+def merge_siblings(found: Value) -> list[Any]:
+    """Return the one value that the bucket's merge function produces, or all siblings if it has no usable function."""
+    try:
+        return [found.value]
+    except SiblingsFound:
+        return found.siblings
+    except MergeFunctionError as error:
+        note(f"showing unmerged siblings: {error}")
+        return found.siblings
+
+
+def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
+    """Delete each key, and say how many were there."""
+    deleted = absent = failed = 0
+    for page in _pages():
+        for key, answer in client.delete_many(page, **options).items():
+            problem = {"error": str(answer)} if isinstance(answer, ZdynamoError) else {}
+            failed, deleted, absent = failed + bool(problem), deleted + (answer is True), absent + (answer is False)
+            if as_json:
+                print(json.dumps({"key": json_value(key), **(problem or {"deleted": answer})}))
+            elif problem:
+                note(f"{key.decode(errors='replace')}: {answer}")
+    if not as_json:
+        print(f"{counted(deleted, 'key')} deleted" + f", {absent} not found" * bool(absent))
+    if failed:
+        raise typer.Exit(FAILED)
+
+
+def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, as_json: bool) -> None:
+    """Delete what begins so, after a question with the number. Raises: typer.Abort, WrongUsage, RequestError."""
+    count = sum(1 for _ in client.keys(prefix, bucket=bucket))
+    what = f"{counted(count, 'key')} of the bucket {bucket}" + f" that begin with {os.fsdecode(prefix)}" * bool(prefix)
+    if count and asks:
+        if not sys.stdin.isatty():
+            raise WrongUsage(f"{what} would be deleted: to do that without being asked, say --yes")
+        typer.confirm(one_line(f"Delete {what}?"), err=True, abort=True)
+    with progress_bar("deleting", count) as update:
+        try:
+            delete = partial(client.delete_prefix, prefix) if prefix else client.clear
+            deleted = delete(bucket=bucket, progress=lambda gone: update(completed=gone)) if count else 0
+        except ZdynamoError:
+            note("it has stopped on the way: the same once more deletes the rest")
+            raise
+    if as_json:
+        show_json({"deleted": deleted})
+    else:
+        print(f"{counted(deleted, 'key')} deleted")
+
+
+def _pages() -> Iterator[list[bytes]]:
+    """Yield the keys of standard input in batches. Raises: typer.BadParameter."""
+    keys = filter(None, starmap(_key, read_lines(standard_input("KEY"), LINE_BYTES_MAX)))
+    try:
+        while page := list(islice(keys, AT_ONCE)):
+            yield page
+    except ValueError as error:
+        raise typer.BadParameter(f"standard input is not a list of keys: {error}", param_hint="KEY") from None
+
+
+def _key(number: int, line: bytes) -> bytes:
+    try:
+        key = key_in(line)
+    except (ValueError, RecursionError) as error:
+        raise typer.BadParameter(f"line {number} of standard input: {error}", param_hint="KEY") from None
+    if key == line != line.strip():
+        note(f"line {number} has surrounding whitespace, which counts as part of the key: remove it if unintended")
+    return key

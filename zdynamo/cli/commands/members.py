@@ -1,0 +1,242 @@
+"""The verbs that say who is to be a member: join, leave, remove. The owners of the data follow by themselves."""
+
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import typer
+
+from zdynamo.admin.documents import member_document
+from zdynamo.admin.ownership import partitions_owned
+from zdynamo.admin.safety import bars_to_removal, surviving_replicas
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.cli.commands.safe import in_words
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    YesOption,
+    addresses_in,
+    connect,
+    member_called,
+)
+from zdynamo.cli.rebalance_progress import watch
+from zdynamo.cli.snapshot import take_snapshot
+from zdynamo.console import WrongUsage, note, one_line, show_json, show_line
+from zdynamo.errors import Refused, Unreachable
+from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
+from zdynamo.protocol.cluster import MemberView, NodeId
+
+if TYPE_CHECKING:
+    from zdynamo.client import Client
+
+Wish = Literal["join", "leave", "remove"]
+HEARD = {"join": ("member",), "leave": ("leaving", "removed"), "remove": ("removed",)}  # the status of the member then
+AGAIN_SECONDS = 1.0  # after which a wish is said again that the members do not know of: word of it may be lost
+LOOK_SECONDS = 0.05  # between two looks at whether they do
+
+JoinArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Members, by their names, ids or addresses.")]
+LeaveArgument = Annotated[
+    str, typer.Argument(metavar="NODE", help="A member, by its name, id or address. Without it: the one at --node.")
+]
+RemoveArgument = Annotated[str, typer.Argument(metavar="NODE", help="A dead member, by its name, id or address.")]
+FewerOption = Annotated[bool, typer.Option("--fewer-copies", help="Also if fewer than N members are left then.")]
+ForceOption = Annotated[
+    bool, typer.Option("--force", help="Remove even if half of the owners or more are down. This can lose data.")
+]
+
+
+def join(
+    context: typer.Context,
+    name: JoinArgument,
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Let members that wait take over their share of the data.
+
+    Nodes do that by themselves when they are started, unless their configuration has cluster.auto_join = false. It also
+    takes a leave back. Ctrl-C ends the watching, not the joining.
+
+    Example: zdynamo join d e
+    """
+    names = [name, *context.args]
+    with connect(nodes, timeout_ms) as client:
+        topology = client.topology(deadline_ms=timeout_ms)
+        members = [member_called(each, topology) for each in names]
+        for member in members:
+            _wish("join", member, topology, client, timeout_ms)
+        ids = {member.record.id for member in members}
+        with _going_on(f"{', '.join(names)} will join all the same: see zdynamo status"):
+            topology = watch(client, lambda seen: _own(ids, seen), "joining", timeout_ms)
+    _show("owns {owns} partitions", members, topology, as_json=as_json)
+
+
+def leave(
+    name: LeaveArgument = "",
+    nodes: NodesOption = DEFAULT_NODES,
+    fewer_copies: FewerOption = False,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Have a member hand over all that it holds, and end.
+
+    It serves requests until others have everything; then its process ends, with exit code 0, and so does this. Ctrl-C
+    ends the watching, not the leaving: the same command watches it again, and zdynamo join takes it back.
+
+    Example: zdynamo leave d
+    """
+    if not name and len(addresses_in(nodes, timeout_ms)) > 1:
+        raise typer.BadParameter("say which node is to leave", param_hint="NODE")
+    with connect(nodes, timeout_ms) as client:
+        topology = client.topology(deadline_ms=timeout_ms)
+        member = member_called(name or topology.answered_by, topology)  # a client that is new knows only that node
+        name, id = member.record.name, member.record.id
+        _wish("leave", member, topology, client, timeout_ms, force=fewer_copies)
+        with _going_on(f"{name} leaves all the same: see zdynamo status; zdynamo join {name} takes it back"):
+            topology = watch(client, lambda seen: id in seen.removed, f"{name} leaves", timeout_ms)
+    _show("has left", [member], topology, as_json=as_json)
+
+
+def remove(
+    name: RemoveArgument,
+    nodes: NodesOption = DEFAULT_NODES,
+    yes: YesOption = False,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+    *,
+    force: ForceOption = False,
+) -> None:
+    """Remove a dead member permanently.
+
+    Other nodes copy its partitions from the remaining owners. If the member returns, it stops with an error. Replacing
+    it with zdynamo start --replace NODE moves less data. Ctrl-C stops the progress display, not the removal.
+
+    If half of the owners or more are lost, switch their machines off and remove each one with --force.
+
+    Example: zdynamo remove c
+    """
+    with connect(nodes, timeout_ms) as client:
+        snapshot = take_snapshot(client, timeout_ms)
+        topology = snapshot.topology
+        member = member_called(name, topology)
+        name, id = member.record.name, member.record.id
+        bars = bars_to_removal(id, snapshot) if member.state == "down" else []
+        if bars:
+            if not force:
+                raise Refused(
+                    f"{name} cannot be removed, {in_words(bars)}: start other nodes, use zdynamo start --replace, "
+                    "or accept data loss with --force"
+                )
+            note(_data_loss_warning(member, snapshot))
+        if not yes:
+            _ask_first(f"{name} ({member.record.addresses.client})")
+        _wish("remove", member, topology, client, timeout_ms, accept_data_loss=bool(bars))
+        up = {each.record.id for each in topology.members if each.state != "down"}
+        if bars and (dead := topology.layout.voters.difference(up, topology.removed, [id])):
+            names = ", ".join(sorted(each.record.name for each in topology.members if each.record.id in dead))
+            note(f"still down: {names}; start or remove each to complete the recovery")
+            topology = client.topology(deadline_ms=timeout_ms)
+        else:
+            with _going_on(f"{name} is removed, and others take its partitions over: see zdynamo status"):
+                topology = watch(client, lambda seen: _is_rid_of(id, seen), f"{name} is removed", timeout_ms)
+    _show("is removed", [member], topology, as_json=as_json)
+
+
+def _data_loss_warning(member: MemberView, snapshot: ClusterSnapshot) -> str:
+    replicas = surviving_replicas(member.record.id, snapshot)
+    return (
+        "warning: writes and deletes that only removed nodes stored are lost permanently. "
+        f"{replicas.count(0)} of {len(replicas)} partitions have no surviving replica. "
+        f"Make sure that {member.record.name} is switched off: if it is only disconnected, the cluster splits in two"
+    )
+
+
+def _ask_first(whom: str) -> None:
+    """Raises: WrongUsage where nobody can be asked, Refused if the answer is no."""
+    if not sys.stdin.isatty():
+        raise WrongUsage(f"{whom} would be removed for ever: to do that without being asked, say --yes")
+    if not typer.confirm(one_line(f"Remove {whom} permanently?"), err=True):
+        raise Refused("nothing was changed")
+
+
+def _wish(
+    wish: Wish,
+    member: MemberView,
+    topology: Topology,
+    client: "Client",
+    timeout_ms: int,
+    *,
+    force: bool = False,
+    accept_data_loss: bool = False,
+) -> None:
+    """Repeat a request until the member's status reflects it. Raises: Refused, Unreachable."""
+    from zdynamo.admin.rpc import answer_of
+
+    id, cluster = member.record.id, topology.cluster
+    give_up_s = time.monotonic() + timeout_ms / 1000
+    must_send = force  # The status does not show whether a pending leave has the override.
+    while must_send or _status(id, topology) not in HEARD[wish]:
+        must_send = False
+        if time.monotonic() > give_up_s:
+            raise Unreachable(
+                f"{member.record.name} has not heard within {timeout_ms} ms that it is to {wish}: try again"
+            )
+        told = next(each for each in topology.members if each.record.id == topology.answered_by)
+        address = told.record.addresses.client
+        answer = answer_of(
+            address,
+            lambda request: ChangeMember(request, cluster, id, wish, force, accept_data_loss=accept_data_loss),
+            timeout_ms,
+        )
+        if not isinstance(answer, MemberChanged):
+            raise Refused(getattr(answer, "reason", str(answer)))
+        again_s = time.monotonic() + AGAIN_SECONDS
+        while _status(id, topology) not in HEARD[wish] and time.monotonic() < again_s:
+            time.sleep(LOOK_SECONDS)
+            topology = client.topology(deadline_ms=timeout_ms)
+
+
+def _status(node: NodeId, topology: Topology) -> str:
+    """`removed` too for who has left."""
+    return next((member.record.status for member in topology.members if member.record.id == node), "removed")
+
+
+@contextmanager
+def _going_on(remark: str) -> Iterator[None]:
+    """Whoever ends the watching is told that the change goes on."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        note(remark)
+        raise
+
+
+def _own(nodes: set[NodeId], topology: Topology) -> bool:
+    """Whether these have taken their share over."""
+    return topology.layout.step == "rest" and nodes <= topology.layout.voters
+
+
+def _is_rid_of(node: NodeId, topology: Topology) -> bool:
+    """Whether others have all that it owned."""
+    layout = topology.layout
+    return node in topology.removed and layout.step == "rest" and all(member.id != node for member in layout.members)
+
+
+def _show(done: str, members: Sequence[MemberView], topology: Topology, *, as_json: bool) -> None:
+    """`done`: in a sentence that begins with the name."""
+    owned = partitions_owned(topology.owners)
+    states = {member.record.id: member.state for member in topology.members}
+    documents = [
+        {**member_document(each), "state": states.get(each.record.id), "owns": owned[each.record.id]}
+        for each in members
+    ]
+    if as_json:
+        show_json(documents)
+        return
+    for document in documents:
+        show_line(f"{document['name']} {done.format(**document)}")

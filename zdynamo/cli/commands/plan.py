@@ -1,0 +1,127 @@
+"""The verb `plan`: what would move if members came or went, before anything does."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from msgspec import to_builtins
+
+from zdynamo.admin.ownership import wanted_owners
+from zdynamo.admin.rebalance import change_of, in_words
+from zdynamo.admin.snapshot import is_called
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    member_called,
+)
+from zdynamo.cli.snapshot import take_snapshot
+from zdynamo.console import counted, note, short_bytes, short_count, show_json, show_table
+from zdynamo.errors import Refused
+from zdynamo.protocol.client import Topology
+from zdynamo.protocol.cluster import LayoutMember
+
+if TYPE_CHECKING:
+    from zdynamo.admin.plans import Plan
+
+NEW_MAX = 100  # nodes that may be thought of
+
+ChangeArgument = Annotated[
+    str, typer.Argument(metavar="join|leave|remove", help="Without it: the change that is under way, or due.")
+]
+NodesArgument = Annotated[
+    str,
+    typer.Argument(metavar="NODE...", help="Members, by names, ids or addresses. To join: also a number of new ones."),
+]
+
+
+def plan(
+    context: typer.Context,
+    change: ChangeArgument = "",
+    name: NodesArgument = "",
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Show what a change of members would move, without making it.
+
+    OWNS: of how many partitions a node has a copy; THEN: after the change. Keys and bytes are estimates: all partitions
+    of a node count alike. COPIES: that each key has; ZONES: in which they are; FULLEST: how much the node with the most
+    owns, against the mean by weight.
+
+    Example: zdynamo plan leave b; with two more machines: zdynamo plan join 2
+    """
+    from zdynamo.admin.plans import plan_of
+
+    with connect(nodes, timeout_ms) as client:
+        snapshot = take_snapshot(client, timeout_ms)
+    wanted = wanted_by(change, [name, *context.args] if name else [], snapshot.topology)
+    if snapshot.topology.is_forming:
+        raise Refused("the cluster is forming: it has no data yet, and all who join own their share at once")
+    planned, under_way = plan_of(snapshot, wanted), change_of(snapshot)
+    if as_json:
+        show_json(to_builtins(planned))
+        return
+    if under_way:
+        note(f"under way: {in_words(under_way)}")
+    show(planned)
+
+
+def wanted_by(change: str, names: list[str], topology: Topology) -> list[LayoutMember] | None:
+    """Who would own the data; None: who is to own it as it is. Raises: typer.BadParameter, Refused."""
+    if not change:
+        return None
+    if change not in ("join", "leave", "remove"):
+        raise typer.BadParameter(f"there is no change {change!r}: use join, leave or remove", param_hint="CHANGE")
+    if not names:
+        raise typer.BadParameter(f"who is to {change}? Name one or more nodes", param_hint="NODE")
+    wanted = {member.id: member for member in wanted_owners(topology)}
+    if change == "join" and len(names) == 1 and names[0].isdecimal() and not _is_member(names[0], topology):
+        return _with_new(list(wanted.values()), names[0])
+    for member in (member_called(name, topology) for name in names):
+        if change == "join":
+            wanted[member.record.id] = member.record.in_layout
+        else:
+            wanted.pop(member.record.id, None)
+    if not wanted:
+        raise Refused("nobody would be left who owns the data")
+    return list(wanted.values())
+
+
+def _is_member(name: str, topology: Topology) -> bool:
+    return any(is_called(member, name) for member in topology.members)
+
+
+def _with_new(members: list[LayoutMember], count: str) -> list[LayoutMember]:
+    """So many more, each of weight 1 and in the zone that has least. Raises: typer.BadParameter."""
+    if len(count) > len(str(NEW_MAX)) or not 1 <= int(count) <= NEW_MAX:
+        raise typer.BadParameter(f"use 1 to {NEW_MAX} new nodes", param_hint="NODE")
+    for number in range(1, int(count) + 1):
+        zones = {member.zone: 0 for member in members}
+        for member in members:
+            zones[member.zone] += member.weight
+        members = [*members, LayoutMember(f"new {number}", min(zones, key=lambda zone: (zones[zone], zone)), 1)]
+    return members
+
+
+def show(plan: "Plan") -> None:
+    """Print it for people."""
+    print(f"{counted(plan.copies, 'partition')} to take over, about {_sized(plan.keys, plan.bytes)}\n", flush=True)
+    shares = [(each.name, each.before, each.after, each.takes, _sized(each.keys, each.bytes)) for each in plan.members]
+    show_table(("NODE", "OWNS", "THEN", "TAKES OVER", "ABOUT"), shares, right=("OWNS", "THEN", "TAKES OVER"))
+    print(flush=True)
+    spreads = (("now", plan.before), ("then", plan.after))
+    show_table(
+        ("", "COPIES", "ZONES", "FULLEST"),
+        [(when, spread.copies, spread.zones, f"{spread.fullest:.2f}") for when, spread in spreads],
+        right=("COPIES", "ZONES", "FULLEST"),
+    )
+    for each in plan.members:
+        if not each.has_room:
+            note(f"{each.name} has not enough room on its disk")
+
+
+def _sized(keys: int, size: int) -> str:
+    return f"{short_count(keys)} keys" + (f", {short_bytes(size)}" if size else "")

@@ -1,0 +1,66 @@
+"""The verb `safe`: may a node be stopped, or removed, while clients go on? For scripts."""
+
+from typing import Annotated
+
+import typer
+from msgspec import to_builtins
+
+from zdynamo.admin.safety import SafetyViolation, dangers, surviving_replicas
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    member_called,
+)
+from zdynamo.cli.snapshot import take_snapshot
+from zdynamo.console import FAILED, counted, note, show_json, show_line
+
+NAMED_MAX = 5  # partitions in a line for people
+
+LossArgument = Annotated[str, typer.Argument(metavar="stop|remove", help="What is to be done with it.")]
+NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A member, by its name, id or address.")]
+
+
+def safe(
+    loss: LossArgument,
+    name: NodeArgument,
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Check whether a node can be stopped or removed safely.
+
+    Prints the verdict. Exits with 0 if it is safe, and with 1 otherwise.
+
+    Stopping is safe if every partition keeps enough up-to-date owners for reads and writes. Removing also requires a
+    majority of the owners to be up.
+
+    Example: zdynamo safe stop b; to wait for it: until zdynamo safe stop b; do sleep 1; done
+    """
+    if loss not in ("stop", "remove"):
+        raise typer.BadParameter(f"{loss!r} is neither stop nor remove", param_hint="stop|remove")
+    with connect(nodes, timeout_ms) as client:
+        snapshot = take_snapshot(client, timeout_ms)
+    member = member_called(name, snapshot.topology)
+    found = dangers(loss, member.record.id, snapshot)  # type: ignore[arg-type]
+    if as_json:
+        show_json({"safe": not found, "dangers": to_builtins(found)})
+    elif found:
+        note(f"{member.record.name} is needed by {in_words(found)}")
+    else:
+        replicas = f"{min(surviving_replicas(member.record.id, snapshot))} of {snapshot.topology.constants.n} replicas"
+        show_line(f"safe to {loss} {member.record.name}: every partition keeps at least {replicas}")
+    if found:
+        raise typer.Exit(FAILED)
+
+
+def in_words(found: list[SafetyViolation]) -> str:
+    """Which partitions need a node, and what for."""
+    partitions = sorted({partition for danger in found for partition in danger.partitions})
+    named, more = ", ".join(map(str, partitions[:NAMED_MAX])), len(partitions) - NAMED_MAX
+    others = f" and {more} others" if more > 0 else ""
+    reasons = "; ".join(danger.reason for danger in found)
+    return f"{counted(len(partitions), 'partition')} ({named}{others}): {reasons}"

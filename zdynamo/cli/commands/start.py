@@ -1,0 +1,178 @@
+"""The verb `start`: one node in the foreground."""
+
+import os
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+from typer import Option
+
+from zdynamo.cli.options import path_parser
+from zdynamo.console import as_usage
+from zdynamo.errors import ConfigError
+from zdynamo.system.addresses import joined
+from zdynamo.system.processes import end_with_stdin, signals
+
+if TYPE_CHECKING:
+    from zdynamo.config.options import Config
+    from zdynamo.server.supervisor import Command
+
+PARENT_GONE_GRACE_SECONDS = 10.0  # a node that has not stopped by then is ended hard
+
+OF_NODE = ("name", "host", "port", "peer_port", "gossip_port", "http_port", "http", "bind", "data", "zone")
+SETTINGS = {flag: f"node.{flag}" for flag in OF_NODE}  # flags that are a setting as they stand
+SETTINGS |= {
+    "min_members": "cluster.min_members",
+    "replace": "cluster.replace",
+    "durability": "storage.durability",
+    "log_level": "log.level",
+}
+OTHERS = {
+    "node.insecure": "--insecure",
+    "cluster.seeds": "--seed",
+    "cluster.found": "--found",
+    "security.keys": "--key",
+}
+FLAGS = {setting: f"--{flag.replace('_', '-')}" for flag, setting in SETTINGS.items()} | OTHERS
+PORT_MAX = 65535
+
+Text = str | None
+Number = int | None
+
+
+def _port(flag: str, about: str) -> Any:
+    return Option(flag, metavar="N", min=0, max=PORT_MAX, help=about)
+
+
+Port = Annotated[Number, _port("--port", "The client port: HOST:PORT is the public address. Default: 7400.")]
+PeerPort = Annotated[Number, _port("--peer-port", "For requests between nodes. Default: the client port + 1.")]
+GossipPort = Annotated[Number, _port("--gossip-port", "For gossip between nodes. Default: the client port + 2.")]
+HttpPort = Annotated[Number, _port("--http-port", "For HTTP. Default: the client port + 3.")]
+Http = Annotated[
+    Text, Option("--http", metavar="process|off", help="Serve HTTP, in a process beside the node. Default: process.")
+]
+ConfigFile = Annotated[
+    Path | None, Option("--config", metavar="FILE", parser=path_parser, help="A TOML file, see configs/zdynamo.toml.")
+]
+Name = Annotated[Text, Option("--name", metavar="TEXT", help="The name that people know the node by.")]
+Host = Annotated[
+    Text, Option("--host", metavar="TEXT", help="The host that others reach this node at. Default: 127.0.0.1.")
+]
+Bind = Annotated[Text, Option("--bind", metavar="TEXT", help="The address to listen on, if it is not the host.")]
+Seeds = Annotated[
+    list[str] | None, Option("--seed", metavar="HOST:PORT", help="The public address of any member; repeatable.")
+]
+Data = Annotated[Text, Option("--data", metavar="DIR", help="The data folder. Default: data.")]
+Memory = Annotated[bool, Option("--memory", help="Keep records in memory only.")]
+Found = Annotated[bool, Option("--found", help="Found a cluster at once, without listening for one.")]
+Replace = Annotated[
+    Text, Option("--replace", metavar="MEMBER", help="Take the place of a dead member: its name, address or id.")
+]
+Keys = Annotated[
+    list[str] | None,
+    Option("--key", metavar="FILE", help="The cluster key, from zdynamo keygen: encrypts all links; repeatable."),
+]
+Insecure = Annotated[bool, Option("--insecure", help="Allow addresses beyond loopback without a key.")]
+Durability = Annotated[
+    Text, Option("--durability", metavar="always|interval|never", help="When writes are fsynced. Default: interval.")
+]
+Zone = Annotated[Text, Option("--zone", metavar="TEXT", help="The failure domain: rack, room, region.")]
+MinMembers = Annotated[
+    Number,
+    Option(
+        "--min-members",
+        metavar="N",
+        min=1,
+        max=1000,
+        help="A new cluster takes data once so many have joined. Default: 1.",
+    ),
+]
+LogLevel = Annotated[
+    Text, Option("--log-level", metavar="debug|info|warning|error", help="The lowest level logged. Default: info.")
+]
+LogJson = Annotated[bool, Option("--json", help="Log JSON lines, even on a terminal.")]
+
+
+def start(
+    context: typer.Context,
+    config: ConfigFile = None,
+    name: Name = None,
+    host: Host = None,
+    port: Port = None,
+    peer_port: PeerPort = None,
+    gossip_port: GossipPort = None,
+    http_port: HttpPort = None,
+    http: Http = None,
+    bind: Bind = None,
+    seed: Seeds = None,
+    data: Data = None,
+    memory: Memory = False,
+    found: Found = False,
+    replace: Replace = None,
+    key: Keys = None,
+    insecure: Insecure = False,
+    durability: Durability = None,
+    zone: Zone = None,
+    min_members: MinMembers = None,
+    log_level: LogLevel = None,
+    as_json: LogJson = False,
+    stop_with_stdin: Annotated[bool, Option("--stop-with-stdin", hidden=True)] = False,
+) -> None:
+    """Run one node in the foreground, until Ctrl-C or SIGTERM.
+
+    Without --seed it founds a cluster, unless its data folder says which one it belongs to. That takes data once
+    --min-members have joined; whoever joins later takes its share of the data over.
+
+    Example: zdynamo start --data data/a --min-members 3
+
+    Example: zdynamo start --port 7410 --data data/b --min-members 3 --seed 127.0.0.1:7400
+    """
+    if memory and data is not None:
+        raise typer.BadParameter("--memory keeps nothing in a folder: leave out one of the two", param_hint="--data")
+    from zdynamo.config.loading import load
+    from zdynamo.security.keys import read_keys
+    from zdynamo.tracing.setup import check_installed
+
+    flags = {setting: context.params[flag] for flag, setting in SETTINGS.items()} | {
+        "node.insecure": insecure or None,
+        "cluster.seeds": seed or None,
+        "security.keys": key or None,
+        "cluster.found": found or None,
+        "storage.engine": "memory" if memory else None,
+        "log.format": "json" if as_json else None,
+    }
+    with as_usage(ConfigError):
+        loaded = load(config, os.environ, flags, FLAGS)
+        check_installed(loaded.tracing)
+        read_keys(loaded.security.keys, "security.keys")
+    wake = signals()  # now: an exception in the middle of its start would leave it half made
+    if stop_with_stdin:
+        end_with_stdin(PARENT_GONE_GRACE_SECONDS)
+    from zdynamo.server.main import run_node
+
+    with as_usage(ConfigError):
+        http_command = _http(loaded)
+    raise typer.Exit(run_node(loaded, wake, http_command))
+
+
+def _http(config: "Config") -> "Command | None":
+    """How to start the process that serves HTTP; None over ipc and inproc, which have no ports. Raises: ConfigError."""
+    if config.node.http == "off" or "://" in config.node.host:
+        return None
+    from zdynamo.http.settings import HttpSettings, command
+    from zdynamo.http.tls import files_of
+    from zdynamo.server.settings import addresses_of
+    from zdynamo.server.supervisor import reached_at
+
+    certificate = files_of(config.security)
+    public, names = addresses_of(config).client, tuple(config.node.http_names)
+
+    def served(listening: socket.socket) -> list[str]:
+        node = joined(reached_at(listening), config.node.port)
+        settings = HttpSettings(
+            listening.fileno(), (node,), public, node, names, certificate, config.tracing, config.log
+        )
+        return command(settings)
+
+    return served

@@ -1,0 +1,156 @@
+"""The verb `status`: what every node has counted since its start in a table, or all that one of them has to tell."""
+
+from collections.abc import Iterator
+from typing import Annotated, Any
+
+import typer
+from msgspec.structs import asdict
+
+from zdynamo.admin.documents import member_document
+from zdynamo.admin.explanations import names_of
+from zdynamo.admin.rates import FAILED, load_between
+from zdynamo.admin.rebalance import change_of, in_words
+from zdynamo.admin.snapshot import ClusterSnapshot, is_called
+from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.cli.snapshot import take_snapshot
+from zdynamo.compat.documents import with_former_status_fields
+from zdynamo.compat.names import without_former_counters
+from zdynamo.console import (
+    one_line,
+    short_bytes,
+    short_count,
+    short_latency,
+    short_span,
+    show_json,
+    show_line,
+    show_table,
+)
+from zdynamo.protocol.client import NodeDescription
+from zdynamo.protocol.cluster import MemberView
+from zdynamo.protocol.statistics import StoreSizes
+
+COLUMNS = (
+    "NAME", "ADDRESS", "STATE", "UPTIME", "REQUESTS", "FAILED", "PUT MS", "GET MS", "HELD", "DIFFER", "RECOVERING",
+    "KEYS", "DISK", "FREE",
+)  # fmt: skip
+TEXTS = 3  # columns; the others are numbers
+UNKNOWN = dict.fromkeys(  # in JSON, of a node that does not answer
+    ("engine", "durability", "uptime_ms", "notices", "hints", "counters", "requests", "latency_ms", "store", "digests")
+)
+
+NodeArgument = Annotated[
+    str, typer.Argument(metavar="NODE", help="One node, by its name, id or address. Without it: all of them.")
+]
+
+
+def status(
+    only: NodeArgument = "",
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Show the statistics of every node, or all that one tells.
+
+    They count from the start of each node, which is its uptime ago. REQUESTS: of its own clients; with the median and
+    the 99th percentile of their time. HELD: records kept for members that are away. DIFFER: partitions known to differ
+    from another owner. RECOVERING: partitions of which it may lack records. Below: how far members are that come or go,
+    and what an operator should know.
+
+    Example: zdynamo status; of one node: zdynamo status node-2
+    """
+    with connect(nodes, timeout_ms) as client:
+        snapshot = take_snapshot(client, timeout_ms)
+    members = [member for member in snapshot.members if not only or is_called(member, only)]
+    if not members:
+        names = ", ".join(member.record.name for member in snapshot.members)
+        raise typer.BadParameter(f"there is no node {only!r}: use one of {names}", param_hint="NODE")
+    if as_json:
+        show_json([with_former_status_fields(document(member, snapshot)) for member in members])
+        return
+    if only:
+        for member in members:
+            show_table(("", member.record.name), list(_details(member, snapshot)), right=(member.record.name,))
+    else:
+        show_table(COLUMNS, [row(member, snapshot) for member in members], right=COLUMNS[TEXTS:])
+        if change := change_of(snapshot):
+            show_line(in_words(change))
+    for notice in snapshot.notices(members):
+        print(one_line(notice))
+
+
+def document(member: MemberView, snapshot: ClusterSnapshot) -> dict[str, Any]:
+    """What scripts are told of a member; what its node does not tell is null."""
+    id = member.record.id
+    node = snapshot.descriptions.get(id)
+    return {**member_document(member), "error": snapshot.errors.get(id), **(_document(node) if node else UNKNOWN)}
+
+
+def _document(node: NodeDescription) -> dict[str, Any]:
+    statistics = node.statistics
+    return {
+        "engine": node.engine,
+        "durability": node.durability,
+        "uptime_ms": node.uptime_ms,
+        "notices": node.notices,
+        "hints": [asdict(hints) for hints in node.hints],
+        "counters": node.counters,
+        "requests": {of.kind: of.outcomes for of in statistics.requests},
+        "latency_ms": load_between(None, node).document()["latency_ms"],
+        "store": asdict(statistics.store),
+        "digests": {name: f"{digest:016x}" for name, digest in asdict(statistics.digests).items()},
+    }
+
+
+def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
+    """The row of a member in the table of all nodes."""
+    named = (member.record.name, member.record.addresses.client, member.state)
+    node = snapshot.descriptions.get(member.record.id)
+    if node is None:
+        return (*named, *("-",) * (len(COLUMNS) - TEXTS))
+    load = load_between(None, node)
+    outcomes = [of.outcomes for of in node.statistics.requests]
+    return (
+        *named,
+        short_span(node.uptime_ms),
+        short_count(sum(sum(each.values()) for each in outcomes)),
+        short_count(sum(each.get(outcome, 0) for each in outcomes for outcome in FAILED)),
+        short_latency(*load.latency("put")),
+        short_latency(*load.latency("get")),
+        short_count(sum(hints.count for hints in node.hints)),
+        node.counters.get("compare.known", 0),
+        node.counters.get("partitions.recovering", 0),
+        *_sizes(node.statistics.store),
+    )
+
+
+def _sizes(store: StoreSizes) -> tuple[str, str, str]:
+    """The cells for keys, disk and free space."""
+    if store.free_bytes < 0:
+        return short_count(store.keys), "-", "-"
+    return short_count(store.keys), short_bytes(store.disk_bytes), short_bytes(store.free_bytes)
+
+
+def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[str, object]]:
+    """All that one node tells, as rows of title and cell."""
+    yield "address", member.record.addresses.client
+    yield "id", member.record.id
+    yield "state", member.state
+    node = snapshot.descriptions.get(member.record.id)
+    if node is None:
+        return
+    yield "engine", node.engine
+    yield "durability", node.durability
+    yield "uptime", short_span(node.uptime_ms)
+    yield from zip(("keys, about", "on disk", "free"), _sizes(node.statistics.store), strict=True)
+    load = load_between(None, node)
+    for of in node.statistics.requests:
+        for outcome, count in sorted(of.outcomes.items()):
+            yield f"{of.kind}: {outcome}", count
+        if any(of.durations.counts):
+            yield f"{of.kind}: ms p50/p99", short_latency(*load.latency(of.kind))
+    names = names_of(snapshot.topology)
+    for held in node.hints:
+        size = f"{held.count:,} records, {short_bytes(held.bytes)}"
+        since = f", since {short_span(held.held_ms)}" if held.held_ms >= 0 else ""
+        yield f"held for {names.get(held.target, held.target)}", size + since
+    yield from sorted(without_former_counters(node.counters).items())

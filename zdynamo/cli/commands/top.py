@@ -1,0 +1,174 @@
+"""The verb `top`: what every node is doing, live."""
+
+import shutil
+import sys
+import time
+from select import select
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from zdynamo.admin.documents import agreement, cluster_document
+from zdynamo.admin.rates import Load, loads_between, total_load
+from zdynamo.admin.rebalance import change_of, in_words
+from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    duration_parser,
+)
+from zdynamo.cli.snapshot import take_snapshot
+from zdynamo.compat.documents import with_former_top_fields
+from zdynamo.console import format_table, one_line, short_count, short_latency, show_json
+from zdynamo.errors import RequestError
+from zdynamo.system.processes import is_ending, signals
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+    from zdynamo.client import Client
+
+ANSWER_MS = 1_000  # that nodes have to describe themselves: who needs longer is shown as not answering
+LEAST_ROOM = 3  # lines of notices shown, however low the terminal is
+COLUMNS = ("NODE", "STATE", "BUSY", "PUT/S", "PUT MS", "GET/S", "GET MS", "FAIL/S", "HELD", "REPAIR/S")
+NUMBERS = COLUMNS[2:]
+
+OnceOption = Annotated[bool, typer.Option("--once", help="Look for one interval, print it, and end.")]
+IntervalOption = Annotated[
+    float,
+    typer.Option(
+        "--interval", parser=duration_parser("s", 0.1, 60), metavar="SECONDS", help="Seconds between two looks."
+    ),
+]
+
+
+def top(
+    nodes: NodesOption = DEFAULT_NODES,
+    once: OnceOption = False,
+    interval: IntervalOption = 1.0,
+    timeout_ms: TimeoutOption = ANSWER_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Show live what every node is doing.
+
+    Requests are those that clients have sent to the node, with their median and 99th percentile. BUSY: the share of
+    its time that its process loop is at work. HELD: records kept for members that are away. REPAIR/S: records brought
+    to replicas that lacked them. The last line is of all nodes. Below: what an operator should know. Ctrl-C ends it.
+
+    With --json: a line for each interval, until Ctrl-C, or one with --once.
+
+    Example: zdynamo top; for a script: zdynamo top --once --json
+    """
+    with connect(nodes, timeout_ms) as client:
+        try:
+            if once or as_json or not sys.stdout.isatty():
+                _print(client, interval, timeout_ms, once=once, as_json=as_json)
+            else:
+                _live(client, interval, timeout_ms)
+        except KeyboardInterrupt:  # how it is meant to end
+            return
+
+
+def _print(client: "Client", interval: float, timeout_ms: int, *, once: bool, as_json: bool) -> None:
+    before = take_snapshot(client, timeout_ms)
+    while True:
+        time.sleep(interval)
+        after = take_snapshot(client, timeout_ms)
+        if as_json:
+            show_json(with_former_top_fields(cluster_document(before, after, time.time_ns() // 1_000_000), after))
+        else:
+            width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+            print("\n".join(lines(before, after, width)), flush=True)
+        if once:
+            return
+        before = after
+
+
+def _live(client: "Client", interval: float, timeout_ms: int) -> None:
+    """Show it live on the other screen of the terminal, which shows again what it did when this ends."""
+    from rich.console import Console
+    from rich.live import Live
+
+    console = Console(highlight=False)
+    before, after, problem = None, take_snapshot(client, timeout_ms), ""
+
+    def screen() -> "RenderableType":
+        return picture(before, after, console.width, console.height, problem)
+
+    wake = signals()  # an exception could leave the screen half drawn, or get lost
+    with Live(screen(), console=console, screen=True, auto_refresh=False) as live:
+        while True:
+            select([wake], [], [], interval)
+            if is_ending(wake):
+                return
+            try:
+                before, after, problem = after, take_snapshot(client, timeout_ms), ""
+            except RequestError as error:
+                problem = one_line(error)
+            live.update(screen(), refresh=True)
+
+
+def picture(
+    before: ClusterSnapshot | None, after: ClusterSnapshot, width: int, height: int, problem: str = ""
+) -> "RenderableType":
+    """A screen: the cluster in a line, a table of its nodes, and as many notices as there is room for."""
+    from rich.console import Group
+    from rich.text import Text
+
+    table = format_table(COLUMNS, _rows(before, after), NUMBERS, width)
+    room = max(LEAST_ROOM, height - len(table) - 4)
+    noted = [problem] if problem else []
+    noted += _noted(after)
+    shown = [Text(notice, no_wrap=True, overflow="ellipsis") for notice in noted[:room]]
+    if len(noted) > room:
+        shown.append(Text(f"and {len(noted) - room} more: zdynamo status", style="dim"))
+    title = Text(headline(after), style="bold", no_wrap=True, overflow="ellipsis")
+    return Group(title, Text(), *table, Text(), *shown)
+
+
+def lines(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int | None) -> list[str]:
+    """The same as `picture` shows, as lines of text."""
+    table = format_table(COLUMNS, _rows(before, after), NUMBERS, width)
+    return [headline(after), *map(str, table), *_noted(after)]
+
+
+def _noted(snapshot: ClusterSnapshot) -> list[str]:
+    """Below the table: the change of owners that is under way, and what an operator should know."""
+    change = change_of(snapshot)
+    return [one_line(line) for line in (*([in_words(change)] if change else []), *snapshot.notices(snapshot.members))]
+
+
+def headline(snapshot: ClusterSnapshot) -> str:
+    topology = snapshot.topology
+    alive = sum(member.state == "alive" for member in topology.members)
+    differ = [name for name, same in agreement(snapshot).items() if not same]
+    agree = f"nodes differ in {', '.join(differ)}" if differ else "all agree"
+    alive_of_all = f"{alive} of {len(topology.members)} alive"
+    return f"cluster {topology.cluster}  {alive_of_all}  layout {topology.layout.number}  {agree}"
+
+
+def _rows(before: ClusterSnapshot | None, after: ClusterSnapshot) -> list[tuple[str, ...]]:
+    """Return one row per node, and a row of totals."""
+    loads = loads_between(before, after)
+    held = {id: sum(hints.count for hints in node.hints) for id, node in after.descriptions.items()}
+    rows = [
+        (member.record.name, member.state, *_cells(loads.get(member.record.id), held.get(member.record.id)))
+        for member in after.members
+    ]
+    rows.append(("all", "", *_cells(total_load(loads.values()), sum(held.values()))))
+    return rows
+
+
+def _cells(load: Load | None, held: int | None) -> tuple[str, ...]:
+    """The cells of one row in the columns of numbers."""
+    hints = "-" if held is None else short_count(held)
+    if load is None:
+        return (*"------", hints, "-")
+    requests: list[str] = []
+    for kind in ("put", "get"):
+        requests += [short_count(load.requests.get(kind, 0)), short_latency(*load.latency(kind))]
+    repaired = short_count(sum(load.repaired.values()))
+    return f"{load.busy:.0%}", *requests, short_count(load.failed), hints, repaired

@@ -1,0 +1,42 @@
+"""Members that come and go, watched until it is done."""
+
+import sys
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from zdynamo.admin.rebalance import change_of, in_words
+from zdynamo.cli.snapshot import take_snapshot
+from zdynamo.console import note, progress_bar
+from zdynamo.errors import Refused
+from zdynamo.protocol.client import Topology
+
+if TYPE_CHECKING:
+    from zdynamo.client import Client
+
+LOOK_SECONDS = 0.25  # between two looks at how far it is
+NOTE_SECONDS = 5.0  # between two lines about that, where there is no progress bar
+IDLE_SECONDS = 5.0  # without anything under way: it will not be done
+ANSWER_MS = 1_000  # that each member has to describe itself: who needs longer is shown as silent
+
+
+def watch(client: "Client", is_done: Callable[[Topology], bool], doing: str, timeout_ms: int) -> Topology:
+    """Show how far it is until it is done.
+
+    Raises: RequestError if no node answers any more, Refused if somebody has wished otherwise meanwhile.
+    """
+    seen_s = time.monotonic()  # that something was under way
+    note_due_s = seen_s + NOTE_SECONDS
+    with progress_bar(doing) as update:
+        while not is_done(topology := client.topology(deadline_ms=timeout_ms)):
+            change = change_of(take_snapshot(client, timeout_ms, ANSWER_MS))
+            if change is None and time.monotonic() > seen_s + IDLE_SECONDS:
+                raise Refused(f"{doing}: nothing comes of it, somebody has wished otherwise (see zdynamo status)")
+            if change is not None:
+                seen_s = time.monotonic()
+                update(total=change.copies or None, completed=change.moved, description=in_words(change, counted=False))
+            if time.monotonic() >= note_due_s and not sys.stderr.isatty():
+                note_due_s = time.monotonic() + NOTE_SECONDS
+                note(in_words(change) if change else doing)
+            time.sleep(LOOK_SECONDS)
+    return topology

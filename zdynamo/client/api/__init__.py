@@ -1,0 +1,1 @@
+"""The operations that the blocking and asyncio clients share."""

@@ -1,0 +1,47 @@
+"""One call for many keys: a request for each, and an answer for each."""
+
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+from zdynamo.client.engine.calls import Batch
+from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.errors import Refused, ZdynamoError
+from zdynamo.protocol.client import ClientRequest
+
+K = TypeVar("K", bound=str | bytes)
+T = TypeVar("T")
+
+
+def batch_of(
+    keys: Iterable[K], make: Callable[[K], ClientRequest], read: Callable[[Any], T], deadline_ms: int
+) -> Batch[dict[K, T | ZdynamoError]]:
+    """Each key gets what is read of its outcome, or the error that this raises.
+
+    Raises: TypeError for a key or value of the wrong type, and then nothing is sent.
+    """
+    if isinstance(keys, str | bytes):
+        raise TypeError(f"give the keys as a list, not one {type(keys).__name__}")
+    requests: dict[K, ClientRequest | ZdynamoError] = {}
+    for key in keys:
+        if key not in requests:
+            try:
+                requests[key] = make(key)
+            except Refused as refused:  # for its form: it is not sent
+                requests[key] = refused
+    sent = [request for request in requests.values() if not isinstance(request, ZdynamoError)]
+
+    def answers(outcomes: list[Outcome]) -> dict[K, T | ZdynamoError]:
+        following = iter(outcomes)
+        return {
+            key: request if isinstance(request, ZdynamoError) else _answer(next(following), read)
+            for key, request in requests.items()
+        }
+
+    return Batch(sent, read=answers, deadline_ms=deadline_ms)
+
+
+def _answer(outcome: Outcome, read: Callable[[Any], T]) -> T | ZdynamoError:
+    try:
+        return read(outcome)
+    except ZdynamoError as error:
+        return error

@@ -1,0 +1,1 @@
+"""The client's routing and retry logic. It performs no I/O."""

@@ -1,0 +1,444 @@
+"""The client without sockets: routes each call, tries other nodes within its deadline, ends it once (paper 4.5, 6.4).
+
+`step` turns what happened into what is to be done. A driver owns sockets and clock and carries effects out in order.
+
+What a no from a node means: *overloaded* and *refused, try again* wait a little and go elsewhere until the deadline.
+*Quorum not met* and *outcome unknown* are tried once more at another node at once, then told to the caller. *Condition
+failed* is told at once. A write of which an earlier attempt stayed without answer never ends as *nothing was done*.
+"""
+
+from collections.abc import Callable, Iterable
+from itertools import count
+from typing import Any
+
+from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Batch, Call, Denial
+from zdynamo.client.engine.events import (
+    Answered,
+    Cancelled,
+    Complete,
+    Connect,
+    Connected,
+    Disconnect,
+    Disconnected,
+    Effect,
+    Event,
+    Progressed,
+    Send,
+    Tick,
+)
+from zdynamo.client.engine.limits import Limits
+from zdynamo.client.engine.outcomes import FULL, NO_TURN, NoNodeReached, Outcome
+from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.client.engine.timers import Timers
+from zdynamo.client.engine.window import Window, collect
+from zdynamo.protocol.client import (
+    OTHER_CLUSTER,
+    Absent,
+    CheckpointPart,
+    CheckpointStepped,
+    ClientRequest,
+    CompactionProgress,
+    DescribeCluster,
+    DescribeNode,
+    Done,
+    Explained,
+    FinalizeStarted,
+    Found,
+    Get,
+    KeysListed,
+    MemberChanged,
+    NodeDescription,
+    OutcomeUnknown,
+    Overloaded,
+    Put,
+    QuorumNotMet,
+    Refused,
+    RepairProgress,
+    Topology,
+)
+from zdynamo.protocol.levels import PIECES_LEVEL
+from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
+from zdynamo.system.addresses import endpoint
+
+IN_FLIGHT_MAX = 10_000  # calls; beyond, and beyond this many bytes of values, a call ends as overloaded
+IN_FLIGHT_BYTES_MAX = 256 * 2**20
+REFRESH_MS = 5_000  # between looks at the topology while calls are made
+REFRESH_AGAIN_MS = 1_000  # when a look was not answered
+REFRESH_SOON_MS = 100  # when something suggests that the topology has changed: at most one look in this time
+PAUSE_MS = 10  # before a refused call is tried again; doubled each time
+PAUSE_MAX_MS = 200
+OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
+NOBODY_MS = 1_000  # how long a call waits for a first node while every node given turns the connection down
+PATIENCE_MS = 250  # of silence, or a tenth of the node's deadline if that is more; then another node is asked as well
+PATIENCE_SHARE = 10
+SLOW_PATIENCES = 4  # a node that answers others may take this many times the patience for one call
+HEDGED_SHARE = 0.1  # of the gets at most: a cluster that is slow because it has too much to do is not given more
+HEDGES_SAVED_MAX = 10.0
+TRY_AGAIN_MS = 5  # a call with less time left than this is not tried once more
+
+FINAL = (
+    Found, Absent, Done, NodeDescription, KeysListed, Explained, RepairProgress, MemberChanged,
+    CheckpointStepped, CheckpointPart, FinalizeStarted, CompactionProgress,
+)  # fmt: skip
+OWN_REQUESTS = (1 << 63) + 1  # request counters from here on are the core's own questions
+
+
+class ClientCore:
+    """Invariant: each call that is not withdrawn is completed exactly once, by its deadline plus the driver's delay."""
+
+    def __init__(
+        self,
+        bootstrap: Iterable[str],
+        *,
+        client: bytes,
+        cluster: str = "",
+        hedge_after_ms: int = 0,
+        in_flight_max: int = IN_FLIGHT_MAX,
+        in_flight_bytes_max: int = IN_FLIGHT_BYTES_MAX,
+        routes: Callable[[Iterable[str]], Routes] = Routes,
+        wall_ms: Callable[[], int] | None = None,
+    ) -> None:
+        """`client` is 8 random bytes, never used by another core; `cluster` the id to insist on, "" to take any.
+
+        `hedge_after_ms`: a get without an answer by then is sent to another node as well; 0: only if a node is silent.
+        `wall_ms` returns the Unix time, which lets a retried put replace the values written before its call.
+        """
+        assert len(client) == 8, f"a client id has 8 bytes, not {len(client)}"
+        self._client = client
+        self._wall_ms = wall_ms
+        self._cluster = cluster
+        self._is_pinned = bool(cluster)
+        self._identified_at_ms = -REFRESH_SOON_MS
+        self._hedge_after_ms = hedge_after_ms
+        self._hedges = HEDGES_SAVED_MAX  # that may be sent now
+        self._in_flight_max = in_flight_max
+        self._in_flight_bytes_max = in_flight_bytes_max
+        self._routes = routes(bootstrap)
+        self._limits = Limits(in_flight_bytes_max)
+        self.timers = Timers()  # say when to tick next
+        self.may_send_pieces = False  # True if the last topology reported the required feature level.
+        self._window = Window(self.timers, in_flight_max)
+        self._calls: dict[bytes, Call[Any]] = {}
+        self._bytes_in_flight = 0
+        self._parked: dict[bytes, Call[Any]] = {}  # calls that wait until a node is up, or its limits are known
+        self._number = 1  # of the next call
+        self._questions = count(OWN_REQUESTS)
+        self._asked_at_ms = -REFRESH_MS
+        self._refresh_at_ms = -1  # the next look is due by then, if there are calls
+        self._steps: dict[type, Any] = {
+            Call: self._submitted,
+            Batch: self._submitted_many,
+            Cancelled: self._cancelled,
+            Answered: self._answered,
+            Progressed: self._progressed,
+            Connected: self._connected,
+            Disconnected: self._disconnected,
+            Tick: self._tick,
+        }
+
+    def step(self, event: Event, now_ms: int) -> list[Effect]:
+        effects: list[Effect] = self._steps[type(event)](event, now_ms)
+        if self._window.batches:
+            for call in self._window.calls(self._has_room):
+                effects += self._begin(call, now_ms)
+        return effects
+
+    @property
+    def topology(self) -> Topology | None:
+        """The cluster as last told by a node; None: not known yet."""
+        return self._routes.topology
+
+    @property
+    def next_request(self) -> bytes:
+        """The request id of the next call."""
+        return self._client + self._number.to_bytes(8, "big")
+
+    @property
+    def in_flight(self) -> int:
+        return len(self._calls)
+
+    def _submitted(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        if not self._has_room(call.request, self._in_flight_max):
+            return [Complete(call, FULL)]
+        effects: list[Effect] = []
+        if call.only_at:
+            call.bound_to = self._routes.at(endpoint(call.only_at))
+            effects += self._open([call.bound_to])
+        if now_ms >= self._refresh_at_ms:
+            effects += self._refresh(now_ms)
+        return effects + self._begin(call, now_ms)
+
+    def _submitted_many(self, batch: Batch[Any], now_ms: int) -> list[Effect]:
+        if not batch.requests:
+            return [Complete(batch, [])]
+        self._window.add(batch)
+        return self._refresh(now_ms) if now_ms >= self._refresh_at_ms else []
+
+    def _has_room(self, request: ClientRequest, in_flight_max: int) -> bool:
+        """Also for what never fits: it is refused at once, and nothing waits behind it."""
+        size, most = len(request.value) if type(request) is Put else 0, self._in_flight_bytes_max
+        return len(self._calls) < in_flight_max and (self._bytes_in_flight + size <= most or size > most)
+
+    def _begin(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        request = call.request
+        call.id, self._number = self.next_request, self._number + 1
+        call.patience_ms = max(PATIENCE_MS, min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // PATIENCE_SHARE)
+        if type(request) is Get and 0 < self._hedge_after_ms < call.patience_ms and not call.bound_to:
+            call.hedge_after_ms = self._hedge_after_ms
+            self._hedges = min(HEDGES_SAVED_MAX, self._hedges + HEDGED_SHARE)
+        self._calls[call.id] = call
+        self._bytes_in_flight += len(request.value) if type(request) is Put else 0
+        return self._route(call, now_ms)
+
+    def _cancelled(self, event: Cancelled, _: int) -> list[Effect]:
+        submission = event.submission
+        if isinstance(submission, Batch):
+            self._window.drop(submission)
+            for call in [call for call in self._calls.values() if call.batch is submission]:
+                self._finish(call)
+        elif isinstance(submission, Call) and submission.id in self._calls:
+            self._finish(submission)
+        return []
+
+    def _answered(self, event: Answered, now_ms: int) -> list[Effect]:
+        answer = event.answer
+        link = self._routes.links.get(event.address)
+        if link is None:
+            return []
+        link.heard_at_ms = now_ms
+        link.silent = False
+        call = self._calls.get(answer.request)
+        if isinstance(answer, FINAL):
+            return self._finish(call, answer) if call else []
+        if isinstance(answer, Topology):
+            link.cluster = answer.cluster
+            return self._learned(answer, call, now_ms)
+        if call is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
+            self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
+            return self._route_parked(now_ms)
+        return self._denied(call, link, answer, now_ms) if call else []
+
+    def _progressed(self, event: Progressed, now_ms: int) -> list[Effect]:
+        if link := self._routes.links.get(event.address):
+            link.heard_at_ms = link.progressed_at_ms = now_ms
+            link.silent = False
+        return []
+
+    def _connected(self, event: Connected, now_ms: int) -> list[Effect]:
+        link = self._routes.links.get(event.address)
+        if link is None:
+            return []
+        link.up, link.failed, link.silent, link.cluster = True, False, False, ""
+        effects = self._refresh(now_ms) if self.topology is None and self._calls else []
+        return effects + self._route_parked(now_ms)
+
+    def _disconnected(self, event: Disconnected, now_ms: int) -> list[Effect]:
+        link = self._routes.links.get(event.address)
+        if link is None:
+            return []
+        was_up, link.up, link.failed, link.silent, link.problem = link.up, False, True, False, event.problem
+        outstanding, link.outstanding = link.outstanding, {}
+        effects: list[Effect] = []
+        if was_up:
+            effects += self._refresh(now_ms)
+        for call in [self._calls[id] for id in outstanding]:
+            if call.bound_to:
+                effects += self._finish(call, None if call.is_write else NoNodeReached((link.address,), link.problem))
+            elif call.link is link:
+                effects += self._route(call, now_ms)
+        return effects
+
+    def _tick(self, _: Tick, now_ms: int) -> list[Effect]:
+        effects: list[Effect] = []
+        for due in self.timers.due(now_ms):
+            if isinstance(due, Batch):
+                effects += self._window.expired(due, NO_TURN)
+            else:
+                effects += self._woken(due, now_ms)
+        return effects
+
+    def _woken(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Its time is over, its node is silent, or the pause before another attempt is."""
+        if now_ms >= call.due_ms:
+            return self._finish(call)
+        if call.link and call.hedge_after_ms:
+            return self._hedge(call, call.link, now_ms)
+        if call.link:
+            return self._unanswered(call, call.link, now_ms)
+        if call.id not in self._parked:
+            return self._route(call, now_ms)
+        if self.topology is None and not call.attempts and self._routes.unreached:
+            return self._finish(call)
+        self.timers.wake(call, min(call.due_ms, now_ms + NOBODY_MS))
+        return self._refresh(now_ms) if self.topology is None and now_ms >= self._refresh_at_ms else []
+
+    def _route(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Send it to the best node there is, or let it wait for one; never after its deadline.
+
+        What is larger than usual waits until the cluster has told its limits.
+        """
+        if now_ms >= call.due_ms:
+            return self._finish(call)
+        excess = "" if call.attempts else self._limits.excess(call.request)
+        if excess and self._limits.refuses(call.request):
+            return self._finish(call, Refused(call.id, excess))
+        if call.link:
+            call.leave()
+        link = None if excess else call.bound_to or self._routes.pick(call.request, call.tried)
+        if link and link.up:
+            return [self._send(call, link, now_ms)]
+        self._parked[call.id] = call
+        if link:
+            link.outstanding[call.id] = now_ms  # so that it ends when the one node that may serve it cannot be reached
+        self.timers.wake(call, min(call.due_ms, now_ms + NOBODY_MS))
+        return []
+
+    def _route_parked(self, now_ms: int) -> list[Effect]:
+        parked, self._parked = self._parked, {}
+        effects: list[Effect] = []
+        for call in parked.values():
+            effects += self._route(call, now_ms)
+        return effects
+
+    def _send(self, call: Call[Any], link: Link, now_ms: int) -> Send:
+        call.link = link
+        self.timers.wake(call, min(call.due_ms, now_ms + (call.hedge_after_ms or call.patience_ms)))
+        return self._attempt(call, link, now_ms)
+
+    def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
+        call.attempts += 1
+        call.attempts_open += 1
+        link.outstanding[call.id] = now_ms
+        return Send(link.address, call.message(self._cluster, now_ms, self._wall_ms))
+
+    def _hedge(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
+        """Ask another node as well. Whichever finds an answer first ends the call; a no of the other one is ignored."""
+        call.hedge_after_ms = 0
+        self.timers.wake(call, min(call.due_ms, link.outstanding[call.id] + call.patience_ms))
+        other = self._routes.pick(call.request, [*call.tried, link])
+        if self._hedges < 1 or other is None or not other.good or call.id in other.outstanding:
+            return []
+        self._hedges -= 1
+        call.tried = [*call.tried, other]
+        return [self._attempt(call, other, now_ms)]
+
+    def _unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
+        """Send the call to another node as well if its node is unresponsive, or much later if the node is only slow.
+
+        A large put is expensive to repeat, so it moves only after its node has also ignored a probe.
+        """
+        effects: list[Effect] = []
+        sent_at_ms = link.outstanding[call.id]
+        quiet_since_ms = max(sent_at_ms, link.heard_at_ms)
+        silent = now_ms - quiet_since_ms >= call.patience_ms
+        if silent and not link.silent:
+            link.silent = True
+            effects.append(Send(link.address, DescribeNode(self._own_request(), self._cluster)))  # its answer ends that
+        if type(call.request) is Put and len(call.request.value) > DIRECT_BYTES_MAX:
+            should_move = now_ms - quiet_since_ms >= 2 * call.patience_ms
+        else:
+            should_move = silent or now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_PATIENCES * call.patience_ms
+        other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
+        if should_move and other and call.id not in other.outstanding:
+            call.leave()
+            return [*effects, self._send(call, other, now_ms)]
+        again_ms = now_ms if silent else quiet_since_ms
+        self.timers.wake(call, min(call.due_ms, again_ms + call.patience_ms))
+        return effects
+
+    def _denied(self, call: Call[Any], link: Link, answer: Denial, now_ms: int) -> list[Effect]:
+        if not call.bound_to:
+            link.outstanding.pop(call.id, None)
+        call.last = answer
+        if not isinstance(answer, OutcomeUnknown):
+            call.attempts_open -= 1
+        if call.link is not link:
+            return []  # the no of an earlier attempt: the latest decides
+        match answer:
+            case Refused(retry=True):
+                return self._refresh_soon(now_ms) + self._back_off(call, now_ms)
+            case Refused(reason=reason) if reason.startswith(OTHER_CLUSTER) and not self._is_pinned:
+                if call.pauses < OTHER_CLUSTER_RETRIES:
+                    return self._identify_nodes(now_ms) + self._back_off(call, now_ms)
+            case Overloaded(retry_after_ms=retry_after_ms):
+                return self._later(call, max(PAUSE_MS, retry_after_ms), now_ms)
+            case QuorumNotMet() | OutcomeUnknown():
+                return self._elsewhere(call, link, now_ms)
+        return self._finish(call)
+
+    def _elsewhere(self, call: Call[Any], missed_at: Link, now_ms: int) -> list[Effect]:
+        """Once, another node may reach the replicas that this one has missed."""
+        if call.tried_again or call.due_ms - now_ms < TRY_AGAIN_MS:
+            return self._finish(call)
+        call.leave()
+        other = self._routes.pick(call.request, call.tried)
+        if other is None or other is missed_at or not other.good:
+            return self._finish(call)
+        call.tried_again = True
+        return self._refresh_soon(now_ms) + self._route(call, now_ms)
+
+    def _back_off(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        pause_ms = min(PAUSE_MS << min(call.pauses, 10), PAUSE_MAX_MS)
+        call.pauses += 1
+        return self._later(call, pause_ms, now_ms)
+
+    def _identify_nodes(self, now_ms: int) -> list[Effect]:
+        """Request the topology from every connected node that may belong to another cluster."""
+        if now_ms - self._identified_at_ms < REFRESH_SOON_MS:
+            return []
+        self._identified_at_ms = now_ms
+        links = [link for link in self._routes.links.values() if link.up and link.cluster != self._cluster]
+        return [Send(link.address, DescribeCluster(self._own_request(), "")) for link in links]
+
+    def _later(self, call: Call[Any], pause_ms: int, now_ms: int) -> list[Effect]:
+        if now_ms + pause_ms > call.due_ms - TRY_AGAIN_MS:
+            return self._finish(call)
+        call.leave()
+        self.timers.wake(call, now_ms + pause_ms)
+        return []
+
+    def _finish(self, call: Call[Any], outcome: Outcome | None = None) -> list[Effect]:
+        """End it with a final answer, or with what follows from all that was tried."""
+        del self._calls[call.id]
+        self._parked.pop(call.id, None)
+        self._bytes_in_flight -= len(call.request.value) if type(call.request) is Put else 0
+        self.timers.forget(call)
+        for link in (*call.tried, call.link, call.bound_to):  # at the last it may wait unsent
+            if link is not None:
+                link.outstanding.pop(call.id, None)
+        outcome = outcome or call.verdict(self._routes.unreached)
+        return collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]
+
+    def _refresh(self, now_ms: int) -> list[Effect]:
+        """Look at the topology, through another node each time."""
+        self._asked_at_ms = now_ms
+        self._refresh_at_ms = now_ms + REFRESH_AGAIN_MS
+        effects = self._open(self._routes.unopened())
+        informant = self._routes.informant()
+        if informant:
+            effects.append(Send(informant.address, DescribeCluster(self._own_request(), self._cluster)))
+        return effects
+
+    def _refresh_soon(self, now_ms: int) -> list[Effect]:
+        return self._refresh(now_ms) if now_ms - self._asked_at_ms >= REFRESH_SOON_MS else []
+
+    def _learned(self, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
+        effects = self._finish(call, topology) if call else []
+        if self._cluster in ("", topology.cluster) or (not self._is_pinned and self._routes.is_successor(topology)):
+            self._cluster = topology.cluster
+            self._refresh_at_ms = now_ms + REFRESH_MS
+            self._limits.learn(topology.limits)
+            self.may_send_pieces = topology.level.active >= PIECES_LEVEL
+            effects += [Disconnect(link.address) for link in self._routes.learn(topology) if link.opened]
+            effects += self._open(self._routes.unopened())
+            effects += self._route_parked(now_ms)  # the limits are known now
+        return effects
+
+    def _open(self, links: list[Link]) -> list[Effect]:
+        unopened = [link for link in links if not link.opened]
+        for link in unopened:
+            link.opened = True
+        return [Connect(link.address) for link in unopened]
+
+    def _own_request(self) -> bytes:
+        return self._client + next(self._questions).to_bytes(8, "big")

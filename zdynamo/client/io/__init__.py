@@ -1,0 +1,1 @@
+"""The threads, event loops and sockets that drive the client engine."""

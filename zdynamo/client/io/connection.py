@@ -1,0 +1,198 @@
+"""The DEALER to one node, and a monitor beside it that tells when the connection comes and goes.
+
+Over inproc there is nothing to monitor, and a pipe does not mend: there a node is connected when it has answered a
+question.
+
+With IMMEDIATE set ZeroMQ forgets what it could not deliver when a connection breaks: a write that waited in a queue for
+a dead node must not be carried out when the node is back.
+"""
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from struct import unpack_from
+from typing import Any
+
+import zmq
+from msgspec.structs import replace
+
+from zdynamo.client.engine.events import Answered, Connected, Event, Progressed
+from zdynamo.errors import Malformed
+from zdynamo.protocol import codec, pieces
+from zdynamo.protocol.client import ClientRequest, DataRequest, DescribeNode, Get, Put
+from zdynamo.security.curve import TURNED_AWAY, set_curve_client
+from zdynamo.security.tokens import OPEN, Credential
+from zdynamo.system.connections import HEARTBEATS, RECONNECTING, set_options
+from zdynamo.system.monotonic import now_ms
+
+FRAME_BYTES = 2**20  # requests beyond go in the next frame
+REQUEST_BYTES = 512  # of a request without key, value and context, and more: few enough fit for a node to take them
+ANSWER_BYTES_MAX = 256 * 2**20  # above any legal frame; a node that sends more loses the connection
+ASSEMBLED_BYTES_MAX = 2**33  # Of a response that arrives in pieces.
+QUEUED_MS_MAX = 60_000  # Time that a request without a deadline may wait behind pieces.
+FRAMES_AT_ONCE = 64  # read from one node before the others have their turn
+
+NOBODY = b"-"  # in place of a token: the request goes out without any
+
+COMING = zmq.EVENT_HANDSHAKE_SUCCEEDED
+GOING = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
+
+
+class Connection:
+    """The socket to one node, and its monitor."""
+
+    def __init__(self, context: "zmq.Context[Any]", address: str, endpoint: str, credential: Credential = OPEN) -> None:
+        """`endpoint`: where the address leads, without a name."""
+        self._credential = credential
+        self.address = address
+        self.endpoint = endpoint
+        self.up = False  # as its monitor has told
+        self.turned_away = False  # for good: another credential may fit
+        self.problem = ""  # what has become of the last attempt, if it is not simply that nobody is there
+        self.socket = context.socket(zmq.DEALER)
+        self.monitor: zmq.Socket[bytes] | None = None
+        self._answered = False
+        self.reset()
+        try:
+            self._connect()
+        except BaseException:
+            self.close()
+            raise
+
+    def reset(self) -> None:
+        """Discard the transfer state, which is valid for one TCP connection."""
+        self._sender, self._receiver = pieces.PieceSender(), pieces.PieceReceiver(ASSEMBLED_BYTES_MAX)
+        self._unanswered_bytes = 0  # Sent since the node's last message.
+        self._announce_at_s = 0.0
+
+    def _connect(self) -> None:
+        options = {
+            zmq.LINGER: 0,
+            zmq.IMMEDIATE: 1,
+            zmq.SNDHWM: 0,  # the core bounds what is in flight, in calls and in bytes
+            zmq.RCVHWM: 0,
+            zmq.MAXMSGSIZE: ANSWER_BYTES_MAX,
+            zmq.IPV6: int("[" in self.endpoint),
+        }
+        set_options(self.socket, options | RECONNECTING | HEARTBEATS)  # so a machine that vanished is noticed
+        set_curve_client(self.socket, self._credential.port_key)
+        if not self.endpoint.startswith("inproc:"):
+            self.monitor = self.socket.get_monitor_socket(COMING | GOING | TURNED_AWAY)
+            self.monitor.linger = 0
+        self.socket.connect(self.endpoint)
+        if self.monitor is None:  # waits there until somebody binds the address
+            self.send([DescribeNode(os.urandom(16), "")])
+
+    def close(self) -> None:
+        if self.monitor is not None:
+            with suppress(zmq.ZMQError):  # the context is terminated
+                self.socket.disable_monitor()  # first, or ZeroMQ waits for ever to tell of an event that nobody reads
+            self.monitor.close(0)
+        self.socket.close(0)
+
+    def give_up(self) -> None:
+        """Try no more: a new connection will, with another credential."""
+        self.turned_away = True
+        with suppress(zmq.ZMQError):
+            self.socket.disconnect(self.endpoint)
+
+    def news(self) -> Iterator[int]:
+        """The kind of each event that the monitor saw."""
+        while self.monitor is not None:
+            try:
+                yield unpack_from("=H", self.monitor.recv_multipart(zmq.DONTWAIT)[0])[0]
+            except zmq.Again:
+                return
+
+    def answers(self) -> list[Event]:
+        events: list[Event] = []
+        for _ in range(FRAMES_AT_ONCE):
+            try:
+                frame: codec.Octets = self.socket.recv(zmq.DONTWAIT, copy=False)
+            except zmq.Again:
+                break
+            if self.monitor is None and not self._answered:
+                self._answered = True
+                events.append(Connected(self.address))
+            self._unanswered_bytes = 0
+            try:
+                if memoryview(frame)[:1] == pieces.MARKER:
+                    frame = self._on_piece(pieces.decode_piece(frame))
+                    events.append(Progressed(self.address))
+                for answer in codec.decode_answers(frame) if frame is not None else ():
+                    events.append(Answered(self.address, answer))
+            except Malformed:
+                continue  # as good as no answer: the core goes elsewhere
+        return events
+
+    def send(self, messages: list[ClientRequest], *, may_send_pieces: bool = False) -> bool:
+        """Send requests in order. Return False if the connection has just broken and they are lost."""
+        sender = self._sender
+        for requests in cut([*map(self._signed, messages)]):
+            frame = codec.encode(requests)
+            self._unanswered_bytes += REQUEST_BYTES + len(frame)
+            is_busy = sender.queue or self._unanswered_bytes > pieces.DIRECT_BYTES_MAX
+            if may_send_pieces and (is_busy or len(frame) + sender.backlog_bytes > pieces.PIECE_BYTES):
+                now = now_ms()
+                sender.add(frame, now, now + max(getattr(each, "deadline_ms", QUEUED_MS_MAX) for each in requests))
+                is_sent = all(map(self._transmit, sender.release(now)))
+            else:
+                is_sent = self._transmit(frame)
+            if not is_sent:
+                return False
+        return True
+
+    def _on_piece(self, message: pieces.Piece | pieces.PieceAck) -> bytearray | None:
+        """Return the frame that a piece completes. An acknowledgement releases further pieces. Raises: Malformed."""
+        now = now_ms()
+        if isinstance(message, pieces.Piece):
+            return self._receiver.add(message, now)
+        self._sender.on_ack(message, now)
+        for piece in self._sender.release(now):
+            self._transmit(piece)  # The monitor reports a broken connection.
+        return None
+
+    def _transmit(self, message: bytes) -> bool:
+        for _ in range(2):
+            try:
+                if time.monotonic() >= self._announce_at_s:
+                    self.socket.send(pieces.ACCEPTS_PIECES, zmq.DONTWAIT | zmq.SNDMORE)
+                    self._announce_at_s = time.monotonic() + pieces.ANNOUNCE_MS / 1000
+                self.socket.send(message, zmq.DONTWAIT)
+            except zmq.Again:
+                self.socket.getsockopt(zmq.EVENTS)  # Lets the socket see a connection that has only just been made.
+            else:
+                return True
+        return False
+
+    @property
+    def port_key(self) -> bytes:
+        """With which this connection knocks."""
+        return self._credential.port_key
+
+    def _signed(self, message: ClientRequest) -> ClientRequest:
+        """With the token that it is made with, or that of this connection. None ever goes out in the clear."""
+        credential = self._credential
+        token = (message.token or credential.token) if credential.port_key and message.token != NOBODY else b""
+        return message if token == message.token else replace(message, token=token)
+
+
+def cut(messages: list[ClientRequest]) -> list[list[ClientRequest]]:
+    """Into frames of about `FRAME_BYTES`, or one message."""
+    frames: list[list[ClientRequest]] = []
+    frame_bytes = 0
+    for message in messages:
+        message_bytes = REQUEST_BYTES
+        if isinstance(message, DataRequest):
+            message_bytes += len(message.key)
+            if not isinstance(message, Get):
+                message_bytes += len(message.context)
+            if type(message) is Put:
+                message_bytes += len(message.value)
+        if not frames or frame_bytes + message_bytes > FRAME_BYTES:
+            frames.append([])
+            frame_bytes = 0
+        frames[-1].append(message)
+        frame_bytes += message_bytes
+    return frames

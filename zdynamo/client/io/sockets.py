@@ -1,0 +1,186 @@
+"""The connections of a client to nodes, wherever the names of these lead.
+
+ZeroMQ connects again when a connection breaks, but not when it has heard something impossible there, such as an answer
+that is too large: then the socket is replaced. So it is when nobody is there and the name leads elsewhere by now, and
+over inproc, where a broken pipe does not mend. Only connected nodes are sent to.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any
+
+import zmq
+
+from zdynamo.client.engine.events import Connected, Disconnected, Event
+from zdynamo.client.io.connection import COMING, Connection
+from zdynamo.protocol.client import ClientRequest
+from zdynamo.security.curve import TURNED_AWAY, KeyChoice, is_for_the_key
+from zdynamo.security.tokens import OPEN, Credential
+from zdynamo.system.monotonic import now_ms
+from zdynamo.system.resolver import LookUp, NameResolver, ask_system
+from zdynamo.system.waker import Waker
+
+GIVEN_UP_MS = 500  # after a loss ZeroMQ tells at once that it tries again; by then it would have
+WANTS_TOKEN = "connection closed: does it want a token (ZDYNAMO_TOKEN) or another one, or is this its HTTP port?"
+
+Watch = Callable[[int], None]
+
+
+class Sockets:
+    """All connections of one client. Made, used and closed by one thread."""
+
+    def __init__(
+        self,
+        context: "zmq.Context[Any]",
+        waker: Waker | None = None,
+        *,
+        credentials: tuple[Credential, ...] = (OPEN,),
+        opened: Watch | None = None,
+        closing: Watch | None = None,
+        look_up: LookUp = ask_system,
+    ) -> None:
+        """`waker`: ends `wait` as well; `credentials`: each is tried. `opened`, `closing`: told of each descriptor, by
+        who does not wait here.
+        """
+        self.may_send_pieces = False
+        self._context = context
+        self._credentials = credentials
+        self._choices: defaultdict[str, KeyChoice] = defaultdict(partial(KeyChoice, len(credentials)))  # by address
+        self._names = NameResolver(look_up)
+        self._opened = opened
+        self._closing = closing
+        self._connections: dict[str, Connection] = {}
+        self._by_source: dict[Any, Callable[[], Iterable[Event] | None]] = {}  # sockets and descriptors
+        self._anew: dict[str, int] = {}  # when to connect addresses anew that ZeroMQ does not try by itself
+        self._news: list[Event] = []
+        self._poller = zmq.Poller()
+        if waker is not None:
+            self._watch(waker.fd, waker.silence)
+        self._watch(self._names.fd, self._news_of_names)
+
+    def __enter__(self) -> "Sockets":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        for address in list(self._connections):
+            self.disconnect(address)
+        self._unwatch(self._names.fd)
+
+    def connect(self, address: str) -> None:
+        self._anew[address] = now_ms() + GIVEN_UP_MS
+        endpoints = self._names.endpoints(address)
+        if not endpoints:  # not known yet
+            return
+        try:
+            credential = self._credentials[self._choices[address].place]
+            connection = Connection(self._context, address, endpoints[0], credential)
+        except zmq.ZMQError:  # not an address, or no descriptors left
+            self._news.append(Disconnected(address))
+            return
+        del self._anew[address]
+        self._connections[address] = connection
+        self._watch(connection.socket, connection.answers)  # before the monitor: answers count before the loss
+        if connection.monitor is not None:
+            self._watch(connection.monitor, partial(self._news_of, connection))
+
+    def disconnect(self, address: str) -> None:
+        self._anew.pop(address, None)
+        connection = self._connections.pop(address, None)
+        if connection is None:
+            return
+        for socket in filter(None, (connection.socket, connection.monitor)):
+            self._unwatch(socket)
+        connection.close()
+
+    def send(self, address: str, messages: list[ClientRequest]) -> None:
+        connection = self._connections.get(address)
+        if connection is None or connection.send(messages, may_send_pieces=self.may_send_pieces):
+            return  # A connection that could not be opened has already been reported.
+        self._news.append(Disconnected(address))
+        if connection.monitor is None:
+            self.disconnect(address)
+            self.connect(address)
+
+    def wait(self, at_most_ms: int | None) -> list[Event]:
+        """What has happened, as soon as something has, or the waker wakes. None: for as long as it takes."""
+        if self._anew:
+            self._connect_anew()
+            at_most_ms = sooner(at_most_ms, self.connects_in_ms)
+        events, self._news = self._news, []
+        for source, _ in self._poller.poll(0 if events else at_most_ms):
+            events += self._by_source[source]() or ()
+        return events
+
+    def _news_of(self, connection: Connection) -> Iterator[Event]:
+        address = connection.address
+        for kind in connection.news():
+            if connection.turned_away:  # and about to be replaced
+                continue
+            connection.up = kind == COMING
+            connection.reset()
+            self._anew.pop(address, None)
+            if kind & TURNED_AWAY:
+                connection.problem = WANTS_TOKEN
+            if connection.up:
+                self._choices[address].fits()
+            elif is_for_the_key(kind, connection.port_key):
+                connection.give_up()
+                none_fits = self._choices[address].misses()
+                self._anew[address] = now_ms() + GIVEN_UP_MS * none_fits
+                if not none_fits:
+                    continue
+            elif kind == zmq.EVENT_DISCONNECTED:
+                self._anew[address] = now_ms() + GIVEN_UP_MS
+            elif self._is_elsewhere(connection):
+                self._anew[address] = now_ms()
+            yield Connected(address) if connection.up else Disconnected(address, connection.problem)
+            if kind == zmq.EVENT_CONNECT_RETRIED:
+                connection.problem = ""
+
+    def _news_of_names(self) -> Iterator[Event]:
+        for found in self._names.news():
+            connection = self._connections.get(found.address)
+            if not found.ip_addresses:
+                yield Disconnected(found.address, found.problem)
+            elif found.address in self._anew or (connection is not None and self._is_elsewhere(connection)):
+                self._anew[found.address] = now_ms()
+
+    def _is_elsewhere(self, connection: Connection) -> bool:
+        """Whether nobody is there and the name leads elsewhere, as far as is known; it is looked up again, too."""
+        return not connection.up and self._names.endpoints(connection.address)[:1] != (connection.endpoint,)
+
+    @property
+    def connects_in_ms(self) -> int | None:
+        """When `wait` has something to do of itself; None: never."""
+        return max(0, min(self._anew.values()) - now_ms()) if self._anew else None
+
+    def _connect_anew(self) -> None:
+        now = now_ms()
+        for address in [address for address, due_ms in self._anew.items() if due_ms <= now]:
+            self.disconnect(address)
+            self.connect(address)
+
+    def _watch(self, source: "zmq.Socket[bytes] | int", read: Callable[[], Iterable[Event] | None]) -> None:
+        self._by_source[source] = read
+        self._poller.register(source, zmq.POLLIN)
+        if self._opened is not None:
+            self._opened(descriptor(source))
+
+    def _unwatch(self, source: "zmq.Socket[bytes] | int") -> None:
+        if self._by_source.pop(source, None):
+            self._poller.unregister(source)
+            if self._closing is not None:
+                self._closing(descriptor(source))
+
+
+def descriptor(source: "zmq.Socket[bytes] | int") -> int:
+    return source if isinstance(source, int) else int(source.getsockopt(zmq.FD))
+
+
+def sooner(one_ms: int | None, other_ms: int | None) -> int | None:
+    """None: never."""
+    return min((ms for ms in (one_ms, other_ms) if ms is not None), default=None)

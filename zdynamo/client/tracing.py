@@ -1,0 +1,108 @@
+"""Spans of a client's calls; those of the nodes become their children. Imported only for clients that trace."""
+
+from typing import Any
+
+from msgspec.structs import replace
+from opentelemetry import trace
+from opentelemetry.trace import Span, SpanKind, TracerProvider
+
+from zdynamo.client.engine.calls import Batch, Call, Submission
+from zdynamo.client.engine.outcomes import DeadlinePassed, DriverEnded, NoNodeReached, NothingSent
+from zdynamo.protocol.client import (
+    Absent,
+    ConditionFailed,
+    DataRequest,
+    Delete,
+    Done,
+    Found,
+    Get,
+    OutcomeUnknown,
+    Overloaded,
+    Put,
+    QuorumNotMet,
+    Refused,
+    Touch,
+)
+from zdynamo.protocol.traces import NOT_SAMPLED
+from zdynamo.tracing.spans import FAILED, REQUESTS, end, of_key, trace_of
+
+NAMES: dict[type, str] = {
+    Get: "zdynamo.client.get",
+    Put: "zdynamo.client.put",
+    Delete: "zdynamo.client.delete",
+    Touch: "zdynamo.client.touch",
+}
+MANY = "zdynamo.client.many"
+OUTCOMES: dict[type, str] = {
+    Found: "found",
+    Absent: "absent",
+    Done: "done",
+    ConditionFailed: "condition_failed",
+    QuorumNotMet: "quorum_not_met",
+    OutcomeUnknown: "outcome_unknown",
+    Overloaded: "overloaded",
+    Refused: "refused",
+    DeadlinePassed: "deadline_exceeded",
+    NoNodeReached: "unreachable",
+    NothingSent: "overloaded",
+    DriverEnded: "failed",
+}
+
+
+class CallSpans:
+    """Opens a span for each call of data, under the span that is current where it is made."""
+
+    def __init__(self, provider: TracerProvider | None, *, only_below: bool = False) -> None:
+        """`provider`: None for the one of the program. `only_below`: whoever calls has decided what is traced."""
+        self._only_below = only_below
+        self._tracer = trace.get_tracer("zdynamo", tracer_provider=provider)
+
+    def begin(self, submission: Submission[Any]) -> None:
+        """The requests carry its context, and it ends where the outcome is read."""
+        if isinstance(submission, Batch):
+            context = self._begin(submission, MANY, {REQUESTS: len(submission.requests)})
+            submission.requests = [
+                replace(request, trace=context) if isinstance(request, DataRequest) else request
+                for request in submission.requests
+            ]
+        elif isinstance(submission, Call) and isinstance(submission.request, DataRequest):
+            request = submission.request
+            context = self._begin(submission, NAMES[type(request)], of_key(request.bucket, request.key))
+            submission.request = replace(request, trace=context)
+
+    def withdraw(self, submission: Submission[Any]) -> None:
+        if isinstance(submission.read, SpanEnd):
+            submission.read.withdrawn()
+
+    def _begin(self, submission: Submission[Any], name: str, about: dict[str, Any]) -> bytes:
+        if self._only_below and not trace.get_current_span().is_recording():
+            return NOT_SAMPLED
+        span = self._tracer.start_span(name, kind=SpanKind.CLIENT, attributes=about)
+        submission.read = SpanEnd(span, submission.read)
+        return trace_of(span)
+
+
+class SpanEnd:
+    """Ends the span of a call where its outcome is read: what exporters do, and lock, does not hold up the others."""
+
+    __slots__ = ("_read", "_span")
+
+    def __init__(self, span: Span, read: Any) -> None:
+        self._span = span
+        self._read = read
+
+    def __call__(self, outcome: Any) -> Any:
+        end(self._span, _of_many(outcome) if isinstance(outcome, list) else _outcome(outcome))
+        return self._read(outcome)
+
+    def withdrawn(self) -> None:
+        end(self._span, "withdrawn")
+
+
+def _outcome(outcome: Any) -> str:
+    return OUTCOMES.get(type(outcome), "unexpected")
+
+
+def _of_many(outcomes: list[Any]) -> str:
+    """The first that failed, or that none did."""
+    return next((name for name in map(_outcome, outcomes) if name in FAILED), "answered")

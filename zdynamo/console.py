@@ -1,0 +1,190 @@
+"""How verbs speak: exit codes, values raw or as JSON, tables, notes, and how far they are.
+
+Formats tables, numbers and untrusted text for a terminal.
+"""
+
+import json
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from zdynamo.admin.json_values import json_text
+from zdynamo.errors import ZdynamoError
+
+if TYPE_CHECKING:
+    from rich.text import Text
+
+GAP = "  "
+# C0 and C1 controls, line separators, and the characters that override the direction of text.
+CONTROL_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+STATES = {
+    "green": ("alive", "settled", "yes"),
+    "yellow": ("suspect", "recovering", "tombstone", "expired", "unknown"),
+    "red": ("down", "unreachable", "no"),
+}
+STATE_STYLES = {state: colour for colour, states in STATES.items() for state in states}
+
+
+def escape_controls(text: str, keep: str = "") -> str:
+    """Replace control characters, except those in `keep`, with backslash escapes."""
+    return CONTROL_CHARACTERS.sub(lambda match: match[0] if match[0] in keep else ascii(match[0])[1:-1], text)
+
+
+def format_table(
+    columns: Sequence[str], rows: Iterable[Sequence[object]], right: Sequence[str] = (), width: int | None = None
+) -> list["Text"]:
+    """Return the lines of a table. Columns named in `right` are right-aligned.
+
+    No cell is truncated. Columns that exceed `width` continue in another table, which repeats the first column.
+    """
+    from rich.text import Text
+
+    cells = [[Text(title, "bold") for title in columns]]
+    cells += [[Text(escape_controls(str(cell)), STATE_STYLES.get(str(cell), "")) for cell in row] for row in rows]
+    widths = [max(cell.cell_len for cell in column) for column in zip(*cells, strict=True)]
+    for row in cells:
+        for cell, title, size in zip(row, columns, widths, strict=True):
+            cell.align("right" if title in right else "left", size)
+    lines = []
+    for part in _split_columns(widths, width):
+        lines += [Text(), *(Text(GAP).join(row[index] for index in part) for row in cells)]
+    for line in lines:
+        line.rstrip()
+    return lines[1:]
+
+
+def _split_columns(widths: list[int], width: int | None) -> list[list[int]]:
+    parts = [[0]]
+    for index in range(1, len(widths)):
+        needed = sum(widths[each] + len(GAP) for each in parts[-1]) + widths[index]
+        if width and needed > width and index > 1:
+            parts.append([0])
+        parts[-1].append(index)
+    return parts
+
+
+def short_count(count: float) -> str:
+    """A number such as `0`, `0.3`, `17`, `9,999`, `12.3k`, `4.5M`: six characters at most."""
+    if count < 10 and count != int(count):
+        return f"{count:.1f}"
+    if count < 10_000:
+        return f"{count:,.0f}"
+    return f"{count / 1e3:.1f}k" if count < 1e6 else f"{count / 1e6:.1f}M"
+
+
+def short_bytes(count: int) -> str:
+    """A size such as `17 B`, `4.0 KiB`, `1.5 GiB`."""
+    size, units = float(count), ["B", "KiB", "MiB", "GiB"]
+    while size >= 1024 and len(units) > 1:
+        size /= 1024
+        units.pop(0)
+    return f"{size:,.0f} B" if units[0] == "B" else f"{size:,.1f} {units[0]}"
+
+
+def short_latency(p50_ms: float | None, p99_ms: float | None) -> str:
+    """Latencies such as `1.2/15`: the median and the 99th percentile, in milliseconds."""
+    return "-" if p50_ms is None or p99_ms is None else f"{_short_ms(p50_ms)}/{_short_ms(p99_ms)}"
+
+
+def short_span(span_ms: int) -> str:
+    """A span such as `17 s`, `3 min 5 s`, `2 h 40 min`, `12 d 3 h`."""
+    seconds = span_ms // 1000
+    if seconds < 60:
+        return f"{seconds} s"
+    if seconds < 3_600:
+        return f"{seconds // 60} min {seconds % 60} s"
+    if seconds < 86_400:
+        return f"{seconds // 3_600} h {seconds % 3_600 // 60} min"
+    return f"{seconds // 86_400} d {seconds % 86_400 // 3_600} h"
+
+
+def _short_ms(ms: float) -> str:
+    return f"{ms:.1f}" if ms < 10 else f"{ms:.0f}"
+
+
+DONE = 0
+FAILED = 1  # refused or failed
+USAGE = 2
+NOT_FOUND = 3
+QUORUM_NOT_MET = 4
+INTERRUPTED = 130
+
+
+class WrongUsage(ZdynamoError):
+    """The command line, or a setting given with it, is wrong in itself; exit code 2."""
+
+
+@contextmanager
+def as_usage(kind: type[ZdynamoError]) -> Iterator[None]:
+    """Turns errors of that kind into wrong usage, with exit code 2. Raises: WrongUsage."""
+    try:
+        yield
+    except kind as error:
+        raise WrongUsage(str(error)) from None
+
+
+def one_line(text: object) -> str:
+    """Collapse whitespace and escape control characters."""
+    return escape_controls(" ".join(str(text).split()))
+
+
+def counted(count: int, noun: str) -> str:
+    """A number with its noun: `1 key`, `2 keys`."""
+    return f"{count} {noun}{'s' * (count != 1)}"
+
+
+def note(text: str) -> None:
+    """One line for people, beside the output. What has been begun goes on if it cannot be written."""
+    with suppress(OSError):
+        print(f"zdynamo: {one_line(text)}", file=sys.stderr, flush=True)
+
+
+def show_line(text: str) -> None:
+    """Print a line that may contain keys or names, with control characters escaped."""
+    print(escape_controls(text), flush=True)
+
+
+def show_json(document: object) -> None:
+    """Print one JSON document; over several lines only on a terminal."""
+    print(json.dumps(document, indent=2 if sys.stdout.isatty() else None), flush=True)
+
+
+def show_value(value: object) -> None:
+    """Print bytes unchanged, text with a newline, and other data as JSON. On a terminal, escape control characters."""
+    raw = value if isinstance(value, bytes) else json_text(value).encode("utf-8", "surrogateescape") + b"\n"
+    if sys.stdout.isatty():
+        text = escape_controls(raw.decode(errors="backslashreplace"), keep="\n\t")
+        raw = text.encode() + b"\n" * isinstance(value, bytes)
+    sys.stdout.flush()
+    sys.stdout.buffer.write(raw)
+    sys.stdout.buffer.flush()
+
+
+def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]], right: Sequence[str] = ()) -> None:
+    """Print a table, coloured and split to fit if the output is a terminal. Columns in `right` are right-aligned."""
+    if not sys.stdout.isatty():
+        print(*format_table(columns, rows, right), sep="\n", flush=True)
+        return
+    from rich.console import Console
+
+    console = Console(highlight=False)
+    console.print(*format_table(columns, rows, right, console.width), sep="\n", soft_wrap=True)
+
+
+@contextmanager
+def progress_bar(description: str, total: int | None = None, *, is_shown: bool = True) -> Iterator[Callable[..., None]]:
+    """A progress bar on a terminal, moved as `rich.progress.Progress.update` has it; elsewhere nothing is shown."""
+    if not is_shown or not sys.stderr.isatty():
+        yield lambda **_: None
+        return
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True, redirect_stdout=False) as progress:
+        task = progress.add_task(one_line(description), total=total)
+        yield lambda description=None, **fields: progress.update(
+            task, description=description and one_line(description), **fields
+        )

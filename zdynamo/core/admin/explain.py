@@ -1,0 +1,136 @@
+"""Explaining a key: who should have it, what each of them holds, and what fallbacks hold for them."""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.coordinator.pending import Operation, Pending, answer
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.records.hybrid_clock import wall_ms_of
+from zdynamo.core.records.record import Sibling, digest_of
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.ring.ring import ring_of
+from zdynamo.keyspace import is_storage_key, partition_of_storage_key, storage_key
+from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingState
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused
+
+PATIENCE = 5  # replica timeouts until an owner counts as not reachable
+
+
+class Explanation(Operation):
+    """An explanation that is being put together."""
+
+    answer_type = Inspected
+
+    def __init__(self, client: bytes, explained: Explained, due_ms: int) -> None:
+        self.client = client
+        self.explained = explained  # all but the replicas
+        self.due_ms = due_ms
+        self.states: dict[NodeId, ReplicaState] = {}
+
+
+class Explanations:
+    """The explanations that this node puts together, and its part in those of others."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        pending: Pending,
+        buckets: Buckets,
+        *,
+        replica_timeout_ms: int,
+        waits: Callable[[bytes, Now], str],
+    ) -> None:
+        """`waits`: why what is dead under a storage key has not been removed yet."""
+        self._replica = replica
+        self._pending = pending
+        self._buckets = buckets
+        self._patience_ms = PATIENCE * replica_timeout_ms
+        self._waits = waits
+
+    def begin(self, client: bytes, request: Explain, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        """A request that has been admitted."""
+        key = storage_key(request.bucket.encode(), request.key, placement.view.constants.partitions)
+        due_ms = min(due_ms, now.monotonic_ms + self._patience_ms)
+        operation = Explanation(client, self._placed(request, key, placement), due_ms)
+        if placement.me in operation.explained.owners or self._replica.hints.targets_of(key):
+            operation.states[placement.me] = self._held(key, placement, now)
+        others = (*placement.readers_up[partition_of_storage_key(key)], *placement.fallbacks_of(key))
+        operation.waiting = set(others)
+        self._pending.add(operation, self)
+        if not others:
+            return self._conclude(operation)
+        message = Inspect(operation.number, self._patience_ms, key)
+        return [Send(owner, message) for owner in others]
+
+    def inspect(self, sender: NodeId, message: Inspect, placement: Placement, now: Now) -> list[Effect]:
+        """A peer asks what this node holds."""
+        if not is_storage_key(message.key, placement.view.constants.partitions):
+            return [Send(sender, ReplicaRefused(message.request, "malformed"))]
+        return [Send(sender, Inspected(message.request, self._held(message.key, placement, now)))]
+
+    def on_response(
+        self, sender: NodeId, message: Inspected, operation: Explanation, placement: Placement, now: Now
+    ) -> list[Effect]:
+        if not self._pending.counted(operation, sender):
+            return []
+        operation.states[sender] = replace(message.state, node=sender, reachable=True)
+        return [] if operation.waiting else self._conclude(operation)
+
+    def on_failure(
+        self, replica: NodeId, operation: Explanation, placement: Placement, now: Now, *, gone: bool = False
+    ) -> list[Effect]:
+        """The replica will not answer."""
+        operation.waiting.discard(replica)
+        return [] if operation.answered or operation.waiting else self._conclude(operation)
+
+    def on_timeout(self, operation: Explanation, placement: Placement, now: Now) -> list[Effect]:
+        """Who has not answered by now counts as not reachable."""
+        return self._conclude(operation)
+
+    def _placed(self, request: Explain, key: bytes, placement: Placement) -> Explained:
+        """Where the key belongs."""
+        partition = partition_of_storage_key(key)
+        owners, fallbacks = placement.readers_of(key), ring_of(placement.view.layout).fallbacks(partition)
+        rules = replace(self._buckets.of(request.bucket), name=request.bucket)
+        return Explained(request.request, partition, owners, fallbacks, rules, ())
+
+    def _held(self, key: bytes, placement: Placement, now: Now) -> ReplicaState:
+        """What this node holds, without the values."""
+        copy, partition = self._replica.load(key), self._replica.partitions.of(key)
+        record = copy.record
+        dead = bool(copy.encoded) and self._replica.is_dead(key, record)
+        return ReplicaState(
+            placement.me,
+            reachable=True,
+            settled=partition.number in placement.read_here and partition.is_settled,
+            round=partition.round,
+            digest=digest_of(copy.encoded),
+            clock=record.clock.entries,
+            cloud=record.clock.cloud,
+            siblings=tuple(_outline(sibling) for sibling in record.siblings),
+            waits=self._waits(key, now) if partition.owned and dead else "",
+            hint=",".join(self._replica.hints.targets_of(key)),
+        )
+
+    def _conclude(self, operation: Explanation) -> list[Effect]:
+        self._pending.drop(operation)
+        explained, states = operation.explained, operation.states
+        owners = [states.get(owner) or ReplicaState(owner, reachable=False) for owner in explained.owners]
+        holding = [states[node] for node in explained.fallbacks if node in states and states[node].digest]
+        return [answer(operation.client, replace(explained, replicas=(*owners, *holding)))]
+
+
+def _outline(sibling: Sibling) -> SiblingState:
+    return SiblingState(
+        sibling.dot,
+        wall_ms_of(sibling.time),
+        sibling.expires_ms,
+        sibling.tombstone,
+        sibling.content_type,
+        len(sibling.value),
+        sibling.request,
+    )

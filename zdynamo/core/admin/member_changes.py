@@ -1,0 +1,76 @@
+"""Members come and go as somebody wishes: which wishes are refused, and why.
+
+A wish is a word in the member table. The owners follow from it by themselves (`membership/steward.py`), so nothing is
+lost if whoever has asked goes away, and the same wish twice is one.
+"""
+
+from zdynamo.core.events import Effect, Reply, ToRouter
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
+from zdynamo.protocol.cluster import MemberStatus, NodeId
+from zdynamo.protocol.layouts import MemberStatusChange
+
+STATUS: dict[str, MemberStatus] = {"join": "member", "leave": "leaving", "remove": "removed"}
+
+
+def change_member(client: bytes, request: ChangeMember, placement: Placement) -> list[Effect]:
+    """Pass the request to the router thread, or refuse it."""
+    reason = refusal(request, placement)
+    if reason:
+        return [Reply(client, Refused(request.request, reason))]
+    wish = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
+    return [ToRouter(placement.view.cluster, placement.me, wish), Reply(client, MemberChanged(request.request))]
+
+
+def refusal(request: ChangeMember, placement: Placement) -> str:
+    """Return the reason to refuse the request, or an empty string."""
+    member = placement.members.get(request.member)
+    if request.cluster and request.cluster != placement.view.cluster:
+        return placement.other_cluster(request.cluster)
+    if member is None:
+        return f"there is no member {request.member}: see zdynamo members"
+    name = member.record.name
+    if request.wish == "join":
+        return f"{name} is down: start it" if placement.is_down(request.member) else ""
+    others = [id for id, each in placement.members.items() if each.record.status == "member" and id != request.member]
+    if not others:
+        return f"{name} is the only member that owns data: let others join first"
+    if request.wish == "remove":
+        return _against_removal(request, name, placement)
+    if placement.is_down(request.member):
+        return f"{name} is down: start it, so that it hands over what it has, or remove it (zdynamo remove {name})"
+    copies = placement.view.constants.n
+    if len(others) < copies and not request.force:
+        return f"members left then: {len(others)}, for {copies} copies: to keep fewer, say --fewer-copies"
+    return ""
+
+
+def _against_removal(request: ChangeMember, name: str, placement: Placement) -> str:
+    node, layout, up = request.member, placement.view.layout, placement.members.keys() - placement.down
+    if not placement.is_down(node):
+        return f"{name} answers: to hand over what it has, it leaves (zdynamo leave {name})"
+    if request.accept_data_loss:
+        if placement.members[node].state != "down":
+            return f"other members still reach {name}: repair the network, or stop {name} first"
+        return "" if layout.voters & up else "no owner is up: start one, or restore a backup"
+    lost = partitions_without(node, placement)
+    if lost:
+        return f"nobody else who is up owns {_listed(lost)}: start {name}, or another owner of them"
+    if not layout.may_change(up, placement.view.removed):
+        down = placement.names_of_down(sorted(layout.voters))
+        return f"more than half of the owners have to be up to change who owns the data; down: {down}"
+    return ""
+
+
+def partitions_without(node: NodeId, placement: Placement) -> list[int]:
+    """Partitions that have no other owner that is up."""
+    return [
+        partition
+        for partition, owners in enumerate(placement.readers)
+        if node in owners and all(owner == node or placement.is_down(owner) for owner in owners)
+    ]
+
+
+def _listed(partitions: list[int]) -> str:
+    named = ", ".join(map(str, partitions[:5]))
+    return f"partitions {named}{f' and {len(partitions) - 5} others' if len(partitions) > 5 else ''}"

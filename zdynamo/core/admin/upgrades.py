@@ -1,0 +1,51 @@
+"""Checks an operator's request to finalize an upgrade. `membership/level_upgrade.py` then raises the level."""
+
+from zdynamo.core.events import Effect, Reply, ToRouter
+from zdynamo.core.peers.handshake import Handshakes
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade, Refused
+from zdynamo.protocol.internal import PrepareLevel
+from zdynamo.protocol.levels import NEWEST_LEVEL, RELEASES
+
+
+def finalize_upgrade(
+    client: bytes, request: FinalizeUpgrade, placement: Placement, handshakes: Handshakes
+) -> list[Effect]:
+    """Pass the request to the router thread, or refuse it. A repeated request succeeds and changes nothing."""
+    view, started = placement.view, Reply(client, FinalizeStarted(request.request))
+    if request.cluster and request.cluster != view.cluster:
+        return [Reply(client, Refused(request.request, placement.other_cluster(request.cluster)))]
+    if request.level <= view.level.prepared:
+        return [started]
+    if obstacle := _find_obstacle(request.level, placement, handshakes):
+        return [Reply(client, Refused(request.request, obstacle))]
+    return [ToRouter(view.cluster, placement.me, PrepareLevel(request.level)), started]
+
+
+def upgrade_notices(placement: Placement) -> tuple[str, ...]:
+    """Return the `status` notice about an unfinished upgrade, if there is one."""
+    level = placement.view.level
+    if level.active < level.prepared:
+        return (f"feature level {level.prepared} is prepared but not active: see zdynamo upgrade status",)
+    if level.active < NEWEST_LEVEL:
+        return (f"feature level {level.active} of {NEWEST_LEVEL}: upgrade every node, then zdynamo upgrade finalize",)
+    return ()
+
+
+def _find_obstacle(level: int, placement: Placement, handshakes: Handshakes) -> str:
+    """Return the reason why the cluster cannot move to the level now, or an empty string."""
+    if level > NEWEST_LEVEL:
+        return f"{placement.view.me.name} supports feature levels up to {NEWEST_LEVEL}, not {level}: upgrade it"
+    for node, member in placement.members.items():
+        name = member.record.name
+        if node == placement.me:
+            continue
+        if placement.is_down(node) or not handshakes.has_greeted(node):
+            return f"{name} does not respond: start it, or remove it with zdynamo remove {name}"
+        if handshakes.highest_level_of(node) < level:
+            return f"{name} does not support feature level {level}: upgrade it to zdynamo {RELEASES[level]} or later"
+        if node in placement.view.buckets_differ:
+            return f"{name} has different bucket settings: use the same [buckets] configuration on every node"
+    if placement.step != "rest":
+        return "partitions are being rebalanced: wait until zdynamo status shows no change in progress"
+    return ""

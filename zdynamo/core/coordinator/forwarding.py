@@ -1,0 +1,192 @@
+"""Handing a client's request to a node that can coordinate it, and its answer back (paper 4.5).
+
+A node that does not answer soon is not waited for: the request goes to the next candidate as a further attempt, and the
+first answer counts. Two coordinators of one request harm nobody: readers see one value.
+
+An owner forwards a conditional put to the owners that precede it, and is itself the last candidate.
+"""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from zdynamo.core.coordinator.pending import DataOperation, Origin, Pending, answer
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.peers.timeouts import PeerTimeouts
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.client import (
+    Absent,
+    DataRequest,
+    Done,
+    Found,
+    Get,
+    OutcomeUnknown,
+    Overloaded,
+    Put,
+    QuorumNotMet,
+    Refused,
+)
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import DataAnswer, Forward, Forwarded
+
+HOPS_MAX = 3
+REMEMBERED = 4096  # forwards that this node was sent, twice: the older half is forgotten at once
+PATIENCE = 3  # replica timeouts until the next candidate is asked as well
+CONDITIONAL_PATIENCE = 2  # A conditional put waits this many times longer: a second coordinator allows two winners.
+
+
+class Forwarding(DataOperation):
+    """A request that another node coordinates."""
+
+    answer_type = Forwarded
+    stands_in = False  # whether this node coordinates it itself when nobody else does
+
+    def __init__(self, origin: Origin, message: DataRequest, hops: int, deadline_at_ms: int) -> None:
+        super().__init__()
+        self.origin = origin
+        self.request = message.request
+        self.message = message
+        self.hops = hops
+        self.is_conditional = isinstance(message, Put) and bool(message.condition)
+        self.candidates: list[NodeId] = []  # not asked yet
+        self.deadline_at_ms = deadline_at_ms
+        self.due_ms = deadline_at_ms  # when to ask the next, or give up
+        self.size = len(message.value) if isinstance(message, Put) else 0
+
+
+StandIn = Callable[[Forwarding, Placement, Now], list[Effect]]  # coordinate what nobody else does
+
+
+class Arrivals:
+    """Which forwards this node was sent lately: of one that comes twice, one copy could be refused, the other done."""
+
+    def __init__(self) -> None:
+        self._latest: set[Origin] = set()
+        self._before: set[Origin] = set()
+
+    def is_new(self, origin: Origin) -> bool:
+        """Call once for each that comes."""
+        if origin in self._latest or origin in self._before:
+            return False
+        if len(self._latest) >= REMEMBERED:
+            self._before, self._latest = self._latest, set()
+        self._latest.add(origin)
+        return True
+
+
+class Forwards:
+    """The requests that this node has handed on."""
+
+    def __init__(
+        self, pending: Pending, peer_timeouts: PeerTimeouts, *, replica_timeout_ms: int, stand_in: StandIn
+    ) -> None:
+        self._stand_in = stand_in
+        self._pending = pending
+        self._peer_timeouts = peer_timeouts
+        self._patience_ms = PATIENCE * replica_timeout_ms
+
+    def begin(self, operation: Forwarding, candidates: list[NodeId], placement: Placement, now: Now) -> list[Effect]:
+        """Ask the first of the candidates; there must be one."""
+        operation.candidates = candidates
+        self._pending.add(operation, self)
+        return self._ask_next(operation, placement, now)
+
+    def on_response(
+        self, node: NodeId, forwarded: Forwarded, operation: Forwarding, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Relay a success immediately, and a failure once no other candidate can succeed."""
+        message = forwarded.answer
+        self._pending.gave_up(operation, node)
+        if isinstance(message, Done | Found | Absent):
+            self._pending.drop(operation)
+            return [answer(operation.origin, message)]
+        if isinstance(message, OutcomeUnknown):
+            operation.unsure = True
+        if operation.waiting:
+            return []
+        if operation.candidates and _should_try_next(operation, message):
+            return self._ask_next(operation, placement, now)
+        if operation.unsure and not isinstance(message, OutcomeUnknown):
+            return self._give_up(operation)
+        self._pending.drop(operation)
+        return [answer(operation.origin, message)]
+
+    def on_failure(
+        self, replica: NodeId, operation: Forwarding, placement: Placement, now: Now, *, gone: bool = False
+    ) -> list[Effect]:
+        """The node asked is not there."""
+        if replica not in operation.waiting:
+            return []
+        self._pending.gave_up(operation, replica)
+        operation.unsure = True
+        if operation.waiting or operation.candidates:
+            return self._ask_next(operation, placement, now) if operation.candidates else []
+        if operation.stands_in and gone:
+            return self._take_over(operation, placement, now)
+        return self._give_up(operation)
+
+    def on_timeout(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+        """Too long without an answer."""
+        if now.monotonic_ms >= operation.deadline_at_ms:
+            return self._give_up(operation)
+        operation.unsure = True
+        if operation.candidates:
+            return self._ask_next(operation, placement, now)
+        suspect = not operation.waiting.isdisjoint(placement.suspects)
+        if operation.stands_in and self._peer_timeouts.may_replace(suspect=suspect):
+            return self._take_over(operation, placement, now)
+        operation.due_ms = operation.deadline_at_ms
+        self._pending.postpone(operation)
+        return []
+
+    def _ask_next(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+        node = operation.candidates.pop(0)
+        if node == placement.me:
+            return self._take_over(operation, placement, now)
+        self._pending.asked(operation, node)
+        left_ms, patience_ms = operation.deadline_at_ms - now.monotonic_ms, self._patience_ms
+        if operation.is_conditional:
+            patience_ms = min(CONDITIONAL_PATIENCE * patience_ms, left_ms // 2)
+        operation.due_ms = min(operation.deadline_at_ms, now.monotonic_ms + patience_ms)
+        self._pending.postpone(operation)
+        self._raise_attempt(operation, now)
+        message = replace(operation.message, token=b"")  # what it allows was judged here
+        forward = Forward(operation.number, left_ms, operation.hops + 1, message)
+        return [Send(node, forward)]
+
+    def _take_over(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+        """Coordinate the write on this node, as the next owner or as a fallback (paper 4.6)."""
+        if now.monotonic_ms >= operation.deadline_at_ms:
+            return self._give_up(operation)
+        self._pending.drop(operation)
+        self._raise_attempt(operation, now)
+        return self._stand_in(operation, placement, now)
+
+    def _raise_attempt(self, operation: Forwarding, now: Now) -> None:
+        """Turn a write into a retry, as its client would, if an earlier candidate may have stored it."""
+        message = operation.message
+        if not operation.unsure or isinstance(message, Get):
+            return
+        left_ms = max(1, operation.deadline_at_ms - now.monotonic_ms)
+        if isinstance(message, Put) and message.attempt == 1:
+            elapsed_ms = message.deadline_ms - left_ms
+            message = replace(message, started_at_ms=now.wall_ms - elapsed_ms, elapsed_ms=elapsed_ms)
+        operation.message = replace(message, attempt=message.attempt + 1, deadline_ms=left_ms)
+
+    def _give_up(self, operation: Forwarding) -> list[Effect]:
+        self._pending.drop(operation)
+        told: QuorumNotMet | OutcomeUnknown = OutcomeUnknown(operation.request, 1, 0)
+        if isinstance(operation.message, Get):
+            told = QuorumNotMet(operation.request, 1, 0, "no node that could coordinate has answered")
+        return [answer(operation.origin, told)]
+
+
+def _should_try_next(operation: Forwarding, failure: DataAnswer) -> bool:
+    """Return True if the next candidate should receive the request after this failure.
+
+    An overloaded owner still coordinates other conditional puts of the key, so it must not be bypassed. An owner
+    without a quorum coordinates none, and the client's retry would only be forwarded to it again.
+    """
+    if isinstance(failure, Refused):
+        return failure.retry
+    return isinstance(failure, QuorumNotMet if operation.is_conditional else Overloaded)

@@ -1,0 +1,1 @@
+"""Hinted handoff: delivers the writes that were stored for an unavailable owner."""

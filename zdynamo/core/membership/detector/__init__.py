@@ -1,0 +1,1 @@
+"""Failure detection: phi accrual, confirmed by indirect pings."""

@@ -1,0 +1,204 @@
+"""Which other members are there: by what each says, by pings, and by what others find (SWIM; paper 4.8.3)."""
+
+from zdynamo.core.events import LogEvent, Randomness, Send
+from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outcome, RelayedPings
+from zdynamo.core.membership.detector.liveness import Liveness
+from zdynamo.core.membership.detector.local_health import LocalHealth
+from zdynamo.core.membership.detector.suspicion import RELAYS_MAX, Cause, Relays
+from zdynamo.core.membership.events import log_fields
+from zdynamo.core.settings import MembershipTiming
+from zdynamo.protocol.cluster import MemberRecord, MemberState, MemberView, NodeId
+from zdynamo.protocol.gossip import Heartbeat
+from zdynamo.protocol.peer import IndirectPing, IndirectPong, Ping, Pong
+
+EVENTS = {
+    "alive": "member.alive",
+    "suspect": "member.suspected",
+    "unreachable": "member.unreachable",
+    "down": "member.down",
+}
+INDIRECT_PINGS_MAX = 64  # sent and not answered yet; beyond, a suspect waits for its turn and stays a suspect
+TOLD_MAX = 16  # suspects named in a heartbeat; the others hear of it by the indirect pings
+
+Findings = list[LogEvent | Send]  # changes of a member's state first, then what to send
+
+
+class FailureDetector:
+    """The `Liveness` of each other member, and this node's own health."""
+
+    def __init__(self, timing: MembershipTiming, random: Randomness, now_ms: int) -> None:
+        self.health = LocalHealth()
+        self.incarnation = 0  # of this process: raised to refute a suspicion
+        self.process_heard_ms = now_ms  # when its process thread, which carries pings and pongs, said something last
+        self.next_due_ms = now_ms  # when to look again at the latest
+        self._timing = timing
+        self._random = random
+        self._members: dict[NodeId, Liveness] = {}
+        self._relayed = RelayedPings()
+        self._last_ping = 0  # its number; indirect pings are numbered with the others
+
+    def __contains__(self, member: NodeId) -> bool:
+        return member in self._members
+
+    def follow(self, record: MemberRecord, now_ms: int) -> Findings:
+        """A record has come or changed."""
+        self.next_due_ms = now_ms
+        if record.status == "removed":
+            self._members.pop(record.id, None)
+            return [LogEvent("member.removed", log_fields(record))]
+        known = self._members.get(record.id)
+        if known is None:
+            self._members[record.id] = Liveness(self._timing, record, now_ms)
+            return [LogEvent("member.joined", log_fields(record))]
+        before = known.state
+        known.changed(record, now_ms)
+        changed = LogEvent("member.changed", log_fields(record, generation=record.generation))
+        return [changed, *_changes(known, before, now_ms)]
+
+    def forget_members(self) -> None:
+        """This node leaves its cluster."""
+        self._members.clear()
+
+    @property
+    def doubts_process(self) -> bool:
+        """Whether it has said nothing since somebody was suspected: it may be that which stands still."""
+        suspicions = [each.suspicion for each in self._members.values() if each.suspicion is not None]
+        return any(self.process_heard_ms <= suspicion.since_ms for suspicion in suspicions)
+
+    def woken(self, late_ms: int, now_ms: int) -> int:
+        """For how long this node stood still before it was woken so late. Nobody is to blame for that time."""
+        stalled_ms = self.health.woken(late_ms, now_ms)
+        if stalled_ms:
+            self._relayed.shift(stalled_ms)
+            for liveness in self._members.values():
+                liveness.shift(stalled_ms)
+        return stalled_ms
+
+    def heartbeat(self, message: Heartbeat, me: NodeId, now_ms: int) -> list[Send]:
+        """Of a member. If it suspects this node as it is now, the incarnation is raised; it is pinged in any case."""
+        liveness = self._members[message.id]
+        if liveness.record.process_id != message.process_id:  # of a process before or after the one that is known
+            liveness.heartbeat(liveness.incarnation, liveness.stalled_ms, now_ms)
+            return []
+        before = liveness.suspicion
+        liveness.heartbeat(message.incarnation, message.stalled_ms, now_ms)
+        if liveness.suspicion is not before:
+            self.next_due_ms = now_ms
+        suspected = dict(message.suspects).get(me)
+        if suspected is None:
+            return []
+        self.incarnation += suspected == self.incarnation
+        return [self._ping(message.id)]
+
+    def pong(self, member: NodeId, message: Pong, now_ms: int) -> Findings:
+        liveness = self._members[member]
+        before, steady_ms = liveness.state, liveness.steady_ms
+        liveness.pong(message.sequence, now_ms)
+        answers = self._relayed.ponged(member, message.sequence)
+        if liveness.state == before and steady_ms is None and liveness.steady_ms:
+            fields = log_fields(liveness.record, phi=round(liveness.phi(now_ms), 1), steady_ms=liveness.steady_ms)
+            return [LogEvent("member.flapping", fields, "warning"), *answers]
+        return [*_changes(liveness, before, now_ms), *answers]
+
+    def path_lost(self, member: NodeId, cause: Cause, now_ms: int) -> Findings:
+        """Data does not get through to the member."""
+        liveness = self._members[member]
+        before = liveness.state
+        liveness.path_lost(cause, self._last_ping + 1, now_ms)
+        self.next_due_ms = now_ms
+        return _changes(liveness, before, now_ms)
+
+    def indirect_ping(self, asker: NodeId, message: IndirectPing, now_ms: int) -> list[Send]:
+        """Another member cannot reach the target, and asks this node to try."""
+        known = message.target in self._members
+        if not known or not self._relayed.begin(asker, message, self._last_ping + 1, now_ms):
+            return []
+        self.next_due_ms = min(self.next_due_ms, now_ms + max(0, message.wait_ms))
+        return [self._ping(message.target)]
+
+    def indirect_pong(self, relay: NodeId, message: IndirectPong) -> None:
+        target = self._members.get(message.target)
+        if target is not None and target.probe is not None:
+            outcome: Outcome = "reached" if message.reached else "stalled" if message.stalled else "missed"
+            target.probe.answered(relay, message.number, outcome)
+
+    def tick(self, now_ms: int) -> Findings:
+        """Move on with time."""
+        changes: Findings = []
+        sends = self._relayed.overdue(now_ms, stalled=self.health.stalled_ms(now_ms) > 0)
+        multiplier = self.health.multiplier(now_ms)
+        alive = sum(each.state == "alive" for each in self._members.values())
+        possible = alive + sum(each.state == "suspect" for each in self._members.values())
+        for member, liveness in sorted(self._members.items()):
+            before = liveness.state
+            actions = liveness.look(
+                multiplier=multiplier,
+                relays=Relays(alive - (before == "alive"), possible - (before in ("alive", "suspect"))),
+                next_ping=self._last_ping + 1,
+                process_heard_ms=self.process_heard_ms,
+                now_ms=now_ms,
+            )
+            if "ping" in actions:
+                sends.append(self._ping(member))
+            if "probe" in actions:
+                sends += self._probe(liveness, liveness.timeout_min_ms(multiplier), now_ms)
+            changes += _changes(liveness, before, now_ms)
+        dues_ms = [each.next_due_ms(now_ms) for each in self._members.values()]
+        self.next_due_ms = min(dues_ms + self._relayed.dues_ms, default=now_ms + 60_000)
+        return changes + sends
+
+    @property
+    def suspects(self) -> tuple[tuple[NodeId, int], ...]:
+        """Whom this node has cause to suspect, each with its incarnation, for the heartbeat."""
+        return tuple(
+            (member, each.incarnation)
+            for member, each in self._members.items()
+            if each.suspicion is not None and each.suspicion.cause != "new"
+        )[:TOLD_MAX]
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether no other member is alive."""
+        return not any(each.state == "alive" for each in self._members.values())
+
+    def state(self, member: NodeId) -> MemberState:
+        """This node itself, whom nobody follows here, is alive."""
+        liveness = self._members.get(member)
+        return "alive" if liveness is None else liveness.state
+
+    def view(self, record: MemberRecord, now_ms: int) -> MemberView:
+        """A member as it is shown."""
+        liveness = self._members.get(record.id)
+        if liveness is None:
+            return MemberView(record, "alive", 0.0)
+        return MemberView(record, liveness.state, round(liveness.phi(now_ms), 2))
+
+    def _ping(self, member: NodeId) -> Send:
+        self._last_ping += 1
+        return Send(member, Ping(self._last_ping))
+
+    def _probe(self, target: Liveness, min_ms: int, now_ms: int) -> list[Send]:
+        """Ask up to three others that are alive, by lot; those that say they run well first."""
+        candidates = [member for member, each in self._members.items() if each is not target and each.state == "alive"]
+        count = min(RELAYS_MAX, len(candidates))
+        if not count or self._unanswered(now_ms) + count > INDIRECT_PINGS_MAX:
+            return []
+        lots = {node: (self._members[node].stalled_ms > 0, self._random.getrandbits(32)) for node in candidates}
+        relays = sorted(candidates, key=lots.__getitem__)[:count]
+        self._last_ping += 1
+        target.probe = IndirectProbe(self._last_ping, frozenset(relays), now_ms + min_ms)
+        return [Send(relay, IndirectPing(self._last_ping, target.record.id, min_ms // 2)) for relay in relays]
+
+    def _unanswered(self, now_ms: int) -> int:
+        """Indirect pings under way."""
+        probes = [each.probe for each in self._members.values() if each.probe is not None]
+        return sum(len(probe.relays) - len(probe.outcomes) for probe in probes if not probe.is_over(now_ms))
+
+
+def _changes(liveness: Liveness, before: MemberState, now_ms: int) -> Findings:
+    """What there is to log of a member that was in that state before."""
+    if liveness.state == before:
+        return []
+    cause = {"cause": liveness.suspicion.cause} if liveness.suspicion else {}
+    fields = log_fields(liveness.record, phi=round(liveness.phi(now_ms), 1), **cause)
+    return [LogEvent(EVENTS[liveness.state], fields, "info" if liveness.state == "alive" else "warning")]

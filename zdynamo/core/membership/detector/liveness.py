@@ -1,0 +1,203 @@
+"""Is a member there? Silence, unanswered pings and lost connections make it suspect; a pong alone makes it alive.
+
+Heartbeats are judged by `phi_accrual.py`; pings prove the path that data takes (paper 4.8.3). A suspect is pinged
+often, relays are asked to ping it, too, and `suspicion.py` says when it is given up.
+"""
+
+from typing import Literal
+
+from zdynamo.core.membership.detector.flap_damping import FlapDamping
+from zdynamo.core.membership.detector.indirect_pings import IndirectProbe
+from zdynamo.core.membership.detector.phi_accrual import ArrivalWindow, deviations_at
+from zdynamo.core.membership.detector.suspicion import (
+    FIRST_CONTACT_MS,
+    STALL_ALLOWED_MAX_MS,
+    Cause,
+    Relays,
+    Suspicion,
+    state_of_suspect,
+    state_when_asked_again,
+    timeout_min_ms,
+)
+from zdynamo.core.settings import MembershipTiming
+from zdynamo.protocol.cluster import MemberRecord, MemberState
+
+PINGS_UNANSWERED = 4  # ping intervals without an answer that make a member suspect though its heartbeats come
+WATCH_MS = 50  # between two looks at a suspect
+SUSPECT_PINGS = 4  # as often as others a suspect is pinged: one lost ping must not decide
+TIMEOUTS_APART_MS = 5_000  # between two suspicions because of timeouts: a member that answers pings has too much to do
+ASK_AGAIN_MS = 5_000  # between two indirect probes of a member that was given up
+
+Action = Literal["ping", "probe"]  # what to do about a member now; probe: by way of relays
+
+
+class Liveness:
+    """One other member, as this node sees it."""
+
+    def __init__(self, timing: MembershipTiming, record: MemberRecord, now_ms: int) -> None:
+        self.record = record
+        self.state: MemberState = "suspect"  # until it answers its first ping
+        self.suspicion: Suspicion | None = Suspicion("new", now_ms)  # exactly while it is suspect
+        self.probe: IndirectProbe | None = None
+        self.incarnation = 0  # raised by the member's process to refute a suspicion
+        self.stalled_ms = 0  # for which it has recently stood still, as it says
+        self._timing = timing
+        self._deviations = deviations_at(timing.suspect_phi)
+        # that a ping may be sent before it is due: a node is not woken for pings alone
+        self._early_ms = min(timing.heartbeat_ms, timing.ping_ms // 2)
+        self._arrivals = ArrivalWindow(timing.heartbeat_ms)
+        self._damping = FlapDamping()
+        self._sign_at_ms = now_ms  # last sign of life of any kind
+        self._pong_at_ms = now_ms
+        self._first_ping = 0  # the lowest number of a ping whose answer counts: it was sent after the last suspicion
+        self._ping_due_ms = now_ms
+        self._probe_due_ms = now_ms + FIRST_CONTACT_MS // 2
+        self._timeouts_due_ms = now_ms  # before, timeouts say nothing new
+        self._steady_since_ms: int | None = None  # answering pings, though not yet taken for alive
+
+    def heartbeat(self, incarnation: int, stalled_ms: int, now_ms: int) -> None:
+        """A higher incarnation was raised after the suspicion: silence is explained, and it has its whole time again.
+
+        It is not alive by that: the path that data takes is still to be proven.
+        """
+        self._arrivals.add(now_ms, learn=self.state == "alive")
+        self._sign_at_ms = now_ms
+        self.stalled_ms = max(0, min(stalled_ms, STALL_ALLOWED_MAX_MS))
+        if incarnation > self.incarnation:
+            self.incarnation = incarnation
+            if self.suspicion is not None and self.suspicion.cause == "silent":
+                self._suspect("unanswered", self._first_ping, now_ms)
+
+    def pong(self, number: int, now_ms: int) -> None:
+        if number < self._first_ping:
+            return  # sent before it was suspected: it may have died since
+        if self.state in ("down", "unreachable") and not self._is_steady(now_ms):
+            self._pong_at_ms = now_ms
+            return
+        self._pong_at_ms = self._sign_at_ms = now_ms
+        self.state, self.suspicion, self.probe = "alive", None, None
+        self._steady_since_ms = None
+
+    def path_lost(self, cause: Cause, next_ping: int, now_ms: int) -> None:
+        """Data does not get through to it."""
+        if cause == "timeouts":
+            if now_ms < self._timeouts_due_ms:
+                return
+            self._timeouts_due_ms = now_ms + TIMEOUTS_APART_MS
+        if self.state == "alive" or (cause == "lost" and self.suspicion is not None and self.suspicion.cause != "lost"):
+            self._suspect(cause, next_ping, now_ms)
+
+    def changed(self, record: MemberRecord, now_ms: int) -> None:
+        """Its record has changed; if by another process, it begins anew."""
+        restarted = record.process_id != self.record.process_id
+        self.record = record
+        self._ping_due_ms = now_ms
+        if not restarted:
+            return
+        self.incarnation = self.stalled_ms = 0
+        self._arrivals = ArrivalWindow(self._timing.heartbeat_ms)
+        self._damping.restarted(now_ms)
+        self._sign_at_ms = self._pong_at_ms = now_ms
+        self._steady_since_ms = None
+        self.probe = None
+        if self._damping.steady_ms(now_ms):  # a crash loop
+            self.state, self.suspicion = "down", None
+        elif self.suspicion is not None:
+            self._suspect("new", self._first_ping, now_ms)
+
+    def shift(self, stalled_ms: int) -> None:
+        """This node itself stood still for so long: nobody is to blame for the silence."""
+        self._arrivals.shift(stalled_ms)
+        self._sign_at_ms += stalled_ms
+        self._pong_at_ms += stalled_ms
+        self._probe_due_ms += stalled_ms
+        if self.suspicion is not None:
+            self.suspicion.since_ms += stalled_ms
+        if self.probe is not None:
+            self.probe.until_ms += stalled_ms
+
+    def look(
+        self, *, multiplier: float, relays: Relays, next_ping: int, process_heard_ms: int, now_ms: int
+    ) -> list[Action]:
+        """Move on with time. `multiplier`: of this node's own health.
+
+        `process_heard_ms`: when this node's process thread was last heard. Nobody is given up before it has carried
+        anything.
+        """
+        if self.state == "alive":
+            if now_ms >= self._silent_at_ms(multiplier):
+                self._suspect("silent", next_ping, now_ms)
+            elif now_ms >= self._unanswered_at_ms(multiplier):
+                self._suspect("unanswered", next_ping, now_ms)
+        elif self.suspicion is None:
+            if self.probe is None or self.probe.is_over(now_ms):
+                self.state, self.probe = state_when_asked_again(self.state, relays, self.probe), None
+        elif process_heard_ms > self.suspicion.since_ms:
+            suspected_ms, min_ms = now_ms - self.suspicion.since_ms, self.timeout_min_ms(multiplier)
+            self.state = state_of_suspect(suspected_ms, min_ms, relays, self.probe, now_ms)
+            if self.state != "suspect":  # it is given up
+                self.suspicion = self.probe = None
+                self._probe_due_ms = now_ms + ASK_AGAIN_MS
+                self._damping.fell(now_ms)
+        return self._actions(now_ms)
+
+    def timeout_min_ms(self, multiplier: float) -> int:
+        """The least time from a suspicion to its end."""
+        cause = self.suspicion.cause if self.suspicion else "silent"
+        timeout_ms = self._timing.probe_timeout_ms
+        return timeout_min_ms(cause, timeout_ms, multiplier=multiplier, stalled_ms=self.stalled_ms)
+
+    def phi(self, now_ms: int) -> float:
+        return self._arrivals.phi(now_ms - self._sign_at_ms)
+
+    @property
+    def steady_ms(self) -> int | None:
+        """For how long it has to answer pings before it is alive, if it does and is not taken for alive yet."""
+        return None if self._steady_since_ms is None else self._damping.steady_ms(self._steady_since_ms)
+
+    def next_due_ms(self, now_ms: int) -> int:
+        """When to look again. What this node's own health puts off is looked at now and then."""
+        if self.state == "suspect":
+            return now_ms + WATCH_MS
+        if self.state == "alive":
+            due_ms = min(self._ping_due_ms, self._silent_at_ms(1.0), self._unanswered_at_ms(1.0))
+        else:
+            due_ms = min(self._ping_due_ms, self.probe.until_ms if self.probe else self._probe_due_ms)
+        return due_ms if due_ms > now_ms else now_ms + WATCH_MS
+
+    def _silent_at_ms(self, multiplier: float) -> int:
+        return self._sign_at_ms + round(self._arrivals.silence_ms(self._deviations) * multiplier) + self.stalled_ms
+
+    def _unanswered_at_ms(self, multiplier: float) -> int:
+        return self._pong_at_ms + round(PINGS_UNANSWERED * self._timing.ping_ms * multiplier) + self.stalled_ms
+
+    def _suspect(self, cause: Cause, first_ping: int, now_ms: int) -> None:
+        self.state, self.suspicion, self.probe = "suspect", Suspicion(cause, now_ms), None
+        self._first_ping = first_ping
+        self._ping_due_ms = now_ms
+        self._probe_due_ms = now_ms + (FIRST_CONTACT_MS // 2 if cause == "new" else 0)
+
+    def _is_steady(self, now_ms: int) -> bool:
+        """Called with each pong."""
+        gap_ms = now_ms - self._pong_at_ms
+        if self._steady_since_ms is None or gap_ms > PINGS_UNANSWERED * self._timing.ping_ms:
+            self._steady_since_ms = now_ms
+        return now_ms - self._steady_since_ms >= self._damping.steady_ms(now_ms)
+
+    def _actions(self, now_ms: int) -> list[Action]:
+        actions: list[Action] = []
+        if now_ms >= self._ping_due_ms - (self._early_ms if self.state == "alive" else 0):
+            actions.append("ping")
+            self._ping_due_ms = self._next_ping_ms(now_ms)
+        if self.state != "alive" and self.probe is None and now_ms >= self._probe_due_ms:
+            actions.append("probe")
+            if self.state != "suspect":  # a suspect is asked about as soon as there is somebody to ask, and room
+                self._probe_due_ms = now_ms + ASK_AGAIN_MS
+        return actions
+
+    def _next_ping_ms(self, now_ms: int) -> int:
+        """All members are pinged at the same moments, for fewer frames and wakings; a suspect as it needs it."""
+        every_ms = self._timing.ping_ms
+        if self.state == "suspect":
+            return now_ms + every_ms // SUSPECT_PINGS
+        return (max(self._ping_due_ms, now_ms) // every_ms + 1) * every_ms

@@ -1,0 +1,354 @@
+"""Who sees to it that the owners follow from the members: one step after the other (see `ring/layout.py`).
+
+Of the owners that are alive the one with the lowest id does it; the next takes over if nothing comes of it. It asks
+those that a step concerns how far they are, and proposes the next layout when they are done. It keeps nothing: the wish
+is in the member table, what is done in the layout, and two stewards at a time harm nobody, for a layout is voted on.
+
+Tracks the obstacles to a layout change that live members report. Reports remain valid across layouts.
+"""
+
+from collections.abc import Sequence
+
+from zdynamo.core.events import Send
+from zdynamo.core.membership.cluster_state import ClusterState
+from zdynamo.core.membership.detector.failure_detector import FailureDetector
+from zdynamo.core.membership.events import MembershipEffect
+from zdynamo.core.membership.layout_paxos import LayoutPaxos
+from zdynamo.core.ring.layout import at_rest, change_to, first_layout, turned_back, with_reads_moved, without
+from zdynamo.core.ring.placement import NOT_THERE
+from zdynamo.core.ring.ring import Ring, ring_of
+from zdynamo.protocol.cluster import FIRST, Layout, LayoutMember, MemberRecord, MemberState, NodeId
+from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
+
+FULL_MS = 10_000  # How long a receiving node may lack disk space before its transfers are rolled back.
+
+
+class Obstacles:
+    """The last report of each member."""
+
+    def __init__(self) -> None:
+        self.stalled: set[NodeId] = set()
+        self.may_reduce_replicas: set[NodeId] = set()  # These members may leave even if fewer than N owners remain.
+        self._full_since_ms: dict[NodeId, int] = {}
+
+    @property
+    def stuck(self) -> set[NodeId]:
+        """The members that cannot receive partitions."""
+        return self.stalled.union(self._full_since_ms)
+
+    def persistently_full(self, now_ms: int) -> set[NodeId]:
+        """Return the members that have lacked disk space for at least `FULL_MS`."""
+        return {member for member, since_ms in self._full_since_ms.items() if now_ms - since_ms >= FULL_MS}
+
+    def on_report(self, member: NodeId, report: LayoutStatusResponse, now_ms: int) -> None:
+        """Replace the member's previous report."""
+        full_since_ms = self._full_since_ms.get(member, now_ms)
+        self.forget(member)
+        if report.lacks_space:
+            self._full_since_ms[member] = full_since_ms
+        if report.is_stalled:
+            self.stalled.add(member)
+        if not report.keeps_replicas:
+            self.may_reduce_replicas.add(member)
+
+    def forget(self, member: NodeId) -> None:
+        """Discard the member's report."""
+        self._full_since_ms.pop(member, None)
+        self.stalled.discard(member)
+        self.may_reduce_replicas.discard(member)
+
+
+ASK_MS = 100  # between two questions to a member that is not done
+POLL_MS = 500  # The interval between queries to a member that is stuck, or whose leave waits.
+STEADY_MS = 1_000  # that the members have to stay as they are, so that those who join together are one change
+PROPOSE_MS = 1_000  # after which a layout that was not decided is proposed again
+TURN_MS = 5_000  # without progress, after which the next takes over
+GIVE_UP_MS = 60_000  # that a member which is to take something over may be down; then that stays where it is
+
+Quorums = Sequence[tuple[int, int]]  # R and W of each bucket
+
+
+class Rebalancer:
+    """The change that is wanted, and what keeps it from going on."""
+
+    def __init__(
+        self, cluster: ClusterState, agreement: LayoutPaxos, detector: FailureDetector, quorums: Quorums, now_ms: int
+    ) -> None:
+        self._cluster = cluster
+        self._agreement = agreement
+        self._detector = detector
+        n = cluster.constants.n
+        self._w_min = min((w for _, w in quorums), default=n)
+        self._quorums = [(r, w) for r, w in quorums if r + w > n]  # of the others nobody expects to read what is new
+        self._told: dict[NodeId, LayoutStatusResponse] = {}  # under the present layout
+        self._down_since_ms: dict[NodeId, int] = {}
+        self._obstacles = Obstacles()
+        self._planned_around: tuple[set[NodeId], set[NodeId]] = set(), set()  # The stuck and the stalled members.
+        self._retained: list[MemberRecord] = []  # Leaving members that are needed to keep N replicas.
+        self._poll_due_ms = now_ms
+        self._wanted: tuple[LayoutMember, ...] = ()
+        self._wanted_since_ms = now_ms
+        self._progress_ms = now_ms  # the last layout came, or members changed
+        self._fitting: tuple[LayoutMember, ...] = ()  # for whom the present layout is right, though some own nothing
+        self._plan: Layout | None = None  # that is worked out from `_wanted` and the present layout
+        self._ask_due_ms = self._propose_due_ms = now_ms
+        self._due_ms: int | None = None
+
+    def layout_changed(self, now_ms: int) -> None:
+        """What was told of the one before says nothing of this one."""
+        self._told.clear()
+        self._plan, self._fitting = None, ()
+        self._progress_ms = self._ask_due_ms = self._propose_due_ms = now_ms
+
+    def member_changed(self, member: NodeId) -> None:
+        """Discard the member's reports, which may come from a previous process or request."""
+        self._obstacles.forget(member)
+        self._told.pop(member, None)
+
+    def told(self, member: NodeId, message: LayoutStatusResponse, now_ms: int) -> list[MembershipEffect]:
+        if message.number != self._layout.number:
+            return []
+        self._told[member] = message
+        self._obstacles.on_report(member, message, now_ms)
+        return self.tick(now_ms)
+
+    @property
+    def has_left(self) -> bool:
+        """Whether this node was to leave, and has nothing any more that others need."""
+        return self._may_go(self._cluster.me)
+
+    def gone(self) -> list[NodeId]:
+        """Members of which the same holds, and that have ended: their last words did not come."""
+        others = self._cluster.others
+        return [each.id for each in others if self._may_go(each) and self._state(each.id) == "down"]
+
+    def _may_go(self, member: MemberRecord) -> bool:
+        """Whether it is to leave, and no part of the layout any more."""
+        layout = self._layout
+        return member.status == "leaving" and layout.step == "rest" and all(at.id != member.id for at in layout.members)
+
+    @property
+    def next_due_ms(self) -> int | None:
+        """When there is something to do; None: the owners are as they should be, or that is another's turn."""
+        return self._due_ms
+
+    def tick(self, now_ms: int) -> list[MembershipEffect]:
+        """Ask, or propose the next layout."""
+        self._due_ms = None
+        if self._cluster.is_forming:
+            return self._form(now_ms)
+        self._look(now_ms)
+        if not self._has_turn(now_ms):
+            return []
+        following, concerned = self._next(now_ms)
+        if following is not None:
+            return self._propose(following, now_ms)
+        return self._poll(now_ms) + (self._ask(concerned, now_ms) if concerned else [])
+
+    def _poll(self, now_ms: int) -> list[MembershipEffect]:
+        """Ask stuck and retained members whether their obstacle still applies."""
+        members = self._obstacles.stuck.union(record.id for record in self._retained)
+        if not members or now_ms < self._poll_due_ms:
+            return []
+        self._poll_due_ms = now_ms + POLL_MS
+        return self._query(members)
+
+    def _query(self, members: set[NodeId]) -> list[MembershipEffect]:
+        asked = LayoutStatusRequest(self._layout.number)
+        return [Send(member, asked) for member in sorted(members) if self._state(member) not in NOT_THERE]
+
+    def _ask(self, concerned: set[NodeId], now_ms: int) -> list[MembershipEffect]:
+        """Query the progress of the members that the next layout waits for."""
+        asks = now_ms >= self._ask_due_ms
+        if asks:
+            self._ask_due_ms = now_ms + ASK_MS
+        self._due_ms = self._ask_due_ms
+        return self._query(concerned) if asks else []
+
+    @property
+    def _layout(self) -> Layout:
+        assert self._cluster.layout is not None
+        return self._cluster.layout
+
+    def _form(self, now_ms: int) -> list[MembershipEffect]:
+        """Nobody has any data: as soon as enough have joined, all of them are owners at once."""
+        members = [record.in_layout for record in self._cluster.table.members if record.status == "member"]
+        if len(members) < self._cluster.constants.min_members or self._cluster.me.id not in self._agreement.voters:
+            return []
+        return self._propose(first_layout(members, self._cluster.constants, FIRST + 1), now_ms)
+
+    def _propose(self, layout: Layout, now_ms: int) -> list[MembershipEffect]:
+        proposes = now_ms >= self._propose_due_ms
+        if proposes:
+            self._propose_due_ms = now_ms + PROPOSE_MS
+        self._due_ms = self._propose_due_ms
+        return self._agreement.propose(layout) if proposes else []
+
+    def _look(self, now_ms: int) -> None:
+        """Update the desired owners, and plan the change once they have been stable for `STEADY_MS`."""
+        layout, owners = self._layout, self._agreement.voters
+        for record in self._cluster.table.members:
+            if self._state(record.id) not in NOT_THERE:
+                if self._down_since_ms.pop(record.id, None) is not None:
+                    self._plan = None
+            elif record.id not in self._down_since_ms:
+                self._down_since_ms[record.id] = now_ms
+                self._plan = None
+        if self._planned_around != (obstacles := (self._obstacles.stuck, set(self._obstacles.stalled))):
+            self._planned_around, self._plan, self._fitting = obstacles, None, ()
+        wanted = self._choose_owners()
+        if wanted != self._wanted:
+            self._wanted, self._wanted_since_ms = wanted, now_ms
+            self._plan, self._progress_ms = None, now_ms
+        steady = now_ms - self._wanted_since_ms >= STEADY_MS
+        present = tuple(member for member in layout.members if member.id in owners)
+        if self._plan is None and layout.step == "rest" and steady and wanted not in ((), present, self._fitting):
+            plan = self._plan_change(wanted)
+            if (plan.members, plan.places, plan.others) == (layout.members, layout.places, ()):
+                self._fitting = wanted
+            else:
+                self._plan = plan
+
+    def _choose_owners(self) -> tuple[LayoutMember, ...]:
+        """Return the desired owners, including as many leaving members as are needed to keep N replicas."""
+        layout, owners, stuck = self._layout, self._agreement.voters, self._obstacles.stuck
+        in_layout = {member.id for member in layout.members}
+        taking_part = owners if layout.step == "rest" else in_layout
+        able = [
+            record
+            for record in self._cluster.table.members
+            if record.id in taking_part or (self._state(record.id) == "alive" and record.id not in stuck)
+        ]
+        staying = [record for record in able if record.status == "member"]
+        retainable = in_layout - self._obstacles.may_reduce_replicas
+        leaving = [record for record in able if record.status == "leaving" and record.id in retainable]
+        leaving.sort(key=lambda record: record.id not in owners)
+        self._retained = leaving[: max(0, self._cluster.constants.n - len(staying))]
+        return tuple(record.in_layout for record in able if record.status == "member" or record in self._retained)
+
+    def _plan_change(self, wanted: tuple[LayoutMember, ...]) -> Layout:
+        """Return the first layout of the change, without the moves that depend on a stuck member."""
+        stuck = self._obstacles.stuck
+        plan = change_to(wanted, self._layout, self._cluster.constants, away=stuck.union(self._down_since_ms))
+        blocked = _moves_involving(ring_of(plan), stuck, self._obstacles.stalled)
+        return turned_back(blocked, plan, plan.number) if blocked else plan
+
+    def _has_turn(self, now_ms: int) -> bool:
+        there = [voter for voter in sorted(self._agreement.voters) if self._state(voter) not in NOT_THERE]
+        me = self._cluster.me.id
+        return me in there and now_ms >= self._progress_ms + there.index(me) * TURN_MS
+
+    def _next(self, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
+        """The next layout if it may follow; else who keeps it from that."""
+        layout = self._layout
+        if layout.step == "taking":
+            return self._after_taking(layout, now_ms)
+        if layout.step == "leaving":
+            return self._after_leaving(layout)
+        if self._plan is not None:
+            if self._held_up(ring_of(self._plan)):
+                return None, set()  # until more of them are there
+            takers = _entering(ring_of(self._plan))
+            return self._when(self._plan, {taker for taker in takers if not self._has_nothing_left(taker)})
+        return self._without_leavers(layout)
+
+    def _when(self, layout: Layout, waits_for: set[NodeId]) -> tuple[Layout | None, set[NodeId]]:
+        return (None, waits_for) if waits_for else (layout, set())
+
+    def _after_taking(self, layout: Layout, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
+        """Move reads to the new owners once they have all data, or roll back the moves that cannot complete.
+
+        A stalled transfer might still recover, so it is rolled back only if another change is waiting.
+        """
+        ring = ring_of(layout)
+        takers = _entering(ring)
+        gone = takers - {member.id for member in self._wanted}
+        gone |= {taker for taker in takers if now_ms - self._down_since_ms.get(taker, now_ms) > GIVE_UP_MS}
+        busy = {member for member, told in self._told.items() if told.lacking}
+        stalled = self._obstacles.stalled & busy
+        if stalled and not self._is_change_waiting(ring):
+            stalled = set()
+        gone |= stalled | (self._obstacles.persistently_full(now_ms) & busy)
+        if stay := _moves_involving(ring, gone, stalled) | self._held_up(ring):
+            return turned_back(stay, layout), set()
+        members = {record.id for record in self._cluster.table.members}
+        concerned = takers | (_given_up(ring) & members)  # who was removed brings nothing any more
+        return self._when(with_reads_moved(layout), {node for node in concerned if not self._has_all(node)})
+
+    def _is_change_waiting(self, ring: Ring) -> bool:
+        """Return True if the desired owners differ from the result of the current change."""
+        after = {node for at, owners in enumerate(ring.owners) for node in ring.changing.get(at, owners)}
+        return self._wanted != tuple(member for member in self._layout.members if member.id in after)
+
+    def _held_up(self, ring: Ring) -> set[int]:
+        """Partitions of which W of the new owners are not there, and W of the old ones are."""
+        down = self._down_since_ms.keys()
+        found = set()
+        for partition, new in ring.changing.items():
+            old = ring.owners[partition]
+            w = min(self._w_min, len(new))
+            if len(set(new) - down) < w and len(set(old) - down) >= min(self._w_min, len(old)):
+                found.add(partition)
+        return found
+
+    def _after_leaving(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
+        """The old owners take no writes any more when no reader can find R of them that do not know it."""
+        ring, waits_for = ring_of(layout), set[NodeId]()
+        members = {record.id for record in self._cluster.table.members}  # who was removed answers nobody any more
+        for partition, before in ring.changing.items():
+            unaware = {owner for owner in before if owner in members and owner not in self._told}
+            left = unaware.difference(ring.owners[partition])
+            copies = len(ring.owners[partition])
+            for r, w in self._quorums:
+                if len(unaware) >= min(r, len(before)) and (left or min(r, copies) + min(w, copies) <= copies):
+                    waits_for |= unaware
+        return self._when(at_rest(layout), waits_for)
+
+    def _without_leavers(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
+        """Who owns nothing, and is not to, is no part of the layout when it has brought home all that it held."""
+        members = {record.id for record in self._cluster.table.members}
+        leavers = {member.id for member in layout.members} - self._agreement.voters
+        leavers -= {member.id for member in self._wanted}
+        done = {leaver for leaver in leavers if leaver not in members or self._holds_nothing(leaver)}
+        return (without(done.__contains__, layout), set()) if done else (None, leavers)
+
+    def _has_nothing_left(self, member: NodeId) -> bool:
+        told = self._told.get(member)
+        return told is not None and told.left == 0
+
+    def _has_all(self, member: NodeId) -> bool:
+        told = self._told.get(member)
+        return told is not None and told.lacking == 0
+
+    def _holds_nothing(self, member: NodeId) -> bool:
+        told = self._told.get(member)
+        return told is not None and told.left == told.hints == 0
+
+    def _state(self, member: NodeId) -> MemberState:
+        record = self._cluster.table.get(member)
+        return "down" if record is None or record.status == "removed" else self._detector.state(member)
+
+
+def _moves_involving(ring: Ring, receivers: set[NodeId], senders: set[NodeId]) -> set[int]:
+    """Return the partitions that move to one of `receivers`, or that one of `senders` leaves without a successor."""
+    return {
+        partition
+        for partition, new in ring.changing.items()
+        if receivers.intersection(new).difference(ring.owners[partition])
+        or (len(new) < len(ring.owners[partition]) and senders.intersection(ring.owners[partition]).difference(new))
+    }
+
+
+def _entering(ring: Ring) -> set[NodeId]:
+    """Who takes a partition over."""
+    return {node for partition, new in ring.changing.items() for node in set(new).difference(ring.owners[partition])}
+
+
+def _given_up(ring: Ring) -> set[NodeId]:
+    """Who leaves a partition that then has fewer owners."""
+    return {
+        node
+        for partition, new in ring.changing.items()
+        if len(new) < len(ring.owners[partition])
+        for node in set(ring.owners[partition]).difference(new)
+    }

@@ -1,0 +1,176 @@
+"""Compares this node's system clock with its peers' clocks, and decides which time the node works with.
+
+Every ping measures one peer's clock. The time that a majority of the members share is the *agreed time*. A node keeps
+the agreed time on its monotonic clock, so a wrong system clock never decides an expiry, even while peers are down.
+Clocks are compared as epochs, which `records/hybrid_clock.py` defines.
+"""
+
+from collections.abc import Iterator
+from statistics import median_low
+from typing import Literal, NamedTuple
+
+from zdynamo.core.events import Effect, LogEvent, Now
+from zdynamo.core.records.hybrid_clock import HybridClock
+from zdynamo.core.ring.placement import Placement
+from zdynamo.keyspace import BUCKET_BYTES_MAX, partition_of
+from zdynamo.protocol.client import DataRequest
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import ClockReading, Ping, Pong
+
+EVALUATE_MS = 400  # Minimum interval between evaluations while the measurements show nothing new.
+DELAYED_MS = 50  # A sample counts as delayed if its error exceeds that of the previous sample by this much.
+SAMPLE_KEPT_MS = 10_000  # How long a precise sample outranks delayed samples that are consistent with it.
+MEASURING = "this node has not yet compared its clock with its peers' clocks: retry, or use another node"
+
+ClockState = Literal[
+    "measuring",  # The node has just started and waits for pongs. It does not coordinate.
+    "confirmed",  # The system clock matches the agreed time.
+    "skewed",  # The system clock is off the agreed time, and a peer's clock is not. The node does not coordinate.
+    "holdover",  # The system clock is off the agreed time, but no peer could take over. The node coordinates.
+    "disputed",  # Clocks differ and no majority decides. Values expire by the slowest clock.
+    "unconfirmed",  # Too few members have been reached to agree on a time. The node uses its system clock.
+    "alone",  # There is no other member, or none that reports its time. The node uses its system clock.
+]
+NORMAL_STATES = frozenset({"measuring", "confirmed", "alone"})  # Changes between these are not logged.
+
+
+class Sample(NamedTuple):
+    """One measurement of a clock. Its true epoch is within `error_ms`, half the round trip, of `epoch_ms`."""
+
+    epoch_ms: int
+    error_ms: int = 0
+    is_confirmed: bool = False  # The clock matched the agreed time, as far as its own node knew.
+    sent_at_ms: int = 0  # When the ping was sent.
+
+    def distance_ms(self, other: "Sample") -> int:
+        """Return the part of the difference between two clocks that network delay cannot explain."""
+        return max(0, abs(self.epoch_ms - other.epoch_ms) - self.error_ms - other.error_ms)
+
+
+class ClockMonitor:
+    """The latest measurement of each peer's clock, and the state of this node's clock that follows from them."""
+
+    def __init__(self, clock: HybridClock) -> None:
+        self.state: ClockState = "measuring"
+        self.refusal = MEASURING  # Why the node does not coordinate requests. Empty if it does.
+        self._clock = clock
+        self._cluster = ""
+        self._samples: dict[NodeId, Sample | None] = {}  # None for a peer of release 0.2, which reports no time.
+        self._agreed: Sample | None = None
+        self._offset_ms = 0  # How far the system clock is ahead of the median peer, or of the agreed time.
+        self._evaluate_at_ms = 0
+
+    def wall_ms(self, now: Now) -> int:
+        """Return the agreed time, or the system time if there is none."""
+        return now.wall_ms if self._agreed is None else now.monotonic_ms + self._agreed.epoch_ms
+
+    def is_last_resort(self, request: DataRequest, placement: Placement) -> bool:
+        """Return True if a skewed node must serve a forwarded request, by the agreed time, as the only live owner."""
+        if self.state != "skewed":
+            return False
+        bucket = request.bucket.encode()[:BUCKET_BYTES_MAX]  # Admission refuses a longer name afterwards.
+        return not placement.readers_up[partition_of(bucket, request.key, placement.partitions)]
+
+    def pong_for(self, ping: Ping, now: Now) -> Pong:
+        """Return the response to a ping, with a reading of the system clock if the sender measures clocks."""
+        if ping.sent_at_ms is None:
+            return Pong(ping.sequence)
+        own = Sample(now.wall_ms - now.monotonic_ms)
+        is_confirmed = self._agreed is not None and self._agree(self._agreed, own)
+        return Pong(ping.sequence, ClockReading(ping.sent_at_ms, now.wall_ms, is_confirmed))
+
+    def on_pong(self, peer: NodeId, pong: Pong, placement: Placement, now: Now) -> list[Effect]:
+        """Record the measurement that a pong completes."""
+        reading, now_ms = pong.clock, now.monotonic_ms
+        if peer not in placement.members or (reading and reading.ping_sent_at_ms > now_ms):
+            return []
+        old, new, is_news = self._samples.get(peer), None, peer not in self._samples
+        if reading:
+            error_ms = (now_ms - reading.ping_sent_at_ms) // 2 + 1
+            new = Sample(reading.wall_ms - now_ms + error_ms, error_ms, reading.is_confirmed, reading.ping_sent_at_ms)
+        if old and new:
+            has_moved = old.distance_ms(new) > 0
+            is_news = has_moved or old.is_confirmed != new.is_confirmed or old.error_ms > new.error_ms + DELAYED_MS
+            is_delayed = new.error_ms > old.error_ms + DELAYED_MS
+            if is_delayed and not has_moved and new.sent_at_ms - old.sent_at_ms < SAMPLE_KEPT_MS:
+                new = old._replace(is_confirmed=new.is_confirmed)
+        self._samples[peer] = new
+        return self.evaluate(placement, now) if is_news or now_ms >= self._evaluate_at_ms else []
+
+    def on_view_changed(self, placement: Placement, now: Now) -> list[Effect]:
+        """Forget removed members. A node that has moved to another cluster starts measuring again."""
+        if placement.view.cluster != self._cluster:
+            self._cluster, self._agreed, self.state = placement.view.cluster, None, "measuring"
+        self._samples = {peer: sample for peer, sample in self._samples.items() if peer in placement.members}
+        return self.evaluate(placement, now)
+
+    def evaluate(self, placement: Placement, now: Now) -> list[Effect]:
+        """Decide the state of the clock and set the node's time. Return a log event if the state has changed."""
+        self._evaluate_at_ms = now.monotonic_ms + EVALUATE_MS
+        own, before = Sample(now.wall_ms - now.monotonic_ms), self.state
+        peers = [sample for peer, sample in self._samples.items() if sample and peer not in placement.down]
+        self.state, plausible = self._decide(own, peers, placement)
+        epochs_ms = [sample.epoch_ms for sample in plausible]
+        self._clock.follow((min(epochs_ms), max(epochs_ms)) if epochs_ms else None, now)
+        self._clock.is_confirmed = self.state == "confirmed" or len(placement.members) == 1
+        others = plausible if self.state in ("skewed", "holdover") else peers
+        offsets_ms = sorted((own.epoch_ms - other.epoch_ms for other in others), key=abs) or [0]
+        self._offset_ms = offsets_ms[(len(offsets_ms) - 1) // 2]
+        self.refusal = MEASURING if self.state == "measuring" else self._problem() if self.state == "skewed" else ""
+        if self.state == before or {self.state, before} <= NORMAL_STATES:
+            return []
+        fields: dict[str, object] = {"state": self.state, "offset_ms": self._offset_ms}
+        return [LogEvent("clock.changed", fields, "warning" if self._problem() else "info")]
+
+    def notices(self) -> Iterator[str]:
+        """Yield the notice for operators, if the clock needs attention."""
+        if problem := self._problem():
+            yield problem
+
+    def statistics(self) -> dict[str, int]:
+        """Return the gauges that metrics and the readiness check use."""
+        states = ("measuring", "skewed", "holdover", "disputed")
+        gauges = {f"clock.{state}": int(self.state == state) for state in states}
+        return gauges | {"clock.offset_ms": abs(self._offset_ms)}
+
+    def _decide(self, own: Sample, peers: list[Sample], placement: Placement) -> tuple[ClockState, list[Sample]]:
+        """Update the agreed time. Return the state, and the clocks that may be right (none to use the system clock)."""
+        voters = len(placement.members) - sum(sample is None for sample in self._samples.values())
+        if voters == 1:
+            self._agreed = None
+            return "alone", []
+        clocks = [own, *peers]
+        for candidate in (own, median_low(clocks)):
+            if 2 * sum(self._agree(candidate, clock) for clock in clocks) > voters:
+                self._agreed = own if self._agree(candidate, own) else candidate
+                return "confirmed" if self._agreed is own else "skewed", [self._agreed]
+        # There is no majority now, so the time that the last majority agreed on still stands.
+        witnesses = [peer for peer in peers if peer.is_confirmed]
+        agreed = self._agreed = self._agreed or (median_low(witnesses) if witnesses else None)
+        if agreed:
+            if not all(self._agree(agreed, witness) for witness in witnesses):
+                return "disputed", [agreed, *witnesses]
+            if self._agree(agreed, own):
+                return "confirmed", [own]
+            return "skewed" if witnesses else "holdover", [agreed]
+        expects_pongs = not placement.suspects <= self._samples.keys()
+        if expects_pongs and self.state == "measuring":
+            return "measuring", []
+        if not all(self._agree(own, peer) for peer in peers):
+            return "disputed", clocks
+        return "alone" if expects_pongs and self.state == "alone" else "unconfirmed", []
+
+    def _agree(self, one: Sample, other: Sample) -> bool:
+        return one.distance_ms(other) <= self._clock.skew_ms
+
+    def _problem(self) -> str:
+        """Describe what is wrong with the clock. Return an empty string if nothing is."""
+        offset = f"{abs(self._offset_ms) / 1000:.1f} s {'ahead of' if self._offset_ms > 0 else 'behind'}"
+        match self.state:
+            case "skewed":
+                return f"this node's clock is {offset} its peers, so it does not coordinate requests: check NTP"
+            case "holdover":
+                return f"this node's clock is {offset} the time last agreed with its peers, and is ignored: check NTP"
+            case "disputed":
+                return "the members' clocks differ and no majority agrees, so values may expire late: check NTP"
+        return ""

@@ -1,0 +1,209 @@
+"""Who may talk to this node: each pair of processes begins with a handshake.
+
+A frame says which start of which member it is from and for. Who is not the addressee, or has had no Hello from that
+process, drops it and says Hello; who is of another cluster, or speaks no common version, is told so.
+"""
+
+from dataclasses import dataclass
+
+from zdynamo.core.events import Effect, LogEvent, Now, Send, SendToAddress, ToRouter
+from zdynamo.core.membership.validation import is_valid_record
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.epochs import is_replaced
+from zdynamo.protocol.levels import NEWEST_LEVEL
+from zdynamo.protocol.peer import (
+    Frame,
+    Hello,
+    IndirectPing,
+    IndirectPong,
+    PeerMessage,
+    Ping,
+    Pong,
+    Refusal,
+    Table,
+)
+
+HELLO_EVERY_MS = 100  # to one peer that does not know us
+REFUSAL_EVERY_MS = 5_000  # to one stranger, and in the log
+FENCED = "the node was removed from the cluster or replaced"
+CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
+HANDSHAKES_MAX = 4096  # remembered; beyond, the Hello of one who is no member yet is forgotten
+REFUSED_MAX = 256  # strangers remembered; beyond, the oldest may be told again
+
+
+@dataclass(slots=True)
+class Handshake:
+    """The generations of a peer that have taken part, 0 for none."""
+
+    latest: int = 0  # as far as this node has heard
+    heard: int = 0  # whose Hello has come
+    greeted: int = 0  # to which ours went
+    greeted_at_ms: int = -HELLO_EVERY_MS
+    connected: int = 0  # for which the connection was made
+    highest_level: int = 0  # The highest feature level that the peer's current process supports.
+
+
+class Handshakes:
+    """One for each peer. Frames dropped are counted in `counters`."""
+
+    def __init__(self, counters: dict[str, int]) -> None:
+        self._by_peer: dict[NodeId, Handshake] = {}
+        self._refused: dict[str, int] = {}  # strangers: when each was last told
+        self._counters = counters
+        self._generation = 0  # under which this node has greeted
+
+    def generation_of(self, peer: NodeId) -> int:
+        """Of the peer's present process; 0 if it is not known."""
+        handshake = self._by_peer.get(peer)
+        return handshake.latest if handshake else 0
+
+    def has_greeted(self, peer: NodeId) -> bool:
+        """Whether the peer's present process has said Hello."""
+        handshake = self._by_peer.get(peer)
+        return handshake is not None and handshake.heard == handshake.latest
+
+    def highest_level_of(self, peer: NodeId) -> int:
+        """Return the highest feature level in the peer's last Hello."""
+        return self._by_peer[peer].highest_level
+
+    def view_changed(self, placement: Placement, now_ms: int) -> list[Effect]:
+        """Greet whoever is new, or has restarted; and everybody when this node has a new generation itself."""
+        for peer in self._by_peer.keys() - placement.members.keys():
+            del self._by_peer[peer]
+        if placement.view.me.generation != self._generation:
+            self._generation = placement.view.me.generation
+            for handshake in self._by_peer.values():
+                handshake.greeted = 0
+        effects: list[Effect] = []
+        for peer, member in placement.members.items():
+            if peer != placement.me:
+                handshake, generation = self._by_peer.setdefault(peer, Handshake()), member.record.generation
+                handshake.latest = max(handshake.latest, generation)
+                if is_replaced(handshake.heard, by=generation):
+                    handshake.heard = 0
+                if handshake.highest_level < placement.view.level.prepared:
+                    handshake.heard = 0  # The peer runs an older release, so its next Hello is refused.
+                if handshake.connected < generation or handshake.greeted < handshake.latest:
+                    handshake.connected = generation
+                    effects.append(self.greet(peer, placement, now_ms))
+        return effects
+
+    def greet(self, peer: NodeId, placement: Placement, now_ms: int) -> Effect:
+        handshake, view = self._by_peer[peer], placement.view
+        handshake.greeted, handshake.greeted_at_ms = handshake.latest, now_ms
+        address = placement.members[peer].record.addresses.client
+        hello = Hello(view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.heard, address, view.level)
+        return Send(peer, hello)
+
+    def accept(
+        self, frame: Frame, placement: Placement | None, now_ms: int
+    ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
+        """The messages that count, and what to say to the sender. A Hello among them goes to `hello`.
+
+        Of other clusters nothing counts, but the router is told who says Hello: this node may be about to join one.
+        """
+        if placement is None or frame.cluster != placement.view.cluster:
+            hellos = [message for message in frame.messages if isinstance(message, Hello)]
+            news: list[Effect] = [ToRouter(frame.cluster, frame.sender, hello) for hello in hellos]
+            if placement is None:
+                return (), news
+            reason = f"this node is of cluster {placement.view.cluster}, the other of {frame.cluster}"
+            return (), news + self._refuse(frame, hellos[0] if hellos else None, reason, now_ms)
+        me = placement.view.me
+        handshake = self._by_peer.get(frame.sender)
+        if (
+            handshake is not None
+            and handshake.heard == frame.sender_generation
+            and frame.to_generation == me.generation
+            and frame.to == me.id
+        ):
+            return frame.messages, []
+        return self._accept_without_handshake(frame, placement, now_ms)
+
+    def _accept_without_handshake(
+        self, frame: Frame, placement: Placement, now_ms: int
+    ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
+        """Accept a frame only if it contains a valid Hello and its sender is not fenced."""
+        sender, handshake = frame.sender, self._by_peer.get(frame.sender)
+        hello = next((message for message in frame.messages if isinstance(message, Hello)), None)
+        if sender in placement.view.removed or is_replaced(frame.sender_generation, by=self.generation_of(sender)):
+            return (), self._refuse(frame, hello, FENCED, now_ms) if hello else []
+        if frame.messages == (Refusal(FENCED),):
+            return (), [ToRouter(frame.cluster, sender, Refusal(FENCED))]
+        if hello is not None:
+            if problem := _mismatch(hello, placement):
+                return (), self._refuse(frame, hello, problem, now_ms)
+            if hello.level.prepared > placement.view.level.prepared:
+                return (), [ToRouter(frame.cluster, frame.sender, hello)]  # The level is stored before any of its data.
+            return frame.messages, []
+        self._counters["frames.unexpected"] += 1
+        if handshake is None or frame.sender not in placement.members:
+            return (), []
+        if now_ms - handshake.greeted_at_ms < HELLO_EVERY_MS:
+            return (), []
+        return (), [self.greet(frame.sender, placement, now_ms)]
+
+    def hello(self, sender: NodeId, hello: Hello, placement: Placement, now_ms: int) -> list[Effect]:
+        """Remember it; answer it if the sender has no Hello from this process."""
+        member, view = hello.member, placement.members.get(sender)
+        known = view.record if view else None
+        if member.id != sender or not is_valid_record(member, known):
+            return []
+        if known and member.generation > known.generation and member.version < known.version:
+            return []  # a start raises both: who says this is not there, and would keep out who is
+        if sender not in self._by_peer and len(self._by_peer) >= HANDSHAKES_MAX:
+            return []
+        handshake = self._by_peer.setdefault(sender, Handshake())
+        handshake.latest = handshake.heard = max(handshake.latest, member.generation)
+        if member.generation == handshake.latest:
+            handshake.highest_level = hello.highest
+        if hello.heard_generation == placement.view.me.generation or handshake.connected < handshake.latest:
+            return []  # a process that is new to us is greeted when the connection to it is made
+        if handshake.greeted == handshake.latest and now_ms - handshake.greeted_at_ms < HELLO_EVERY_MS:
+            return []
+        return [self.greet(sender, placement, now_ms)]
+
+    def refused(self, sender: NodeId, message: Refusal, placement: Placement, now: Now) -> list[Effect]:
+        """The peer will not talk to this node."""
+        return [_refused_us(sender, message)]
+
+    def _refuse(self, frame: Frame, hello: Hello | None, reason: str, now_ms: int) -> list[Effect]:
+        self._counters["frames.foreign"] += 1
+        last_ms = self._refused.get(frame.sender)
+        if last_ms is not None and now_ms - last_ms < REFUSAL_EVERY_MS:
+            return []
+        while len(self._refused) >= REFUSED_MAX:
+            del self._refused[next(iter(self._refused))]
+        self._refused[frame.sender] = now_ms
+        for message in frame.messages:
+            if isinstance(message, Refusal):
+                return [_refused_us(frame.sender, message)]
+        address = hello.member.addresses.peer if hello else ""
+        fields: dict[str, object] = {"sender": frame.sender, "address": address, "reason": reason}
+        effects: list[Effect] = [LogEvent("peer.refused", fields, "warning")]
+        return [*effects, SendToAddress(address, Refusal(reason))] if hello else effects
+
+
+def _mismatch(hello: Hello, placement: Placement) -> str:
+    """Why the two cannot work together, "" if they can."""
+    lowest = placement.view.level.prepared
+    if hello.lowest > NEWEST_LEVEL or hello.highest < lowest:
+        return (
+            f"no feature level in common: {placement.view.me.name} accepts {lowest} to {NEWEST_LEVEL}, "
+            f"{hello.member.name} accepts {hello.lowest} to {hello.highest}; upgrade the older node"
+        )
+    mine, theirs = placement.view.constants, hello.constants
+    for name in ("partitions", "n", "hash_version"):
+        if getattr(mine, name) != getattr(theirs, name):
+            return f"{name} differs: {getattr(mine, name)} here, {getattr(theirs, name)} there"
+    return ""
+
+
+def _refused_us(sender: NodeId, message: Refusal) -> LogEvent:
+    return LogEvent("peer.refused_us", {"sender": sender, "reason": message.reason}, "warning")
+
+
+def comes_later(frame: Frame) -> bool:
+    """A sort key: what keeps handshakes and members alive is taken before the data that waits with it."""
+    return not (frame.messages and type(frame.messages[0]) in CONTROL)

@@ -1,0 +1,89 @@
+"""Drop the bodies of expired values that cannot be reaped yet.
+
+Reaping needs every member, so expired values would fill the disks while one is down. Stripping is local and needs no
+proof: the version stays and still supersedes older ones, and a copy that `touch` has extended wins every merge.
+"""
+
+from zdynamo.core.records.record import strip_expired
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.timers import NEVER
+from zdynamo.core.tombstone_gc.schedule import Work
+from zdynamo.protocol.levels import STRIPPING_LEVEL
+
+SWEEP_MS = 2_000
+OVERDUE_MS = 20_000  # A healthy cluster reaps a value sooner than this, which saves the extra write.
+KEYS_PER_MS = 5  # The rest after a step is proportional to its work.
+ENTRIES_PER_MS = 20
+BYTES_PER_MS = 128 * 2**10
+
+
+class Stripper:
+    """Sweeps the tombstone index in bounded steps. It covers owned partitions, hints and leftovers."""
+
+    def __init__(self, replica: Replica, counters: dict[str, int]) -> None:
+        self._replica = replica
+        self._counters = counters
+        self._expiring = replica.tombstones.expiring
+        self._is_enabled = False
+        self._step_at_ms = 0
+        self._partitions: list[int] = []  # The rest of the current sweep. The last partition is in progress.
+        self._after = b""  # The last storage key visited in that partition.
+
+    @property
+    def due_ms(self) -> int:
+        """The monotonic time of the next step."""
+        return self._step_at_ms if self._is_enabled and (self._expiring or self._partitions) else NEVER
+
+    def on_view_changed(self, placement: Placement) -> None:
+        self._is_enabled = placement.level >= STRIPPING_LEVEL
+
+    def step(self, placement: Placement, now_ms: int) -> None:
+        """Strip one batch of expired values, unless the clock is unconfirmed or the disk is full."""
+        replica = self._replica
+        # All nodes sweep at the same wall time with the same cutoff, so anti-entropy rarely sees their copies differ.
+        phase_ms = replica.safe_wall_ms % SWEEP_MS
+        self._step_at_ms = now_ms + SWEEP_MS - phase_ms
+        if not replica.clock.is_confirmed or replica.store.room == "none":
+            return
+        is_urgent = placement.down or replica.store.room == "little"
+        cutoff_ms = replica.safe_wall_ms - phase_ms - (0 if is_urgent else OVERDUE_MS)
+        if not self._partitions:
+            self._partitions = sorted(number for number, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
+        work = Work()
+        while self._partitions and not work.enough:
+            self._sweep(self._partitions[-1], cutoff_ms, work)
+        if self._partitions:
+            rest_ms = work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS + work.bytes // BYTES_PER_MS
+            self._step_at_ms = now_ms + rest_ms
+
+    def _sweep(self, partition: int, cutoff_ms: int, work: Work) -> None:
+        """Continue through a partition's entries until they end or the step has done enough work."""
+        if not self._after:
+            self._expiring.pop(partition, None)
+        work.entries += 1
+        for key, ends_ms in self._replica.tombstones.entries(partition, self._after):
+            self._after = key
+            work.entries += 1
+            if ends_ms > cutoff_ms:
+                self._expiring[partition] = min(ends_ms, self._expiring.get(partition, NEVER))
+            elif ends_ms:
+                self._strip(key, cutoff_ms, work)
+            if work.enough:
+                return
+        self._partitions.pop()
+        self._after = b""
+
+    def _strip(self, key: bytes, cutoff_ms: int, work: Work) -> None:
+        replica = self._replica
+        copy = replica.load(key)
+        work.keys += 1
+        work.bytes += len(copy.encoded)
+        record = strip_expired(copy.record, cutoff_ms)
+        if record != copy.record:
+            size = len(replica.stage(key, copy.birth, record, copy))
+            for target in replica.hints.targets_of(key):
+                replica.hints.add(target, key, size)
+            self._counters["expired.stripped"] += 1
+        elif copy.encoded:  # The entry is out of date.
+            replica.tombstones.renew(key, record)

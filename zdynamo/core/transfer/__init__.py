@@ -1,0 +1,1 @@
+"""Copies whole partitions between nodes, after data loss or a change of owners."""

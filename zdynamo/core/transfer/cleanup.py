@@ -1,0 +1,294 @@
+"""What this node holds of partitions that it owns no more is brought home, and dropped (see `ring/layout.py`).
+
+A record may be here and nowhere else: a hint can have come after the new owner had taken the partition over. So a page
+of them at a time is compared with the owners; who holds another record is sent this one, to merge. It goes when as many
+owners have shown to hold it on their disks as had to acknowledge it, or all if some were removed.
+
+An owner in whose place nobody comes does the same before the others answer reads without it; what it holds stays then.
+"""
+
+from collections.abc import Callable, Iterator
+
+from msgspec import Struct
+from xxhash import xxh3_64_intdigest
+
+from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.coordinator.pending import Operation, Pending
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.replica.partitions import Partition
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.throttle import LOOKS, RECORD_BYTES, Throttle
+from zdynamo.core.timers import NEVER, Timer
+from zdynamo.keyspace import lies_in, stretch
+from zdynamo.protocol.background import CompareRecords, RecordsCompared
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import ReplayHint, ReplicaStored
+
+PAGE_RECORDS = 256
+PAGE_BYTES = 2**20  # of records; one may be larger
+ANSWER_MS = 5_000  # that owners have to compare a page, and to store what they lack
+SOON_MS = 50  # after which an owner that sees another layout is asked again
+AGAIN_MS = 1_000  # after which a page is tried again that too few owners hold
+
+
+class Page(Struct):
+    """Records that are being brought home, by storage key."""
+
+    number: int
+    partition: Partition
+    due_ms: int
+    digests: dict[bytes, int]
+    shown: dict[bytes, set[NodeId]]  # which owners hold it
+    taken: int  # `Hints.taken` of the partition when it was read: if that has changed, so may have a record
+    waiting: set[NodeId]  # who has still to compare it
+
+
+class Return(Operation):
+    """A record on its way to an owner that holds another, or none."""
+
+    answer_type = ReplicaStored
+
+    def __init__(self, page: Page, owner: NodeId, key: bytes, due_ms: int) -> None:
+        super().__init__((owner,))
+        self.page = page
+        self.key = key
+        self.due_ms = due_ms
+
+
+class Leftovers:
+    """One page at a time, of one partition after the other."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        pending: Pending,
+        throttle: Throttle,
+        buckets: Buckets,
+        counters: dict[str, int],
+        timer: Timer,
+        *,
+        linked: Callable[[NodeId], bool],
+    ) -> None:
+        """`linked`: whether the present process of a peer has said Hello; before, it would not hear a question."""
+        self._replica = replica
+        self._pending = pending
+        self._throttle = throttle
+        self._buckets = buckets
+        self._counters = counters
+        self._timer = timer
+        timer.callback = self.tick
+        self._linked = linked
+        self.pages_completed = 0
+        self._numbers = 0
+        self._page: Page | None = None
+        self._returning = 0  # records of that page that are on their way
+        self._after: dict[int, bytes] = {}  # by partition: all up to this storage key has been looked at
+        self._rests_until_ms: dict[int, int] = {}  # partitions of which too few owners have a page
+        self._brought: set[int] = set()  # partitions that are given up, with all of it at the owners that stay
+        self._layout = 0
+
+    def view_changed(self, placement: Placement, now: Now) -> None:
+        """What was shown under another layout counts no more."""
+        if placement.layout != self._layout:
+            self._layout, self._page = placement.layout, None
+            self._after.clear()
+            self._rests_until_ms.clear()
+            self._brought.clear()
+        self._timer.set(now.monotonic_ms if self.left() or self.to_bring(placement) else NEVER)
+
+    def left(self) -> list[int]:
+        """Partitions that this node does not own, and may hold something of."""
+        return [number for number, partition in self._replica.partitions.items() if partition.left_over]
+
+    def to_bring(self, placement: Placement) -> list[int]:
+        """Partitions that this node gives up without a successor, and has not brought to those who stay."""
+        return [number for number in placement.given_up if number not in self._brought]
+
+    def tick(self, placement: Placement, now: Now) -> list[Effect]:
+        """The next page, or the end of one that is not answered."""
+        now_ms = now.monotonic_ms
+        if self._page is not None:
+            if now_ms < self._page.due_ms:
+                self._timer.set(self._page.due_ms)
+                return []
+            return self._end(self._page, placement, now)
+        pause_ms = self._throttle.pause_ms(now_ms)
+        if pause_ms:
+            self._timer.set(now_ms + pause_ms)
+            return []
+        for number in (*self.to_bring(placement), *self.left()):
+            partition = self._replica.partitions[number]
+            rests = now_ms < self._rests_until_ms.get(number, 0)
+            if partition.is_settled and not rests and (effects := self._begin(partition, placement, now)):
+                return effects
+        waits = self.to_bring(placement) or self.left()
+        self._timer.set(now_ms + AGAIN_MS if waits else NEVER)
+        return []
+
+    def compare(self, sender: NodeId, message: CompareRecords, placement: Placement, now: Now) -> list[Effect]:
+        """As an owner: which of these does this node not hold like that? The others are on its disk when it answers."""
+        number = message.partition
+        if message.layout != placement.layout:
+            return [Send(sender, RecordsCompared(message.request, placement.layout, ()))]
+        if not 0 <= number < placement.partitions:
+            return []
+        if placement.me not in placement.writers[number] or len(message.items) > PAGE_RECORDS:
+            return []
+        self._replica.store.want_sync()
+        held = self._replica.copies([key for key, _ in message.items])
+        is_sure = self._replica.partitions[number].is_settled  # else an old copy may be on its way out of sight
+        differs = tuple(
+            at
+            for at, (key, digest) in enumerate(message.items)
+            if not is_sure or not lies_in(number, key) or _digest(held.get(key, b"")[BIRTH_BYTES:]) != digest
+        )
+        self._throttle.spend(len(message.items) * RECORD_BYTES // LOOKS)
+        return [Send(sender, RecordsCompared(message.request, placement.layout, differs))]
+
+    def compared(self, sender: NodeId, message: RecordsCompared, placement: Placement, now: Now) -> list[Effect]:
+        """An owner has told: what it does not hold like that is sent to it."""
+        page = self._page
+        if page is None or page.number != message.request or sender not in page.waiting:
+            return []
+        if message.layout != placement.layout:  # one of the two will adopt that of the other in a moment
+            self._page = None
+            self._timer.by(now.monotonic_ms + SOON_MS)
+            return []
+        page.waiting.discard(sender)
+        keys = list(page.digests)
+        differs = {keys[at] for at in message.differs if 0 <= at < len(keys)}
+        for key in keys:
+            if key not in differs:
+                page.shown[key].add(sender)
+        effects = [self._return(page, sender, key, placement, now) for key in sorted(differs)]
+        return effects or self._go_on(page, placement, now)
+
+    def on_response(
+        self, replica: NodeId, message: ReplicaStored, operation: Return, placement: Placement, now: Now
+    ) -> list[Effect]:
+        if replica in operation.waiting:
+            operation.page.shown[operation.key].add(replica)
+        return self.on_failure(replica, operation, placement, now)
+
+    def on_failure(
+        self, replica: NodeId, operation: Return, placement: Placement, now: Now, *, gone: bool = False
+    ) -> list[Effect]:
+        """The owner has it, or does not take it now."""
+        self._pending.drop(operation)
+        if operation.page is not self._page:
+            return []
+        self._returning -= 1
+        return self._go_on(operation.page, placement, now)
+
+    def on_timeout(self, operation: Return, placement: Placement, now: Now) -> list[Effect]:
+        """The owner is silent."""
+        return self.on_failure("", operation, placement, now)
+
+    def _begin(self, partition: Partition, placement: Placement, now: Now) -> list[Effect]:
+        """Ask the owners about the next page; []: there is none, or nobody to ask."""
+        number = partition.number
+        digests: dict[bytes, int] = {}
+        size, held = 0, False
+        for key, stored in self._replica.store.scan(*stretch(number, self._after.get(number, b""))):
+            if len(digests) >= PAGE_RECORDS or size >= PAGE_BYTES:
+                break
+            if not partition.owned and self._replica.hints.targets_of(key):
+                held = True  # it is on its way as a hint first
+                continue
+            digests[key] = _digest(stored[BIRTH_BYTES:])
+            size += len(key) + len(stored)
+        if not digests:
+            self._ends_with(partition, held=held)
+            return []
+        owners = {owner for owner in _home(number, placement) if owner != placement.me}
+        asked = {owner for owner in owners if not placement.is_down(owner) and self._linked(owner)}
+        if not asked:
+            return []
+        self._numbers += 1
+        self._returning = 0
+        self._page = Page(
+            self._numbers,
+            partition,
+            now.monotonic_ms + ANSWER_MS,
+            digests,
+            {key: set() for key in digests},
+            self._replica.hints.taken[number],
+            asked,
+        )
+        self._timer.set(self._page.due_ms)
+        self._throttle.spend(len(digests) * RECORD_BYTES // LOOKS)
+        message = CompareRecords(self._numbers, number, placement.layout, tuple(digests.items()))
+        return [Send(owner, message) for owner in sorted(asked)]
+
+    def _ends_with(self, partition: Partition, *, held: bool) -> None:
+        """All pages of a partition have been looked at."""
+        self._after.pop(partition.number, None)
+        if partition.owned:
+            self._brought.add(partition.number)
+        elif not held and next(self._replica.store.scan(*stretch(partition.number)), None) is None:
+            partition.nothing_left()
+
+    def _return(self, page: Page, owner: NodeId, key: bytes, placement: Placement, now: Now) -> Effect:
+        operation = Return(page, owner, key, now.monotonic_ms + ANSWER_MS)
+        record = self._replica.fetch(key)
+        operation.size = len(record)
+        self._pending.add(operation, self)
+        self._pending.mark_answered(operation)
+        self._returning += 1
+        self._throttle.spend(RECORD_BYTES + len(record))
+        self._counters["leftovers.returned"] += 1
+        return Send(owner, ReplayHint(operation.number, ANSWER_MS, page.partition.round, key, record))
+
+    def _go_on(self, page: Page, placement: Placement, now: Now) -> list[Effect]:
+        return [] if page.waiting or self._returning else self._end(page, placement, now)
+
+    def _end(self, page: Page, placement: Placement, now: Now) -> list[Effect]:
+        """Drop the records that enough owners have stored. Retry the page later if any record remains unconfirmed."""
+        self._page = None
+        partition = page.partition
+        owners, complete = sum(owner in placement.members for owner in _home(partition.number, placement)), True
+        unchanged = page.taken == self._replica.hints.taken[partition.number]
+        keeps = partition.owned or self._replica.keeps_all
+        for key, digest in page.digests.items():
+            if len(page.shown[key]) < min(self._buckets.of_key(key).w, max(owners, 1)):
+                complete = False
+            elif not keeps and (unchanged or self._is_as_before(key, digest)):
+                self._replica.drop(key)
+                self._counters["leftovers.dropped"] += 1
+        if complete:
+            self.pages_completed += 1
+            self._after[partition.number] = next(reversed(page.digests))
+        else:
+            self._rests_until_ms[partition.number] = now.monotonic_ms + AGAIN_MS
+        self._timer.set(now.monotonic_ms)
+        return []
+
+    def _is_as_before(self, key: bytes, digest: int) -> bool:
+        """Whether nothing has come meanwhile that is to be held for an owner."""
+        return _digest(self._replica.fetch(key)) == digest and not self._replica.hints.targets_of(key)
+
+    def statistics(self, placement: Placement) -> dict[str, int]:
+        """Partitions that are still to be brought home; nothing if there are none."""
+        found = {
+            "partitions.left_over": len(self.left()),
+            "partitions.given_up": len(self.to_bring(placement)),
+        }
+        return {name: count for name, count in found.items() if count}
+
+    def notices(self, placement: Placement) -> Iterator[str]:
+        """What an operator should know."""
+        if count := len(self.left()):
+            yield f"brings home what is left here of {count} partitions that this node does not own"
+
+
+def _home(partition: int, placement: Placement) -> tuple[NodeId, ...]:
+    """Who is to have it: the owners that answer reads, or are about to."""
+    if partition in placement.given_up:
+        return placement.changing[partition]
+    return placement.readers[partition]
+
+
+def _digest(encoded: bytes) -> int:
+    return xxh3_64_intdigest(encoded) if encoded else 0

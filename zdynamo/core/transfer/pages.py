@@ -1,0 +1,120 @@
+"""Giving a partition to a peer that fetches it, a page at a time.
+
+Merges the pages of a partition transfer into the local replica.
+"""
+
+from msgspec.structs import replace
+
+from zdynamo.core.events import Effect, LogEvent, fields_of_key
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import decode_record
+from zdynamo.core.replica.partitions import Partition, Transfer
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.throttle import RECORD_BYTES, Throttle
+from zdynamo.keyspace import PREFIX_BYTES, is_storage_key, partition_of_storage_key, stretch
+from zdynamo.protocol.background import FetchPartition, PartitionPage
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import ReplicaRefused
+
+PAGE_BYTES_MAX = 2**20  # given at most, whatever is asked; one record may be larger
+PAGE_RECORDS_MAX = 400  # whoever asked merges them in one step
+
+
+def page_for(message: FetchPartition, placement: Placement, replica: Replica) -> PartitionPage | None:
+    """What this node holds of a partition; None: it can give nothing, or that was no sensible question.
+
+    While an old copy is on its way into quarantine there is nothing to be had: neither records nor an end.
+    """
+    number, after = message.partition, message.after
+    if placement.me not in placement.readers[number]:
+        return None
+    if after and after[:PREFIX_BYTES] != number.to_bytes(PREFIX_BYTES, "big"):
+        return None
+    partition = replica.partitions[number]
+    settled, round = partition.is_settled, partition.round
+    if partition.state == "quarantining":
+        return PartitionPage(message.request, number, settled, round, (), last=False, layout=placement.layout)
+    size_max = min(message.bytes_max, PAGE_BYTES_MAX)
+    records: list[tuple[bytes, bytes]] = []
+    size = 0
+    last = True
+    for key, stored in replica.store.scan(*stretch(number, after)):
+        size += len(key) + len(stored)
+        if records and (size > size_max or len(records) >= PAGE_RECORDS_MAX):
+            last = False
+            break
+        records.append((key, stored[BIRTH_BYTES:]))
+    return PartitionPage(
+        message.request, number, settled, round, tuple(records), last, placement.layout, partition.knows_round
+    )
+
+
+def nothing_for(message: FetchPartition, placement: Placement) -> PartitionPage:
+    """The answer to who sees another layout."""
+    return PartitionPage(message.request, message.partition, False, 0, (), last=False, layout=placement.layout)
+
+
+class PageMerger:
+    """Merges pages and records the progress of their transfer. A transfer that skipped a record starts again."""
+
+    def __init__(self, replica: Replica, throttle: Throttle, counters: dict[str, int]) -> None:
+        self._replica = replica
+        self._throttle = throttle
+        self._counters = counters
+
+    def take(
+        self, sender: NodeId, page: PartitionPage, partition: Partition, placement: Placement
+    ) -> tuple[bool, list[Effect]]:
+        """Stage the records of a page. Return whether to pause before asking the peer again, and events to log."""
+        transfer = replace(partition.transfer_from(sender))
+        transfer.sure = transfer.sure and page.settled
+        transfer.durable = transfer.durable and page.durable and page.round >= partition.told_round
+        peer = placement.name_of(sender)
+        self._counters["transfers.pages"] += 1
+        if partition.is_straggler(page.round):
+            partition.keep_transfer(sender, transfer)
+            return True, [LogEvent("transfer.refused", {"peer": peer, "reason": "stale round"}, "warning")]
+        skipped, is_full = self._merge(page, transfer, placement)
+        again = is_full or not (page.last or page.records)
+        effects: list[Effect] = []
+        if skipped:
+            transfer.taken = False
+            self._counters["transfers.skipped"] += len(skipped)
+            fields = {"peer": peer, **fields_of_key(skipped[0]), "count": len(skipped), "reason": "malformed"}
+            effects.append(LogEvent("transfer.skipped", fields, "warning"))
+        if page.last and not again:
+            again = not transfer.taken
+            transfer = Transfer() if again else replace(transfer, whole=True)
+        partition.keep_transfer(sender, transfer)
+        return again, effects
+
+    def _merge(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:
+        """Return the keys of malformed records, and whether the rest of the page has to wait for disk space."""
+        skipped: list[bytes] = []
+        known = self._replica.copies([key for key, _ in page.records])
+        for key, encoded in page.records:
+            self._throttle.spend(RECORD_BYTES + len(key) + len(encoded))
+            if not _is_next(key, page.partition, transfer, placement):
+                transfer.sure = transfer.durable = False
+                continue
+            answer = self._replica.merge(0, key, encoded, page.round, known)
+            if not isinstance(answer, ReplicaRefused):
+                self._counters["transfers.records"] += 1
+            elif answer.reason != "disk":
+                skipped.append(key)
+            elif not self._is_obsolete(key, encoded):
+                return skipped, True
+            transfer.after = key
+        return skipped, False
+
+    def _is_obsolete(self, key: bytes, encoded: bytes) -> bool:
+        """Return True if a record has expired by a confirmed clock and supersedes no local copy."""
+        replica = self._replica
+        at_ms = replica.safe_wall_ms if replica.clock.is_confirmed else 0
+        return not replica.fetch(key) and replica.is_dead(key, decode_record(encoded), at_ms=at_ms)
+
+
+def _is_next(key: bytes, partition: int, transfer: Transfer, placement: Placement) -> bool:
+    in_place = partition_of_storage_key(key) == partition and key > transfer.after
+    return in_place and is_storage_key(key, placement.partitions)

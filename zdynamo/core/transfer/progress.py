@@ -1,0 +1,126 @@
+"""Reports this node's part in a layout change, and the reason if the node cannot complete it."""
+
+from collections.abc import Iterator
+
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.transfer.cleanup import Leftovers
+from zdynamo.core.transfer.fetch import PartitionTransfers
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
+
+STALL_MS = 60_000  # A node that has work and makes no progress for this long is stalled.
+RETRY_MS = 60_000  # A stalled node accepts no new work for this long after a rollback.
+SPACE_FACTOR = 2  # A new attempt requires this multiple of the space that the failed attempt used.
+
+
+class SpaceCheck:
+    """Decides whether the disk has space for more partitions.
+
+    A rollback frees the space that the failed attempt used. That space alone must not trigger the same attempt again.
+    """
+
+    def __init__(self) -> None:
+        self.required_bytes = 0  # The free space that the next attempt requires, if the last one filled the disk.
+        self._used_before_bytes = 0
+
+    def update(self, used_bytes: int, free_bytes: int, *, is_low: bool, is_receiving: bool) -> bool:
+        """Record the state of the disk, and return True if space is lacking. `free_bytes` is -1 without a disk."""
+        if is_receiving:
+            received_bytes = max(0, used_bytes - self._used_before_bytes)
+            self.required_bytes = max(0, free_bytes) + SPACE_FACTOR * received_bytes if is_low else 0
+        else:
+            self._used_before_bytes = used_bytes
+            if free_bytes >= self.required_bytes:
+                self.required_bytes = 0
+        return is_low or self.required_bytes > 0
+
+
+class StallCheck:
+    """Decides whether the node has stopped making progress."""
+
+    def __init__(self) -> None:
+        self._layout = self._remaining = self._done = self._skipped = 0
+        self._progressed_at_ms = self._retry_at_ms = 0
+        self._is_stalled = False
+
+    def update(self, now_ms: int, *, layout: int, remaining: int, done: int, skipped: int) -> bool:
+        """Record the remaining partitions and the counters of work, and return True if the node is stalled.
+
+        A transfer that skips a record starts again, so after a skip only a completed partition counts as progress.
+        """
+        if self._is_stalled and layout != self._layout:
+            self._retry_at_ms = now_ms + RETRY_MS
+        if not remaining or remaining != self._remaining:
+            self._progressed_at_ms, self._skipped = now_ms, skipped
+        elif done != self._done and skipped == self._skipped:
+            self._progressed_at_ms = now_ms
+        self._layout, self._remaining, self._done = layout, remaining, done
+        self._is_stalled = now_ms - self._progressed_at_ms >= STALL_MS
+        return self._is_stalled or now_ms < self._retry_at_ms
+
+
+class LayoutProgress:
+    """Reports progress to the node that drives a layout change, and to operators."""
+
+    def __init__(
+        self, transfers: PartitionTransfers, leftovers: Leftovers, replica: Replica, counters: dict[str, int]
+    ) -> None:
+        self._transfers = transfers
+        self._leftovers = leftovers
+        self._replica = replica
+        self._counters = counters
+        self._space = SpaceCheck()
+        self._stall = StallCheck()
+
+    def asked(self, sender: NodeId, message: LayoutStatusRequest, placement: Placement, now: Now) -> list[Effect]:
+        """Respond with the progress under this node's layout, which may differ from the sender's."""
+        return [Send(sender, self._measure(placement, now))]
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        """Return a gauge for each obstacle that currently applies."""
+        progress = self._measure(placement, now)
+        obstacles = {
+            "rebalance.lacks_space": progress.lacks_space,
+            "rebalance.stalled": progress.is_stalled,
+            "rebalance.leave_waits": _is_leave_waiting(placement),
+        }
+        return {name: 1 for name, applies in obstacles.items() if applies}
+
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        """Yield the cause and the remedy of each obstacle."""
+        progress, view = self._measure(placement, now), placement.view
+        if progress.lacks_space:
+            required = self._space.required_bytes
+            amount = f" until {required // 2**20 + 1} MiB are free" if required else ""
+            yield f"too little disk space to receive partitions{amount}: free space or enlarge the disk"
+        if progress.is_stalled:
+            yield f"moving partitions made no progress for {STALL_MS // 1000} s: check this node's log and its links"
+        if _is_leave_waiting(placement):
+            yield (
+                f"cannot leave, because fewer than {view.constants.n} replicas would remain: add a node, or run "
+                f"zdynamo leave {view.me.name} --fewer-copies"
+            )
+
+    def _measure(self, placement: Placement, now: Now) -> LayoutStatusResponse:
+        store, receiving = self._replica.store, self._transfers.taking_over
+        lacking, left = receiving + len(self._leftovers.to_bring(placement)), len(self._leftovers.left())
+        hints = sum(each.count for each in self._replica.hints.held.values())
+        lacks_space = self._space.update(*store.sizes(), is_low=store.room != "enough", is_receiving=receiving > 0)
+        is_stalled = self._stall.update(
+            now.monotonic_ms,
+            layout=placement.layout,
+            remaining=lacking + left,
+            done=self._counters.get("transfers.records", 0) + self._leftovers.pages_completed,
+            skipped=self._counters.get("transfers.skipped", 0),
+        )
+        return LayoutStatusResponse(
+            placement.layout, lacking, left, hints, lacks_space, is_stalled, placement.view.keeps_replicas
+        )
+
+
+def _is_leave_waiting(placement: Placement) -> bool:
+    view = placement.view
+    is_leaving = view.me.status == "leaving" and bool(placement.read_here) and placement.step == "rest"
+    return is_leaving and view.keeps_replicas and len(view.layout.voters) <= view.constants.n

@@ -1,0 +1,1 @@
+"""Local clusters and load generation, for commands, tools and tests."""

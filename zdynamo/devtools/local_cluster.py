@@ -1,0 +1,284 @@
+"""A cluster of node processes on this machine, for `local` and `bench`: start, wait, stop, and never an orphan.
+
+Each node reads from a pipe that this process holds open: however this process ends, the pipe closes and the node stops.
+"""
+
+import os
+import random
+import signal
+import socket
+import string
+import subprocess
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Self
+
+import msgspec
+
+from zdynamo.admin.rpc import topology_of
+from zdynamo.errors import RequestError, ZdynamoError
+from zdynamo.system.processes import command
+
+HOST = "127.0.0.1"
+DEFAULT_COUNT = 3
+PORTS_PER_NODE = 10  # a node uses the first of them; the rest keeps the numbers round
+PORTS_USED = 4  # for clients, peers, gossip and HTTP
+STARTING_SECONDS = 30.0  # in which a cluster has bound its ports
+POLL_SECONDS = 0.05
+PING_SECONDS = 0.5
+IDENTITY = "membership.json"  # in the folder of a node that belongs to a cluster
+STOP_SECONDS = 10.0  # a node that has not stopped by then is killed
+
+
+class ClusterFailed(ZdynamoError):
+    """The cluster on this machine could not be started."""
+
+
+class Child:
+    """One node process."""
+
+    def __init__(self, name: str, port: int, folder: Path) -> None:
+        self.name = name
+        self.port = port
+        self.address = f"{HOST}:{port}"
+        self.http = f"http://{HOST}:{port + 3}"
+        self.data = folder / name
+        self.log = folder / f"{name}.log"
+        self.flags: list[str] = []  # at every start, beside those of that start
+        self.environment: dict[str, str] = {}  # beside that of this process
+        self.process: subprocess.Popen[bytes] | None = None
+        self._log_begins = 0  # of this start, in bytes
+
+    def start(self, flags: list[str]) -> None:
+        """Start the process; its output goes to the log."""
+        ports = [f"--{kind}port={self.port + step}" for step, kind in enumerate(("", "peer-", "gossip-", "http-"))]
+        self.log.parent.mkdir(parents=True, exist_ok=True)
+        with self.log.open("ab") as log:
+            self._log_begins = log.tell()
+            self.process = subprocess.Popen(
+                command("zdynamo", "start", "--stop-with-stdin", "--name", self.name, *ports, *self.flags, *flags),
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                env=os.environ | self.environment,
+                process_group=0,  # Ctrl-C is for us; we tell the nodes
+            )
+
+    @property
+    def ended(self) -> int | None:
+        """The exit code, None while it runs."""
+        return self.process.poll() if self.process else None
+
+    def serves_http(self, give_up: float) -> bool:
+        """Whether its HTTP process answers by then. One that has ended is not waited for: it will end again."""
+        while time.monotonic() < give_up and self.ended is None and "http.ended" not in self._said():
+            if self._answers_http():
+                return True
+            time.sleep(POLL_SECONDS)
+        return self._answers_http()
+
+    def last_words(self) -> str:
+        """The line of the log that says why the node has ended, or the process beside it."""
+        lines = [line for line in self._said().splitlines() if line.strip()]
+        errors = [line.removeprefix("zdynamo: ") for line in lines if line.startswith("zdynamo: ")]
+        spoken = [line for line in lines if not line.startswith("{")]  # the others are events
+        return (errors or spoken or lines or ["it said nothing"])[-1]
+
+    def _said(self) -> str:
+        """What the log has of this start."""
+        with self.log.open("rb") as log:
+            log.seek(self._log_begins)
+            return log.read().decode(errors="replace")
+
+    def _answers_http(self) -> bool:
+        try:
+            with closing(HTTPConnection(HOST, self.port + 3, timeout=PING_SECONDS)) as connection:
+                connection.request("GET", "/ping")
+                return connection.getresponse().status == 200
+        except (OSError, HTTPException):
+            return False
+
+
+class LocalCluster:
+    """Nodes on this machine, from start to stop. Use as a context manager: leaving it stops them all."""
+
+    def __init__(
+        self,
+        *,
+        nodes: int,
+        port: int,
+        folder: Path,
+        memory: bool,
+        flags: tuple[str, ...] = (),
+        http: bool = False,
+        names: Sequence[str] = string.ascii_lowercase,
+    ) -> None:
+        """`http`: serve it as well; without, less else runs beside what is measured."""
+        self.children = [Child(name, port + PORTS_PER_NODE * at, folder) for at, name in enumerate(names[:nodes])]
+        self._memory = memory
+        self._flags = list(flags) if http else [*flags, "--http=off"]
+        self._min_members = nodes  # all own data from the first put on
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    @property
+    def addresses(self) -> list[str]:
+        """The public addresses of the nodes."""
+        return [child.address for child in self.children]
+
+    def start(self) -> None:
+        """Start all; the first founds the cluster if nobody has data yet, the others are seeded with it."""
+        fresh = self._memory or not any((child.data / IDENTITY).exists() for child in self.children)
+        first = next((child for child in self.children if (child.data / IDENTITY).exists()), self.children[0])
+        for child in self.children:
+            store = ["--memory"] if self._memory else ["--data", str(child.data)]
+            joins = ["--seed", first.address] if child is not first else ["--found"] if fresh else []
+            child.start([*store, *joins, f"--min-members={self._min_members}", *self._flags])
+
+    def wait_ready(self, within_seconds: float | None = None) -> None:
+        """Wait until every node lists all of them as alive, and takes data.
+
+        Raises: ClusterFailed if one ends before, or time is up.
+        """
+        give_up = time.monotonic() + within_seconds if within_seconds else None
+        waiting = list(self.children)
+        while waiting:
+            waiting = [child for child in waiting if not self._is_ready(child)]
+            for child, code in self.ended():  # looked at last: who answers at the address of one that ended is not it
+                raise ClusterFailed(f"node {child.name} ended with {code}: {child.last_words()} (log: {child.log})")
+            if give_up and waiting and time.monotonic() > give_up:
+                logs = ", ".join(str(child.log) for child in waiting)
+                raise ClusterFailed(f"not all nodes see each other after {within_seconds:.0f} s, look into {logs}")
+
+    def silent_over_http(self, within_seconds: float) -> list[Child]:
+        """The nodes that do not answer over HTTP within that time."""
+        give_up = time.monotonic() + within_seconds
+        return [child for child in self.children if not child.serves_http(give_up)]
+
+    def ended(self) -> Iterator[tuple[Child, int]]:
+        """The nodes that have ended by themselves, with their exit codes."""
+        for child in self.children:
+            if (code := child.ended) is not None:
+                yield child, code
+
+    def stop(self) -> None:
+        """SIGTERM to all, then wait; Ctrl-C meanwhile, or too long a wait, kills."""
+        running = [child.process for child in self.children if child.process and child.ended is None]
+        try:
+            for process in running:
+                process.send_signal(signal.SIGTERM)
+            give_up = time.monotonic() + STOP_SECONDS
+            for process in running:
+                process.wait(max(0.0, give_up - time.monotonic()))
+        except (KeyboardInterrupt, subprocess.TimeoutExpired):
+            for process in running:
+                process.kill()
+        for child in self.children:
+            if child.process:
+                child.process.communicate()  # waits, and closes the pipe
+
+    def _is_ready(self, child: Child) -> bool:
+        began = time.monotonic()
+        with suppress(RequestError):
+            topology = topology_of(child.address, deadline_ms=200)
+            alive = {member.record.addresses.client for member in topology.members if member.state == "alive"}
+            if alive.issuperset(self.addresses) and not topology.is_forming:
+                return True
+        time.sleep(max(0.0, POLL_SECONDS - (time.monotonic() - began)))
+        return False
+
+
+def check_ports(nodes: int, port: int) -> None:
+    """Raises: ClusterFailed unless a cluster from that port on finds all its ports free.
+
+    At a taken one somebody else's cluster may answer as if it were ours.
+    """
+    for taken in (number for number in _ports(nodes, port) if not _is_free(number)):
+        raise ClusterFailed(f"port {taken} on {HOST} is in use: choose other ports with --port, or stop what uses it")
+
+
+def node_names(folder: Path, count: int | None) -> list[str]:
+    """Return the names of the nodes to run in a directory: the existing ones, then new ones up to `count`.
+
+    If `count` is None, return all existing nodes, or three new ones. Nodes with the default names keep their positions,
+    and therefore their ports, so that a node whose directory was deleted is rebuilt.
+    """
+    existing = sorted(path.parent.name for path in folder.glob(f"*/{IDENTITY}"))
+    letters = list(string.ascii_lowercase)
+    if not existing:
+        return letters[: count or DEFAULT_COUNT]
+    defaults = letters[: count or _saved_member_count(folder / existing[0])]
+    if set(existing) <= set(defaults):
+        return defaults
+    return [*existing, *(name for name in letters if name not in existing)][: count or len(existing)]
+
+
+def _saved_member_count(data: Path) -> int:
+    from zdynamo.compat.membership_file import decode_membership
+
+    try:
+        _, saved = decode_membership((data / IDENTITY).read_bytes(), data)
+    except (msgspec.DecodeError, ValueError):  # The node reports the damage when it starts.
+        return DEFAULT_COUNT
+    return sum(record.status != "removed" for record in saved.records) or DEFAULT_COUNT
+
+
+def check_folders(names: Sequence[str], folder: Path) -> None:
+    """Raises: ClusterFailed if a node runs with one of them: its log is not ours to write to."""
+    from zdynamo.server.data_directory import in_use
+
+    for name in names:
+        if in_use(folder / name):
+            raise ClusterFailed(f"{folder / name} is in use by another node: stop it or choose another --data")
+
+
+_guards: deque[tuple[float, list[int]]] = deque()  # of clusters that may not have bound their ports yet
+
+
+def free_ports(nodes: int) -> int:
+    """A port from which on a cluster of that size finds all its ports free, and nobody else is given them meanwhile."""
+    while _guards and time.monotonic() - _guards[0][0] > STARTING_SECONDS:
+        _let_go(_guards.popleft()[1])
+    for _ in range(100):
+        base = random.randrange(20_000, 32_000, PORTS_PER_NODE)  # below what systems hand out to outgoing connections
+        guards = _guarded(nodes, base)
+        if len(guards) == nodes and all(_is_free(port) for port in _ports(nodes, base)):
+            _guards.append((time.monotonic(), guards))
+            return base
+        _let_go(guards)
+    raise ClusterFailed("no free ports found on this machine: stop something, or use --node with a running cluster")
+
+
+def _guarded(nodes: int, base: int) -> list[int]:
+    """Listen at the last port of each node, which it does not use. Returns the descriptors, fewer if one is taken."""
+    guards: list[int] = []
+    with suppress(OSError):
+        for node in range(1, nodes + 1):
+            guards.append(socket.create_server((HOST, base + PORTS_PER_NODE * node - 1)).detach())
+    return guards
+
+
+def _let_go(guards: list[int]) -> None:
+    for guard in guards:
+        os.close(guard)
+
+
+def _ports(nodes: int, base: int) -> Iterator[int]:
+    return (base + PORTS_PER_NODE * node + step for node in range(nodes) for step in range(PORTS_USED))
+
+
+def _is_free(port: int) -> bool:
+    """Connections that a cluster just stopped has left behind do not count, as for its nodes."""
+    try:
+        socket.create_server((HOST, port)).close()
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,1 @@
+"""Request parsing, authorization, errors and OpenAPI for the HTTP routes."""

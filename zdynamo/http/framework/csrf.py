@@ -1,0 +1,52 @@
+"""What browsers must not do here for pages of other sites that their users have open.
+
+Such a page may send what it likes to this machine, but says where it comes from (`Origin`, `Sec-Fetch-Site`). It may
+also have its own name resolve to this machine (DNS rebinding); then it is the name, in `Host`, that gives it away.
+"""
+
+import functools
+import ipaddress
+from collections.abc import Iterable
+
+from zdynamo.http.framework.problems import Problem
+
+Headers = Iterable[tuple[bytes, bytes]]
+
+
+def check_host(headers: Headers, names: frozenset[str]) -> None:
+    """Raises: Problem unless the request was sent to a number, to localhost or to one of these names."""
+    host = dict(headers).get(b"host", b"localhost")
+    if not _is_ours(host, names):
+        message = (
+            f"{_name_in(host)[:100]!r} is not a name of this process, which listens on loopback: use localhost, or "
+            "add the name to node.http_names (of a gateway: --name)"
+        )
+        raise Problem(403, "unknown_host", message)
+
+
+def check_origin(headers: Headers) -> None:
+    """Raises: Problem for a request that comes from a page of another site."""
+    given = dict(headers)
+    origin = given.get(b"origin")
+    foreign = origin and origin.partition(b"://")[2] != given.get(b"host", b"")
+    if foreign or given.get(b"sec-fetch-site") == b"cross-site":
+        raise Problem(403, "cross_origin", "pages of other sites may neither write nor listen here")
+
+
+@functools.lru_cache(maxsize=256)
+def _is_ours(host: bytes, names: frozenset[str]) -> bool:
+    name = _name_in(host)
+    if not name or name == "localhost" or name.endswith(".localhost") or name in names:
+        return True
+    try:
+        ipaddress.ip_address(name.strip("[]"))
+    except ValueError:
+        return False
+    return True
+
+
+def _name_in(host: bytes) -> str:
+    """The name in a `Host` header, without the port and in small letters."""
+    whole = host.decode("latin-1").lower()
+    name, colon, port = whole.rpartition(":")
+    return name if colon and (port.isdigit() or not port) else whole

@@ -1,0 +1,136 @@
+"""Content types: what is stored beside a value, what a reader is told of it, and values as JSON.
+
+Clients in Python keep bytes with "", text with `text/plain` and data with `application/msgpack`; what is put here with
+these types is the same to them. Any other type is kept as it is, and they see bytes.
+"""
+
+import functools
+import re
+from typing import Any
+
+import msgpack
+import msgspec
+
+from zdynamo.admin.json_values import json_value
+from zdynamo.client.values import BIGGER, MSGPACK, OCTETS, TEXT, check_nesting, decode_value, encode_value
+from zdynamo.errors import Malformed
+from zdynamo.http.framework.documents import (
+    TOO_MANY,
+    body_too_complex,
+    is_json_too_complex,
+    is_msgpack_too_complex,
+    prepare_json,
+)
+from zdynamo.http.framework.problems import Problem, at_place, malformed
+from zdynamo.http.framework.responses import JSON
+from zdynamo.protocol.client import SiblingValue
+
+OCTET_STREAM = "application/octet-stream"
+TYPE_BYTES_MAX = 255
+MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+([ \t]*;[\x20-\x7e]*)?", re.ASCII)
+QUALITY = re.compile(r"[01](\.[0-9]{0,3})?|\.[0-9]{1,3}")  # Java's HttpURLConnection omits the leading zero.
+UTF_8 = ("charset=utf-8", 'charset="utf-8"', "charset=us-ascii")
+
+
+def stored_body(given: str | None, body: bytes) -> tuple[str, bytes]:
+    """Return the content type and bytes to store. Raises Problem if the body is not of the given type."""
+    if not given:
+        return OCTETS, body
+    if len(given) > TYPE_BYTES_MAX or not MEDIA_TYPE.fullmatch(given) or given.startswith("multipart/"):
+        raise Problem(415, "content_type", "Content-Type is to be one media type, such as text/plain, of 255 bytes")
+    kind, _, parameter = (part.strip().lower() for part in given.partition(";"))
+    if kind == OCTET_STREAM:
+        return OCTETS, body
+    if kind == JSON:
+        body = prepare_json(body)
+    if kind == MSGPACK and is_msgpack_too_complex(body):
+        raise body_too_complex()
+    if kind in (JSON, MSGPACK) or (kind == TEXT and (not parameter or parameter in UTF_8)):
+        _check(kind, body)
+        return kind, body
+    return given, body
+
+
+@functools.lru_cache(64)
+def parse_accept(accept: str) -> dict[str, float]:
+    """Return the quality of each media range in an Accept header."""
+    qualities = {}
+    for choice in accept.lower().split(","):
+        kind, _, parameters = (part.strip() for part in choice.partition(";"))
+        quality = parameters.partition("q=")[2].partition(";")[0].strip() or "1"
+        qualities[kind] = float(quality) if QUALITY.fullmatch(quality) else 0.0
+    return qualities
+
+
+def needs_json(value: SiblingValue, accept: str) -> bool:
+    """Return True if the value is MessagePack and the Accept header allows JSON but not MessagePack."""
+    if value.content_type != MSGPACK:
+        return False
+    qualities = parse_accept(accept)
+    default = qualities.get("application/*", qualities.get("*/*", 0.0))
+    return qualities.get(JSON, default) > 0 and qualities.get(MSGPACK, default) == 0
+
+
+def shown_type(stored: str) -> str:
+    """The Content-Type of a stored value; other clients may have stored what is no media type."""
+    if stored == TEXT:
+        return "text/plain; charset=utf-8"
+    return stored if MEDIA_TYPE.fullmatch(stored) else OCTET_STREAM
+
+
+def data_of(sibling: SiblingValue) -> Any:
+    """Decode a stored value. Raises Malformed if it is invalid, and Problem if it is too complex."""
+    kind, stored = sibling.content_type, sibling.value
+    if (kind == JSON and is_json_too_complex(stored)) or (kind == MSGPACK and is_msgpack_too_complex(stored)):
+        remedy = "GET its bytes from /v1/buckets/BUCKET/keys/KEY with Accept: multipart/mixed, */*"
+        raise Problem(406, "too_complex", f"the value {TOO_MANY}: {remedy}")
+    return _decode(kind, stored)
+
+
+def _decode(kind: str, stored: bytes) -> Any:
+    if kind != JSON:
+        return decode_value(kind, stored)
+    try:
+        return msgspec.json.decode(stored)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise Malformed(f"the stored value is not {JSON}: {error}") from None
+
+
+def json_of(sibling: SiblingValue) -> Any:
+    """The value as what JSON can hold. Raises: Malformed."""
+    data = data_of(sibling)
+    if sibling.content_type == JSON or isinstance(data, str):
+        return data
+    try:
+        return json_value(data)
+    except RecursionError:
+        raise Malformed("the stored value is nested too deeply to be shown as JSON") from None
+
+
+def stored_json(value: Any) -> tuple[str, bytes]:
+    """Return the content type and bytes that a Python client would store for decoded JSON. Raises Problem.
+
+    Unlike `encode_value`, this does not verify data by decoding it again, which would double the memory needed.
+    """
+    if isinstance(value, str):
+        return encode_value(value)
+    try:
+        check_nesting(value)
+        return MSGPACK, msgpack.packb(value)
+    except (ValueError, OverflowError) as error:
+        reason = BIGGER if isinstance(error, OverflowError) else error
+        raise malformed(f"cannot store this {type(value).__name__}: {reason}") from None
+
+
+def _check(kind: str, body: bytes) -> None:
+    """Raise Problem if clients could not decode the body."""
+    try:
+        check_nesting(_decode(kind, body))
+    except Malformed as error:
+        if kind == TEXT:
+            raise malformed("the body is not UTF-8: name its charset, as in text/plain; charset=UTF-16") from None
+        _, _, why = at_place(error, body).partition(": ")
+        where = f": {why}" if "(line " in why else ""
+        raise malformed(f"the body is not the {kind} that its Content-Type says it is{where}") from None
+    except ValueError as error:
+        raise malformed(f"cannot store this {kind}: {error}") from None

@@ -1,0 +1,138 @@
+"""A request as handlers see it: its parts are checked when they are asked for."""
+
+from typing import Any, TypeVar
+
+import msgspec
+from starlette.types import Receive, Scope
+
+from zdynamo.admin.json_values import decode_context
+from zdynamo.client.api.validation import check_bucket
+from zdynamo.client.base import DEADLINE_MS
+from zdynamo.http.app_state import JSON_BYTES_EXTRA, AppState
+from zdynamo.http.framework.documents import prepare_json
+from zdynamo.http.framework.parameters import octets, text
+from zdynamo.http.framework.problems import CONTEXT, Problem, at_place, later, malformed
+from zdynamo.http.framework.responses import JSON
+from zdynamo.system.monotonic import now_ms
+
+FORMS = ("", JSON, "text/plain", "application/x-www-form-urlencoded")  # what curl and browsers send JSON as
+T = TypeVar("T")
+
+
+class Request:
+    """One request. Invariant: what its body takes of the room for bodies is given back by `close`."""
+
+    def __init__(self, state: AppState, scope: Scope, receive: Receive) -> None:
+        self.state = state
+        self.client = state.client
+        self.method: str = scope["method"]
+        self.headers: list[tuple[bytes, bytes]] = scope["headers"]
+        self.header_names = dict(self.headers).keys()
+        self.path: bytes = scope["raw_path"]
+        self.query: dict[str, Any] = {}  # by name, only what was given
+        self.peer = str((scope.get("client") or ("",))[0])  # the address that the request came from
+        self._parts = scope["path_params"]
+        self._receive = receive
+        self._held_bytes = 0
+        self._due_ms: int | None = None
+
+    def header(self, name: str) -> str | None:
+        """Raises: Problem if it is there twice."""
+        wanted = name.lower().encode()
+        found = [value for key, value in self.headers if key == wanted]
+        if len(found) > 1:
+            raise malformed(f"the header {name} is there {len(found)} times: give it once")
+        return found[0].decode("latin-1") if found else None
+
+    def header_list(self, name: str) -> list[str]:
+        """Return the comma-separated elements of all headers with this lower-case name, including empty elements."""
+        wanted = name.encode()
+        if wanted not in self.header_names:
+            return []
+        joined = b",".join(value for key, value in self.headers if key == wanted)
+        return [element.strip() for element in joined.decode("latin-1").split(",")]
+
+    def part(self, name: str) -> bytes:
+        """The part of the path that stands for a placeholder. Raises: Problem."""
+        return octets(self._parts[name], name)
+
+    @property
+    def key(self) -> bytes:
+        return self.part("key")
+
+    @property
+    def key_text(self) -> str:
+        """Raises: Problem if it is not UTF-8."""
+        return text(self.key, "key")
+
+    @property
+    def bucket(self) -> str:
+        """Raises: Problem, Refused if it can be the name of none, whatever is asked of it."""
+        return check_bucket(text(self.part("bucket"), "bucket"))
+
+    @property
+    def deadline_ms(self) -> int | None:
+        return self.query.get("timeout_ms")
+
+    def remaining_ms(self) -> int:
+        """Return the time left for a request of several steps, counted from the first call. Raises Problem at zero."""
+        now = now_ms()
+        if self._due_ms is None:
+            self._due_ms = now + (self.deadline_ms or DEADLINE_MS)
+        if now >= self._due_ms:
+            raise later("refused_for_now", "the request timed out before anything was written: send it again")
+        return self._due_ms - now
+
+    @property
+    def context(self) -> bytes | None:
+        """What the writer has seen. Raises: Problem."""
+        word = self.header(CONTEXT)
+        return None if word is None else parse_context(word, "Zdynamo-Context")
+
+    async def body(self) -> bytes:
+        """Raises: Problem if it is too large."""
+        return await self._read(self.state.value_bytes_max)
+
+    async def json(self, kind: type[T]) -> T:
+        """Decode the body as JSON of the given type. Raises Problem if it is invalid or too large."""
+        given = (self.header("content-type") or "").partition(";")[0].strip().lower()
+        if given not in FORMS:
+            raise Problem(415, "content_type", f"the body is {given}: send JSON, with Content-Type: {JSON}")
+        body = prepare_json(await self._read(2 * self.state.value_bytes_max + JSON_BYTES_EXTRA))
+        try:
+            return msgspec.json.decode(body, type=kind)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise malformed(f"the body is not the JSON that is wanted here: {at_place(error, body)}") from None
+
+    def close(self) -> None:
+        self.state.release(self._held_bytes)
+        self._held_bytes = 0
+
+    async def _read(self, bytes_max: int) -> bytes:
+        """Return the whole body. Raises Problem if it is incomplete, or as soon as it is known to be too large."""
+        length = self.header("content-length") or ""
+        declared = int(length) if length.isascii() and length.isdigit() else 0
+        chunks: list[bytes] = []
+        more = True
+        while True:
+            if max(declared, self._held_bytes) > bytes_max:
+                raise Problem(413, "too_large", f"the body is larger than the limit of {bytes_max} bytes")
+            if not more:
+                if length and self._held_bytes != declared:
+                    raise malformed(f"the body has {self._held_bytes} bytes, but Content-Length is {length}")
+                return b"".join(chunks)
+            received = await self._receive()
+            if received["type"] == "http.disconnect":
+                raise received.get("problem") or malformed("the connection ended before the body did")
+            chunks.append(received.get("body", b""))
+            more = received.get("more_body", False)
+            self.state.hold(len(chunks[-1]))
+            self._held_bytes += len(chunks[-1])
+
+
+def parse_context(word: str, where: str) -> bytes:
+    """Raises: Problem."""
+    try:
+        return decode_context(word.strip())
+    except ValueError:
+        raise malformed(f"{where} is not a context: pass on what a read or write gave") from None

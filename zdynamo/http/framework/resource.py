@@ -1,0 +1,145 @@
+"""A path with its operations: takes requests to it, checks them against their description, answers errors."""
+
+import asyncio
+import sys
+import time
+import traceback
+from collections.abc import Iterable
+from contextlib import suppress
+
+from starlette.routing import BaseRoute, Match
+from starlette.types import Receive, Scope, Send
+
+from zdynamo.client.base import DEADLINE_MS
+from zdynamo.errors import ZdynamoError
+from zdynamo.http.app_state import AppState
+from zdynamo.http.framework.csrf import check_host, check_origin
+from zdynamo.http.framework.operation import Operation
+from zdynamo.http.framework.parameters import parse_query, pattern_of
+from zdynamo.http.framework.problems import Problem, cut_off, later, malformed, problem_of
+from zdynamo.http.framework.request import Request
+
+READING = ("GET", "HEAD")
+DATA = ("/kvstore", "/v1/buckets/")  # where paths of data begin; only requests for data are traced
+# Headers that restrict a write. Ignoring one would write more than the client asked for.
+RESTRICTIONS = frozenset(
+    b"if if-match if-none-match if-modified-since if-unmodified-since if-range".split()
+    + b"range content-range zdynamo-context".split()
+)
+UNENCODED = ("", "identity", "utf-8", "utf8")  # Some clients send their charset as the Content-Encoding.
+REPORT_EVERY_S = 1.0  # a traceback of our own goes to the log at most so often
+
+
+class Resource(BaseRoute):
+    """A route to one path, which is matched as it was sent, not as it was decoded by the server."""
+
+    def __init__(self, state: AppState, path: str, operations: Iterable[Operation]) -> None:
+        self._state = state
+        self._path = path
+        self._literal = path.partition("{")[0].encode()
+        self._with_slash = None if self._literal.endswith(b"/") else self._literal + b"/"
+        self._pattern = pattern_of(path)
+        self._operations = {operation.method: operation for operation in operations}
+        if "GET" in self._operations:
+            self._operations["HEAD"] = self._operations["GET"]
+        self._reported_at = -REPORT_EVERY_S
+
+    def matches(self, scope: Scope) -> tuple[Match, Scope]:
+        if scope["type"] != "http":
+            return Match.NONE, {}
+        raw: bytes = scope["raw_path"]
+        if raw == self._with_slash and scope["method"] in self._operations:
+            return Match.FULL, {"path_params": {}}
+        found = self._pattern.fullmatch(raw) if raw.startswith(self._literal) else None
+        return (Match.FULL, {"path_params": found.groupdict()}) if found else (Match.NONE, {})
+
+    async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        spans = self._state.spans if self._path.startswith(DATA) and scope["method"] in self._operations else None
+        span = spans.begun(scope, self._path) if spans else None
+        if spans is None or span is None:
+            await self._serve(scope, receive, send)
+            return
+        with spans.current(span):
+            spans.answered(span, await self._serve(scope, receive, send))
+
+    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> int:
+        """Respond to the request, and return the status."""
+        request = Request(self._state, scope, receive)
+        reserved = 0
+        try:
+            operation = self._operation(request)
+            await self._state.callers.admit(request.headers, is_open=operation.is_open)
+            if scope["query_string"]:
+                request.query = parse_query(scope["query_string"], operation.query)
+            if request.method not in READING:
+                check_write_headers(request, operation)
+                check_fresh(self._state.stalls.waited_ms(), request.deadline_ms or DEADLINE_MS)
+            response = await operation.handler(request)
+            if request.method == "GET":
+                reserved = self._state.reserve_response(len(getattr(response, "body", b"")))
+        except Problem as problem:
+            response = problem.response()
+        except ZdynamoError as error:
+            response = problem_of(error).response()
+        except asyncio.CancelledError:  # by the server, when it ends
+            response = cut_off(reading=request.method in READING).response()
+        except Exception:
+            self._report()
+            response = Problem(500, "unexpected", "unexpected failure: its traceback is in the log").response()
+        finally:
+            request.close()
+        if b"cache-control" not in dict(response.raw_headers):
+            response.raw_headers.append((b"cache-control", b"no-store"))
+        try:
+            await response(scope, receive, send)
+        finally:
+            self._state.release_response(reserved)
+        return response.status_code
+
+    def _operation(self, request: Request) -> Operation:
+        """Raises: Problem."""
+        if self._state.names is not None:
+            check_host(request.headers, self._state.names)
+        operation = self._operations.get(request.method)
+        if operation is None:
+            allowed = ", ".join(self._operations)
+            message = f"{request.method} is not for this path: use {allowed}"
+            raise Problem(405, "method", message, headers={"allow": allowed})
+        if request.method not in READING:
+            check_origin(request.headers)
+        return operation
+
+    def _report(self) -> None:
+        """Write the traceback of a fault of ours to standard error; other requests go on."""
+        now = time.monotonic()
+        if now - self._reported_at >= REPORT_EVERY_S:
+            self._reported_at = now
+            with suppress(OSError, ValueError):  # whatever standard error is like, the request is answered
+                traceback.print_exc(file=sys.stderr)
+
+
+def check_write_headers(request: Request, operation: Operation) -> None:
+    """Raise Problem if a header changes the meaning of a write and the operation does not declare support for it."""
+    for name in RESTRICTIONS.intersection(request.header_names):
+        header = name.decode().title()
+        if header == "If-Unmodified-Since" and b"if-match" in request.header_names:
+            continue  # If-Match takes precedence (RFC 9110, 13.1.4).
+        if all(header != supported.name for supported in operation.headers):
+            raise malformed(f"{request.method} {operation.path} does not support the header {header}: remove it")
+    for coding in request.header_list("content-encoding"):
+        if operation.body and coding.lower() not in UNENCODED:
+            message = "Content-Encoding is not supported: send the body uncompressed, or as application/gzip or similar"
+            raise Problem(415, "content_encoding", message, headers={"accept-encoding": "identity"})
+
+
+def check_fresh(waited_ms: int, deadline_ms: int) -> None:
+    """Raises: Problem for a write that may have been given up while this process stood still."""
+    if waited_ms >= deadline_ms:
+        raise later("refused_for_now", "this process stood still, and the request may be as old as that: send it again")
+
+
+def unknown_path(scope: Scope) -> Problem:
+    """The answer to a request for a path that there is not."""
+    if not scope["raw_path"].isascii():
+        return malformed("the path is not ASCII: percent-encode it")
+    return Problem(404, "unknown_path", "there is nothing at this path: see /openapi.json, or /docs")

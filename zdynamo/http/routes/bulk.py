@@ -1,0 +1,168 @@
+"""Many keys in one request: gets, puts and deletes in any order, and an answer for each. Nothing is a transaction."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Any, Literal
+
+import msgspec
+from msgspec import UNSET, Struct, UnsetType
+from starlette.responses import Response
+
+from zdynamo.admin.json_values import encode_context
+from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.base import DEADLINE_MS
+from zdynamo.client.engine.outcomes import NO_TURN, Outcome, answer_of
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.errors import ZdynamoError
+from zdynamo.http.app_state import SMALL_BYTES_MAX
+from zdynamo.http.framework.media import json_of, stored_json
+from zdynamo.http.framework.operation import Answer, Body, operation
+from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, R, W
+from zdynamo.http.framework.problems import Problem, absent, malformed, problem_of
+from zdynamo.http.framework.request import Request, parse_context
+from zdynamo.http.framework.responses import JSON, stream_if_large
+from zdynamo.http.routes.siblings import merge_siblings, sibling_document
+from zdynamo.protocol.client import Absent, ClientRequest, Done, Found, Get
+from zdynamo.system.monotonic import now_ms
+
+OPERATIONS_MAX = 1_000  # in one request; more are refused
+BATCH_BYTES = 64 * 2**20  # Keys are read in batches that have this size if every value is as large as allowed.
+SMALL_VALUES_FACTOR = 4  # A batch that follows one of small values has this many times the keys, to save round trips.
+EXAMPLE = {"operations": [{"op": "put", "key": "a", "value": 1}, {"op": "get", "key": "b"}]}
+
+
+class KeyOperation(Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """What to do with one key. `value` is for puts, `context` for puts and deletes."""
+
+    op: Literal["get", "put", "delete"]
+    key: str
+    value: Any = UNSET
+    context: str | UnsetType = UNSET
+
+
+class BulkRequest(Struct, forbid_unknown_fields=True):
+    """Operations on different keys: there is no order between them."""
+
+    operations: list[KeyOperation]
+
+
+class KeyAnswer(Struct, omit_defaults=True):
+    """How one operation ended, with the status that it would have by itself."""
+
+    key: str
+    status: int
+    context: str | UnsetType = UNSET
+    value: Any = UNSET
+    siblings: list[Any] | UnsetType = UNSET
+    error: dict[str, Any] | UnsetType = UNSET
+
+
+class BulkAnswer(Struct):
+    """How each operation ended, in their order."""
+
+    answers: list[KeyAnswer]
+
+
+@operation(
+    "POST",
+    "/v1/buckets/{bucket}/keys",
+    {200: Answer("How each ended.", {JSON: BulkAnswer})},
+    query=(R, PR, W, PW, TTL, TIMEOUT),
+    body=Body("What to do with each key.", BulkRequest, (JSON,), EXAMPLE),
+)
+async def bulk(request: Request) -> Response:
+    """Get, put and delete up to 1,000 keys, values as JSON. Each has its own answer."""
+    operations, bucket = (await request.json(BulkRequest)).operations, request.bucket
+    if len(operations) > OPERATIONS_MAX:
+        raise malformed(f"there are {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
+    if len({each.key for each in operations}) < len(operations):
+        raise malformed("a key is there twice: operations have no order, so send each key once")
+    asked = [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
+    # Writes finish before the response starts, so that they do not depend on how fast the client reads.
+    writes: list[ClientRequest] = [each for each in asked if not isinstance(each, Get)]
+    outcomes = await request.client.ask_many(writes, request.deadline_ms) if writes else []
+    written = dict(zip((each.key for each in operations if each.op != "get"), outcomes, strict=True))
+    reads = _read_in_batches(request, [each for each in asked if isinstance(each, Get)])
+    return await stream_if_large(_encode_answers(request, [each.key for each in operations], written, reads), JSON)
+
+
+async def _encode_answers(
+    request: Request, keys: list[str], written: dict[str, Outcome], reads: AsyncGenerator[Outcome | Problem, None]
+) -> AsyncGenerator[bytes, None]:
+    """Yield a `BulkAnswer` as JSON, one key at a time."""
+    bucket = request.bucket
+    async with aclosing(reads):
+        yield b'{"answers":['
+        for position, key in enumerate(keys):
+            outcome = written[key] if key in written else await anext(reads)
+            if position:
+                yield b","
+            yield msgspec.json.encode(_answer(request.client, bucket, key, outcome))
+        yield b"]}\n"
+
+
+async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> AsyncGenerator[Outcome | Problem, None]:
+    """Yield the outcome of each get, with one batch in memory at a time.
+
+    Only batches with a failure use up the timeout: a large read may take long, but an outage is reported in time.
+    """
+    state, left_ms = request.state, request.deadline_ms or DEADLINE_MS
+    count = usual_count = max(1, BATCH_BYTES // state.value_bytes_max)
+    while gets:
+        batch, gets = gets[:count], gets[count:]
+        began_ms, reserved = now_ms(), 0
+        outcomes: list[Outcome | Problem] = [NO_TURN] * len(batch)
+        if left_ms > 0:
+            outcomes = list(await request.client.ask_many(batch, left_ms))
+        if not all(isinstance(each, Found | Absent) for each in outcomes):
+            left_ms -= now_ms() - began_ms
+        size = sum(len(sibling.value) for each in outcomes if isinstance(each, Found) for sibling in each.siblings)
+        count = usual_count * SMALL_VALUES_FACTOR if size <= SMALL_BYTES_MAX else usual_count
+        try:
+            reserved = state.reserve_response(size)
+        except Problem as problem:
+            outcomes = [problem] * len(batch)
+        try:
+            for outcome in outcomes:
+                yield outcome
+        finally:
+            state.release_response(reserved)
+
+
+def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where: str) -> ClientRequest:
+    """The request that an operation stands for. Raises: Problem, Refused, so that nothing of the bulk is stored."""
+    op, key, value = operation.op, operation.key, operation.value
+    context = None if operation.context is UNSET else parse_context(operation.context, f"{where}.context")
+    if op != "put" and value is not UNSET:
+        raise malformed(f"{where} is a {op} with a value: leave it out")
+    if op == "get" and context is not None:
+        raise malformed(f"{where} is a get with a context: leave it out")
+    if op == "put" and value is UNSET:
+        raise malformed(f"{where} is a put without a value")
+    r, pr, w, pw, ttl_ms = map(query.get, ("r", "pr", "w", "pw", "ttl_ms"))
+    if op == "get":
+        return make_get(key, bucket, r=r, pr=pr)
+    if op == "delete":
+        return make_delete(key, bucket, context=context, r=r, w=w)
+    return make_put(key, stored_json(value), bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms)
+
+
+def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome | Problem) -> KeyAnswer:
+    try:
+        if isinstance(outcome, Problem):
+            raise outcome
+        if isinstance(outcome, Absent) or (isinstance(outcome, Done) and not outcome.changed):
+            raise absent(outcome.context)
+        if isinstance(outcome, Done):
+            return KeyAnswer(key, 204, encode_context(outcome.context))
+        found = answer_of(outcome, Found)
+        context, value = encode_context(found.context), merge_siblings(client, bucket, found.siblings)
+        if value is None:
+            return KeyAnswer(key, 300, context, siblings=[sibling_document(sibling) for sibling in found.siblings])
+        return KeyAnswer(key, 200, context, value=json_of(value))
+    except (Problem, ZdynamoError) as error:
+        problem = error if isinstance(error, Problem) else problem_of(error)
+        return KeyAnswer(key, problem.status, error=problem.error)
+
+
+OPERATIONS = (bulk,)

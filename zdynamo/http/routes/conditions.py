@@ -1,0 +1,108 @@
+"""Conditional requests (RFC 9110, section 13): entity tags, and the writes that depend on them.
+
+An entity tag is `"CONTEXT.VARIANT"`. The variant separates representations that share a context, and distinguishes a
+tag from a plain context, which `If-Match` also accepts. A tag matches only a live value, whereas a context may come
+from a 404 and then matches for as long as the key is not written.
+"""
+
+from msgspec.structs import replace
+from starlette.responses import Response
+
+from zdynamo.admin.json_values import encode_context
+from zdynamo.client.api.validation import make_get, make_put
+from zdynamo.client.engine.outcomes import answer_of, context_of
+from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Header
+from zdynamo.http.framework.problems import condition_failed, later, malformed
+from zdynamo.http.framework.request import Request, parse_context
+from zdynamo.protocol.client import Absent, ConditionFailed, Delete, Done, Found, Touch
+
+ANY = "*"
+ATTEMPTS_MAX = 8  # A put whose key changes this often between the check and the write gets 503.
+IF_MATCH = Header("If-Match", "Proceed only if the key still has this ETag or context; with `*`, if it has any value.")
+IF_ABSENT = Header("If-None-Match", "Proceed only if the key has no value.", {"type": "string", "enum": [ANY]})
+READ_HEADERS = (IF_MATCH, Header("If-None-Match", "Respond with 304 if the value still has this ETag."))
+WRITE_HEADERS = (CONTEXT_HEADER, IF_ABSENT, IF_MATCH)
+WRITE_ANSWERS = {412: Answer("The condition is false.", {}, (CONTEXT_HEADER.name,))}
+READ_ANSWERS = {304: Answer("The value still has this ETag."), **WRITE_ANSWERS}
+
+
+def entity_tag(context: str, sibling_count: int = 1, *, is_converted: bool = False) -> str:
+    """Return an ETag. It counts siblings because a merged value changes when one expires, but its context does not."""
+    return f'"{context}.{sibling_count}{"j" if is_converted else ""}"'
+
+
+def evaluate_read(request: Request, found: Found, response: Response) -> Response:
+    """Return `response`, or a 304 if the client has the value already. Raises Problem if `If-Match` fails."""
+    match, none_match = request.header_list("if-match"), request.header_list("if-none-match")
+    if match and not _matches(match, found):
+        raise condition_failed(found.context)
+    if none_match and any(tag.removeprefix("W/") in (ANY, response.headers["etag"]) for tag in none_match):
+        headers = {name: value for name, value in response.headers.items() if not name.startswith("content-")}
+        return Response(None, 304, headers)
+    return response
+
+
+async def put_value(
+    request: Request, bucket: str, key: str | bytes, stored: tuple[str, bytes], ttl_ms: int | None
+) -> bytes:
+    """Store a value subject to the request's context or condition, and return the new context."""
+    context, match, if_absent = _parse_write_headers(request)
+    w, pw = request.query.get("w"), request.query.get("pw")
+    if_context = None
+    if len(match) == 1 and match != [ANY] and "." not in match[0]:  # The node evaluates a plain context itself.
+        if_context, match = parse_context(match[0].strip('"'), "If-Match"), []
+    for _ in range(ATTEMPTS_MAX):
+        if match:
+            if_context = (await _read_matching(request, bucket, key, match)).context
+        put = make_put(
+            key, stored, bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms, if_absent=if_absent, if_context=if_context
+        )
+        outcome = await request.client.ask(put, request.remaining_ms() if match else request.deadline_ms)
+        if not (match and isinstance(outcome, ConditionFailed)):
+            return context_of(outcome)
+    raise later("refused_for_now", "the key kept changing while If-Match was evaluated: send the request again")
+
+
+async def change_value(request: Request, message: Delete | Touch) -> Done:
+    """Send a delete or touch subject to the request's condition.
+
+    A conditional change carries the context that was checked, so it does not supersede a write made after the check.
+    """
+    _, match, if_absent = _parse_write_headers(request)
+    if not match and not if_absent:
+        return answer_of(await request.client.ask(message, request.deadline_ms), Done)
+    current = await _read_matching(request, message.bucket, message.key, match)
+    if isinstance(current, Absent):
+        return Done(message.request, current.context, changed=False)
+    if if_absent:
+        raise condition_failed(current.context)
+    return answer_of(await request.client.ask(replace(message, context=current.context), request.remaining_ms()), Done)
+
+
+def _parse_write_headers(request: Request) -> tuple[bytes | None, list[str], bool]:
+    """Return the context, the `If-Match` tags, and whether the key must be absent. At most one of them is set."""
+    context, match, none_match = request.context, request.header_list("if-match"), request.header_list("if-none-match")
+    if (context is not None) + bool(match) + bool(none_match) > 1:
+        raise malformed("Zdynamo-Context, If-None-Match and If-Match are mutually exclusive: send one of them")
+    if none_match and none_match != [ANY]:
+        raise malformed("If-None-Match must be * on a write: use If-Match to require a particular version")
+    return context, match, bool(none_match)
+
+
+async def _read_matching(request: Request, bucket: str, key: str | bytes, match: list[str]) -> Found | Absent:
+    """Read the key. Raises Problem if there are `If-Match` tags and none of them matches."""
+    outcome = await request.client.ask(make_get(key, bucket, r=request.query.get("r")), request.remaining_ms())
+    current = outcome if isinstance(outcome, Absent) else answer_of(outcome, Found)
+    if match and not _matches(match, current):
+        raise condition_failed(current.context)
+    return current
+
+
+def _matches(tags: list[str], current: Found | Absent) -> bool:
+    """Evaluate `If-Match`. Quotes are optional, and a weak tag never matches."""
+    context = encode_context(current.context)
+    accepted = {context}
+    if isinstance(current, Found):
+        variants = (entity_tag(context, len(current.siblings), is_converted=each) for each in (False, True))
+        accepted |= {ANY, *(tag.strip('"') for tag in variants)}
+    return any(tag.strip('"') in accepted for tag in tags)

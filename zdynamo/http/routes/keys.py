@@ -1,0 +1,139 @@
+"""The full routes of one key: raw bodies, contexts, siblings, quorums, conditions, and how it is kept."""
+
+from msgspec import Struct
+from starlette.responses import Response
+
+from zdynamo.admin.explanations import KeyExplanation, explanation
+from zdynamo.admin.json_values import encode_context
+from zdynamo.client.api.validation import make_delete, make_explain, make_get, make_touch
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.http.framework.media import stored_body, stored_json
+from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Body, Header, operation
+from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, Query, R, W
+from zdynamo.http.framework.problems import CONTEXT, EXPIRES, absent, malformed
+from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.http.routes.conditions import (
+    READ_ANSWERS,
+    READ_HEADERS,
+    WRITE_ANSWERS,
+    WRITE_HEADERS,
+    change_value,
+    entity_tag,
+    evaluate_read,
+    put_value,
+)
+from zdynamo.http.routes.siblings import MULTIPART, Siblings, choices_response, merge_siblings, value_response
+from zdynamo.protocol.client import Absent, Explained, Found
+
+PATH = "/v1/buckets/{bucket}/keys/{key}"
+TOLD = (CONTEXT_HEADER.name,)  # in the headers of answers
+ACCEPT = Header(
+    "Accept",
+    "MessagePack is converted if only JSON is accepted. Siblings are `multipart/mixed` if that is preferred to JSON.",
+    {"type": "string", "enum": [JSON, MULTIPART]},
+)
+CONVERT = Query("convert", "If 1, the body is JSON and is stored as data for Python clients, as by /kvstore.", most=1)
+
+
+class Touched(Struct):
+    """How a touch ended."""
+
+    touched: bool
+
+
+@operation(
+    "GET",
+    PATH,
+    {
+        200: Answer("The value, with its content type.", {"*/*": {}}, (*TOLD, "ETag", EXPIRES)),
+        300: Answer("Siblings: put what settles it, with this context.", {JSON: Siblings, MULTIPART: {}}, TOLD),
+        404: Answer("There is none; the context covers a tombstone.", {}, TOLD),
+        **READ_ANSWERS,
+    },
+    query=(R, PR, TIMEOUT),
+    headers=(ACCEPT, *READ_HEADERS),
+)
+async def get(request: Request) -> Response:
+    """Return the value of a key."""
+    bucket, query = request.bucket, request.query
+    asked = make_get(request.key, bucket, r=query.get("r"), pr=query.get("pr"))
+    outcome = await request.client.ask(asked, request.deadline_ms)
+    if isinstance(outcome, Absent):
+        raise absent(outcome.context)
+    found = answer_of(outcome, Found)
+    value = merge_siblings(request.client, bucket, found.siblings)
+    accept = ",".join(request.header_list("accept"))
+    if value is None:
+        return choices_response(found, accept)
+    return evaluate_read(request, found, value_response(value, found, accept))
+
+
+@operation(
+    "PUT",
+    PATH,
+    {204: Answer("Kept by W nodes.", {}, TOLD), **WRITE_ANSWERS},
+    query=(W, PW, TTL, TIMEOUT, CONVERT),
+    headers=WRITE_HEADERS,
+    body=Body("The value, of any type. What says that it is JSON, text or MessagePack has to be.", {}),
+)
+async def put(request: Request) -> Response:
+    """Store the body. Without context or condition it overwrites."""
+    if request.query.get("convert"):
+        body, stored = None, stored_json(await request.json(object))
+    else:
+        body = await request.body()
+        stored = stored_body(request.header("content-type"), body)
+    context = encode_context(await put_value(request, request.bucket, request.key, stored, request.query.get("ttl_ms")))
+    if stored[1] != body:  # An ETag would claim that the client has the stored bytes (RFC 9110, 9.3.4).
+        return Response(None, 204, {CONTEXT: context})
+    return Response(None, 204, {CONTEXT: context, "etag": entity_tag(context)})
+
+
+@operation(
+    "POST",
+    "/v1/buckets/{bucket}/touch/{key}",
+    {200: Answer("Whether a value lives so long now.", {JSON: Touched}), **WRITE_ANSWERS},
+    query=(R, W, TTL, TIMEOUT),
+    headers=WRITE_HEADERS,
+)
+async def touch(request: Request) -> Response:
+    """Extend the TTL of a value. The TTL is never shortened."""
+    if await request.body():
+        raise malformed("a touch has no body: give ttl_ms in the query")
+    r, w, ttl_ms = map(request.query.get, ("r", "w", "ttl_ms"))
+    message = make_touch(request.key, request.bucket, ttl_ms=ttl_ms, context=request.context, r=r, w=w)
+    return JsonResponse(Touched((await change_value(request, message)).changed))
+
+
+@operation(
+    "DELETE",
+    PATH,
+    {204: Answer("It is gone.", {}, TOLD), 404: Answer("There was nothing."), **WRITE_ANSWERS},
+    query=(R, W, TIMEOUT),
+    headers=WRITE_HEADERS,
+)
+async def delete(request: Request) -> Response:
+    """Delete a key, or with a context only the versions that the context includes."""
+    r, w = request.query.get("r"), request.query.get("w")
+    done = await change_value(request, make_delete(request.key, request.bucket, context=request.context, r=r, w=w))
+    if not done.changed:
+        raise absent(done.context)
+    return Response(None, 204, {CONTEXT: encode_context(done.context)})
+
+
+@operation(
+    "GET",
+    "/v1/buckets/{bucket}/explain/{key}",
+    {200: Answer("Also of a key that has no value.", {JSON: KeyExplanation})},
+    query=(TIMEOUT,),
+)
+async def explain(request: Request) -> Response:
+    """Where a key belongs, and what each of its owners holds."""
+    asked = make_explain(request.key, request.bucket)
+    explained = answer_of(await request.client.ask(asked, request.deadline_ms), Explained)
+    topology = request.client.topology_known or await request.client.topology()
+    return JsonResponse(explanation(request.key, explained, topology))
+
+
+OPERATIONS = (get, put, delete, touch, explain)

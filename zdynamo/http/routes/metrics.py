@@ -1,0 +1,289 @@
+"""What Prometheus is told of a node: its description and the cluster as it sees it, in the text format.
+
+Names and units follow Prometheus: counters end in `_total`, times are seconds, sizes are bytes. Without state: all
+that is counted is counted from the start of the node, and two scrapers disturb each other no more than two readers.
+
+The metric that each counter of a node is told as.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from typing import NamedTuple
+
+from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.core import HistogramMetricFamily
+from prometheus_client.core import Metric as Family
+
+from zdynamo.admin.explanations import names_of
+from zdynamo.admin.ownership import partitions_owned
+from zdynamo.admin.rates import FAILED
+from zdynamo.compat.metrics import with_former_metrics
+from zdynamo.compat.names import without_former_counters
+from zdynamo.http.routes.health import short_of_quorum
+from zdynamo.protocol.client import NodeDescription, Topology
+from zdynamo.protocol.statistics import Digests, Histogram, Statistics
+
+
+class Metric(NamedTuple):
+    """A metric that one or several counters are part of, told apart by labels. Its name begins with `zdynamo_`."""
+
+    name: str  # with `_total` if it is a counter
+    about: str
+    labels: dict[str, str] = {}
+    per: int = 1  # so many of what a node counts are one of the metric's unit
+
+
+COORDINATED = "requests_coordinated_total", "Requests that this node coordinated, whichever node they were sent to."
+SLOPPY = "sloppy_quorums_total", "Requests for which a fallback was asked in the place of an owner."
+REJECTED = "requests_rejected_total", "Requests, also of other nodes, that were rejected at once."
+REPAIRS = "read_repairs_total", "Replicas that were found to lack something by a read."
+RECEIVED = "received_total", "Frames of peers and requests of clients received."
+DROPPED = "dropped_total", "Messages dropped since the queue to their receiver was full."
+IGNORED = "ignored_total", "Messages that were malformed, of an unknown type, or not meant for this node."
+REFUSED = "records_refused_total", "Records that a replica refused to store."
+EXCHANGES = "exchanges_total", "Comparisons of a partition with another owner."
+EXCHANGED = "exchanged_records_total", "Records of which one of the two owners had less, by what became of it."
+REAPING = "reap_passes_total", "Passes that this node led to remove tombstones and expired values."
+LEFT = "leftover_records_total", "Records of partitions that others own by now, by what became of them."
+CLOCK = "clock_state", "1 if the clock of this node is in this state. A measuring or skewed node refuses requests."
+LOST = "peer_failures_total", "Times that nothing could be sent to a peer."
+
+METRICS: dict[str, Metric] = {
+    "gets": Metric(*COORDINATED, {"kind": "get"}),
+    "puts": Metric(*COORDINATED, {"kind": "put"}),
+    "deletes": Metric(*COORDINATED, {"kind": "delete"}),
+    "touches": Metric(*COORDINATED, {"kind": "touch"}),
+    "listings": Metric(*COORDINATED, {"kind": "list"}),
+    "writes.sloppy": Metric(*SLOPPY, {"kind": "write"}),
+    "reads.sloppy": Metric(*SLOPPY, {"kind": "read"}),
+    "requests.overloaded": Metric(*REJECTED, {"why": "overloaded"}),
+    "requests.refused": Metric(*REJECTED, {"why": "refused"}),
+    "requests.late": Metric(*REJECTED, {"why": "late"}),
+    "requests.clock_refused": Metric(*REJECTED, {"why": "clock"}),
+    "requests.denied": Metric(*REJECTED, {"why": "denied"}),
+    "requests.foreign": Metric(*REJECTED, {"why": "other_cluster"}),
+    "requests.forwarded": Metric("requests_forwarded_total", "Requests passed on to a node that can coordinate them."),
+    "requests.unanswered": Metric("requests_in_progress", "Requests in progress."),
+    "requests.bytes_in_flight": Metric("requests_in_progress_bytes", "Memory that requests in progress take."),
+    "conditions.failed": Metric("conditions_failed_total", "Conditional puts whose condition did not hold."),
+    "reads.with_siblings": Metric("reads_with_siblings_total", "Reads that found more than one value."),
+    "reads.old_copies": Metric("reads_old_copies_total", "Answers that reads left out, being of an old copy."),
+    "repairs.sent": Metric(*REPAIRS, {"outcome": "sent"}),
+    "repairs.skipped": Metric(*REPAIRS, {"outcome": "skipped"}),
+    "hints.replayed": Metric("hints_replayed_total", "Hints that the member they were held for has stored."),
+    "hints.refused": Metric("hints_refused_total", "Hints refused since too many were held for the member."),
+    "compare.partitions": Metric(*EXCHANGES, {"outcome": "done"}),
+    "compare.failed": Metric(*EXCHANGES, {"outcome": "failed"}),
+    "compare.differing": Metric("exchanges_differing_total", "Comparisons that found a difference."),
+    "compare.stored_here": Metric(*EXCHANGED, {"outcome": "stored_here"}),
+    "compare.stored_there": Metric(*EXCHANGED, {"outcome": "stored_there"}),
+    "compare.refused": Metric(*EXCHANGED, {"outcome": "refused"}),
+    "compare.known": Metric("partitions_differing", "Partitions known to differ, once for each such owner."),
+    "compare.known_ms": Metric(
+        "partitions_differing_seconds", "For how long the oldest known difference has been known; 0: there is none.",
+        per=1000,
+    ),
+    "compare.alike_ms": Metric(
+        "converged_age_seconds", "Time since all copies that this node compares were last alike; none: not so far.",
+        per=1000,
+    ),
+    "trees.built": Metric("trees_built", "Partitions with a finished hash tree."),
+    "trees.owned": Metric("trees_owned", "Partitions that are to have a hash tree."),
+    "tombstones.waiting": Metric(
+        "tombstones_waiting", "Tombstones and values with an expiry, when the index was last looked through."
+    ),
+    "tombstones.reaped": Metric("tombstones_reaped_total", "Tombstones and expired values removed."),
+    "expired.stripped": Metric("expired_stripped_total", "Expired records whose values were dropped before reaping."),
+    "store.garbage_bytes": Metric("store_garbage_bytes", "Estimated obsolete bytes that are waiting for compaction."),
+    "store.compactions": Metric("store_compactions_total", "Key ranges compacted to reclaim disk space."),
+    "store.compaction_blocked": Metric(
+        "store_compaction_blocked", "1 if low free space, a backup or an error prevents a compaction."
+    ),
+    "reap.passes": Metric(*REAPING, {"outcome": "done"}),
+    "reap.blocked": Metric(*REAPING, {"outcome": "blocked"}),
+    "partitions.recovering": Metric("partitions_recovering", "Partitions of which this node may lack records."),
+    "partitions.taking_over": Metric(
+        "partitions_taking_over", "Partitions that are new here, and still copied while others answer reads."
+    ),
+    "partitions.left_over": Metric(
+        "partitions_left_over", "Partitions that others own by now, and of which this node still holds something."
+    ),
+    "partitions.given_up": Metric(
+        "partitions_given_up", "Partitions that get fewer owners, and that this node has still to bring to those."
+    ),
+    "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
+    "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
+    "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if this node's leave waits to keep N replicas."),
+    "partitions.quarantined": Metric("partitions_quarantined_total", "Old copies of partitions that were quarantined."),
+    "transfers.pages": Metric("transfer_pages_total", "Pages of records that other owners sent for recovering ones."),
+    "transfers.records": Metric("transfer_records_total", "Records in those pages of which this node had less."),
+    "transfers.skipped": Metric("transfer_skipped_total", "Records in those pages that could not be stored."),
+    "leftovers.returned": Metric(*LEFT, {"outcome": "sent_to_owner"}),
+    "leftovers.dropped": Metric(*LEFT, {"outcome": "dropped"}),
+    "lww.conflicts": Metric("lww_conflicts_total", "Concurrent writes: the last one won, the other was dropped."),
+    "replica.refused": Metric(*REFUSED, {"by": "this_node"}),
+    "replica.refused_us": Metric(*REFUSED, {"by": "others"}),
+    "clock.measuring": Metric(*CLOCK, {"state": "measuring"}),
+    "clock.skewed": Metric(*CLOCK, {"state": "skewed"}),
+    "clock.holdover": Metric(*CLOCK, {"state": "holdover"}),
+    "clock.disputed": Metric(*CLOCK, {"state": "disputed"}),
+    "clock.offset_ms": Metric(
+        "clock_offset_seconds", "Absolute difference between the clocks of this node and its median peer.", per=1000
+    ),
+    "peers.unreachable": Metric(*LOST, {"why": "lost"}),
+    "peers.full": Metric(*LOST, {"why": "queue_full"}),
+    "frames.taken": Metric(*RECEIVED, {"from": "peers"}),
+    "requests.taken": Metric(*RECEIVED, {"from": "clients"}),
+    "frames.dropped": Metric(*DROPPED, {"to": "peers"}),
+    "answers.dropped": Metric(*DROPPED, {"to": "clients"}),
+    "intake.dropped": Metric(*DROPPED, {"to": "intake"}),
+    "news.dropped": Metric(*DROPPED, {"to": "router_thread"}),
+    "mail.dropped": Metric(*DROPPED, {"to": "process_thread"}),
+    "frames.malformed": Metric(*IGNORED, {"what": "frame", "why": "malformed"}),
+    "frames.foreign": Metric(*IGNORED, {"what": "frame", "why": "foreign"}),
+    "frames.unexpected": Metric(*IGNORED, {"what": "frame", "why": "unexpected"}),
+    "requests.malformed": Metric(*IGNORED, {"what": "request", "why": "malformed"}),
+    "messages.unknown": Metric(*IGNORED, {"what": "message", "why": "unknown"}),
+    "requests.unknown": Metric(*IGNORED, {"what": "request", "why": "unknown"}),
+    "gossip.unknown": Metric(*IGNORED, {"what": "gossip", "why": "unknown"}),
+    "gossip.malformed": Metric(*IGNORED, {"what": "gossip", "why": "malformed"}),
+}  # fmt: skip
+
+
+CONTENT_TYPE = CONTENT_TYPE_LATEST
+STATES = ("alive", "suspect", "unreachable", "down")
+ZEROS = {name: 0 for name, metric in METRICS.items() if metric.name.endswith("_total")}
+
+Samples = Iterable[tuple[dict[str, str], float]]  # labels, value
+
+
+def exposition(topology: Topology, node: NodeDescription) -> bytes:
+    """The metrics of a node, as text. Both arguments are told by that node."""
+    return generate_latest(_Collector(topology, node))  # all that it calls is `collect`
+
+
+class _Collector(NamedTuple):
+    """What `prometheus_client` asks in the place of a registry: the metrics of one node, once."""
+
+    topology: Topology
+    node: NodeDescription
+
+    def collect(self) -> Iterator[Family]:
+        return with_former_metrics(self._families())
+
+    def _families(self) -> Iterator[Family]:
+        yield from _node(self.topology, self.node)
+        yield from _counters(without_former_counters(self.node.counters))
+        yield from _members(self.topology)
+        yield from _hints(self.topology, self.node)
+        yield from _requests(self.node.statistics)
+        yield from _store_and_views(self.node.statistics)
+
+
+def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:
+    about = {"node": node.id, "name": node.name, "cluster": node.cluster}
+    about |= {"engine": node.engine, "durability": node.durability}
+    yield _family("node_info", "Always 1: which node this is.", [(about, 1)])
+    yield _family("build_info", "Always 1. The label is the zdynamo version.", [({"version": node.version}, 1)])
+    yield _gauge("feature_level", "The feature level that this node uses.", node.level.active)
+    yield _gauge("feature_level_supported", "The highest feature level that this node supports.", node.highest_level)
+    yield _gauge("uptime_seconds", "Time since the node was started.", node.uptime_ms / 1000)
+    yield _gauge("notices", "Notices for operators, as `zdynamo status` shows them.", len(node.notices))
+    yield _gauge("layout_number", "Number of the layout: it grows as partitions change hands.", topology.layout.number)
+    yield _gauge("view", "Number of the view: it grows with each change of a member or its state.", topology.view)
+    yield _gauge(
+        "partitions_owned", "Partitions that this node has a copy of.", partitions_owned(topology.owners)[node.id]
+    )
+    short = short_of_quorum(topology, max(node.statistics.r, node.statistics.w))
+    few = "Partitions of which this node reaches fewer owners than R or W; fallbacks stand in for them."
+    yield _gauge("partitions_short_of_quorum", few, short)
+
+
+def _counters(counters: dict[str, int]) -> Iterator[Family]:
+    """The counters of a node; one of a later version, whose name is not known here, is told as it is.
+
+    What has not happened yet is 0: of a series that begins with its first event, Prometheus would not see that event.
+    """
+    samples: dict[tuple[str, str], list[tuple[dict[str, str], float]]] = defaultdict(list)
+    for name, count in sorted((ZEROS | counters).items()):
+        metric = METRICS.get(name) or Metric("other", "What a later version counts.", {"what": name})
+        if count >= 0:  # else there has been nothing to measure
+            samples[metric.name, metric.about].append((metric.labels, count / metric.per))
+    for (name, about), of_metric in samples.items():
+        yield _family(name, about, of_metric)
+
+
+def _members(topology: Topology) -> Iterator[Family]:
+    states: list[str] = [member.state for member in topology.members]
+    counted = [({"state": state}, states.count(state)) for state in STATES]
+    yield _family("members", "Members by state, as this node sees them.", counted)
+    named = [({"member": each.record.id, "member_name": each.record.name}, each) for each in topology.members]
+    alive = [(labels, member.state == "alive") for labels, member in named]
+    yield _family("member_alive", "Whether this node sees the member as alive.", alive)
+    phi = [(labels, member.phi) for labels, member in named]
+    yield _family("member_phi", "How suspicious the silence of a member is.", phi)
+
+
+def _hints(topology: Topology, node: NodeDescription) -> Iterator[Family]:
+    names = names_of(topology)
+    hints = [({"target": each.target, "target_name": names.get(each.target, each.target)}, each) for each in node.hints]
+    counts = [(labels, held.count) for labels, held in hints]
+    yield _family("hints", "Records held for a member that could not take them.", counts)
+    yield _family("hints_bytes", "Bytes of those records.", [(labels, held.bytes) for labels, held in hints])
+    ages = [(labels, held.held_ms / 1000) for labels, held in hints if held.held_ms >= 0]
+    yield _family("hints_held_seconds", "For how long something has been held for it without a break.", ages)
+
+
+def _requests(statistics: Statistics) -> Iterator[Family]:
+    outcomes = [
+        ({"kind": of.kind, "outcome": outcome}, count)
+        for of in statistics.requests
+        for outcome, count in sorted((dict.fromkeys(FAILED, 0) | of.outcomes).items())
+    ]
+    yield _family(
+        "requests_total", "Requests that clients have sent to this node, by how they were answered.", outcomes
+    )
+    about = "Time from when a request may have arrived until its answer leaves; not of those refused or overloaded."
+    durations = HistogramMetricFamily("zdynamo_request_duration_seconds", about, labels=["kind"])
+    for of in statistics.requests:
+        durations.add_metric([of.kind], _buckets(of.durations, statistics), of.durations.sum_us / 1e6)
+    about = "A turn of the process loop, from waking up until all is sent: what arrives meanwhile waits so long."
+    turns = HistogramMetricFamily("zdynamo_loop_turn_seconds", about)
+    turns.add_metric([], _buckets(statistics.turns, statistics), statistics.turns.sum_us / 1e6)
+    yield from (durations, turns)
+
+
+def _store_and_views(statistics: Statistics) -> Iterator[Family]:
+    store = statistics.store
+    yield _gauge("store_keys", "Keys with a value in the partitions that the node owns.", store.keys)
+    yield _gauge("store_disk_bytes", "Disk space that the store takes.", store.disk_bytes)
+    if store.free_bytes >= 0:
+        yield _gauge("store_free_bytes", "Free space on the disk of the store.", store.free_bytes)
+    digests = [
+        ({"of": name, "digest": f"{getattr(statistics.digests, name):016x}"}, 1) for name in Digests.__struct_fields__
+    ]
+    yield _family("digest_info", "Always 1: digests that have to be the same on all nodes.", digests)
+    about = "Members that are known to have another table of buckets."
+    yield _gauge("buckets_differ", about, len(statistics.buckets_differ))
+    about = "Members that have seen other members or another layout for longer than news takes."
+    yield _gauge("views_differ", about, len(statistics.views_differ))
+
+
+def _buckets(histogram: Histogram, statistics: Statistics) -> list[tuple[str, float]]:
+    """A histogram as Prometheus has it: how many took so long *at most*."""
+    bounds = [*(str(bound_us / 1e6) for bound_us in statistics.bounds_us), "+Inf"]
+    return list(zip(bounds, map(float, accumulate(histogram.counts)), strict=True))
+
+
+def _gauge(name: str, about: str, value: float) -> Family:
+    return _family(name, about, [({}, value)])
+
+
+def _family(name: str, about: str, samples: Samples) -> Family:
+    """A metric with its samples: a counter if its name ends in `_total`, else a gauge."""
+    kind = "counter" if name.endswith("_total") else "gauge"
+    family = Family(f"zdynamo_{name.removesuffix('_total')}", about, kind)
+    for labels, value in samples:
+        family.add_sample(f"zdynamo_{name}", labels, value)
+    return family

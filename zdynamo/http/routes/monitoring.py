@@ -1,0 +1,88 @@
+"""The routes for those who watch a node: Prometheus, load balancers, orchestrators."""
+
+from msgspec import Struct
+from starlette.responses import Response
+
+from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached
+from zdynamo.errors import NotAllowed, RequestError
+from zdynamo.http.framework.operation import Answer, operation
+from zdynamo.http.framework.problems import Problem
+from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.http.routes.health import clock_problems, readiness_problems
+from zdynamo.http.routes.metrics import CONTENT_TYPE, exposition
+from zdynamo.http.topology import topology_at
+from zdynamo.protocol.client import DescribeNode, NodeDescription, Topology
+
+ANSWER_MS = 800  # that a node has: less than the second that orchestrators wait by default
+
+
+class Health(Struct):
+    """The answer when all is well; what is not is told as an error."""
+
+    healthy: bool
+    well: bool = True  # The name of `healthy` in 0.1.
+
+
+@operation(
+    "GET",
+    "/metrics",
+    {200: Answer("In the text format.", {"text/plain": {"type": "string"}}), 404: Answer("This is a gateway.")},
+)
+async def metrics(request: Request) -> Response:
+    """The statistics of this node, for Prometheus. A gateway has none."""
+    if not request.state.node:
+        raise Problem(404, "no_node", "a gateway has no statistics of its own: scrape the nodes")
+    try:
+        text = exposition(*await _described(request))
+    except RequestError as error:
+        raise Problem(503, "no_statistics", str(error)) from None
+    return Response(text, 200, {"content-type": CONTENT_TYPE})
+
+
+@operation("GET", "/healthz", {200: Answer("It does.", {JSON: Health}), 503: Answer("It does not.")}, is_open=True)
+async def alive(request: Request) -> Response:
+    """Whether the node answers; if not, it is to be started again."""
+    node = request.state.node
+    if node:  # a gateway is alive as long as it answers, whatever the cluster does
+        outcome = await request.client.ask(DescribeNode(UNSENT, ""), ANSWER_MS, at=node)
+        refused = isinstance(outcome, DeadlinePassed) and outcome.last  # as by a node that has not joined yet
+        if isinstance(outcome, NoNodeReached | DeadlinePassed) and not refused:
+            raise Problem(503, "not_alive", "the node does not answer")
+    return JsonResponse(Health(True))
+
+
+@operation(
+    "GET",
+    "/readyz",
+    {200: Answer("It may be sent requests.", {JSON: Health}), 503: Answer("Others should.")},
+    is_open=True,
+)
+async def ready(request: Request) -> Response:
+    """Report whether the node is ready for requests, and if it is not, why."""
+    try:
+        topology, description = await _described(request)
+        problems = readiness_problems(topology, description)
+        if request.state.node:  # A gateway routes around a node with a wrong clock.
+            problems += clock_problems(description)
+    except RequestError as error:
+        kind = type(error).__name__
+        if isinstance(error, NotAllowed):
+            problems = [f"the cluster rejects this process's ZDYNAMO_TOKEN: {error}"]
+        else:
+            problems = [f"the node has not joined a cluster, or does not answer ({kind})"]
+        if not request.state.node:  # A node logs its own problems.
+            request.state.log.note("warning", "gateway.not_ready", {"error": kind, "reason": str(error)})
+    if problems:
+        raise Problem(503, "not_ready", "; ".join(problems), problems=problems)
+    return JsonResponse(Health(True))
+
+
+async def _described(request: Request) -> tuple[Topology, NodeDescription]:
+    """What the node of this process tells of cluster and itself; of a gateway, any node. Raises: RequestError."""
+    topology, node = await topology_at(request.client, request.state.node, ANSWER_MS)
+    return topology, await request.client.node_status(node, deadline_ms=ANSWER_MS)
+
+
+OPERATIONS = (metrics, alive, ready)

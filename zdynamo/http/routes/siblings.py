@@ -1,0 +1,99 @@
+"""A found key as an answer: its bytes, what its bucket's function makes of siblings, or all of them to choose from."""
+
+import uuid
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+from starlette.responses import Response
+
+from zdynamo.admin.json_values import encode_context
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.client.values import encode_value, ends_ms
+from zdynamo.errors import Malformed, MergeFunctionError
+from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, shown_type
+from zdynamo.http.framework.problems import CONTEXT, EXPIRES, Problem
+from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.http.routes.conditions import entity_tag
+from zdynamo.protocol.client import Found, SiblingValue
+
+MULTIPART = "multipart/mixed"
+STORED_TYPE = "zdynamo-stored-type"  # Sent with a value that was converted to JSON.
+INERT = {  # a stored page must not run as if it were one of ours
+    "x-content-type-options": "nosniff",
+    "content-security-policy": "sandbox; default-src 'none'",
+}
+
+
+class Siblings(Struct):
+    """What concurrent writes have left under a key, and the context with which a put settles it."""
+
+    siblings: list[dict[str, Any]]
+    context: str
+
+
+def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue, ...]) -> SiblingValue | None:
+    """The value that siblings amount to, by the bucket's merge function if there are several; None: it has none."""
+    if len(siblings) == 1:
+        return siblings[0]
+    try:
+        merge = client.resolver_of(bucket)
+        if merge is None:
+            return None
+        value = merge([data_of(sibling) for sibling in siblings])
+        if all(sibling.content_type == JSON for sibling in siblings):
+            content_type, stored = JSON, msgspec.json.encode(value)
+        else:
+            content_type, stored = encode_value(value)
+    except (MergeFunctionError, Malformed, Problem, TypeError, ValueError):
+        return None  # whatever is wrong with the function, the siblings are there
+    return SiblingValue(content_type, stored, max(sibling.written_ms for sibling in siblings), ends_ms(siblings))
+
+
+def value_response(value: SiblingValue, found: Found, accept: str) -> Response:
+    """Return a 200 with the stored bytes of the value, or with JSON if the client cannot accept those."""
+    is_converted = needs_json(value, accept)
+    headers = {**version_headers(found, is_converted=is_converted), "vary": "Accept", **INERT}
+    if value.expires_ms:
+        headers[EXPIRES] = str(value.expires_ms)
+    if is_converted:
+        return JsonResponse(json_of(value), 200, {**headers, STORED_TYPE: value.content_type})
+    return Response(value.value, 200, {**headers, "content-type": shown_type(value.content_type)})
+
+
+def version_headers(found: Found, *, is_converted: bool = False) -> dict[str, str]:
+    """Return the context and the ETag of a key as response headers."""
+    context = encode_context(found.context)
+    return {CONTEXT: context, "etag": entity_tag(context, len(found.siblings), is_converted=is_converted)}
+
+
+def choices_response(found: Found, accept: str) -> Response:
+    """Return a 300 with all siblings, as JSON or, if the client prefers it, as multipart."""
+    context = {**version_headers(found), "vary": "Accept", **INERT}
+    if likes_multipart(accept):
+        boundary = uuid.uuid4().hex
+        kind = f"{MULTIPART}; boundary={boundary}"
+        return Response(_multipart(found.siblings, boundary), 300, {**context, "content-type": kind})
+    return JsonResponse(Siblings(list(map(sibling_document, found.siblings)), context[CONTEXT]), 300, context)
+
+
+def sibling_document(sibling: SiblingValue) -> dict[str, Any]:
+    """One sibling, as JSON can hold it."""
+    about = {"content_type": shown_type(sibling.content_type), "written_ms": sibling.written_ms}
+    about |= {"expires_ms": sibling.expires_ms} if sibling.expires_ms else {}
+    return {"value": json_of(sibling), **about}
+
+
+def likes_multipart(accept: str) -> bool:
+    """Return True if an Accept header ranks `multipart/mixed` above JSON."""
+    likes = parse_accept(accept)
+    multipart = likes.get(MULTIPART, likes.get("multipart/*", 0.0))
+    return multipart > likes.get(JSON, 0.0) or (multipart > 0 and JSON not in likes)
+
+
+def _multipart(siblings: tuple[SiblingValue, ...], boundary: str) -> bytes:
+    parts = []
+    for sibling in siblings:
+        head = f"--{boundary}\r\nContent-Type: {shown_type(sibling.content_type)}\r\n\r\n"
+        parts += [head.encode(), sibling.value, b"\r\n"]
+    return b"".join([*parts, f"--{boundary}--\r\n".encode()])

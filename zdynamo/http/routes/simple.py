@@ -1,0 +1,148 @@
+"""The simple routes: keys with JSON values in the bucket `default`, live members, ping."""
+
+from typing import Annotated, Any
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+from starlette.responses import Response
+
+from zdynamo.client.api.validation import make_delete, make_get
+from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.http.framework.media import json_of, stored_json
+from zdynamo.http.framework.operation import Answer, Body, operation
+from zdynamo.http.framework.problems import absent, malformed
+from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.http.routes.conditions import (
+    READ_ANSWERS,
+    READ_HEADERS,
+    WRITE_ANSWERS,
+    WRITE_HEADERS,
+    change_value,
+    evaluate_read,
+    put_value,
+)
+from zdynamo.http.routes.siblings import merge_siblings, version_headers
+from zdynamo.http.topology import topology_at
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import TTL_MS_MAX, Absent, Found
+
+MEMBERS_MS = 1_000  # who polls wants to be told soon, and asks again
+PONG = b'{"message":"pong"}'
+
+
+class KeyValue(Struct):
+    """A key and any JSON value, each required in either spelling, and optionally a TTL in milliseconds."""
+
+    Key: str | UnsetType = UNSET
+    Value: Any = UNSET
+    key: Any = UNSET
+    value: Any = UNSET
+    ttl_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | None = None
+    bucket: Any = DEFAULT_BUCKET
+
+
+class StoredKey(Struct):
+    """What was stored, and who served the request."""
+
+    key: str
+    node: str
+
+
+class FoundValue(Struct):
+    """A key with its value."""
+
+    key: str
+    value: Any
+    node: str
+
+
+class FoundSiblings(Struct):
+    """A key with what concurrent writes have left."""
+
+    key: str
+    siblings: list[Any]
+    node: str
+
+
+class DeletedKey(Struct):
+    """Whether there was something to delete."""
+
+    key: str
+    deleted: bool
+    node: str
+
+
+class Pong(Struct):
+    """A sign of life."""
+
+    message: str
+
+
+@operation(
+    "POST",
+    "/kvstore",
+    {200: Answer("Kept by W nodes.", {JSON: StoredKey}), **WRITE_ANSWERS},
+    headers=WRITE_HEADERS,
+    body=Body("The key and its value.", KeyValue, (JSON,), {"Key": "cart", "Value": ["milk"]}),
+)
+async def store(request: Request) -> Response:
+    """Store any JSON under a key. It overwrites what is there."""
+    given = await request.json(KeyValue)
+    key = given.key if given.Key is UNSET else given.Key
+    value = given.value if given.Value is UNSET else given.Value
+    if not isinstance(key, str) or value is UNSET:
+        raise malformed('the body needs a text key and a value: send {"Key": "cart", "Value": ["milk"]}')
+    if given.bucket and given.bucket != DEFAULT_BUCKET:
+        raise malformed(f"/kvstore writes only to the bucket {DEFAULT_BUCKET}: use /v1/buckets/BUCKET/keys")
+    await put_value(request, DEFAULT_BUCKET, key, stored_json(value), given.ttl_ms)
+    return JsonResponse(StoredKey(key, request.state.served_by))
+
+
+@operation(
+    "GET",
+    "/kvstore/{key}",
+    {
+        200: Answer("The value.", {JSON: FoundValue}),
+        300: Answer("Concurrent writes left several: a POST settles it.", {JSON: FoundSiblings}),
+        404: Answer("There is none."),
+        **READ_ANSWERS,
+    },
+    headers=READ_HEADERS,
+)
+async def show(request: Request) -> Response:
+    """The value of a key."""
+    key, node = request.key_text, request.state.served_by
+    outcome = await request.client.ask(make_get(key, DEFAULT_BUCKET))
+    if isinstance(outcome, Absent):
+        raise absent(outcome.context)
+    found = answer_of(outcome, Found)
+    siblings, headers = found.siblings, version_headers(found, is_converted=True)
+    value = merge_siblings(request.client, DEFAULT_BUCKET, siblings)
+    if value is None:
+        return JsonResponse(FoundSiblings(key, [json_of(sibling) for sibling in siblings], node), 300, headers)
+    return evaluate_read(request, found, JsonResponse(FoundValue(key, json_of(value), node), 200, headers))
+
+
+@operation(
+    "DELETE", "/kvstore/{key}", {200: Answer("It is gone.", {JSON: DeletedKey}), **WRITE_ANSWERS}, headers=WRITE_HEADERS
+)
+async def remove(request: Request) -> Response:
+    """Delete a key."""
+    done = await change_value(request, make_delete(request.key_text, DEFAULT_BUCKET, context=request.context))
+    return JsonResponse(DeletedKey(request.key_text, done.changed, request.state.served_by))
+
+
+@operation("GET", "/members", {200: Answer("As this node sees them.", {JSON: list[str]})})
+async def members(request: Request) -> Response:
+    """The public addresses of all members that live, as each was given."""
+    topology, _ = await topology_at(request.client, request.state.node, MEMBERS_MS)
+    return JsonResponse(sorted(each.record.addresses.client for each in topology.members if each.state != "down"))
+
+
+@operation("GET", "/ping", {200: Answer("It does.", {JSON: Pong})}, is_open=True)
+async def ping(request: Request) -> Response:
+    """Whether this process answers."""
+    return Response(PONG, 200, None, JSON)
+
+
+OPERATIONS = (store, show, remove, members, ping)

@@ -1,0 +1,189 @@
+"""The data directory of a node: its lock, its format, its saved membership and its store.
+
+DATA/lock              Held while a process uses the directory.
+DATA/membership.json   Identity, member table and layout. Replaced atomically.
+DATA/store/            The files of the storage engine.
+DATA/store/FORMAT      From format 3 on. Identifies the format if membership.json is lost or replaced by an older copy.
+DATA/rollback-0.1/     The directory as release 0.1 left it. Deleted when the upgrade is finalized.
+"""
+
+import shutil
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+from filelock import FileLock, Timeout
+from msgspec.structs import replace
+
+from zdynamo.compat.directory_v1 import ROLLBACK, invalidate_rollback, is_store_v1, migrate_store
+from zdynamo.compat.formats import DIRECTORY_FORMATS
+from zdynamo.compat.members_v1 import require_old_members_stopped
+from zdynamo.compat.membership_file import decode_membership, encode_membership, header_of, read_format
+from zdynamo.core.membership.events import SavedMembership
+from zdynamo.core.store import Store
+from zdynamo.errors import CheckpointFailed, ConfigError, StoreDamaged, StoreFailed
+from zdynamo.protocol.levels import OLDEST_LEVEL
+from zdynamo.server.log import Log
+from zdynamo.system.durable import create_directory, sync_path, write_atomically
+from zdynamo.system.machine import place_of
+
+LOCK = "lock"
+MEMBERSHIP = "membership.json"
+STORE_FORMAT = "store/FORMAT"
+DRAFT = "restoring"  # A restore prepares its files inside the data directory, which may be a mount point.
+DELETION_WAIT_S = 1.0  # If deleting the rollback checkpoint delays closing for longer, the next start resumes it.
+
+T = TypeVar("T")
+
+
+def in_use(path: Path) -> bool:
+    """Whether a node runs with that data folder now."""
+    if not (path / LOCK).exists():
+        return False
+    try:
+        with FileLock(path / LOCK, timeout=0):
+            return False
+    except (Timeout, OSError):
+        return True
+
+
+class DataDirectory:
+    """Locks the folder until closed. Raises: ConfigError if it cannot be used."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._needs_migration = False
+        self._saved_level = 0  # The prepared level that this process last saved.
+        self._deletion: threading.Thread | None = None
+        try:
+            create_directory(path)
+            self._lock = FileLock(path / LOCK, thread_local=False)
+            self._lock.acquire(timeout=0)
+        except Timeout:
+            raise ConfigError(
+                f"node.data: {path} is in use by another node: stop it or choose another folder"
+            ) from None
+        except OSError as error:
+            raise ConfigError(
+                f"node.data: {path} cannot be written ({error.strerror}): choose another folder"
+            ) from None
+
+    @property
+    def place(self) -> str:
+        """The same text while it is the same folder, another for a copy; "" if that cannot be known."""
+        return place_of(self.path / "store")
+
+    def load(self) -> SavedMembership:
+        """Return the saved membership, without modifying the directory. Call this before opening the store.
+
+        Raises:
+            ConfigError: The directory belongs to a later release, or to release 0.1 while a member still runs that.
+            StoreDamaged: A file cannot be decoded.
+        """
+        store_format = self._read(STORE_FORMAT, read_format)
+        directory_format, saved = self._read(MEMBERSHIP, decode_membership) or (0, SavedMembership())
+        self._needs_migration = directory_format == 1
+        if self._needs_migration:
+            require_old_members_stopped(saved)
+        for level, number in DIRECTORY_FORMATS.items():
+            if number == store_format and saved.cluster and level > saved.level.prepared:
+                return replace(saved, level=replace(saved.level, prepared=level))
+        return saved
+
+    def prepare(self, saved: SavedMembership, store: Store, log: Log) -> None:
+        """Check that the opened store belongs with the loaded membership, and migrate both if necessary.
+
+        Raises:
+            ConfigError: The store and `membership.json` do not belong together.
+            StoreError: The migration failed. The next start resumes it.
+        """
+        if not saved.cluster and store.has_records():
+            remedy = "put it back, or use another folder"
+            raise ConfigError(f"node.data: {self.path} holds records, but its membership.json is missing: {remedy}")
+        if self._needs_migration:
+            self._migrate(saved, store, log)
+        elif is_store_v1(store):
+            remedy = "restore both from the same copy"
+            raise ConfigError(f"node.data: {self.path} has a store of zdynamo 0.1 without its {MEMBERSHIP}: {remedy}")
+        shutil.rmtree(self.path / DRAFT, ignore_errors=True)
+
+    def save(self, membership: SavedMembership) -> None:
+        """Durably replace the saved membership, in the format of its prepared level. The store must exist.
+
+        The level falls only when a node abandons a cluster without data. The order of the steps ensures that after
+        a crash the store never declares a newer format than `membership.json`.
+
+        Raises:
+            StoreFailed: A file cannot be written. Either the previous or the new membership is intact.
+        """
+        level, marker = membership.level.prepared, self.path / STORE_FORMAT
+        try:
+            if level == OLDEST_LEVEL and marker.exists():
+                marker.unlink()
+                sync_path(marker.parent)
+            write_atomically(self.path / MEMBERSHIP, encode_membership(membership))
+            if level not in (OLDEST_LEVEL, self._saved_level):
+                write_atomically(marker, msgspec.json.encode(header_of(membership)))
+                self._delete_rollback()
+        except OSError as error:
+            remedy = "free space or repair the disk, and restart the node"
+            raise StoreFailed(f"{self.path / MEMBERSHIP} cannot be written ({error.strerror}): {remedy}") from None
+        self._saved_level = level
+
+    def close(self) -> None:
+        if self._deletion:
+            self._deletion.join(DELETION_WAIT_S)
+        self._lock.release()
+
+    def _read(self, name: str, decode: Callable[[bytes, Path], T]) -> T | None:
+        """Return the decoded file, or None if it does not exist."""
+        file = self.path / name
+        try:
+            return decode(file.read_bytes(), self.path)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as error:
+            remedy = "check its permissions and the disk"
+            raise ConfigError(f"node.data: {file} cannot be read ({error.strerror}): {remedy}") from None
+        except (msgspec.DecodeError, ValueError) as error:
+            remedy = f"restore it, or move {self.path} away and start the node empty at its address"
+            raise StoreDamaged(f"{file} is damaged ({error}): {remedy}") from None
+
+    def _migrate(self, saved: SavedMembership, store: Store, log: Log) -> None:
+        try:
+            for step in migrate_store(self.path, store, saved):
+                log.change("info", "data.migrating", {"step": step})
+        except (CheckpointFailed, OSError) as error:
+            remedy = "free space or repair the disk, and restart the node"
+            raise StoreFailed(f"{self.path} cannot be migrated from zdynamo 0.1 ({error}): {remedy}") from None
+        self.save(saved)
+        log.note("info", "data.migrated", {"rollback": str(self.path / ROLLBACK)})
+
+    def _delete_rollback(self) -> None:
+        """Delete the checkpoint in the background: the calling thread must keep sending heartbeats."""
+        if (self.path / ROLLBACK).exists():
+            invalidate_rollback(self.path)
+            self._deletion = threading.Thread(target=shutil.rmtree, args=(self.path / ROLLBACK,), daemon=True)
+            self._deletion.start()
+
+
+class MemoryDirectory:
+    """What a node with the memory engine has in place of a data folder."""
+
+    def __init__(self) -> None:
+        self.place = f"memory {id(self):x}"
+        self._saved = SavedMembership()
+
+    def load(self) -> SavedMembership:
+        return self._saved
+
+    def save(self, membership: SavedMembership) -> None:
+        self._saved = membership
+
+    def close(self) -> None:
+        """Stays as it is."""
+
+
+Folder = DataDirectory | MemoryDirectory

@@ -1,0 +1,85 @@
+"""A node as a whole process: signals, limits of the system, the HTTP process beside it, and how it ends."""
+
+import os
+import socket
+import sys
+import time
+from contextlib import ExitStack, suppress
+
+from zdynamo.compat.settings import raise_disk_free_min
+from zdynamo.config.options import Config
+from zdynamo.errors import ConfigError
+from zdynamo.security.keys import readable_by_all
+from zdynamo.security.tokens import VARIABLE
+from zdynamo.server.clock import TEST_CLOCK
+from zdynamo.server.log import Log, configure
+from zdynamo.server.server import Server
+from zdynamo.server.settings import addresses_of
+from zdynamo.server.supervisor import Command, Supervisor, listen
+from zdynamo.server.threads.router import NodeFailed
+from zdynamo.system.processes import MORE_FILES, collect_seldom, files_max, is_ending, raise_file_limit
+
+SWITCH_INTERVAL_S = 0.0005  # the GIL goes from hand to hand this often: threads here wait for each other all the time
+FILES_MIN = 128  # descriptors, of which a node in a cluster of three has 80 before anybody has connected
+
+
+def run_node(config: Config, wake: socket.socket, http: Command | None = None) -> int:
+    """One node in the foreground until it is told to end; the exit code.
+
+    `wake`: from `signals`. `http`: starts the process that serves HTTP.
+
+    Raises: ConfigError, StoreDamaged, StoreFailed if it cannot start.
+    """
+    configure(config.log)
+    raise_file_limit()
+    if files_max() < FILES_MIN:
+        raise ConfigError(f"only {files_max()} files may be open, and a node needs {FILES_MIN}: {MORE_FILES}")
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    raised = raise_disk_free_min(config.storage)
+    with ExitStack() as stack:
+        sockets: list[socket.socket] = []
+        server = Server(config, bound=lambda: sockets.append(stack.enter_context(_listening(config))) if http else None)
+        log = Log(config.node.name or server.addresses.client)
+        if raised:
+            log.note("warning", "setting.raised", raised)
+        if TEST_CLOCK in os.environ:
+            log.note("warning", "clock.may_be_wrong", {"by_the_file": os.environ[TEST_CLOCK]})
+        token = {VARIABLE: server.visitor_token}  # not on the command line, which everybody on this machine can read
+        supervisor = Supervisor("http", http, sockets[0], log, token) if http else None
+        for path in filter(readable_by_all, config.security.keys):
+            log.note("warning", "key.readable", {"path": path, "remedy": "chmod 600"})
+        server.limit_connections(log)
+        server.start()
+        collect_seldom()
+        try:
+            _run(server, supervisor, wake)
+        except NodeFailed as failure:
+            with suppress(OSError, ValueError):
+                sys.stderr.write(f"zdynamo: {failure}\n")
+                sys.stderr.flush()
+            os._exit(0 if failure.has_left else 1)  # do not wait for threads that may never end
+        log.note("info", "node.stopped", {})
+    return 0
+
+
+def _run(server: Server, supervisor: Supervisor | None, wake: socket.socket) -> None:
+    """Until it is told to end. Raises: NodeFailed."""
+    if supervisor:
+        supervisor.start()
+    while not is_ending(wake):
+        due_s = supervisor.due_s if supervisor else None
+        server.wait(wake.fileno(), None if due_s is None else max(0.0, due_s - time.monotonic()))
+        if supervisor:
+            supervisor.look()
+    if supervisor:
+        supervisor.stop()
+    server.stop()
+    if supervisor:
+        supervisor.reap()
+
+
+def _listening(config: Config) -> socket.socket:
+    """Raises: ConfigError."""
+    host, _, port = addresses_of(config).http.rpartition(":")
+    option, place = ("node.bind", config.node.bind) if config.node.bind else ("node.host", host)
+    return listen(option, place, "node.http_port", int(port))

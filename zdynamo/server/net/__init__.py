@@ -1,0 +1,1 @@
+"""A node's sockets to clients, peers and seeds."""

@@ -1,0 +1,66 @@
+"""A byte limit for received messages that the process thread has not handled yet.
+
+ZeroMQ's receive queues are unlimited (see `sockets.border`). When a turn cannot handle everything that has arrived, the
+rest moves into the queues of this module, which know the size and age of each message.
+"""
+
+from collections import Counter, deque
+from collections.abc import Iterator
+
+import zmq
+
+from zdynamo.server.threads.channels import BATCH_BYTES_MAX, Socket, frames_of
+
+CONNECTION_BYTES_MAX = 288 * 2**20  # Above the 256 MiB that a client has in flight. Further messages are dropped.
+TOTAL_BYTES_MAX = 512 * 2**20  # Beyond this, only a connection with an empty queue may add a message.
+MESSAGE_BYTES = 512  # Approximate memory overhead of a queued message.
+DRAINED_MAX = 16_384  # Messages moved in one turn.
+
+
+class Intake:
+    """The waiting messages of one socket, served in rotation by connection."""
+
+    def __init__(self, source: Socket, connection_bytes_max: int = CONNECTION_BYTES_MAX) -> None:
+        self.source = source
+        self.queues: dict[bytes, deque[tuple[list[bytes], int, int]]] = {}  # Parts, size and arrival time.
+        self.extra_wait_ms = 0  # How much earlier than `arrived_at_ms` the message last yielded by `take` arrived.
+        self._connection_bytes_max = connection_bytes_max
+        self._bytes: Counter[bytes] = Counter()
+        self._total_bytes = 0
+
+    def drain(self, arrived_at_ms: int) -> int:
+        """Move the socket's messages into the queues. Return the number of messages dropped."""
+        dropped = 0
+        for _ in range(DRAINED_MAX):
+            try:
+                parts = [part.bytes for part in frames_of(self.source)]  # A copy releases ZeroMQ's larger buffer.
+            except zmq.Again:
+                break
+            connection, size = parts[0], MESSAGE_BYTES + sum(map(len, parts))
+            queued = self._bytes[connection]
+            if queued >= self._connection_bytes_max or (queued and self._total_bytes >= TOTAL_BYTES_MAX):
+                dropped += 1
+                continue
+            self.queues.setdefault(connection, deque()).append((parts, size, arrived_at_ms))
+            self._bytes[connection] += size
+            self._total_bytes += size
+        return dropped
+
+    def take(self, at_most: int, arrived_at_ms: int) -> Iterator[list[zmq.Frame]]:
+        """Yield up to `at_most` messages or `BATCH_BYTES_MAX` bytes."""
+        taken_bytes = 0
+        for _ in range(at_most):
+            if not self.queues or taken_bytes >= BATCH_BYTES_MAX:
+                return
+            connection = next(iter(self.queues))
+            queue = self.queues.pop(connection)
+            parts, size, queued_at_ms = queue.popleft()
+            self._bytes[connection] -= size
+            self._total_bytes -= size
+            if queue:
+                self.queues[connection] = queue
+            else:
+                del self._bytes[connection]
+            taken_bytes += size
+            self.extra_wait_ms = max(0, arrived_at_ms - queued_at_ms)
+            yield [zmq.Frame(part, copy=True) for part in parts]

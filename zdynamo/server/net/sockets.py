@@ -1,0 +1,81 @@
+"""The sockets of a node to the outside: how they are made, bound and connected.
+
+Which IP address of this machine a host in the configuration stands for.
+"""
+
+import contextlib
+import socket
+
+import zmq
+
+from zdynamo.errors import ConfigError
+from zdynamo.server.threads.channels import Context, Socket
+from zdynamo.system.addresses import bare, joined
+from zdynamo.system.connections import RECONNECTING, set_options
+from zdynamo.system.resolver import ask_system
+
+
+def own_ip_address(option: str, host: str) -> str:
+    """The IP address to listen on, or to connect from. Waits for the name server.
+
+    Of a name that leads to both it is that of IPv4, which programs on this machine go by. Raises: ConfigError that
+    names the option, which is that of the host.
+    """
+    if host == "*":
+        return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
+    try:
+        return min(ask_system(bare(host)), key=lambda found: ":" in found)
+    except (OSError, ValueError):
+        raise ConfigError(f"{option}: the host {host} is not known: use a name or an address of this machine") from None
+
+
+STRANGE_MS = 1_000  # between two tries of a key at a port that has another one
+BORDER_HWM = 1_000  # Messages queued for sending on one connection. Further messages are dropped.
+
+
+def border(context: Context, kind: int, *, message_bytes_max: int = -1) -> Socket:
+    """Create a socket for connections to other processes.
+
+    The receive queue is unlimited, because libzmq 4.3.5 aborts the process if it handles a heartbeat on a connection
+    that was reset while its queue was full. `server/net/intake.py` limits received messages instead.
+    """
+    made = context.socket(kind)
+    made.linger = 0
+    made.sndhwm, made.rcvhwm = BORDER_HWM, 0
+    set_options(made, {zmq.MAXMSGSIZE: message_bytes_max, **RECONNECTING})
+    return made
+
+
+def connect(socket: Socket, endpoint: str) -> bool:
+    """To an IP address, inproc or ipc. False if it is none: others may say what they like of where they are."""
+    try:
+        socket.setsockopt(zmq.IPV6, int("[" in endpoint))
+        socket.connect(endpoint)
+    except zmq.ZMQError:
+        return False
+    return True
+
+
+def disconnect(socket: Socket, endpoint: str) -> None:
+    """It may be gone already: an inproc pipe goes with whoever bound it."""
+    with contextlib.suppress(zmq.ZMQError):
+        socket.disconnect(endpoint)
+
+
+def bind(socket: Socket, option: str, address: str, host: str = "") -> None:
+    """Bind to an address as given; `host` replaces its host. Raises: ConfigError that names the option."""
+    target = address
+    if "://" not in address:
+        advertised, _, port = address.rpartition(":")
+        target = f"tcp://{joined(own_ip_address('node.bind' if host else 'node.host', host or advertised), port)}"
+    try:
+        socket.setsockopt(zmq.IPV6, int("[" in target))
+        socket.bind(target)
+    except zmq.ZMQError as error:
+        if error.errno == zmq.EADDRINUSE:
+            raise ConfigError(
+                f"{option}: {address} is in use by another process: stop it or choose another port"
+            ) from None
+        raise ConfigError(
+            f"{option}: {address} cannot be bound ({error.strerror}): set node.bind to an address of this machine"
+        ) from None

@@ -1,0 +1,1 @@
+"""The four threads of a node, and the inproc channels between them."""

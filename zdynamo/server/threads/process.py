@@ -1,0 +1,351 @@
+"""The process thread: owns the node, its store and the clients' ROUTER. It takes turns: drain, step, commit, send.
+
+Nothing is acknowledged before it is as durable as configured; one commit serves a whole batch; all messages to one peer
+of one turn travel as one ZeroMQ message. The thread sleeps until the next message or the next deadline.
+"""
+
+import contextlib
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+import zmq
+
+from zdynamo.compat.answers import ADAPTED, AnswerAdapter
+from zdynamo.core.events import FromRouter, PeerUnreachable
+from zdynamo.core.node import Node
+from zdynamo.core.peer_links import PeerLinks, aged
+from zdynamo.core.turn import Incoming, Outgoing, Turn
+from zdynamo.errors import Malformed
+from zdynamo.protocol import codec
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.internal import View
+from zdynamo.protocol.peer import PeerMessage
+from zdynamo.protocol.pieces import ACCEPTS_PIECES, MARKER
+from zdynamo.server.auth import Authorizer
+from zdynamo.server.clock import now
+from zdynamo.server.log import Log
+from zdynamo.server.net.client_links import ClientLinks, charge_age
+from zdynamo.server.net.intake import Intake
+from zdynamo.server.threads import router, send
+from zdynamo.server.threads.channels import (
+    BATCH_BYTES_MAX,
+    LINGER_MS,
+    Channels,
+    Readiness,
+    Socket,
+    frames_of,
+    offer,
+    send_parts,
+)
+from zdynamo.system import monotonic
+from zdynamo.system.backlog import Backlog
+
+if TYPE_CHECKING:
+    from zdynamo.server.tracing import Tracer
+
+FRAMES_MAX = 512  # of one batch from peers, or from clients: they share a commit, and a ping need not wait long
+REQUESTS_MAX = 4096  # of clients, in one turn: another frame is not taken then
+DRAIN_MS = 800  # that requests in progress have when the node stops
+LOOK_MS = 100  # between two looks at the sockets at most: a process that was stopped meanwhile notices it
+LATE_MS = 20  # that a look may be late without meaning that
+STOP, END = b"stop", b"end"
+
+
+class Processor:
+    """Owns the node, its store and the socket that clients connect to."""
+
+    def __init__(
+        self,
+        node: Node,
+        channels: Channels,
+        *,
+        clients: Socket,
+        flush_interval_ms: int,
+        log: Log,
+        authorizer: Authorizer | None = None,
+        tracer: "Tracer | None" = None,
+        short_topology: bool = True,
+    ) -> None:
+        """`gate`: None if whoever connects may do anything."""
+        self._node = node
+        self._turn = Turn(node)
+        self._clients = clients
+        self._authorizer = authorizer
+        self._adapter = AnswerAdapter(short_topology=short_topology)
+        self._inbox = channels.source("inbox")
+        self._peer_links, self._client_links = PeerLinks(node), ClientLinks(clients, node)
+        self._from_peers, self._from_clients = Intake(self._inbox), Intake(clients)
+        self._views = channels.source("views")
+        self._mail = channels.source("mail")
+        self._evidence = channels.source("evidence")
+        self._orders = channels.source("orders")
+        self._drained = channels.sink("drained")
+        self._outbox = channels.sink("outbox")
+        self._news = channels.sink("news")
+        self._flush_interval_ms = flush_interval_ms
+        self._log = log
+        self._tracer = tracer
+        self._flush_due_ms = now().monotonic_ms + flush_interval_ms
+        self._backlog = Backlog()
+        self._looked_at_ms = now().monotonic_ms  # at the sockets
+        self._woken_us = 0  # when this turn began
+        self._stop_at_ms: int | None = None
+        self._ended = False
+        self._readiness = Readiness(
+            clients, self._inbox, self._views, self._mail, self._evidence, self._orders, talks=clients
+        )
+
+    def run(self) -> None:
+        """Ordered to stop, says when nothing is in progress or `DRAIN_MS` have passed; ordered to end, ends.
+
+        Raises: StoreFailed.
+        """
+        try:
+            while not self._ended:
+                self._take_turn()
+                self._tell_if_drained()
+            self._node.leaving()
+            self._node.store.commit()
+            self._node.store.sync()
+        finally:
+            self._close()
+
+    def _take_orders(self) -> None:
+        for parts in self._readiness.take(self._orders, FRAMES_MAX):
+            if parts[0] == END:
+                self._ended = True
+            else:
+                self._node.stopping = True
+                self._stop_at_ms = now().monotonic_ms + DRAIN_MS
+
+    def _tell_if_drained(self) -> None:
+        """Nothing is in progress any more. What still arrives is read and refused, so that the pump never blocks."""
+        if self._stop_at_ms is not None and (self._node.idle or now().monotonic_ms >= self._stop_at_ms):
+            self._stop_at_ms = None
+            offer(self._drained, [b""])
+
+    def _take_turn(self) -> None:
+        before_ms = monotonic.now_ms()
+        due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
+        wait_ms = (
+            0 if self._from_peers.queues or self._from_clients.queues else max(0, min(LOOK_MS, due_ms - before_ms))
+        )
+        ready = self._readiness.wait(wait_ms)
+        woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
+        fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # nothing was there: what is now has just come
+        arrived = Incoming(self._backlog.waited_ms(self._looked_at_ms, woken_ms, fresh=fresh))
+        self._looked_at_ms = woken_ms
+        if self._orders in ready:
+            self._take_orders()
+        if self._views in ready or self._mail in ready:  # the view is there before the letters to those it brings
+            self._take_view(arrived)
+            self._take_mail(arrived)
+        if self._evidence in ready:
+            self._take_evidence(arrived)
+        if self._inbox in ready or self._from_peers.queues:
+            self._take_frames(arrived, woken_ms)
+        if self._clients in ready or self._from_clients.queues:
+            self._take_requests(arrived, woken_ms)
+        moment = now()
+        if moment.monotonic_ms - woken_ms > LATE_MS:  # The process may have been paused while it read the sockets.
+            arrived.waited_ms += moment.monotonic_ms - woken_ms
+        for intake in (self._from_peers, self._from_clients):
+            has_backlog = intake.queues or intake.source in self._readiness.unread
+            if has_backlog and (dropped := intake.drain(woken_ms - arrived.waited_ms)):
+                self._node.counters["intake.dropped"] += dropped
+        if self._client_links.unsent:
+            self._client_links.count_sent()
+        self._turn.begin(arrived, moment)
+        self._carry_out(self._turn.end())
+        if woken_ms >= self._flush_due_ms:
+            self._flush(woken_ms)
+        self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
+
+    def _take_view(self, arrived: Incoming) -> None:
+        for parts in self._readiness.take(self._views, 1):
+            view = arrived.view = codec.decode_view(parts[0])
+            send_parts(self._outbox, [send.PEERS, send.encode_peers(_peers(view))])
+
+    def _take_mail(self, arrived: Incoming) -> None:
+        for parts in self._readiness.take(self._mail, FRAMES_MAX):
+            if len(parts) > 1:  # not a letter but something that the router has counted
+                self._node.counters[parts[0].decode()] += int(parts[1])
+                continue
+            letter = router.decode_mail(parts[0])
+            arrived.letters.append(FromRouter(letter.to, letter.message))
+
+    def _take_evidence(self, arrived: Incoming) -> None:
+        for parts in self._readiness.take(self._evidence, FRAMES_MAX):
+            if parts[0] == send.TURNED_AWAY:
+                self._log.seldom("warning", "peer.turned_away", {"address": parts[2].decode()})
+                continue
+            full = parts[0] == send.FULL
+            if full:
+                self._node.counters["frames.dropped"] += int(parts[2])
+            else:
+                self._peer_links.reset(parts[1].decode())
+            arrived.unreachable.append(PeerUnreachable(parts[1].decode(), full=full))
+
+    def _take_frames(self, arrived: Incoming, now_ms: int) -> None:
+        intake = self._from_peers
+        queued = intake.take(FRAMES_MAX, now_ms - arrived.waited_ms) if intake.queues else None
+        for parts in queued or self._readiness.take(self._inbox, FRAMES_MAX, frames_of):
+            unknown: list[bytes] = []
+            try:
+                encoded: codec.Octets = parts[-1]
+                if memoryview(encoded)[:1] == MARKER:
+                    frame = self._peer_links.receive(encoded, now_ms, unknown)
+                else:
+                    frame = codec.decode_frame(encoded, unknown)
+            except Malformed:
+                self._node.counters["frames.malformed"] += 1
+                sender_id = parts[0].bytes.decode("utf-8", "backslashreplace")[:64]
+                fields: dict[str, object] = {"sender": sender_id, "bytes": len(parts[-1])}
+                self._log.seldom("warning", "frame.malformed", fields)
+                continue
+            if frame is None:
+                continue
+            if queued and intake.extra_wait_ms:
+                frame = aged(frame, intake.extra_wait_ms, has_waited=True)
+            if unknown:
+                self._count_unknown("messages.unknown", frame.sender[:64], unknown)
+            arrived.frames.append(frame)
+            if frame.traces and self._tracer is not None:
+                self._tracer.heard(frame, now_ms)
+        self._node.counters["frames.taken"] += len(arrived.frames)
+
+    def _take_requests(self, arrived: Incoming, now_ms: int) -> None:
+        intake, taken, taken_bytes = self._from_clients, 0, 0
+        queued = intake.take(FRAMES_MAX, now_ms - arrived.waited_ms) if intake.queues else None
+        for parts in queued or self._readiness.take(self._clients, FRAMES_MAX, frames_of):
+            client, transit_ms, queued_ms = parts[0].bytes, 0, intake.extra_wait_ms if queued else 0
+            frame: codec.Octets = parts[-1]
+            unknown: list[bytes] = []
+            if len(parts) > 2 and parts[1].bytes == ACCEPTS_PIECES:
+                self._client_links.announced_at_ms[client] = now_ms
+            try:
+                if memoryview(frame)[:1] == MARKER:
+                    frame, transit_ms = self._client_links.receive(client, frame, now_ms)
+                    if frame is None:
+                        continue
+                requests = codec.decode_requests(frame, unknown)
+            except Malformed:
+                self._node.counters["requests.malformed"] += 1
+                self._log.seldom("warning", "request.malformed", {"sender": client.hex(), "bytes": len(parts[-1])})
+                continue
+            if unknown:
+                self._count_unknown("requests.unknown", client.hex(), unknown)
+                if refusals := codec.refuse_unknown(unknown):
+                    self._answer({client: refusals})
+            taken, taken_bytes = taken + len(requests) + len(unknown), taken_bytes + len(frame)
+            if DescribeCluster in map(type, requests):
+                self._adapter.on_frame(client, frame)
+            if self._authorizer is not None:
+                requests = self._allowed(self._authorizer, client, requests)
+            if transit_ms or queued_ms:
+                requests = self._still_timely(client, requests, transit_ms, queued_ms)
+            arrived.requests.append((client, requests))
+            self._node.counters["requests.taken"] += len(requests)
+            self._node.request_statistics.taken(requests, self._woken_us - arrived.waited_ms * 1000)
+            if self._tracer is not None:
+                self._tracer.asked(client, requests, now_ms)
+            if taken >= REQUESTS_MAX or taken_bytes >= BATCH_BYTES_MAX:
+                return
+
+    def _still_timely(
+        self, client: bytes, requests: list[ClientRequest], transit_ms: int, queued_ms: int
+    ) -> list[ClientRequest]:
+        """Refuse the requests that became late in transit or in the intake queue, and return the others."""
+        age_ms = transit_ms + queued_ms
+        spans_pause = self._looked_at_ms - age_ms <= self._node.congestion.paused_at_ms
+        timely, refusals = charge_age(requests, age_ms, age_ms if spans_pause else queued_ms)
+        if refusals:
+            self._node.counters["requests.late"] += len(refusals)
+            self._answer({client: refusals})
+        return timely
+
+    def _count_unknown(self, counter: str, sender_id: str, unknown: list[bytes]) -> None:
+        self._node.counters[counter] += len(unknown)
+        self._log.seldom("warning", "message.unknown", {"sender": sender_id, "messages": len(unknown)})
+
+    def _allowed(self, authorizer: Authorizer, client: bytes, requests: list[ClientRequest]) -> list[ClientRequest]:
+        """Return the authorized requests, and refuse the others immediately. Tokens expire by the agreed time."""
+        clock = self._node.clock_monitor
+        allowed, refused = authorizer.judge(
+            requests, clock.wall_ms(now()) // 1_000, is_time_known=clock.state != "measuring"
+        )
+        if refused:
+            self._node.counters["requests.denied"] += len(refused)
+            fields: dict[str, object] = {"client": client.hex(), "reason": refused[-1].reason}
+            self._log.seldom("warning", "request.denied", fields)
+            self._answer({client: [*refused]})
+        return allowed
+
+    def _carry_out(self, outgoing: Outgoing) -> None:
+        traces = self._tracer.leaving(outgoing.effects) if self._tracer is not None else {}
+        for news in outgoing.to_router:
+            if not offer(self._news, [router.NEWS, router.encode_letter(news)]):
+                self._node.counters["news.dropped"] += 1
+        for noted in outgoing.to_log:
+            self._log.change(noted.level, noted.name, noted.fields)
+        for stranger in outgoing.to_strangers:
+            frame = codec.encode(self._node.frame("", (stranger.message,)))
+            send_parts(self._outbox, [send.STRANGER, stranger.address.encode(), frame])
+        if outgoing.to_peers:
+            parts = [send.FRAMES]
+            for peer, messages in outgoing.to_peers.items():
+                encode = partial(self._frame, peer, traces)
+                for frame in self._peer_links.send(peer, messages, encode, self._looked_at_ms):
+                    parts += (peer.encode(), frame)
+            send_parts(self._outbox, parts)
+        if self._peer_links.is_active:
+            for peer, data, is_bulk in self._peer_links.flush(self._looked_at_ms):
+                send_parts(self._outbox, [send.PIECES if is_bulk else send.FRAMES, peer.encode(), data])
+        if outgoing.to_clients:
+            self._answer(outgoing.to_clients)
+
+    def _answer(self, to_clients: dict[bytes, list[ClientAnswer]]) -> None:
+        sent_us = time.monotonic_ns() // 1_000
+        for client, answers in to_clients.items():
+            self._node.request_statistics.answered(answers, sent_us)
+            adapted = answers if ADAPTED.isdisjoint(map(type, answers)) else self._adapter.adapt(client, answers)
+            self._client_links.send(client, adapted)
+
+    def _frame(self, peer: NodeId, traces: dict[int, bytes], messages: list[PeerMessage]) -> bytes:
+        frame = self._node.frame(peer, tuple(messages))
+        if traces and self._tracer is not None:
+            frame = self._tracer.marked(frame, traces)
+        return codec.encode(frame)
+
+    def _flush(self, now_ms: int) -> None:
+        """What is done once in an interval."""
+        self._flush_due_ms = now_ms + self._flush_interval_ms
+        self._node.store.sync()
+        self._log.catch_up()
+        self._peer_links.expire(now_ms)
+        self._client_links.expire(now_ms)
+        if self._tracer is not None:
+            self._tracer.look(now_ms)
+
+    def _close(self) -> None:
+        """Close what this thread reads from, then tell the next ones that nothing more comes."""
+        if self._tracer is not None:
+            self._tracer.close()
+        for socket in (self._inbox, self._views, self._mail, self._evidence, self._orders, self._drained):
+            socket.close(0)
+        for sink, last_words in ((self._outbox, b""), (self._news, router.STOP)):
+            sink.sndtimeo = LINGER_MS  # for room: without them the reader would never end
+            with contextlib.suppress(zmq.Again):
+                sink.send(last_words)
+        for socket in (self._clients, self._outbox, self._news):
+            socket.close(LINGER_MS)
+
+
+def _peers(view: View) -> list[send.PeerAddress]:
+    return [
+        send.PeerAddress(member.record.id, member.record.generation, member.record.addresses.peer)
+        for member in view.members
+        if member.record.id != view.me.id
+    ]

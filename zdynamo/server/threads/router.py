@@ -1,0 +1,224 @@
+"""The router thread: owns the membership, and brings it gossip, the answers of seeds, and what members send."""
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+import zmq
+
+from zdynamo.core.events import LogEvent, Send, Tick, ToRouter
+from zdynamo.core.membership.events import (
+    AskSeed,
+    MembershipEffect,
+    MembershipEvent,
+    NewView,
+    Persist,
+    Publish,
+    SavedMembership,
+    SeedAnswered,
+    StopNode,
+)
+from zdynamo.core.membership.membership import Membership
+from zdynamo.errors import Malformed, StoreFailed
+from zdynamo.protocol import codec
+from zdynamo.protocol.internal import View
+from zdynamo.security.tokens import OPEN, Credential
+from zdynamo.server.clock import now
+from zdynamo.server.log import Log
+from zdynamo.server.net.seeds import Seeds
+from zdynamo.server.net.sockets import connect, disconnect
+from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
+from zdynamo.system.resolver import NameResolver
+
+MESSAGES_MAX = 512  # taken from one socket in a row
+LOOK_MS = 1_000  # between two looks at where names lead
+SAVE_AGAIN_MS = 1_000  # what could not be saved
+
+STOP, NEWS = b"stop", b"news"
+
+encode_letter = msgspec.msgpack.Encoder().encode  # of a News on its way in, a Send on its way out
+decode_news = msgspec.msgpack.Decoder(ToRouter).decode
+decode_mail = msgspec.msgpack.Decoder(Send).decode
+
+
+class NodeFailed(Exception):
+    """The node has to stop; the message is the one line for the operator."""
+
+    def __init__(self, reason: str, *, has_left: bool = False) -> None:
+        """`has_left`: it is no member any more, as somebody has wished."""
+        super().__init__(reason)
+        self.has_left = has_left
+
+
+class Router:
+    """Owns PUB and the SUBs, too. `news` comes from the process thread; `views`, and `mail` for members, go there."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        channels: Channels,
+        *,
+        pub: Socket,
+        subs: Sequence[Socket],
+        save: Callable[[SavedMembership], None],
+        log: Log,
+        resolver: NameResolver,
+        credentials: tuple[Credential, ...] = (OPEN,),
+    ) -> None:
+        """`subs`: one for each key that members may have; `credentials`: for seeds."""
+        self._membership = membership
+        self._pub = pub
+        self._subs = subs
+        self._news = channels.source("news")
+        self._views = channels.sink("views")
+        self._mail = channels.sink("mail")
+        self._save = save
+        self._saved: SavedMembership | None = None  # last
+        self._unsaved: SavedMembership | None = None  # for want of room
+        self._save_again_ms = 0
+        self._log = log
+        self._resolver = resolver
+        self._look_at_ms = 0  # when to look again at where names lead
+        self._mail_dropped = 0  # that is still to be told
+        self._view: View | None = None  # last
+        self._subscribed: dict[str, int] = {}  # endpoint -> generation of whoever it was connected for
+        self._poller = zmq.Poller()
+        for source in (*subs, self._news, resolver.fd):
+            self._poller.register(source, zmq.POLLIN)
+        self._seeds = Seeds(channels.context, resolver, self._poller, log, credentials)
+
+    def run(self) -> None:
+        """Until told to stop. Raises: NodeFailed."""
+        try:
+            self._carry_out(self._membership.start(now()))
+            while self._turn():
+                pass
+        finally:
+            self._close()
+
+    def _turn(self) -> bool:
+        wait_ms = max(0, self._membership.next_due_ms - now().monotonic_ms)
+        for ready, _ in self._poller.poll(wait_ms):
+            if ready is self._news:
+                for parts in waiting(ready, MESSAGES_MAX):
+                    if parts[0] == STOP:
+                        return False
+                    self._step(decode_news(parts[1]))
+            elif ready in self._subs:
+                self._hear_gossip(ready)
+            elif ready == self._resolver.fd:
+                self._hear_names()
+            else:
+                for address, answer in self._seeds.answers(ready):
+                    self._step(SeedAnswered(address, answer))
+        moment = now()
+        if self._resolver.in_use and moment.monotonic_ms >= self._look_at_ms:
+            self._follow_names()
+        if self._unsaved is not None and moment.monotonic_ms >= self._save_again_ms:
+            self._persist(self._unsaved)
+        if moment.monotonic_ms >= self._membership.next_due_ms:
+            self._carry_out(self._membership.step(Tick(), moment))
+            self._log.catch_up()
+        return True
+
+    def _hear_gossip(self, sub: Socket) -> None:
+        for parts in waiting(sub, MESSAGES_MAX):
+            try:
+                message = codec.decode_gossip(parts[0])
+            except codec.UnknownMessage:
+                self._send_mail([b"gossip.unknown", b"1"])
+                continue
+            except Malformed:
+                self._log.seldom("warning", "gossip.malformed", {"bytes": len(parts[0])})
+                self._send_mail([b"gossip.malformed", b"1"])
+                continue
+            self._step(message)
+
+    def _hear_names(self) -> None:
+        for found in self._resolver.news():
+            if found.problem and found.is_new:
+                self._log.change("warning", "name.unknown", {"address": found.address, "reason": found.problem})
+        self._follow_names()
+
+    def _follow_names(self) -> None:
+        """Members may be elsewhere by now, and the names of seeds known at last."""
+        self._look_at_ms = now().monotonic_ms + LOOK_MS
+        self._subscribe()
+        self._seeds.ask_unasked()
+
+    def _step(self, event: MembershipEvent) -> None:
+        self._carry_out(self._membership.step(event, now()))
+
+    def _carry_out(self, effects: list[MembershipEffect]) -> None:
+        kept = True
+        for effect in effects:
+            match effect:
+                case Send() | Publish() if not kept:
+                    pass  # nobody may hear of a vote that this node could forget
+                case Send():
+                    self._send_mail([encode_letter(effect)])
+                case Publish(message):
+                    offer(self._pub, [codec.encode(message)])
+                case NewView(view):
+                    self._view = view
+                    self._subscribe()
+                    offer(self._views, [codec.encode(view)])  # a slot takes it, unless nobody reads it any more
+                case Persist(saved):
+                    kept = self._persist(saved)
+                case AskSeed(address, cluster):
+                    self._seeds.ask(address, cluster)
+                case LogEvent(name, fields, level):
+                    self._log.change(level, name, fields)
+                case StopNode(reason, has_left):
+                    raise NodeFailed(reason, has_left=has_left)
+
+    def _persist(self, state: SavedMembership) -> bool:
+        """What others will tell again may wait for room on the disk; what only this node knows may not.
+
+        False: it is a vote, and is not given.
+        """
+        try:
+            self._save(state)
+        except StoreFailed as failure:
+            if self._saved is None or not state.may_wait_since(self._saved):
+                raise
+            self._log.seldom("error", "membership.not_saved", {"reason": str(failure)})
+            self._unsaved, self._save_again_ms = state, now().monotonic_ms + SAVE_AGAIN_MS
+            return state.vote == self._saved.vote
+        self._saved, self._unsaved = state, None
+        return True
+
+    def _send_mail(self, parts: list[bytes]) -> None:
+        """A letter, or what is to be counted and how many: both are dropped, and counted, if there is no room."""
+        if not offer(self._mail, parts):
+            self._mail_dropped += 1
+        elif self._mail_dropped and offer(self._mail, [b"mail.dropped", b"%d" % self._mail_dropped]):
+            self._mail_dropped = 0
+
+    def _subscribe(self) -> None:
+        """One connection an endpoint, however many members say that it is theirs.
+
+        For the next process at the address it is a new one: an inproc pipe does not mend, and ZeroMQ gives up where
+        only one side encrypts.
+        """
+        view = self._view
+        if view is None:
+            return
+        wanted: dict[str, int] = {}
+        for member in view.members:
+            if member.record.id != view.me.id:
+                known = self._resolver.endpoints(member.record.addresses.gossip, reached=member.state == "alive")
+                for endpoint in known[:1]:
+                    wanted[endpoint] = max(wanted.get(endpoint, 0), member.record.generation)
+        for endpoint, generation in list(self._subscribed.items()):
+            if wanted.get(endpoint) != generation:
+                for sub in self._subs:
+                    disconnect(sub, endpoint)
+                del self._subscribed[endpoint]
+        for endpoint in wanted.keys() - self._subscribed.keys():
+            if all(connect(sub, endpoint) for sub in self._subs):
+                self._subscribed[endpoint] = wanted[endpoint]
+
+    def _close(self) -> None:
+        self._seeds.close()
+        for socket in (*self._subs, self._news, self._views, self._mail, self._pub):
+            socket.close(0)

@@ -1,0 +1,88 @@
+"""Invariants of an acknowledged put: W disks stored it before the reply, and it replaced the earlier values."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import covers, decode_record
+from zdynamo.keyspace import storage_key
+from zdynamo.protocol.client import ClientAnswer, Done
+from zdynamo.simulation.checks.client_invariants import Violation, name, text
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END
+from zdynamo.simulation.checks.history import History, Operation
+from zdynamo.simulation.faults.schedule import FaultRecord
+
+# Under these faults, clocks are correct and any two strict write quorums share a replica that has kept its data.
+TIMING_FAULTS = frozenset({
+    "kill", "restart", "pause", "pause-all", "pause-in-turn", "slow-disk",
+    "loss", "duplicate", "delay", "slow-link", "bandwidth", "one-way", "isolate", "halves", "bridge",
+})  # fmt: skip
+
+
+class CommitLog:
+    """The order of all record commits and all acknowledgements of a run."""
+
+    def __init__(self) -> None:
+        self._sequence = 0
+        self._commits: defaultdict[bytes, list[tuple[int, str, bytes]]] = defaultdict(list)  # by storage key
+        self._replaced: defaultdict[bytes, set[bytes]] = defaultdict(set)  # by storage key
+        self._acknowledged: dict[bytes, int] = {}  # by request, the last commit before its first acknowledgement
+
+    def on_commit(self, node: str, staged: dict[bytes, bytes | None]) -> None:
+        self._sequence += 1
+        for key, stored in staged.items():
+            if stored is not None and key < RECORDS_END:
+                self._commits[key].append((self._sequence, node, stored))
+
+    def on_replaced(self, key: bytes, stored: bytes) -> None:
+        """Keep a record that is overwritten within its turn: no commit may ever name the request of its dot."""
+        self._replaced[key].add(stored)
+
+    def on_answer(self, answer: ClientAnswer) -> None:
+        if isinstance(answer, Done):
+            self._acknowledged.setdefault(answer.request, self._sequence)
+
+    def durable_at_reply(self, history: History, *, w: int, partitions: int) -> Iterator[Violation]:
+        """Check that W disks had committed each put, or a version that supersedes it, when its reply left a node."""
+        for (bucket, key), operations in history.by_key().items():
+            stored_key = storage_key(bucket.encode(), key, partitions)
+            commits = self._commits[stored_key]
+            versions = self._replaced[stored_key].union(stored for _, _, stored in commits)
+            records = {stored: decode_record(stored[BIRTH_BYTES:]) for stored in versions}
+            requests = {each.dot: each.request for record in records.values() for each in record.siblings}
+            for put in operations:
+                if put.kind != "put" or put.request not in self._acknowledged:
+                    continue
+                dots = [dot for dot, request in requests.items() if request == put.request]
+                disks: set[str] = set()
+                for sequence, node, stored in reversed(commits):
+                    if len(disks) < w and sequence <= self._acknowledged[put.request]:
+                        disks.update(node for dot in dots if covers(records[stored].clock, dot))
+                if len(disks) < w:
+                    what = f"{name(put)} was acknowledged when {len(disks)} of the required {w} disks had it"
+                    yield Violation("durable-at-reply", what, put.place)
+
+
+def puts_overwrite(history: History, faults: Iterable[FaultRecord]) -> Iterator[Violation]:
+    """Check that no strict read returns a value after a strict put without a context has replaced it.
+
+    The caller ensures that 2W > N. The check applies until the first fault outside `TIMING_FAULTS`. It includes retried
+    puts, but not puts that overlap another write of their key, which may leave siblings.
+    """
+    until_ms = min((fault.begin_ms for fault in faults if fault.name not in TIMING_FAULTS), default=history.ended_ms)
+    for operations in history.by_key().values():
+        writes = [each for each in operations if each.has_written]
+        strict = [each for each in operations if each.strict and each.outcome == "ok" and each.end_ms < until_ms]
+        puts = [each for each in strict if each.kind == "put"]
+        for put in puts:
+            if put.context_values is not None or any(_overlaps(put, other) for other in writes if other is not put):
+                continue
+            replaced = {old.value for old in puts if old.end_ms < put.begin_ms and not old.twins}
+            for read in (each for each in strict if each.begin_ms > put.end_ms):
+                for value in sorted(replaced.intersection(read.siblings)):
+                    what = f"{name(read)} shows {text(value)}, which the {name(put)} should have replaced"
+                    yield Violation("puts-overwrite", what, put.place)
+
+
+def _overlaps(put: Operation, other: Operation) -> bool:
+    return other.begin_ms <= put.end_ms and put.begin_ms <= other.at_work_until_ms

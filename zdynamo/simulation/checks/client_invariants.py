@@ -1,0 +1,163 @@
+"""The promises of zdynamo, checked on a history: what clients were told, and what each replica holds in the end.
+
+Each function returns what it finds broken. They need no node and no simulator, so that histories of real clients are
+checked by the same code. What only an observer of all nodes can see is checked by `audits`.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import chain
+
+from msgspec import Struct
+
+from zdynamo.simulation.checks.history import History, Key, Operation
+from zdynamo.simulation.checks.key_history import KeyHistory
+
+
+class Violation(Struct, frozen=True):
+    """A promise that does not hold, and where."""
+
+    promise: str
+    what: str
+    key: Key | None = None
+
+    def __str__(self) -> str:
+        return f"{self.promise}: {self.what}"
+
+
+def check(history: History) -> list[Violation]:
+    """Check all promises that clients can check."""
+    found = list(one_answer(history))
+    for key, operations in history.by_key().items():
+        of_key = KeyHistory(key, operations, history)
+        for promise in OF_A_KEY:
+            found += promise(of_key)
+    return found
+
+
+def one_answer(history: History) -> Iterator[Violation]:
+    """Each operation ends once, by its deadline; what was told to have left nothing, or was never put, never shows."""
+    requests: set[bytes] = set()
+    for operation in history.operations:
+        if operation.request in requests:
+            yield Violation("one-answer", f"{name(operation)} has the request id of another operation", operation.place)
+        requests.add(operation.request)
+        spent_ms = operation.end_ms - operation.begin_ms
+        if operation.answers != 1:
+            yield Violation("one-answer", f"{name(operation)} was answered {operation.answers} times", operation.place)
+        elif spent_ms > operation.deadline_ms + history.answers_late_ms:
+            what = f"{name(operation)} took {spent_ms} ms, its deadline is {operation.deadline_ms} ms"
+            yield Violation("one-answer", what, operation.place)
+
+
+def only_what_was_put(history: KeyHistory) -> Iterator[Violation]:
+    """An answer that nothing was written is true."""
+    for shower, values in _shown(history):
+        for value in values:
+            put = history.put_of(value)
+            if put is None:
+                yield Violation("one-answer", f"{shower} shows {text(value)}, which nobody has put there", history.key)
+            elif not put.has_written:
+                what = f"{shower} shows {text(value)}, though its client was told that nothing was written"
+                yield Violation("one-answer", what, history.key)
+
+
+def no_lost_write(history: KeyHistory) -> Iterator[Violation]:
+    """At the end, every replica stores each acknowledged value that was not replaced and has not truly expired."""
+    acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok")
+    for replica, values in history.final.items():
+        there = history.bits(values) | history.expired(history.ended_ms)
+        for put in history.named(acknowledged & ~history.accounted(there, history.ended_ms)):
+            what = f"{name(put)} was acknowledged; {replica} does not have it, nor anything that has seen it"
+            yield Violation("no-lost-write", what, history.key)
+
+
+def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
+    """What an acknowledged write or delete had seen or met shows in no later strict read, nor in the end."""
+    writes = (write for write in history.operations if write.is_write and write.outcome == "ok")
+    over = sorted(filter(history.surely_covered, writes), key=lambda write: write.end_ms)
+    strict = deque(write for write in over if write.strict)
+    earlier: list[Operation] = []
+    covered = 0
+    for read in history.reads:
+        while strict and strict[0].end_ms < read.begin_ms:
+            earlier.append(strict.popleft())
+            covered |= history.surely_covered(earlier[-1])
+        if read.strict and read.vouched and covered & history.bits(read.siblings):
+            yield from _back(name(read), read.siblings, earlier, history)
+    for replica, values in history.final.items():
+        yield from _back(f"{replica} in the end", values, over, history)
+
+
+def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
+    """No read returns a value after its expiry, and no replica would return it at the end."""
+    reads = [(name(read), read.siblings, (read.begin_ms, read.end_ms)) for read in history.reads]
+    final = [(f"{replica} in the end", values, (history.ended_ms,) * 2) for replica, values in history.final.items()]
+    for reader, values, (begin_ms, end_ms) in reads + final:
+        for put in history.named(history.bits(values)):
+            if history.has_surely_expired(put, begin_ms, end_ms):
+                yield Violation("no-resurrection", f"{reader} shows {text(put.value)}, which has expired", history.key)
+
+
+def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
+    """What is shown together is concurrent, as far as clients can know, and no write is shown twice."""
+    for shower, values in _shown(history):
+        if len(values) < 2:
+            continue
+        if len(set(values)) < len(values):
+            twice = next(value for value in values if values.count(value) > 1)
+            yield Violation("no-needless-siblings", f"{shower} shows {text(twice)} more than once", history.key)
+        shown = history.bits(values)
+        for put in history.named(shown):
+            for old in history.named(shown & history.surely_covered(put)):
+                what = f"{shower} shows {text(old.value)} beside {text(put.value)}, which had seen it"
+                yield Violation("no-needless-siblings", what, history.key)
+
+
+def regular_reads(history: KeyHistory) -> Iterator[Violation]:
+    """A strict read returns each strict write acknowledged before it, until that is replaced or truly expires.
+
+    The same applies to any read that finds nothing, because *absent* requires R settled owners. Other reads may be
+    stale, as may a read served by a node that has not yet learned that it was reverted to a snapshot.
+    """
+    acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok" and put.strict)
+    for read in history.reads:
+        if not read.vouched or (read.siblings and not read.strict):
+            continue
+        there = history.bits(read.siblings) | history.expired(read.end_ms)
+        for put in history.named(acknowledged & ~history.accounted(there, read.end_ms)):
+            if put.end_ms < read.begin_ms:
+                shown = ", ".join(map(text, read.siblings)) or "nothing"
+                yield Violation("regular-reads", f"{name(read)} shows {shown} and has missed {name(put)}", history.key)
+
+
+OF_A_KEY: tuple[Callable[[KeyHistory], Iterator[Violation]], ...] = (
+    only_what_was_put, no_lost_write, no_resurrection, no_expired_value, no_needless_siblings, regular_reads,
+)  # fmt: skip
+
+
+def name(operation: Operation) -> str:
+    """An operation in words."""
+    value = f" {text(operation.value)}" if operation.kind == "put" else ""
+    return f"{operation.kind}{value} by {operation.client} at {operation.begin_ms} ms"
+
+
+def text(value: bytes) -> str:
+    """A value as text, or its beginning."""
+    return value[:40].decode("utf-8", "backslashreplace")
+
+
+def _back(shower: str, values: tuple[bytes, ...], over: list[Operation], history: KeyHistory) -> Iterator[Violation]:
+    """What is shown though it was written over; a copy of its request that is still at work may bring it back."""
+    shown = history.bits(values)
+    for write in over:
+        for put in history.named(shown & history.surely_covered(write)):
+            what = f"{shower} shows {text(put.value)}, which the {name(write)} had replaced"
+            yield Violation("no-resurrection", what, history.key)
+
+
+def _shown(history: KeyHistory) -> Iterator[tuple[str, tuple[bytes, ...]]]:
+    """Who shows which values: every read, and every replica in the end."""
+    reads = ((name(read), read.siblings) for read in history.reads)
+    final = ((f"{replica} in the end", values) for replica, values in history.final.items())
+    return chain(reads, final)

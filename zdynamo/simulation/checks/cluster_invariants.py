@@ -1,0 +1,259 @@
+"""The promises that only an observer of all nodes and disks can check.
+
+Each function returns what it finds broken; those of a cluster at rest are looked at again and again until nothing is,
+or the time that it has for coming to rest is over.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec.structs import replace
+
+from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.coordinator.get import HEALS_MAX, LINGERING_MAX
+from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import Sibling, decode_record, shown, strip
+from zdynamo.core.replica.quarantine import KEY as QUARANTINE
+from zdynamo.core.replica.tombstones import KEY as INDEX
+from zdynamo.core.replica.tombstones import is_dead
+from zdynamo.core.ring.ring import ring_of
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.store import OWN_KEYS
+from zdynamo.core.tombstone_gc.leader import KEYS_IN_PROGRESS_MAX, PASSES_MAX
+from zdynamo.keyspace import partition_of_storage_key, split_storage_key, storage_key
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.disk import DISK_FAILED
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
+
+RECORDS_END = b"\x80\x00"  # storage keys are below
+LINGERING_AT_ONCE = 512  # frames of a batch, each of which may add one before the next looks
+Audit = Callable[[Simulation], Iterator[Violation]]
+
+
+class DotRegistry:
+    """Checks on every commit that a dot identifies one write. The write may be extended or stripped."""
+
+    def __init__(self) -> None:
+        self.violations: list[Violation] = []
+        self._known: dict[tuple[int, int, int], tuple[bytes, Sibling]] = {}
+        self._seen: set[bytes] = set()  # records, as they are stored
+        self._of: dict[bytes, set[tuple[int, int, int]]] = {}  # by request, the dots under which it was written
+
+    def watch(self, staged: dict[bytes, bytes | None]) -> None:
+        for key, stored in staged.items():
+            if stored is None or key >= RECORDS_END:
+                continue
+            encoded = stored[BIRTH_BYTES:]
+            if encoded in self._seen:
+                continue
+            self._seen.add(encoded)
+            for stored_sibling in decode_record(encoded).siblings:
+                sibling = replace(stored_sibling, expires_ms=0)
+                known = self._known.get(sibling.dot)
+                if known is None:
+                    self._known[sibling.dot] = (key, sibling)
+                    self._of.setdefault(sibling.request, set()).add(sibling.dot)
+                    continue
+                is_stripped = stored_sibling.tombstone and stored_sibling.expires_ms
+                if (known[0], strip(known[1]) if is_stripped else known[1]) != (key, sibling):
+                    what = f"{sibling.dot} is of {known[1].value[:40]!r} and of {sibling.value[:40]!r}"
+                    self.violations.append(Violation("dots-are-unique", what, place_of(key)))
+
+    def has_twins(self, request: bytes) -> bool:
+        """Whether a request was written more than once: by several coordinators, or by one over what it met."""
+        return len(self._of.get(request, ())) > 1
+
+
+def one_view(simulation: Simulation) -> Iterator[Violation]:
+    """All nodes know the same members, all alive, the same layout, and have the same table."""
+    nodes, names = simulation.nodes, sorted(simulation.disks)
+    for name in names:
+        if name not in nodes:
+            yield Violation("one-view", f"{name} does not run")
+    views = {name: node.view for name, node in nodes.items()}
+    first = views[min(views)] if views else None
+    for name, view in sorted(views.items()):
+        if view is None or first is None:
+            yield Violation("one-view", f"{name} has no view")
+            continue
+        alive = sorted(member.record.name for member in view.members if member.state == "alive")
+        if alive != names:
+            yield Violation("one-view", f"{name} sees {', '.join(alive)} alive, of {', '.join(names)}")
+        if (view.table_digest, view.layout) != (first.table_digest, first.layout):
+            yield Violation("one-view", f"{name} and {min(views)} have different tables or layouts")
+
+
+def all_own(simulation: Simulation) -> Iterator[Violation]:
+    """Check that rebalancing is complete. A leaving node remains an owner only if N replicas require it."""
+    may_wait = {node.disk.kept.node for node in simulation.nodes.values() if node.disk.kept.keeps_replicas}
+    for name, node in sorted(simulation.nodes.items()):
+        view = node.view
+        if view is None:
+            continue
+        if view.layout.step != "rest":
+            yield Violation("owners-follow", f"{name} sees layout {view.layout.number} still {view.layout.step}")
+        wanted = {member.record.id for member in view.members if member.record.status == "member"}
+        owning = view.layout.voters
+        if len(owning) <= simulation.n:
+            wanted |= owning & may_wait
+        if wanted != owning or len(view.layout.members) != len(owning):
+            yield Violation("owners-follow", f"{name} sees {len(owning)} owners, {len(wanted)} members want to be")
+
+
+def settled(simulation: Simulation) -> Iterator[Violation]:
+    """Every node has got back what it may have lost."""
+    for name, node in sorted(simulation.nodes.items()):
+        partitions = node.node.replica.partitions
+        if recovering := partitions.recovering:
+            reasons = ", ".join(sorted({partitions[number].reason for number in recovering}))
+            yield Violation("settling", f"{name} has {len(recovering)} partitions that recover: {reasons}")
+        if partitions.rounds_lost:
+            yield Violation("settling", f"{name} may not stand in for others: nobody has told it the rounds")
+    for name, disk in sorted(simulation.disks.items()):
+        if any(True for _ in disk.store.scan(QUARANTINE, QUARANTINE + b"\xff\xff")):
+            yield Violation("settling", f"{name} has something left of an old copy in quarantine")
+
+
+def convergence(simulation: Simulation) -> Iterator[Violation]:
+    """All owners of a partition hold the same bytes, but for what is dead: each removes that in its own time."""
+    owning, has_ended = owners_by_partition(simulation), _ended(simulation)
+    held = {
+        name: {key: found for key, found in records(simulation, name) if not has_ended(key, found)}
+        for name in simulation.disks
+    }
+    for key in sorted({key for each in held.values() for key in each}):
+        names = owning[partition_of_storage_key(key)]
+        copies = {held[name].get(key, b"") for name in names if name in held}
+        if len(copies) > 1:
+            has = ", ".join(name for name in names if key in held.get(name, ()))
+            yield Violation("convergence", f"owners hold different records, {has} hold any", place_of(key))
+
+
+def reaped(simulation: Simulation) -> Iterator[Violation]:
+    """Nothing dead is left, nor an entry for it."""
+    wall_ms, has_ended = _surely_past_ms(simulation), _ended(simulation)
+    for name, disk in sorted(simulation.disks.items()):
+        for key, encoded in records(simulation, name):
+            if has_ended(key, encoded):
+                yield Violation("reaping", f"{name} still holds what is dead", place_of(key))
+        for entry, due in disk.store.scan(INDEX, INDEX + b"\xff\xff"):
+            if int.from_bytes(due, "big") <= wall_ms:
+                yield Violation("reaping", f"{name} has an entry of what is dead", place_of(entry[len(INDEX) :]))
+
+
+def hints_drained(simulation: Simulation) -> Iterator[Violation]:
+    """Nobody holds anything for somebody else, nor a copy that it does not own."""
+    for name, node in sorted(simulation.nodes.items()):
+        for target, held in sorted(node.node.replica.hints.held.items()):
+            yield Violation("hints-drain", f"{name} holds {held.count} records for {node.members.get(target, target)}")
+    owning = owners_by_partition(simulation)
+    for name in sorted(simulation.disks):
+        for key, _ in records(simulation, name):
+            if name not in owning[partition_of_storage_key(key)]:
+                yield Violation("hints-drain", f"{name} holds a copy that it does not own", place_of(key))
+
+
+def answered_once(simulation: Simulation) -> Iterator[Violation]:
+    """No node answers an attempt of a client twice."""
+    if simulation.spare_answers:
+        yield Violation("one-answer", f"{simulation.spare_answers} answers came to what had been answered before")
+
+
+def goes_on(simulation: Simulation) -> Iterator[Violation]:
+    """No node ends by itself, but for a disk that has failed."""
+    for at_ms, name, reason in simulation.ended:
+        if reason != DISK_FAILED:
+            yield Violation("no-crash", f"{name} has ended by itself at {at_ms} ms: {reason}")
+
+
+def at_rest(simulation: Simulation) -> Iterator[Violation]:
+    """Nothing is in progress any more, and all that was counted up has been counted down."""
+    for name, node in sorted(simulation.nodes.items()):
+        for what, number in node.node.in_progress().items():
+            if number:
+                yield Violation("bounded", f"{name} at rest has {number} {what}")
+
+
+def bounded(simulation: Simulation) -> Iterator[Violation]:
+    """Every number has its limit, at any time."""
+    most = _most(simulation.limits)
+    for name, node in sorted(simulation.nodes.items()):
+        for what, number in node.node.in_progress().items():
+            if not 0 <= number <= most[what]:
+                yield Violation("bounded", f"{name} has {number} {what}, its limit is {most[what]}")
+
+
+def _most(limits: NodeLimits) -> dict[str, int]:
+    """How much there may be of each thing that `Node.in_progress` names."""
+    answered = LINGERING_MAX + LINGERING_AT_ONCE + REPAIRS_MAX + HEALS_MAX
+    frame_bytes = limits.record_bytes_max + limits.value_bytes_max  # that one request may add before the limit is seen
+    return {
+        "requests without an answer": limits.requests_max + LINGERING_AT_ONCE,
+        "operations": 2 * limits.requests_max + answered,
+        "bytes in flight": limits.in_flight_bytes_max + frame_bytes,
+        "bytes sent to one peer": limits.peer_bytes_max + limits.in_flight_bytes_max,
+        "bytes too few sent to one peer": 0,
+        "reads that linger": LINGERING_MAX + LINGERING_AT_ONCE,
+        "reads to heal": HEALS_MAX,
+        "passes": PASSES_MAX,
+        "keys in passes": KEYS_IN_PROGRESS_MAX,
+        "hints for one target": limits.hint_count_max,
+    }
+
+
+def owners_by_partition(simulation: Simulation) -> tuple[tuple[str, ...], ...]:
+    """The names of the owners of each partition, as the newest layout says."""
+    views = [node.view for node in simulation.nodes.values() if node.view is not None]
+    layouts = [(view.layout, view.members) for view in views]
+    if not layouts:
+        return ((),) * simulation.partitions
+    layout, members = max(layouts, key=lambda known: known[0].number)
+    names = {member.record.id: member.record.name for member in members}
+    return tuple(tuple(names.get(id, id) for id in owning) for owning in ring_of(layout).owners)
+
+
+def records(simulation: Simulation, name: str) -> Iterator[tuple[bytes, bytes]]:
+    """What a disk holds, as others would be given it: storage key and record."""
+    for key, stored in simulation.disks[name].store.scan(b"", RECORDS_END):
+        yield key, stored[BIRTH_BYTES:]
+
+
+def final_values(simulation: Simulation, places: Iterable[Key]) -> dict[Key, dict[str, tuple[bytes, ...]]]:
+    """What each owner would show of each of these keys, () if nothing: also of one that nobody holds any more."""
+    owning = owners_by_partition(simulation)
+    held = {name: dict(records(simulation, name)) for name in simulation.disks}
+    wall_ms = START_WALL_MS + simulation.time_ms
+    found: dict[Key, dict[str, tuple[bytes, ...]]] = {}
+    for place in places:
+        bucket, key = place
+        stored = storage_key(bucket.encode(), key, simulation.partitions)
+        found[place] = {
+            name: _values(held[name].get(stored, b""), wall_ms)
+            for name in owning[partition_of_storage_key(stored)]
+            if name in held
+        }
+    return found
+
+
+def place_of(storage_key: bytes) -> Key:
+    _, bucket, key = split_storage_key(storage_key)
+    return bucket.decode(), key
+
+
+def _surely_past_ms(simulation: Simulation) -> int:
+    """A time that has passed by the clock of every node, if that is as right as it has to be."""
+    return START_WALL_MS + simulation.time_ms - 2 * simulation.limits.clock_skew_ms
+
+
+def _ended(simulation: Simulation) -> Callable[[bytes, bytes], bool]:
+    """Makes the test whether nothing is shown any more of a record under a storage key, by the rule of its bucket."""
+    wall_ms, buckets = _surely_past_ms(simulation), Buckets(simulation.buckets, simulation.limits)
+    return lambda key, encoded: is_dead(decode_record(encoded), wall_ms, lww=buckets.is_lww(key))
+
+
+def _values(encoded: bytes, wall_ms: int) -> tuple[bytes, ...]:
+    return tuple(sibling.value for sibling in shown(decode_record(encoded), wall_ms)) if encoded else ()
+
+
+assert OWN_KEYS > RECORDS_END

@@ -1,0 +1,407 @@
+"""Every kind of fault by its name: what it breaks, what no other may touch meanwhile, and how it ends."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Literal
+
+from zdynamo.protocol.client import ChangeMember
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.pieces import PIECE_BYTES
+from zdynamo.simulation.backups import as_rejoining
+from zdynamo.simulation.faults.clocks import all_clocks, one_clock, set_clock
+from zdynamo.simulation.faults.pauses import pause_in_turn
+from zdynamo.simulation.faults.replacement import replaced_node_wakes
+from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
+from zdynamo.simulation.faults.truncated_log import truncate_log
+from zdynamo.simulation.network import OneWayLink, between
+
+REJOINS = 0.5  # how often an old copy is restored as by `zdynamo restore --rejoin`, and not as a folder
+MEMBERS_MAX = 10  # nodes that have joined, at most
+JOINING = "joining"
+REMOVE_AGAIN_MS = 1_000
+ALL_PAUSED = "all paused"
+DISTURBANCES = ("links", "loss", "delay_ms", "slow links", ALL_PAUSED)  # may keep a node from being told of its past
+TOLD_WITHIN_MS = 1_000  # while all of these work; it takes some milliseconds
+
+
+def _kill(faults: FaultSchedule) -> ActiveFault:
+    name = faults.victim()
+    faults.down.add(name)
+    faults.simulation.kill(name)
+    return ActiveFault(name, faults.span(50, 6_000), partial(faults.up, name))
+
+
+def _pause(faults: FaultSchedule) -> ActiveFault:
+    name = faults.victim()
+    faults.simulation.pause(name)
+    return ActiveFault(name, faults.span(100, 8_000), lambda: faults.simulation.resume(name))
+
+
+def _pause_all(faults: FaultSchedule) -> ActiveFault:
+    """All nodes stand still, as the processes of one machine that sleeps."""
+    names = sorted(faults.simulation.nodes)
+    faults.claim(ALL_PAUSED, *names)
+    for name in names:
+        faults.simulation.pause(name)
+
+    def end() -> None:
+        for name in names:
+            faults.simulation.resume(name)
+
+    return ActiveFault("all nodes", faults.span(100, 15_000), end)
+
+
+def _outage(faults: FaultSchedule) -> ActiveFault:
+    """All nodes are down at a time, and some of them lose their disk.
+
+    Where that is one, it may be up long before the others, and be the first of its own seeds: it founds a rival.
+    """
+    simulation, names = faults.simulation, sorted(faults.simulation.disks)
+    faults.claim(JOINING, *names)
+    if len(simulation.nodes) < len(names):
+        raise FaultSkipped
+    lost = faults.random.sample(names, faults.random.randint(0, faults.may_lose()))
+    for name in names:
+        faults.down.add(name)
+        faults.random.choice((simulation.kill, simulation.reboot))(name)
+    for name in lost:
+        faults.losing.add(name)
+        simulation.disks[name] = simulation.make_disk(name)
+    if len(lost) == 1 and faults.random.random() < 0.5:
+        faults.up(lost[0], first=True)
+
+    def end() -> None:
+        for name in names:
+            faults.up(name)
+
+    return ActiveFault(f"all nodes; lost: {', '.join(lost) or 'nothing'}", faults.span(50, 8_000), end)
+
+
+def _restart(faults: FaultSchedule) -> ActiveFault:
+    name = faults.victim()
+    if faults.simulation.disks[name].store.room != "enough":
+        raise FaultSkipped
+    faults.down.add(name)
+    faults.simulation.stop(name)
+    return ActiveFault(name, faults.span(10, 2_000), partial(faults.up, name))
+
+
+def _join(faults: FaultSchedule) -> ActiveFault:
+    names = sorted(faults.simulation.disks)
+    faults.claim(JOINING)
+    if len(names) >= MEMBERS_MAX:
+        raise FaultSkipped
+    faults.joined += 1
+    name = f"j{faults.joined}"
+    faults.simulation.start(name, *names)
+    return ActiveFault(name, 1_000, lambda: None)
+
+
+def _leave(faults: FaultSchedule) -> ActiveFault:
+    """A node is told to leave; it ends when nobody needs it any more."""
+    simulation = faults.simulation
+    staying = sorted(set(simulation.disks) - faults.leaving)
+    if len(staying) <= simulation.n or simulation.limits.w > simulation.n:
+        raise FaultSkipped
+    name = faults.victim()
+    if name in faults.leaving or not _tell(faults, name, "leave"):
+        raise FaultSkipped
+    faults.leaving.add(name)
+    return ActiveFault(name, 1_000, lambda: None)
+
+
+def _remove(faults: FaultSchedule) -> ActiveFault:
+    """A node dies for ever, and is taken out once the others know that it is down."""
+    simulation = faults.simulation
+    staying = sorted(set(simulation.disks) - faults.leaving)
+    if len(staying) <= simulation.n or faults.gone:  # more than half of the owners have to be there to go on
+        raise FaultSkipped
+    name = faults.victim(losing=True)
+    node = _id_of(faults, name)
+    faults.lose(name)
+    faults.gone[name] = node
+    simulation.kill(name)
+
+    def end() -> None:
+        simulation.lose_disk(name)
+        faults.leaving.discard(name)
+        _until_removed(faults, name, node)
+
+    return ActiveFault(name, faults.span(1_000, 4_000), end)
+
+
+def _replace(faults: FaultSchedule) -> ActiveFault:
+    """A node dies for ever, and another machine takes its place."""
+    simulation = faults.simulation
+    name = faults.victim(losing=True)
+    if name in faults.leaving:
+        raise FaultSkipped
+    node = _id_of(faults, name)
+    faults.lose(name)
+    simulation.kill(name)
+
+    def end() -> None:
+        others = sorted(other for other in simulation.disks if other != name)
+        simulation.lose_disk(name)
+        faults.down.discard(name)
+        faults.losing.discard(name)
+        simulation.start(f"{name}'", *others, replaces=node)
+
+    return ActiveFault(f"{name} by {name}'", faults.span(1_000, 4_000), end)
+
+
+def _reweigh(faults: FaultSchedule) -> ActiveFault:
+    """A node is started again with another weight."""
+    name = faults.victim()
+    simulation = faults.simulation
+    weight = simulation.weights[name] = faults.random.randint(1, 3)
+    faults.down.add(name)
+    simulation.stop(name)
+    return ActiveFault(f"{name}, weight {weight}", faults.span(10, 1_000), partial(faults.up, name))
+
+
+def _id_of(faults: FaultSchedule, name: str) -> NodeId:
+    view = faults.simulation.nodes[name].view
+    if view is None:
+        raise FaultSkipped
+    return view.me.id
+
+
+def _tell(faults: FaultSchedule, name: str, wish: Literal["leave", "remove"], node: NodeId = "") -> bool:
+    """Ask any node that runs to have it so. Whether there is one."""
+    simulation = faults.simulation
+    asked = sorted(simulation.nodes)
+    if not asked:
+        return False
+    request = faults.random.getrandbits(128).to_bytes(16, "big")
+    change = ChangeMember(request, "", node or _id_of(faults, name), wish, force=True)
+    simulation.request(faults.random.choice(asked), change, lambda answer: None)
+    return True
+
+
+def _until_removed(faults: FaultSchedule, name: str, node: NodeId) -> None:
+    """Again and again: it is refused while the node asked does not know that the other is down."""
+    views = [each.view for each in faults.simulation.nodes.values()]
+    if any(view is None or any(member.record.id == node for member in view.members) for view in views) or not views:
+        _tell(faults, name, "remove", node)
+        faults.simulation.at(faults.simulation.time_ms + REMOVE_AGAIN_MS, _until_removed, faults, name, node)
+
+
+def _disturb(faults: FaultSchedule, setting: str, values: tuple[Any, ...], what: str) -> ActiveFault:
+    """The whole network has another setting for a while: one of these values."""
+    faults.claim(setting)
+    network, value = faults.simulation.network, faults.random.choice(values)
+    end = partial(setattr, network, setting, getattr(network, setting))
+    setattr(network, setting, value)
+    return ActiveFault(what.format(value), faults.span(500, 5_000), end)
+
+
+def _slow_link(faults: FaultSchedule) -> ActiveFault:
+    faults.claim("slow links")
+    one, other = faults.random.sample(sorted(faults.simulation.disks), 2)
+    network, low_ms = faults.simulation.network, faults.random.choice((20, 80, 250))
+    span = (low_ms, 2 * low_ms)
+    network.slow |= {(one, other): span, (other, one): span}
+    what = f"{one} and {other}, {low_ms} to {2 * low_ms} ms"
+    return ActiveFault(what, faults.span(1_000, 8_000), network.slow.clear)
+
+
+def _limit_bandwidth(faults: FaultSchedule) -> ActiveFault:
+    """Limit the links of one node. Its pieces are scaled down, so that the workload's small records are split."""
+    faults.claim("slow links")
+    simulation, name = faults.simulation, faults.victim()
+    bytes_per_ms, links = faults.random.choice((5, 20, 100)), simulation.nodes[name].links
+    simulation.network.bytes_per_ms |= dict.fromkeys(between([name], sorted(simulation.disks)), bytes_per_ms)
+    links.piece_bytes = 128
+
+    def end() -> None:
+        simulation.network.bytes_per_ms.clear()
+        links.piece_bytes = PIECE_BYTES
+
+    return ActiveFault(f"{name}, {bytes_per_ms} kB/s", faults.span(1_000, 8_000), end)
+
+
+def _one_way(faults: FaultSchedule) -> ActiveFault:
+    one, other = faults.random.sample(sorted(faults.simulation.disks), 2)
+    return _bad_links(faults, f"{one} to {other}", {(one, other)})
+
+
+def _isolate(faults: FaultSchedule) -> ActiveFault:
+    names = sorted(faults.simulation.disks)
+    one = faults.random.choice(names)
+    return _bad_links(faults, one, between([one], [name for name in names if name != one]))
+
+
+def _halves(faults: FaultSchedule, bridges: int = 0) -> ActiveFault:
+    """Links between two halves of the nodes are bad. `bridges`: nodes that can reach both."""
+    names = sorted(faults.simulation.disks)
+    faults.random.shuffle(names)
+    others = names[bridges:]
+    at = len(others) // 2
+    by = f" by {''.join(names[:bridges])}" if bridges else ""
+    what = f"{''.join(others[:at])} and {''.join(others[at:])}{by}"
+    return _bad_links(faults, what, between(others[:at], others[at:]))
+
+
+def _bad_links(faults: FaultSchedule, what: str, links: set[OneWayLink]) -> ActiveFault:
+    """These links lose what is sent, or keep it and deliver it late."""
+    faults.claim("links")
+    network, keeps = faults.simulation.network, faults.random.random() < 0.5
+    if keeps:
+        network.stall(links)
+    else:
+        network.cut |= links
+
+    def end() -> None:
+        network.resume(links)
+        network.cut -= links
+
+    how = "messages come late" if keeps else "messages are lost"
+    return ActiveFault(f"{what}, {how}", faults.span(500, 8_000), end)
+
+
+def _slow_disk(faults: FaultSchedule) -> ActiveFault:
+    name = faults.victim()
+    disk, most_ms = faults.simulation.disks[name], faults.random.choice((20, 100, 500))
+    disk.slow_ms = (1, most_ms)
+    end = partial(setattr, disk, "slow_ms", (0, 0))
+    return ActiveFault(f"{name}, commits of up to {most_ms} ms", faults.span(500, 6_000), end)
+
+
+def _full_disk(faults: FaultSchedule) -> ActiveFault:
+    name = faults.victim()
+    store, nearly = faults.simulation.disks[name].store, faults.random.random() < 0.3
+    store.room = "little" if nearly else "none"
+    return ActiveFault(
+        f"{name}{', nearly' * nearly}", faults.span(500, 6_000), partial(setattr, store, "room", "enough")
+    )
+
+
+def _broken_disk(faults: FaultSchedule) -> ActiveFault:
+    """The next commit fails, and the node stops."""
+    name = faults.victim()
+    store = faults.simulation.disks[name].store
+    store.breaks = faults.random
+    faults.down.add(name)
+
+    def end() -> None:
+        store.breaks = None
+        faults.up(name)
+
+    return ActiveFault(name, faults.span(500, 3_000), end)
+
+
+def _power(faults: FaultSchedule) -> ActiveFault:
+    name = faults.victim(losing=True)
+    faults.lose(name)
+    kept = faults.random.randint(0, faults.simulation.disks[name].store.unsynced)
+    faults.simulation.cut_power(name, kept=kept)
+    return ActiveFault(name, faults.span(500, 6_000), partial(faults.up, name))
+
+
+def _lost_disk(faults: FaultSchedule) -> ActiveFault:
+    name = faults.victim(losing=True)
+    faults.lose(name)
+    simulation = faults.simulation
+    simulation.kill(name)
+    simulation.disks[name] = simulation.make_disk(name)
+    full = faults.random.random() < 0.3
+
+    def end() -> None:
+        faults.up(name)
+        if full:  # no sooner than it runs
+            store = simulation.disks[name].store
+            store.room = "none"
+            faults.later(faults.span(500, 3_000), partial(setattr, store, "room", "enough"))
+
+    return ActiveFault(f"{name}{', and no room on the new one' * full}", faults.span(50, 6_000), end)
+
+
+def _old_copy(faults: FaultSchedule) -> ActiveFault:
+    """A backup is made, and restored some seconds later, if no more than may be lost is being lost by then."""
+    name = faults.victim()
+    simulation = faults.simulation
+    at_ms, backup = faults.backup(name)
+    view = simulation.nodes[name].view
+    if view is not None and at_ms == simulation.time_ms and faults.random.random() < REJOINS:
+        backup = as_rejoining(backup, view)
+    what = f"{name}, of {at_ms} ms"
+
+    def end() -> None:
+        if name in simulation.nodes and faults.may_lose():
+            simulation.kill(name)
+            simulation.disks[name] = backup
+            faults.up(name)
+
+    return ActiveFault(what, faults.span(500, 10_000), end)
+
+
+def _snapshot(faults: FaultSchedule) -> ActiveFault:
+    """A machine is put back to before the last start of its node, often with its clock: only the others can tell.
+
+    Until they do, it vouches for what it does not have, and for what has been replaced. So links work meanwhile.
+    """
+    name = faults.victim()
+    faults.claim(f"clock of {name}", *DISTURBANCES)
+    simulation, began_ms = faults.simulation, faults.simulation.time_ms
+    at_ms, snapshot = faults.backup(name, snapshot=True)
+    simulation.kill(name)
+    faults.up(name)
+
+    def put_back() -> None:
+        if not faults.may_lose() or not faults.is_known(name):
+            return
+        simulation.kill(name)
+        simulation.disks[name] = snapshot
+        if faults.random.random() < 0.5:
+            set_clock(faults, name, began_ms - simulation.time_ms)
+        faults.put_back.append((name, simulation.time_ms))
+        faults.up(name)
+        faults.losing.add(name)
+
+    def end() -> None:
+        set_clock(faults, name, 0)
+        simulation.at(simulation.time_ms + TOLD_WITHIN_MS, faults.losing.discard, name)
+
+    for_ms = faults.span(1_000, 8_000)
+    faults.later(for_ms, put_back)
+    what = f"{name}, of {at_ms} ms"
+    return ActiveFault(what, for_ms + TOLD_WITHIN_MS, end)
+
+
+KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
+    "kill": _kill,
+    "pause": _pause,
+    "pause-in-turn": pause_in_turn,
+    "pause-all": _pause_all,
+    "outage": _outage,
+    "restart": _restart,
+    "join": _join,
+    "leave": _leave,
+    "remove": _remove,
+    "replace": _replace,
+    "replaced-wakes": replaced_node_wakes,
+    "reweigh": _reweigh,
+    "loss": partial(_disturb, setting="loss", values=(0.01, 0.05, 0.2), what="{:.0%} of messages"),
+    "duplicate": partial(_disturb, setting="duplication", values=(0.05, 0.2, 0.5), what="{:.0%} of messages"),
+    "delay": partial(
+        _disturb, setting="delay_ms", values=((1, 30), (1, 100), (1, 400)), what="up to {0[1]} ms, out of order"
+    ),
+    "slow-link": _slow_link,
+    "bandwidth": _limit_bandwidth,
+    "one-way": _one_way,
+    "isolate": _isolate,
+    "halves": _halves,
+    "bridge": partial(_halves, bridges=1),
+    "slow-disk": _slow_disk,
+    "full-disk": _full_disk,
+    "broken-disk": _broken_disk,
+    "power-cut": _power,
+    "truncated-log": truncate_log,
+    "lost-disk": _lost_disk,
+    "old-copy": _old_copy,
+    "snapshot": _snapshot,
+    "skew": partial(one_clock, offsets_ms=(-200, -50, 50, 200), for_ms=(1_000, 10_000)),
+    "jump": partial(one_clock, offsets_ms=(-3_600_000, -5_000, -600, 600, 5_000, 3_600_000), for_ms=(100, 8_000)),
+    "all-clocks": all_clocks,
+}

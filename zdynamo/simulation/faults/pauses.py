@@ -1,0 +1,19 @@
+"""The fault that pauses a node inside a turn, after the node has accepted a write and before its effects have left."""
+
+from typing import get_args
+
+from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
+from zdynamo.simulation.node import PausePoint
+
+
+def pause_in_turn(faults: FaultSchedule) -> ActiveFault:
+    """Pause a node at a random point of its next turn that stores a client's write."""
+    name = faults.victim()
+    node = faults.simulation.nodes[name]
+    node.pause_before = faults.random.choice(get_args(PausePoint))
+
+    def end() -> None:
+        node.pause_before = None
+        faults.simulation.resume(name)
+
+    return ActiveFault(f"{name}, before the {node.pause_before}", faults.span(1_000, 12_000), end)
