@@ -39,6 +39,16 @@ def test_pieces_beyond_the_window_wait_for_an_acknowledgement():
     assert assemble(sender.release(0), receiver) == [frame]
 
 
+def test_the_encoding_of_pieces_never_changes():
+    sender, receiver = PieceSender("a"), PieceReceiver(10)
+    sender.add(b"xy", 5)
+
+    (piece,) = sender.release(6)
+
+    assert assemble([piece], receiver) == [b"xy"]
+    assert (piece.hex(), receiver.ack("b").hex()) == ("c19900a161050105060200c4027879", "c19401a1620501")
+
+
 def test_an_expired_frame_is_not_sent():
     sender = PieceSender()
     sender.add(FRAME, 0, expires_at_ms=10)

@@ -10,11 +10,11 @@ from support import secured
 from support.programs import in_text, zdynamo
 
 from zdynamo import Client
-from zdynamo.backup.jsonl import text_line
+from zdynamo.backup.jsonl import escape_for_terminal, text_line
 from zdynamo.cli.commands.kv import INPUT_BYTES_MAX
 from zdynamo.client.api.validation import check_ttl
 from zdynamo.config.options import BucketSettings
-from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.devtools.local_cluster import free_ports, node_names
 from zdynamo.errors import Refused
 from zdynamo.security.tokens import credentials_of, grant_of
 
@@ -40,7 +40,9 @@ def run(address):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("text", ["k1\r\n\r\nk2\r\n", "k1\rk2", '{"key":"k1"}\n { "key" : "k2" }\n{"cursor":null}'])
+@pytest.mark.parametrize(
+    "text", ["k1\r\n\r\nk2\r\n", "k1\rk2", '{"key":"k1"}\n {"context":"AQ", "key" : "k2" }\n{"cursor":null}']
+)
 def test_a_key_list_is_read_as_it_was_saved(run, db, text, encoding):
     db.put_many({"k1": 1, "k2": 2})
 
@@ -62,6 +64,22 @@ def test_whitespace_around_a_key_is_reported(run):
 
 def test_a_key_with_control_characters_is_escaped_only_on_a_terminal():
     assert (text_line(b"\x1b", is_terminal=True), text_line(b"\x1b")) == (b'{"key": "\\u001b"}\n', b"\x1b\n")
+
+
+def test_a_dump_line_is_escaped_for_a_terminal():
+    assert escape_for_terminal('{"key":"é\x9b"}\n'.encode()) == '{"key":"é\\u009b"}\n'.encode()
+
+
+@pytest.mark.parametrize(
+    ("existing", "count", "expected"),
+    [("", None, "a b c"), ("a c", None, "a b c"), ("db1 db2", None, "db1 db2"), ("db1", 2, "db1 a"), ("a b", 1, "a")],
+)
+def test_local_starts_existing_nodes_before_new_ones(tmp_path, existing, count, expected):
+    for name in existing.split():
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "membership.json").write_text("{}")
+
+    assert node_names(tmp_path, count) == expected.split()
 
 
 def test_load_applies_the_lines_of_a_file_in_order(run, db, tmp_path):

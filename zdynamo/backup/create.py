@@ -220,7 +220,7 @@ class _BackupWriter:
         await asyncio.gather(*(self._step(node, "drop") for node in nodes), return_exceptions=True)
 
     async def _copy_all(self, node: MemberRecord, files: Files, draft: Path) -> Copied:
-        (draft / node.id).mkdir(parents=True)
+        create_directory(draft / node.id)
         copied: Copied = {}
         for file in files:
             if not is_name(file.name):

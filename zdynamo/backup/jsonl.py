@@ -18,7 +18,8 @@ from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.text import BOMS
 from zdynamo.protocol.client import Found, SiblingValue
 
-JSON_LINE = re.compile(rb'\s*\{\s*"(key|cursor)"\s*:')  # A line of `keys --json`, `dump` or an HTTP listing.
+# A line of `keys --json`, `dump` or an HTTP listing. If `jq -S` has sorted the fields of a dump, the key is not first.
+JSON_LINE = re.compile(rb'\s*\{\s*(?:"(?:bucket|context)"\s*:\s*"(?:[^"\\]|\\.)*+"\s*,\s*)*+"(key|cursor)"\s*:')
 KEY_BYTES_MAX = 2**16  # The highest setting of limits.key_bytes_max.
 BYTES = "base64"  # the one name in what stands for bytes that are no text
 
@@ -55,6 +56,11 @@ def line_of(bucket: str, key: bytes, found: Found) -> bytes:
         LineSibling(_shown(each), each.content_type, each.written_ms, each.expires_ms) for each in found.siblings
     ]
     return msgspec.json.encode(KeyLine(json_value(key), bucket, siblings, encode_context(found.context))) + b"\n"
+
+
+def escape_for_terminal(line: bytes) -> bytes:
+    """Escape the control characters that JSON permits in strings. The line keeps its meaning."""
+    return CONTROL_CHARACTERS.sub(lambda match: f"\\u{ord(match[0]):04x}", line.decode().rstrip("\n")).encode() + b"\n"
 
 
 def parse_line(line: bytes) -> Stored:

@@ -61,7 +61,7 @@ async def write_keys(client: "LoopClient", bucket: str, prefix: bytes, after: st
     """Print the keys and return their number. Before raising RequestError, report the cursor to resume from."""
     import asyncio
 
-    from zdynamo.backup.jsonl import line_of
+    from zdynamo.backup.jsonl import escape_for_terminal, line_of
     from zdynamo.client.api.validation import make_get
     from zdynamo.client.engine.outcomes import answer_of
     from zdynamo.errors import RequestError
@@ -69,15 +69,17 @@ async def write_keys(client: "LoopClient", bucket: str, prefix: bytes, after: st
 
     keys = client.keys(prefix=prefix, bucket=bucket, after=after or None, r=r)
     written, cursor, batch_keys, started = 0, after, FIRST_BATCH_KEYS, time.monotonic()
+    is_terminal = sys.stdout.isatty()
     try:
-        with progress_bar("dumping", is_shown=not sys.stdout.isatty()) as update:
+        with progress_bar("dumping", is_shown=not is_terminal) as update:
             while batch := [key for _ in range(batch_keys) if (key := await anext(keys, None))]:
                 largest = 1
                 outcomes = await client.ask_many([make_get(key, bucket, r=r) for key in batch])
                 for key, outcome in zip(batch, outcomes, strict=True):
                     if not isinstance(outcome, Absent):  # Otherwise the key was deleted after it was listed.
-                        largest = max(largest, sys.stdout.buffer.write(line_of(bucket, key, answer_of(outcome, Found))))
-                        written += 1
+                        line = line_of(bucket, key, answer_of(outcome, Found))
+                        sys.stdout.buffer.write(escape_for_terminal(line) if is_terminal else line)
+                        largest, written = max(largest, len(line)), written + 1
                 sys.stdout.buffer.flush()
                 cursor, batch_keys = keys.cursor, min(BATCH_KEYS, BATCH_BYTES // largest + 1)
                 update(completed=written)
