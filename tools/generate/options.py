@@ -21,20 +21,20 @@ WIDTH = 110
 
 TOML_HEAD = """\
 # Every option of a node, with its default: zdynamo start --config FILE
-# Command-line flags beat ZDYNAMO_SECTION_KEY in the environment, which beats this file.
-# Made by tools/generate/options.py from zdynamo/config/options.py; `make options` makes it anew.
+# Command-line flags override ZDYNAMO_SECTION_KEY environment variables, which override this file.
+# Generated from zdynamo/config/options.py by `make options`.
 """
 MARKDOWN_HEAD = """\
 # Options
 
-Every option of a node, with its default. Each can stand in the TOML file (`zdynamo start --config FILE`, see
-[configs/zdynamo.toml](../configs/zdynamo.toml)) and, but for the buckets, in the environment; `zdynamo start --help`
-lists those that are flags as well. Flags beat the environment, which beats the file, which beats the defaults.
+This page lists every node option with its default. Set options in a TOML file (`zdynamo start --config FILE`, see
+[configs/zdynamo.toml](../configs/zdynamo.toml)) or, except for buckets, in the environment; `zdynamo start --help`
+lists the options that are also flags. The order of precedence is flags, environment, file, defaults.
 
-The verbs that are clients of a cluster (`get`, `put`, `members`, ...) read `ZDYNAMO_NODES`: addresses of members with
-commas between, as `--node`; any one that is up is enough. `Client()` without an address reads it, too.
+Commands such as `get` and `members` read comma-separated member addresses from `ZDYNAMO_NODES` unless `--node`
+is passed. One reachable member is enough. `Client()` without an address reads the same variable.
 
-This page is made by `tools/generate/options.py` from `zdynamo/config/options.py`; `make options` regenerates it.
+`make options` generates this page from `zdynamo/config/options.py`.
 
 ## Value syntax
 
@@ -54,33 +54,32 @@ A `ZDYNAMO_` variable that resembles a section or setting but names none is an e
 
 
 TOML_BUCKETS = """\
-# Rules of single buckets, where they are not the cluster's: one table [buckets.NAME] each. Every node needs the
-# same tables; a node that sees others at a member says so in its log and in `zdynamo status`. Flags and environment
-# do not set them. A bucket without a table goes by [quorum], keeps siblings, and its values do not expire.
+# Each [buckets.NAME] table overrides the cluster defaults for one bucket. Every node needs the same tables;
+# differences are reported in the log and in `zdynamo status`. There are no flags or variables for buckets.
+# A bucket without a table uses [quorum], keeps siblings and has no default TTL.
 #
 """
 MARKDOWN_BUCKETS = """\
 ## [buckets.NAME]
 
-The rules of single buckets, where they are not the cluster's: one table each, in the file alone. There are no
-variables and no flags for them. A bucket without a table goes by `[quorum]`, keeps siblings, and its values do not
-expire.
+Each table overrides the cluster defaults for one bucket. Buckets can be configured only in the file. A bucket without a
+table uses `[quorum]`, keeps siblings and has no default TTL.
 
-Every node needs the same tables. Change one node after the other; meanwhile each node goes by its own table. A node
-that sees another table at a member logs `buckets.differ` and says so in `zdynamo status`, until they agree.
+Every node needs the same tables. Update one node at a time. Until the tables match, each node applies its own settings,
+logs `buckets.differ` and reports the difference in `zdynamo status`.
 
 """
 MARKDOWN_EXAMPLE = """\
 
-For instance:
+For example:
 
 ```toml
 [buckets.sessions]
-expiry_ms = 3_600_000 # an hour after its last write a session is gone
+expiry_ms = 3_600_000 # Sessions expire one hour after their last write.
 conflict = "lww"
 
 [buckets.carts]
-conflict = "merge:zdynamo.merge:union" # nothing that was put in is lost
+conflict = "merge:zdynamo.merge:union" # Concurrently added items are all kept.
 
 [buckets."single copies"]
 r = 1
@@ -90,17 +89,17 @@ w = 1
 
 
 class Option(NamedTuple):
-    """One setting, as people read of it."""
+    """The documentation of one setting."""
 
     key: str
-    default: str  # as TOML
+    default: str  # A TOML literal.
     description: str
     bounds: str
     variable: str
 
 
 def toml() -> str:
-    """The config file."""
+    """Render the example configuration file."""
     lines = [TOML_HEAD]
     for section, about in sections():
         lines.append(f"# {about}\n[{section}]")
@@ -112,7 +111,7 @@ def toml() -> str:
 
 
 def bucket_example() -> str:
-    """The section of buckets, as comments: in the file it would be a bucket."""
+    """Render an example bucket table, commented out so that it defines no bucket."""
     lines = [TOML_BUCKETS + f"# [{BUCKETS}.carts]"]
     for option in options(BUCKETS):
         explained = f"{option.description} {option.bounds}".strip()
@@ -122,7 +121,7 @@ def bucket_example() -> str:
 
 
 def markdown() -> str:
-    """The reference page."""
+    """Render the reference page."""
     lines = [MARKDOWN_HEAD]
     for section, about in sections():
         lines.append(f"## [{section}]\n\n{about}\n")
@@ -139,14 +138,14 @@ def markdown() -> str:
 
 
 def sections() -> Iterator[tuple[str, str]]:
-    """Name, and what it is about; without the buckets."""
+    """Yield the name and description of each section except the buckets."""
     for section, kind in typing.get_type_hints(Config).items():
         if section != BUCKETS:
             yield section, kind.__doc__
 
 
 def options(section: str) -> Iterator[Option]:
-    """Of that section, in their order."""
+    """Yield the options of a section in declaration order."""
     defaults = BucketSettings() if section == BUCKETS else getattr(Config(), section)
     described = descriptions(type(defaults).__name__)
     for key, kind in kinds(section).items():
@@ -155,7 +154,7 @@ def options(section: str) -> Iterator[Option]:
 
 
 def descriptions(settings: str) -> dict[str, str]:
-    """Of each setting of that class the text that stands below it."""
+    """Return the attribute docstrings of the class named `settings`, by attribute name."""
     classes = [node for node in ast.parse(SOURCE.read_text()).body if isinstance(node, ast.ClassDef)]
     body = next(node.body for node in classes if node.name == settings)
     return {
@@ -166,12 +165,12 @@ def descriptions(settings: str) -> dict[str, str]:
 
 
 def literal(value: Any) -> str:
-    """As TOML writes it: as JSON does, but for large numbers."""
+    """Format a value as a TOML literal, with digit separators in large integers."""
     return f"{value:_}" if isinstance(value, int) and value >= 100_000 else json.dumps(value)
 
 
 def bounds(kind: Any) -> str:
-    """What may be written."""
+    """Describe the allowed values of a type, or return an empty string."""
     if typing.get_origin(kind) is typing.Literal:
         return f"One of {', '.join(typing.get_args(kind))}."
     for meta in getattr(kind, "__metadata__", ()):

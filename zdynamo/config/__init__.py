@@ -1,1 +1,1 @@
-"""The settings of a node, and where they come from."""
+"""Definition, loading and validation of node settings."""

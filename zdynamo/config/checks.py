@@ -1,4 +1,4 @@
-"""What holds between settings, and of their values beyond type and bounds."""
+"""Configuration checks that types and bounds cannot express, such as constraints between settings."""
 
 import ipaddress
 import json
@@ -12,11 +12,11 @@ from zdynamo.security.keys import PLAIN
 from zdynamo.system.addresses import bare
 
 LOOPBACK_HOSTS = ("localhost", "ip6-localhost")
-NAME_SHOWN = 40  # characters of a bucket's name in an error
+NAME_SHOWN = 40  # Maximum characters of a bucket name in an error message.
 
 
 def problems_of(config: Config) -> Iterator[str]:
-    """The problems of a configuration, in lines that begin with a setting and say what to do."""
+    """Yield one message per configuration problem. Each starts with the setting and states the remedy."""
     cluster, quorum, node, tracing = config.cluster, config.quorum, config.node, config.tracing
     if cluster.partitions & (cluster.partitions - 1):
         yield f"cluster.partitions is {cluster.partitions}: use a power of two, such as 256"
@@ -41,7 +41,7 @@ def problems_of(config: Config) -> Iterator[str]:
 
 
 def _security_problems(config: Config) -> Iterator[str]:
-    """What others could read on the network, or do there."""
+    """Yield a message for each setting that exposes unencrypted traffic on a non-loopback address."""
     node, security = config.node, config.security
     hosts = {"node.host": node.host, "node.bind": node.bind}
     beyond = {key: host for key, host in hosts.items() if host and "://" not in host and not is_loopback(host)}
@@ -61,7 +61,7 @@ def _security_problems(config: Config) -> Iterator[str]:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether the host surely names this machine only."""
+    """Return True if the host is a loopback address or a well-known loopback name. Names are not resolved."""
     if host in LOOPBACK_HOSTS:
         return True
     try:
@@ -71,7 +71,7 @@ def is_loopback(host: str) -> bool:
 
 
 def table_of(bucket: str) -> str:
-    """The name of a bucket's table as TOML writes it, cut to what a line can show."""
+    """Return the TOML table name of a bucket, truncated for use in error messages."""
     letters = bucket.replace("-", "").replace("_", "")
     shown = bucket if len(bucket) <= NAME_SHOWN else f"{bucket[:NAME_SHOWN]}..."
     return f"{BUCKETS}.{shown if letters.isascii() and letters.isalnum() else json.dumps(shown, ensure_ascii=False)}"

@@ -1,4 +1,4 @@
-"""Where settings come from and which wins: flags, environment, TOML file, defaults. One line when one is wrong."""
+"""Loads the configuration from flags, the environment, a TOML file and the defaults, in that order of precedence."""
 
 import json
 import tomllib
@@ -20,10 +20,10 @@ from zdynamo.parsing.text import read_settings_file
 
 ENVIRONMENT_PREFIX = "ZDYNAMO_"
 CLIENT_ENVIRONMENT = frozenset({"ZDYNAMO_NODES", "ZDYNAMO_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE})  # Ignored.
-UNKNOWN = "Object contains unknown field "  # as msgspec says it
+UNKNOWN = "Object contains unknown field "  # Prefix of msgspec's error message.
 
 T = TypeVar("T")
-Override = tuple[str, str, str, Any]  # its name in the environment or on the command line, section, key, value
+Override = tuple[str, str, str, Any]  # (variable or flag name, section, key, value)
 
 
 def load(
@@ -32,11 +32,13 @@ def load(
     flags: Mapping[str, Any],
     names: Mapping[str, str] = MappingProxyType({}),
 ) -> Config:
-    """The configuration: defaults, then the file, then `ZDYNAMO_SECTION_KEY`, then flags.
+    """Load and validate the configuration. Flags override the environment, which overrides the file at `path`.
 
-    `flags`: from `section.key` to value; None is left out. `names`: of settings on the command line.
+    `flags` maps `section.key` to a value; None values are ignored. `names` maps `section.key` to the flag name to use
+    in error messages.
 
-    Raises: ConfigError, one line that names the key and what to do.
+    Raises:
+        ConfigError: A setting is invalid. The one-line message names the setting and the remedy.
     """
     tables = _from_file(path) if path else {}
     from_file = config_of(tables, f"{path}: ")
@@ -54,9 +56,10 @@ def load(
 
 
 def config_of(tables: Mapping[str, Any], source: str = "") -> Config:
-    """The configuration that these tables say, as in a file; what holds between them is not checked.
+    """Convert parsed TOML tables to a Config, without checking constraints between settings.
 
-    Raises: ConfigError that begins with the source.
+    Raises:
+        ConfigError: A setting is invalid. The message starts with `source`.
     """
     tables = {
         name: keys if name == BUCKETS else _normalize_all(name, keys, source + name) for name, keys in tables.items()
@@ -68,7 +71,7 @@ def config_of(tables: Mapping[str, Any], source: str = "") -> Config:
 
 
 def _rules(name: str, table: object, source: str) -> BucketSettings:
-    """The rules of a bucket. Raises: ConfigError."""
+    """Convert a bucket's table to BucketSettings, or raise ConfigError."""
     if not isinstance(table, dict):
         raise ConfigError(f"{source}{table_of(name)} is not a table: the rules of a bucket stand under [buckets.NAME]")
     rules = _normalize_all(BUCKETS, table, source + table_of(name))
@@ -90,7 +93,7 @@ def _normalize(name: str, section: str, key: str, value: Any) -> Any:
 
 
 def _from_file(path: Path) -> dict[str, dict[str, Any]]:
-    """The tables of the file. Raises: ConfigError."""
+    """Parse a TOML file into its tables, or raise ConfigError."""
     try:
         loaded = tomllib.loads(read_settings_file(path))
     except (tomllib.TOMLDecodeError, RecursionError) as error:
@@ -135,7 +138,7 @@ def _resembles_setting(name: str) -> bool:
 
 
 def _override(name: str, section: str, key: str, value: Any) -> Override:
-    """An override with the value converted to the type of the setting. Raises: ConfigError."""
+    """Return an override with the value converted to the setting's type, or raise ConfigError."""
     try:
         return name, section, key, msgspec.convert(_normalize(name, section, key, value), kinds(section)[key])
     except msgspec.ValidationError as error:
@@ -143,7 +146,7 @@ def _override(name: str, section: str, key: str, value: Any) -> Override:
 
 
 def _converted(settings: Mapping[str, Any], kind: type[T], *, table: str = "", source: str = "") -> T:
-    """Settings as the struct for them. `table`: that of a bucket. Raises: ConfigError."""
+    """Convert settings to the struct `kind`, or raise ConfigError. `table` is the bucket's table name, if any."""
     try:
         return msgspec.convert(settings, kind)
     except msgspec.ValidationError as error:
@@ -151,7 +154,7 @@ def _converted(settings: Mapping[str, Any], kind: type[T], *, table: str = "", s
 
 
 def _teach(problem: str, table: str) -> str:
-    """`Expected `int`, got `str` - at `$.node.port`` as a line that names the key first, and says what to write."""
+    """Rewrite a msgspec validation error so that it starts with the setting and suggests a valid value."""
     what, _, where = problem.partition(" - at ")
     place = where.strip("`").removeprefix("$").removeprefix(".").partition("[")[0]
     section, _, key = (BUCKETS, "", place) if table else place.partition(".")
@@ -167,7 +170,7 @@ def _teach(problem: str, table: str) -> str:
 
 
 def _example(section: str, key: str, *, toml: bool = True) -> str:
-    """Advice on what to write instead, in the file or elsewhere."""
+    """Suggest a valid value, in TOML syntax if `toml` is true and otherwise as in a flag or variable."""
     kind = kinds(section)[key]
     if typing.get_origin(kind) is Literal:
         return f"use one of {', '.join(typing.get_args(kind))}"

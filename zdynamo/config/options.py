@@ -1,7 +1,7 @@
-"""Every setting of a node: its default, unit and reason, and nowhere else.
+"""The single definition of every node setting, with its default, unit and description.
 
 A setting is named `section.key` in messages, `[section] key` in the TOML file and `ZDYNAMO_SECTION_KEY` in the
-environment. `loading` says which of them wins. The text below each setting is what `docs/options.md` says of it.
+environment. `config.loading` defines the precedence. The configuration reference is generated from the docstrings.
 """
 
 import typing
@@ -14,7 +14,7 @@ from zdynamo.keyspace import PARTITIONS_MAX
 from zdynamo.protocol.client import TTL_MS_MAX
 from zdynamo.system.addresses import CLIENT_PORT
 
-BUCKETS = "buckets"  # the one section that is made of tables: [buckets.NAME]
+BUCKETS = "buckets"  # The only section with nested tables: [buckets.NAME].
 BUCKETS_MAX = 1000
 
 Port = Annotated[int, Meta(ge=0, le=65535)]
@@ -23,258 +23,261 @@ Positive = Annotated[int, Meta(ge=1)]
 
 
 class Section(Struct, forbid_unknown_fields=True):
-    """Settings that stand under one name. `examples`: what an error may advise, where the default says nothing."""
+    """A group of settings. Error messages suggest a field's `Meta.examples` value, or else its default."""
 
 
 class NodeSettings(Section):
-    """Who this node is and where it is reached."""
+    """Identity and addresses of this node."""
 
     name: str = ""
-    """The name that people know the node by. Empty: its public address."""
+    """Human-readable node name. If empty, the public address is used."""
 
     host: str = "127.0.0.1"
-    """The host that this node advertises: what clients and peers connect to, kept as it is given."""
+    """Host that the node advertises to clients and peers, exactly as written."""
 
     port: Port = CLIENT_PORT
-    """The client port: the public address is HOST:PORT, the only one that users and seeds name."""
+    """Client port. HOST:PORT is the node's public address, which is the only address that clients and seed lists
+    need."""
 
     peer_port: Port = 0
-    """The port for the streams between peers. 0: the client port + 1."""
+    """Port for data streams between nodes. If zero, the client port + 1."""
 
     gossip_port: Port = 0
-    """The port for gossip. 0: the client port + 2."""
+    """Gossip port. If zero, the client port + 2."""
 
     http_port: Port = 0
-    """The port for HTTP. 0: the client port + 3."""
+    """HTTP port. If zero, the client port + 3."""
 
     http: Literal["process", "off"] = "process"
-    """Whether HTTP is served: `process` by one beside the node, which the node starts, stops and, if it dies, starts
-    again; about 40 MB. It is a client like any other, so that no request over HTTP runs in the node."""
+    """With `process`, the node serves HTTP from a sidecar process (about 40 MB) that it starts, stops and restarts
+    after a crash. The sidecar is an ordinary client, so HTTP handling never runs in the node process."""
 
     http_names: Annotated[list[str], Meta(examples=[["db.example.org"]])] = []
-    """Names under which HTTP is reached, such as by a proxy here, while the node listens on loopback: beside
-    `localhost` and the advertised host no others are taken there, lest a page on the web get at it by a name of its
-    own."""
+    """Additional HTTP Host names, for example of a local proxy. To prevent DNS rebinding, a node bound to loopback
+    accepts only these names, its advertised host, `localhost`, `*.localhost` and IP addresses."""
 
     bind: str = ""
-    """The address that the node listens on, `*` for all. Empty: the advertised host."""
+    """Address to listen on, or `*` for all interfaces. If empty, the advertised host."""
 
     connect_from: str = ""
-    """The address of this machine that connections to other nodes come from, for firewalls that go by it. Empty: the
-    system chooses."""
+    """Source address of connections to other nodes, for firewalls that filter by source. If empty, the operating system
+    chooses."""
 
     insecure: bool = False
-    """Allow addresses beyond loopback. Without a cluster key whoever reaches a port can read,
-    write and destroy."""
+    """Allow non-loopback addresses without encryption. Without a cluster key, anyone who can reach a port can read,
+    write and delete data."""
 
     data: str = "data"
-    """The data folder: identity, member table and records. It survives restarts."""
+    """Data directory. Stores the node's identity, member table and records across restarts."""
 
     zone: str = ""
-    """The failure domain (rack, room, region): the copies of a key go to different zones while there are enough."""
+    """Failure domain, such as a rack or region. A key's replicas are placed in different zones if there are enough."""
 
     weight: Annotated[int, Meta(ge=1, le=1000)] = 1
-    """The node's share of the data relative to the others'."""
+    """The node's share of the data, relative to the weights of the other nodes."""
 
 
 class ClusterSettings(Section):
-    """What the nodes have in common."""
+    """Bootstrapping and joining a cluster."""
 
     seeds: Annotated[list[str], Meta(examples=[[f"127.0.0.1:{CLIENT_PORT}"]])] = []
-    """Public addresses (HOST:PORT) of members, any one is enough. Empty: this node founds a cluster."""
+    """Public addresses (HOST:PORT) of members. One reachable seed is enough. If empty, the node bootstraps a new
+    cluster."""
 
     found: bool = False
-    """Found a cluster at once, without listening for an existing one that knows this address."""
+    """Bootstrap a cluster immediately, without listening for an existing cluster that knows this address."""
 
     replace: str = ""
-    """The dead member whose place a new node takes, at an address of its own: the member's name, address or id."""
+    """Name, address or ID of the dead member that this new node replaces. The new node uses its own address."""
 
     partitions: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)] = 256
-    """Partitions of the key space, a power of two; fixed when the cluster is founded."""
+    """Number of partitions, a power of two. Cannot change after bootstrap."""
 
     n: Copies = 3
-    """Copies of each key (N); fixed when the cluster is founded."""
+    """Replication factor (N), the number of copies of each key. Cannot change after bootstrap."""
 
     auto_join: bool = True
-    """A new node takes its share of the data over by itself. False: it waits until somebody says `zdynamo join`."""
+    """Whether a new node takes over its share of the data automatically. If false, it waits for `zdynamo join`."""
 
     min_members: Annotated[int, Meta(ge=1, le=1000)] = 1
-    """A new cluster refuses data until so many nodes have joined; fixed when the cluster is founded."""
+    """A new cluster refuses data until this many nodes have joined. Cannot change after bootstrap."""
 
 
 class QuorumSettings(Section):
-    """How many answers a request waits for, and how long."""
+    """Default quorums and the replica timeout."""
 
     r: Copies = 2
-    """Replicas that a read waits for (R)."""
+    """Read quorum (R), the number of replicas that must respond to a read."""
 
     w: Copies = 2
-    """Replicas that a write waits for (W). R + W > N: a read sees the last write."""
+    """Write quorum (W), the number of replicas that must acknowledge a write. If R + W > N, a read sees the last
+    acknowledged write unless fallbacks were used."""
 
     replica_timeout_ms: Positive = 100
-    """Milliseconds within which a healthy replica answers; another node stands in for one that does not. A node that a
-    request was handed to has three times as long before another is asked as well."""
+    """Milliseconds to wait for a replica before using a fallback. A forwarded request is also sent to another node
+    after three times this timeout."""
 
 
 class StorageSettings(Section):
-    """How records are kept."""
+    """Storage engine and durability."""
 
     engine: Literal["rocksdb", "memory"] = "rocksdb"
-    """`rocksdb` keeps records on disk; `memory` loses them with the process."""
+    """`rocksdb` stores records on disk. `memory` loses them when the process exits."""
 
     durability: Literal["always", "interval", "never"] = "interval"
-    """When a write is fsynced: `always` before it is acknowledged (one fsync a batch), `interval` every
-    `flush_interval_ms`, `never` by the system. It always reaches the operating system before it is acknowledged, so
-    kill -9 loses nothing; a power cut may lose the last interval."""
+    """When to fsync writes. `always` syncs each batch before acknowledging it, `interval` syncs every
+    `flush_interval_ms`, and `never` leaves it to the operating system. In every mode a write reaches the operating
+    system before it is acknowledged, so kill -9 loses nothing. A power failure may lose unsynced writes."""
 
     flush_interval_ms: Positive = 1000
-    """Milliseconds between fsyncs with `interval`."""
+    """Milliseconds between fsyncs if `durability` is `interval`."""
 
     disk_free_min: Annotated[int, Meta(ge=0)] = 256 * 2**20
-    """Bytes that stay free on the disk: below, the node stores nothing but deletes.
-    A value below 128 MiB is raised to 128 MiB."""
+    """Minimum free disk space in bytes. Below this, the node stores only deletes. A value below 128 MiB is raised to
+    128 MiB."""
 
     memory_bytes: Annotated[int, Meta(ge=32 * 2**20)] = 32 * 2**20
-    """Bytes of memory that RocksDB takes: 24 MiB for writes on their way to its files, the rest for blocks of these and
-    their indices. Higher: fewer reads from files. What the machine has left caches the files, too."""
+    """RocksDB memory budget in bytes. Write buffers use 24 MiB, and the rest caches data and index blocks. A higher
+    value reduces file reads. The operating system also caches the files."""
 
     reap_interval_ms: Annotated[int, Meta(ge=100)] = 10_000
-    """Milliseconds between looks at what is deleted or expired in one partition. It is removed when every owner has
-    proved to hold it. Lower: the disk is freed sooner; cost: two fsyncs on each owner when there is some."""
+    """Milliseconds between scans of a partition for tombstones and expired values, which are removed once every owner
+    has confirmed that it stores them. A lower value frees disk space sooner. Each scan that finds any costs two fsyncs
+    per owner."""
 
 
 class RepairSettings(Section):
-    """How owners find out that they do not hold the same."""
+    """Anti-entropy repair between the owners of a partition."""
 
     interval_ms: Annotated[int, Meta(ge=0)] = 1000
-    """Milliseconds between comparisons of hashes with each other owner. Lower: a missed write is made up sooner; cost:
-    about 100 bytes each while nothing differs, 8 for each partition else. 0: only `zdynamo repair` compares."""
+    """Milliseconds between hash comparisons with each other owner. A lower value repairs missed writes sooner. A
+    comparison costs about 100 bytes if the owners are in sync, and 8 bytes per partition otherwise. If zero, only
+    `zdynamo repair` starts comparisons."""
 
 
 class MembershipSettings(Section):
-    """How nodes find each other and notice who is gone."""
+    """Node discovery and failure detection."""
 
     heartbeat_ms: Annotated[int, Meta(ge=10)] = 200
-    """Milliseconds between heartbeats. Silence is judged against the rhythm actually seen. Lower: faster detection of
-    nodes that hang; cost: one message of about 100 bytes to each member. (A process that is killed is noticed by its
-    closed connections.)"""
+    """Milliseconds between heartbeats, each about 100 bytes per member. The failure detector adapts to the observed
+    intervals. A lower value detects hung nodes sooner. A killed process is detected by its closed connections."""
 
     ping_ms: Annotated[int, Meta(ge=10)] = 500
-    """Milliseconds between pings on the streams: they prove the path that data takes."""
+    """Milliseconds between pings on the peer streams, which verify the data path."""
 
     suspect_phi: Annotated[float, Meta(gt=0)] = 8.0
-    """Suspicion (phi) at which a silent member is suspect: 8 means one false alarm in 10^8 heartbeats."""
+    """Phi threshold at which an unresponsive member becomes suspect. 8 means one false alarm in 10^8 heartbeats."""
 
     probe_timeout_ms: Annotated[int, Meta(ge=10)] = 600
-    """Milliseconds that a suspect has to answer a ping before it is called down, if three others miss it too; up to
-    three times as long if nobody does, half as long if its connection is closed. Lower: faster detection; cost: nodes
-    that are only busy are called down."""
+    """Milliseconds that a suspect has to respond to a ping before it is marked down, if three other members confirm the
+    suspicion. The timeout is up to three times as long without confirmations, and half as long if the connection is
+    closed. A lower value detects failures sooner, but may mark busy nodes down."""
 
     exchange_ms: Annotated[int, Meta(ge=100)] = 5000
-    """Milliseconds between exchanges of the member table with one member in turn, heard or not."""
+    """Milliseconds between member table exchanges. Exchanges rotate through all members, reachable or not."""
 
     listen_ms: Annotated[int, Meta(ge=0)] = 2000
-    """Milliseconds that a new node without seeds listens for a cluster that knows its address before it founds one."""
+    """Milliseconds that a new node without seeds listens for a cluster that knows its address before it bootstraps a
+    new cluster."""
 
     seed_retry_max_ms: Annotated[int, Meta(ge=100)] = 5000
-    """Milliseconds at most between two tries of a seed that does not answer; tries never end."""
+    """Maximum milliseconds between attempts to contact an unresponsive seed. The node retries indefinitely."""
 
 
 class LimitSettings(Section):
-    """What a node takes at most; above, it says so and sheds load."""
+    """Size and load limits."""
 
     key_bytes_max: Annotated[int, Meta(ge=1, le=65536)] = 4096
-    """Bytes of a key."""
+    """Maximum key size in bytes."""
 
     value_bytes_max: Annotated[int, Meta(ge=1, le=64 * 2**20)] = 8 * 2**20
-    """Bytes of a value."""
+    """Maximum value size in bytes."""
 
     value_warn_bytes: Positive = 2**20
-    """Bytes of a value from which each put of such a one is logged as a warning."""
+    """Value size in bytes at which a put logs a warning."""
 
     siblings_max: Annotated[int, Meta(ge=2)] = 100
-    """Siblings of a key from which client puts to it are refused."""
+    """Number of siblings at which client puts to a key are refused."""
 
     siblings_warn: Annotated[int, Meta(ge=2)] = 25
-    """Siblings of a key from which a write that leaves them is logged as a warning."""
+    """Number of siblings at which a write to a key logs a warning."""
 
     record_bytes_max: Positive = 32 * 2**20
-    """Bytes of a record above which client puts to it are refused."""
+    """Record size in bytes above which client puts to the key are refused."""
 
     requests_max: Positive = 2000
-    """Client requests that a node works on at a time; above, it answers *overloaded*."""
+    """Maximum concurrent client requests. Above this, the node responds *overloaded*."""
 
     in_flight_bytes_max: Positive = 64 * 2**20
     """Bytes of client writes and read responses in progress. Above this, the node responds *overloaded*."""
 
     peer_bytes_max: Positive = 32 * 2**20
-    """Bytes sent to one peer and not yet answered; above, writes go on without that replica."""
+    """Maximum unacknowledged bytes per peer. Above this, writes skip that replica."""
 
     deadline_ms_max: Positive = 60_000
-    """Milliseconds of the longest deadline that a request may have."""
+    """Maximum request deadline in milliseconds."""
 
     clock_skew_ms: Positive = 500
     """Milliseconds by which a node's clock may differ from most members before it stops coordinating requests."""
 
     hint_count_max: Annotated[int, Meta(ge=0)] = 1_000_000
-    """Records that a node holds for one member that is away (hints); what is beyond is not taken for it, and made up by
-    repair when it is back."""
+    """Maximum number of hints stored for each unavailable member. Further hints are refused, and anti-entropy repairs
+    the missed writes when the member returns."""
 
     hint_bytes_max: Annotated[int, Meta(ge=0)] = 2**30
-    """Bytes of records that a node holds for one member that is away."""
+    """Maximum bytes of hints stored for each unavailable member."""
 
     buckets: Literal["any", "named"] = "any"
-    """Which buckets take values: `any`, or those with a [buckets.NAME], and `default`. With `named` a misspelt name is
-    refused, whose values would lack the rules that were meant for them."""
+    """Buckets that accept values. `named` allows only `default` and buckets with a [buckets.NAME] table, so that a
+    misspelt name cannot store values under the wrong settings."""
 
     background_bytes_per_s: Annotated[int, Meta(ge=1024)] = 32 * 2**20
-    """Bytes a second that a node moves at most in the background: partition transfers, hints that are
-    replayed, comparisons. Each record counts 512 bytes more. A node goes slower by itself, down to a 64th, while
-    clients wait longer for its answers than usual."""
+    """Maximum bytes per second for partition transfers, hinted handoff and anti-entropy. Each record counts an
+    additional 512 bytes. While client latency is elevated, the node reduces the rate to as little as 1/64."""
 
 
 class LogSettings(Section):
-    """What is logged, to standard error."""
+    """Logging to standard error."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
     """The lowest level that is logged."""
 
     format: Literal["auto", "human", "json"] = "auto"
-    """`auto`: for people on a terminal, JSON lines otherwise."""
+    """`auto` selects human-readable output on a terminal and JSON Lines otherwise."""
 
 
 class TracingSettings(Section):
-    """Traces of requests through the cluster, by OpenTelemetry (`zdynamo[otel]`)."""
+    """Distributed tracing with OpenTelemetry. Requires `zdynamo[otel]`."""
 
     exporter: Literal["off", "otlp", "console"] = "off"
-    """Where spans go: `otlp` to a collector over HTTP, `console` to standard error, for trying it out; `off` costs
-    nothing."""
+    """Span destination. `otlp` sends spans to a collector over HTTP, `console` prints them to standard error, and `off`
+    disables tracing and its overhead."""
 
     endpoint: Annotated[str, Meta(examples=["http://127.0.0.1:4318"])] = ""
-    """The URL of the collector for `otlp`; without a path, /v1/traces is added. Empty: as `OTEL_EXPORTER_OTLP_ENDPOINT`
-    says, else http://localhost:4318."""
+    """Collector URL for `otlp`. If the URL has no path, /v1/traces is appended. If empty, `OTEL_EXPORTER_OTLP_ENDPOINT`
+    is used, or else http://localhost:4318."""
 
     sample_ratio: Annotated[float, Meta(ge=0, le=1)] = 0.01
-    """The share of requests that is traced, of those that come without a trace; what comes with one is traced if that
-    is. Lower: fewer are seen; cost: docs/tracing.md has what it takes of the throughput."""
+    """Fraction of requests to trace. A request that carries a trace context follows that trace's sampling decision
+    instead. A higher ratio reduces throughput."""
 
 
 class SecuritySettings(Section):
-    """Who gets in."""
+    """Encryption and authentication."""
 
     keys: Annotated[list[str], Meta(examples=[["cluster.key"]])] = []
-    """Files with the cluster key, made by `zdynamo keygen`: links are encrypted, and clients need a token. Of several
-    the first is served with, and all are taken, so that a key can be changed without downtime. `none`: links without
-    encryption."""
+    """Cluster key files from `zdynamo keygen`. With a key, connections are encrypted and clients need a token. The node
+    serves with the first key and accepts all of them, which allows rotation without downtime. The entry `none` stands
+    for unencrypted connections."""
 
     revoked: Annotated[list[str], Meta(examples=[["shop"]])] = []
-    """Names of tokens that are not accepted any more."""
+    """Names of revoked tokens."""
 
     http_certificate: str = ""
-    """A PEM file with the certificate for HTTPS, read again when it is replaced. Empty: HTTP is not encrypted."""
+    """PEM file with the HTTPS certificate, reloaded when the file is replaced. If empty, HTTP is not encrypted."""
 
     http_certificate_key: str = ""
-    """The PEM file with its private key. Empty: it is in the same file."""
+    """PEM file with the certificate's private key. If empty, the key is read from the certificate file."""
 
 
 class CompatSettings(Section):
@@ -286,31 +289,31 @@ class CompatSettings(Section):
 
 
 class BucketSettings(Section):
-    """The rules of one bucket, where they are not the cluster's. Every node needs the same tables."""
+    """Per-bucket overrides of the cluster defaults. They must be the same on every node."""
 
     r: Annotated[int, Meta(ge=0, le=16, examples=[2])] = 0
-    """Replicas that a read waits for (R). 0: as `quorum.r`."""
+    """Read quorum (R). If zero, `quorum.r` applies."""
 
     w: Annotated[int, Meta(ge=0, le=16, examples=[2])] = 0
-    """Replicas that a write waits for (W). 0: as `quorum.w`."""
+    """Write quorum (W). If zero, `quorum.w` applies."""
 
     pr: Annotated[int, Meta(ge=0, le=16, examples=[1])] = 0
-    """How many of the answers to a read have to come from owners of the key."""
+    """Number of read responses that must come from owners of the key rather than fallbacks."""
 
     pw: Annotated[int, Meta(ge=0, le=16, examples=[1])] = 0
-    """How many of the answers to a write have to come from owners of the key."""
+    """Number of write acknowledgements that must come from owners of the key rather than fallbacks."""
 
     expiry_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX, examples=[3_600_000])] = 0
-    """Milliseconds after which a value expires, unless its put says another time. 0: never."""
+    """Default TTL in milliseconds, for puts that specify none. If zero, such values never expire."""
 
     conflict: str = "siblings"
-    """How concurrent writes end. `siblings`: readers get all of them. `lww`: the last write wins by the clocks, the
-    others are lost and counted. `merge:MODULE:FUNCTION`: readers get what this function makes of them; it has to be
-    importable where the clients run, and `zdynamo check-merge` has to find nothing against it."""
+    """Conflict resolution for concurrent writes. `siblings` returns all values to the reader. `lww` keeps the write
+    with the latest timestamp, and discards and counts the others. `merge:MODULE:FUNCTION` returns the result of that
+    function, which clients must be able to import and which must pass `zdynamo check-merge`."""
 
 
 class Config(Section):
-    """The whole configuration of a node. Only `config.loading`, `cli` and `server` see it whole."""
+    """The complete configuration of a node. Only `config`, `cli` and `server` use all of it."""
 
     node: NodeSettings = field(default_factory=NodeSettings)
     cluster: ClusterSettings = field(default_factory=ClusterSettings)
@@ -327,12 +330,12 @@ class Config(Section):
 
 
 def is_list(kind: Any) -> bool:
-    """Whether settings of that type are lists, which have commas between their parts in the environment."""
+    """Return True if `kind` is the type of a list setting, which is comma-separated in the environment."""
     return list[str] in (kind, getattr(kind, "__origin__", None))
 
 
 @cache
 def kinds(section: str) -> dict[str, Any]:
-    """The settings of a section, by name, with type and bounds; empty if there is no such section."""
+    """Return the annotated type of each setting in a section, or an empty dict if the section is unknown."""
     settings = BucketSettings if section == BUCKETS else typing.get_type_hints(Config).get(section)
     return typing.get_type_hints(settings, include_extras=True) if settings else {}
