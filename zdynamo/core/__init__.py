@@ -1,1 +1,1 @@
-"""The protocol, pure: no socket, thread, clock, random source, file or log."""
+"""The protocol as pure state machines, with no access to sockets, threads, clocks, randomness, files or logs."""

@@ -1,6 +1,7 @@
-"""What happens to a node (events: facts, in the past tense) and what it wants done (effects: wishes).
+"""The inputs of a node (events) and the actions that it requests (effects).
 
-The threads and the simulator turn frames into events and carry effects out; `Node.step` is all in between.
+The driver, either the server or the simulator, turns frames into events, passes them to `Node.step`, and executes the
+returned effects.
 """
 
 from typing import Protocol
@@ -21,7 +22,7 @@ class Randomness(Protocol):
 
 
 class Now(Struct, frozen=True):
-    """The time, as an argument."""
+    """The current time, passed as an argument because the core reads no clock."""
 
     monotonic_ms: int
     wall_ms: int
@@ -31,34 +32,34 @@ class FromPeer(Struct, frozen=True):
     """A frame arrived on the peer streams."""
 
     frame: Frame
-    waited_ms: int = 0  # at most so long before this node took it
+    waited_ms: int = 0  # Upper bound on the time that the frame was queued on this node.
 
 
 class FromClients(Struct, frozen=True):
-    """Requests arrived on the client socket: by the ROUTER's identity of the connection."""
+    """Requests arrived on the client socket, grouped by the ROUTER identity of their connection."""
 
     requests: list[tuple[bytes, list[ClientRequest]]]
-    waited_ms: int = 0  # at most so long before this node took it
+    waited_ms: int = 0  # Upper bound on the time that the requests were queued on this node.
 
 
 class FromRouter(Struct, frozen=True):
-    """The router wants a message sent over the streams."""
+    """The router thread submitted a message to be sent over a peer stream."""
 
     to: NodeId
     message: PeerMessage
 
 
 class ViewChanged(Struct, frozen=True):
-    """The router has a newer view."""
+    """The router thread published a newer view of the cluster."""
 
     view: View
 
 
 class PeerUnreachable(Struct, frozen=True):
-    """The queue to a peer is full or its connection is gone: what waits for it need not wait."""
+    """The queue to a peer is full or its connection is lost, so operations should stop waiting for the peer."""
 
     peer: NodeId
-    full: bool = False  # it has too much to work off, which is no death: nobody is to take its place
+    full: bool = False  # The peer is overloaded rather than down, so no fallback replaces it.
 
 
 class Tick(Struct, frozen=True):
@@ -66,36 +67,36 @@ class Tick(Struct, frozen=True):
 
 
 class Send(Struct, frozen=True):
-    """Send to a member, over its stream."""
+    """Send a message to a member over its peer stream."""
 
     to: NodeId
     message: PeerMessage
 
 
 class SendToAddress(Struct, frozen=True):
-    """Send to an address that is no member's, once."""
+    """Send a single message to the address of a non-member."""
 
     address: str
     message: PeerMessage
 
 
 class Reply(Struct, frozen=True):
-    """Answer a client."""
+    """Send a response to a client."""
 
     client: bytes
     answer: ClientAnswer
 
 
 class ToRouter(Struct, frozen=True):
-    """Hand a membership message to the router."""
+    """Pass a membership message to the router thread."""
 
-    cluster: str  # of its sender
+    cluster: str  # The sender's cluster ID.
     sender: NodeId
     message: MembershipMessage
 
 
 class LogEvent(Struct, frozen=True):
-    """A rare change of state, for the log."""
+    """Log an infrequent state change."""
 
     name: str
     fields: dict[str, object]

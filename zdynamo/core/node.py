@@ -1,7 +1,6 @@
-"""The whole protocol of one node, pure: `step(event, now)` returns the effects (paper 4).
+"""The state machine of one node: `step(event, now)` returns the effects of an event (paper 4).
 
-`core/turn.py` drives it: it steps the node with what has arrived, commits the store once, and only then are the effects
-carried out.
+`core/turn.py` steps the node with all pending input, commits the store once, and only then releases the effects.
 """
 
 from collections import defaultdict
@@ -91,7 +90,7 @@ Handler = Callable[..., list[Effect]]
 
 
 class Node:
-    """One node. Owned by one thread, together with its store."""
+    """Routes events to the protocol's components. A single thread owns the node and its store."""
 
     def __init__(
         self,
@@ -106,22 +105,22 @@ class Node:
         place: str = "",
         buckets: tuple[Bucket, ...] = (),
     ) -> None:
-        """Commit before the first step, and before the membership keeps another generation.
+        """Create a node. Commit the store before the first step and before the membership saves a new generation.
 
-        `had_data`: this node has been a member; an empty store is a lost disk then. `generation`: the last one that the
-        membership has kept. `machine_boot`: of which start of the machine it is; `place`: another for every
-        copy of the store; "" if they are not known.
+        `had_data` means that the node has been a member before, so an empty store indicates a lost disk. `generation`
+        is the last generation that the membership saved. `machine_boot` is the machine's boot ID, and `place`
+        identifies the store's location, which differs for each copy. Both are empty if unknown.
         """
         self.store = store
         self.counters: defaultdict[str, int] = defaultdict(int)
-        self.request_statistics = RequestStatistics()  # this one and the next are filled by the driver
-        self.turns = DurationRecorder()  # of its loop
-        self.stopping = False  # set by the driver: take nothing new, finish what is in progress
+        self.request_statistics = RequestStatistics()  # Updated by the driver.
+        self.turns = DurationRecorder()  # Durations of event-loop iterations, updated by the driver.
+        self.stopping = False  # Set by the driver to refuse new requests while those in progress finish.
         self.timers = Timers()
         self.congestion = Congestion()
         self._now: Now | None = None
         self._started_ms = now.monotonic_ms
-        self.placement: Placement | None = None  # None: this node has not joined a cluster yet
+        self.placement: Placement | None = None  # None until the node has joined a cluster.
         self.limits = limits
         self._buckets = Buckets(buckets, limits)
         self._clock = HybridClock(limits.clock_skew_ms)
@@ -135,16 +134,16 @@ class Node:
         self._progress = LayoutProgress(self._transfers, self._leftovers, self.replica, self.counters)
         self._steps = self._steps_by_event()
         self._handlers = self._handlers_with_room()
-        self._handlers_without_room = self._handlers | dict.fromkeys(NEED_ROOM, lambda *_: [])  # who waits asks again
+        self._handlers_without_room = self._handlers | dict.fromkeys(NEED_ROOM, lambda *_: [])  # Senders retry.
 
     def _build(self, random: Randomness) -> None:
-        """The parts, each with what it needs of those before it."""
+        """Create the components in dependency order."""
         store, limits, counters, clock = self.store, self.limits, self.counters, self._clock
         buckets, throttle, linked = self._buckets, self._throttle, self._handshakes.has_greeted
         peer_timeouts = self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
         dots = Dots(store, random.getrandbits(64))
         requests_timer, handoff_timer, reaping_timer = (self.timers.add() for _ in range(3))
-        self._requests_timer = requests_timer  # it rings also while the node stops
+        self._requests_timer = requests_timer  # The only timer that still fires during shutdown.
         replica = self.replica = Replica(
             store, dots=dots, clock=clock, buckets=buckets, limits=limits, loss=self._session.doubt,
             handoff_timer=handoff_timer, reaping_timer=reaping_timer,
@@ -161,7 +160,7 @@ class Node:
         self._incoming = ReplicaHandlers(replica, counters, deferred, heard_round=heard_round)
         pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
         self.unanswered_bytes = pending.bytes_to  # By peer.
-        self.asked_by = pending.asked_by  # for the driver, which may trace requests
+        self.asked_by = pending.asked_by  # Lets the driver trace requests.
         requests = self._requests = Dispatcher(
             replica, pending, buckets=buckets, clock=clock, dots=dots, limits=limits,
             peer_timeouts=peer_timeouts, counters=counters, heard_round=heard_round,
@@ -201,7 +200,7 @@ class Node:
         }
 
     def _handlers_with_room(self) -> dict[type[PeerMessage], Handler]:
-        """Who takes which message."""
+        """Return the handler for each type of peer message, for use while the disk is not full."""
         responder = self._anti_entropy.responder
         return {
             peer.StoreReplica: self._incoming.store,
@@ -238,7 +237,7 @@ class Node:
         }
 
     def step(self, event: Event, now: Now) -> list[Effect]:
-        """What follows from an event. Deterministic; writes are staged in the store."""
+        """Process an event deterministically and return its effects. Writes are staged in the store."""
         if now is not self._now:
             self._now = now
             self._pending.now_ms = now.monotonic_ms
@@ -250,21 +249,21 @@ class Node:
         return self._steps[type(event)](event, now)
 
     def leaving(self) -> None:
-        """Stage the mark of a clean stop: the last thing that is committed."""
+        """Stage the clean-stop mark, which must be part of the last commit."""
         self._session.leave()
 
     @property
     def idle(self) -> bool:
-        """Whether no client waits for an answer."""
+        """True if no client is waiting for a response."""
         return self._requests.idle
 
     def in_progress(self) -> dict[str, int]:
-        """How much there is now of all that has a limit: nothing at rest."""
+        """Return the current usage of each bounded resource. All values are zero on a quiescent node."""
         held = max((hints.count for hints in self.replica.hints.held.values()), default=0)
         return self._requests.in_progress() | self._reaper.in_progress() | {"hints for one target": held}
 
     def frame(self, to: NodeId, messages: tuple[PeerMessage, ...]) -> Frame:
-        """A turn's messages to one peer ("" to a stranger), addressed."""
+        """Wrap one turn's messages to a peer in a frame. `to` is empty for a non-member."""
         assert self.placement is not None
         view = self.placement.view
         return Frame(view.cluster, view.me.id, view.me.generation, to, self._handshakes.generation_of(to), messages)
@@ -294,7 +293,7 @@ class Node:
         placement = self.placement
         if placement is None or event.to not in placement.members:
             return []
-        if event.to == placement.me:  # the router asks this thread, as it asks those of others
+        if event.to == placement.me:  # The router queries its own node in the same way as a peer.
             answers = self._handlers[type(event.message)](event.to, event.message, placement, now)
             return [
                 ToRouter(placement.view.cluster, event.to, told.message)
@@ -305,7 +304,7 @@ class Node:
         send = Send(event.to, replace(message, sent_at_ms=now.monotonic_ms) if type(message) is peer.Ping else message)
         if self._handshakes.has_greeted(event.to) and placement.members[event.to].state == "alive":
             return [send]
-        return [self._handshakes.greet(event.to, placement, now.monotonic_ms), send]  # it may be another process by now
+        return [self._handshakes.greet(event.to, placement, now.monotonic_ms), send]  # The peer may have restarted.
 
     def _peer_unreachable(self, event: PeerUnreachable, now: Now) -> list[Effect]:
         self.counters["peers.full" if event.full else "peers.unreachable"] += 1
@@ -339,9 +338,9 @@ class Node:
         return effects
 
     def _hear(self, sender: NodeId, message: PeerMessage, placement: Placement, now: Now) -> list[Effect]:
-        """What follows from a message of a peer."""
+        """Pass a peer's message to its handler, unless layout fencing stops the message."""
         kind = type(message)
-        if isinstance(message, GROUPED) and message.layout != placement.layout:  # not all need come to the same
+        if isinstance(message, GROUPED) and message.layout != placement.layout:  # Fence each key separately.
             places = range(len(message.group))
             effects: list[Effect] = [Send(sender, peer.ReplicasAgreed(message.request, tuple(places)))]
             for place in places:

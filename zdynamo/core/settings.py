@@ -1,4 +1,4 @@
-"""The settings that the core needs; the threads fill them from the configuration."""
+"""The settings that the core uses. The server fills them in from the configuration."""
 
 from typing import Literal
 
@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class NodeLimits(Struct, frozen=True, kw_only=True):
-    """Defaults of requests, and what a node takes at most."""
+    """Request defaults and resource limits of a node."""
 
     r: int = 2
     w: int = 2
@@ -22,16 +22,16 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     peer_bytes_max: int = 32 * 2**20
     deadline_ms_max: int = 60_000
     clock_skew_ms: int = 500
-    buckets: Literal["any", "named"] = "any"  # that take values
+    buckets: Literal["any", "named"] = "any"  # Which buckets accept puts.
     background_bytes_per_s: int = 32 * 2**20
     reap_interval_ms: int = 10_000
     hint_count_max: int = 1_000_000
     hint_bytes_max: int = 2**30
-    repair_interval_ms: int = 1_000  # 0: never
+    repair_interval_ms: int = 1_000  # Zero disables periodic anti-entropy.
 
 
 class MembershipTiming(Struct, frozen=True, kw_only=True):
-    """When members are told, asked, suspected and given up."""
+    """Intervals and thresholds for gossip, failure detection and discovery."""
 
     heartbeat_ms: int = 200
     ping_ms: int = 500

@@ -1,4 +1,4 @@
-"""What the core needs of a storage engine."""
+"""The interface between the core and a storage engine."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -8,8 +8,8 @@ from msgspec import Struct
 
 from zdynamo.protocol.cluster import CheckpointFile
 
-# enough: all is taken. little: below `disk_free_min`, what takes room is refused; the reserve is for deletes and for
-# what the node keeps for itself. none: the reserve is nearly used up, and nothing is written.
+# With "enough" space, all writes are accepted. With "little" (below `disk_free_min`), new values are refused, which
+# reserves the rest for deletes and node metadata. With "none", the reserve is nearly used up and nothing is written.
 DiskSpace = Literal["enough", "little", "none"]
 
 
@@ -25,13 +25,13 @@ class CompactionStatus(Struct):
 
 
 class Store(Protocol):
-    """An ordered map of bytes with staged writes. One owner thread. Reads and scans see what is staged."""
+    """An ordered byte map with staged writes, owned by one thread. Reads and scans see staged writes."""
 
     engine: str  # "memory" or "rocksdb"
     durability: str  # "always", "interval" or "never"
-    durable: bool  # false: nothing outlives the process, and a restart is a lost disk
-    room: DiskSpace  # on its disk, as of the last commit or sync
-    commits: int  # so far: what was staged before the last of them is as durable as configured
+    durable: bool  # If false, no data outlives the process, so a restart is equivalent to a lost disk.
+    room: DiskSpace  # Free disk space as of the last commit or sync.
+    commits: int  # Number of commits so far. Writes staged before the last one are as durable as configured.
     # Obsolete bytes by two-byte key prefix. Code that replaces or deletes a record adds the size of the old value,
     # which the engine does not know without a read. The engine subtracts the bytes that it has reclaimed.
     garbage: defaultdict[bytes, int]
@@ -40,33 +40,33 @@ class Store(Protocol):
     def get(self, key: bytes) -> bytes | None: ...
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
-        """Stage a write; `synced`: the commit that holds it fsyncs, whatever the durability."""
+        """Stage a write. If `synced` is set, its commit fsyncs regardless of the durability setting."""
         ...
 
     def delete(self, key: bytes) -> None: ...
 
     def want_sync(self) -> None:
-        """The next commit fsyncs all up to then, whatever the durability, also if nothing is staged."""
+        """Make the next commit fsync all writes, regardless of the durability setting and even if none is staged."""
         ...
 
     def commit(self) -> None:
-        """Make what is staged as durable as configured. Raises: StoreFailed, then the node has to end."""
+        """Make the staged writes as durable as configured. Raises: StoreFailed, after which the node must stop."""
         ...
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with start <= key < end, in order, as they are when the scan begins; read it before the next commit."""
+        """Iterate in order over a snapshot of the pairs with start <= key < end. Valid until the next commit."""
         ...
 
     def has_records(self) -> bool:
-        """Whether any key below OWN_KEYS is there."""
+        """Return True if the store contains any key below `OWN_KEYS`."""
         ...
 
     def sync(self) -> None:
-        """Fsync what is committed; called at the flush interval. Raises: StoreFailed."""
+        """Fsync the committed writes. Called at the flush interval. Raises: StoreFailed."""
         ...
 
     def sizes(self) -> tuple[int, int]:
-        """Bytes on its disk, and bytes that are free there; 0 and -1 if it has none."""
+        """Return the store's size on disk and the free space in bytes, or (0, -1) if the engine uses no disk."""
         ...
 
     def compact(self) -> None:
@@ -74,24 +74,24 @@ class Store(Protocol):
         ...
 
     def begin_checkpoint(self) -> None:
-        """One will be made soon: write out, beside this thread, what is only in memory."""
+        """Prepare for a checkpoint by flushing in-memory data in the background."""
         ...
 
     def make_checkpoint(self) -> tuple[CheckpointFile, ...]:
-        """Keep all that is committed as files beside the store, in place of the last. Raises: CheckpointFailed."""
+        """Save all committed data as checkpoint files, replacing the last checkpoint. Raises: CheckpointFailed."""
         ...
 
     def read_checkpoint(self, file: str, offset: int) -> bytes:
-        """Some of a file from there on; b"" behind its end. Raises: CheckpointFailed."""
+        """Return a chunk of a checkpoint file from `offset`, or b"" past its end. Raises: CheckpointFailed."""
         ...
 
     def drop_checkpoint(self) -> None:
-        """If there is one."""
+        """Delete the checkpoint, if one exists."""
         ...
 
     def close(self) -> None: ...
 
 
-OWN_KEYS = b"\xff\xff"  # keys of the node itself start with this; no partition does
+OWN_KEYS = b"\xff\xff"  # Key prefix of node metadata. No partition has this prefix.
 # An engine stores this key if committed writes are missing. `StartupCheck` removes it and starts a recovery.
 LOST_WRITES_KEY = OWN_KEYS + b"lost writes"

@@ -1,58 +1,59 @@
-"""How fast background work may go: as fast as the answers to clients stay about as quick as usual (paper 6.5).
+"""An adaptive rate limit that keeps background work from slowing down client requests (paper 6.5).
 
-Hinted handoff, anti-entropy and partition transfers say how many bytes they have moved, and are told how long to
-rest. The rate adapts: the p99 of the answers of a short interval is compared with what is usual for this node while
-background work rests or goes at its floor. Slower: the rate is halved; else it is raised. At the floor slow answers
-have another reason, and become the usual. So all background work ends, also on a node that is always busy.
+Hinted handoff, anti-entropy and partition transfers report the bytes that they move and ask how long to pause. After
+each short interval, the p99 client latency is compared with a baseline, measured while background work is idle or at
+its minimum rate. If the latency is clearly higher, the rate is halved; otherwise it is raised. High latency at the
+minimum rate has another cause and becomes the new baseline, so background work completes even on a node that is always
+busy.
 """
 
-RECORD_BYTES = 512  # that a record costs beside its bytes
-LOOKS = 8  # at a record cost as much as moving it
-GIFTS = 4  # to a peer, which merges what it is given
-FLOOR = 64  # the maximum divided by it is the rate at which background work goes whatever happens
-INTERVAL_MS = 200  # of answers that are looked at together
-QUIET_MS = 1_000  # after which an interval ends, however few they were
-ANSWERS_MIN = 20  # in an interval; fewer in `QUIET_MS`, and fewer than `WAITING_MIN` that wait: nobody is slowed down
-WAITING_MIN = 0.5  # requests at a time, on an average: then there are few answers because they are slow
-SLOWER = 1.4  # than usual, as a factor: then the rate is halved
-SLOWER_MS = 3  # than usual at least, to be slower at all: times are whole milliseconds
-LEARN = 1 / 16  # of an interval's p99 goes into what is usual
+RECORD_BYTES = 512  # Fixed cost of a record, in addition to its size.
+LOOKS = 8  # Inspecting this many records costs as much as moving one.
+GIFTS = 4  # Cost factor for records sent to a peer, which must merge them.
+FLOOR = 64  # The minimum rate is the maximum rate divided by this.
+INTERVAL_MS = 200  # Normal length of a measurement interval.
+QUIET_MS = 1_000  # An interval ends after this long, however few responses it has.
+ANSWERS_MIN = 20  # With fewer responses in `QUIET_MS`, and concurrency below `WAITING_MIN`, the node counts as idle.
+WAITING_MIN = 0.5  # From this average number of concurrent requests, responses are few because they are slow.
+SLOWER = 1.4  # The rate is halved when the p99 reaches this multiple of the baseline.
+SLOWER_MS = 3  # Smallest increase that counts as a slowdown, because latencies are whole milliseconds.
+LEARN = 1 / 16  # Weight of an interval's p99 in the baseline's moving average.
 RAISE = 1.15
-TOOK_MS_MAX = 1_000  # longer answers count as this
-REST_MS_MAX = 1_000  # of one rest; the rate may have been raised by then
-DEBT_MS_MAX = 10_000  # of rests, for what others have wanted of this node; what is beyond is forgiven
+TOOK_MS_MAX = 1_000  # Recorded latencies are capped at this value.
+REST_MS_MAX = 1_000  # Longest single pause, because the rate may rise in the meantime.
+DEBT_MS_MAX = 10_000  # Cap on the accumulated pause time, which requests from peers can drive up.
 
 
 class Throttle:
-    """One for all background work of a node."""
+    """The rate limiter shared by all background work of a node."""
 
     def __init__(self, bytes_per_s_max: int) -> None:
         self._most = float(bytes_per_s_max)
         self._least = self._most / FLOOR
         self.bytes_per_s = self._most
-        self._usual_ms: float | None = None  # the p99 of answers when background work rests or goes at its floor
-        self._took = [0] * (TOOK_MS_MAX + 1)  # answers of this interval, by the milliseconds that they took
-        self._began_ms = 0  # this interval
+        self._usual_ms: float | None = None  # The baseline p99 latency.
+        self._took = [0] * (TOOK_MS_MAX + 1)  # This interval's latency histogram, indexed by milliseconds.
+        self._began_ms = 0  # Start of this interval.
         self._look_at_ms = 0
-        self._debt = 0.0  # bytes that were spent and are not paid for by time yet
+        self._debt = 0.0  # Bytes spent beyond the allowance for the elapsed time.
         self._paid_at_ms = 0
-        self._worked = False  # in this interval, above the floor
-        self._worked_before = False  # in the one before, which answers of this one may have felt
+        self._worked = False  # Background work ran above the minimum rate in this interval.
+        self._worked_before = False  # Likewise for the previous interval, which can still affect latencies.
 
     def answered(self, took_ms: int, now_ms: int, count: int = 1) -> None:
-        """This node has coordinated a client's request, or some, and answered."""
+        """Record the latency of `count` client requests that this node coordinated."""
         self._took[took_ms if took_ms < TOOK_MS_MAX else TOOK_MS_MAX] += count
         if now_ms >= self._look_at_ms:
             self._look(now_ms)
 
     def spend(self, size: int) -> None:
-        """Background work has moved so many bytes; add `RECORD_BYTES` for each record."""
+        """Charge `size` bytes of background work. The caller includes `RECORD_BYTES` for each record."""
         self._debt += size
         if self.bytes_per_s > self._least:
             self._worked = True
 
     def pause_ms(self, now_ms: int) -> int:
-        """How long background work is to rest now. 0: it may go on. Ask again after a rest."""
+        """Return how long background work must pause, or 0 if it may continue. Call again after the pause."""
         if now_ms >= self._look_at_ms:
             self._look(now_ms)
         self._pay(now_ms)
@@ -64,7 +65,7 @@ class Throttle:
         self._paid_at_ms = now_ms
 
     def _look(self, now_ms: int) -> None:
-        """End the interval, if there were enough answers or it was long."""
+        """End the interval and adjust the rate, if there are enough responses or `QUIET_MS` has passed."""
         answers = sum(self._took)
         if answers < ANSWERS_MIN and now_ms < self._began_ms + QUIET_MS:
             self._look_at_ms = min(now_ms + INTERVAL_MS, self._began_ms + QUIET_MS)
@@ -79,13 +80,13 @@ class Throttle:
         self._began_ms, self._look_at_ms = now_ms, now_ms + INTERVAL_MS
 
     def _waiting(self, now_ms: int) -> float:
-        """How many requests were in progress at a time in this interval (Little's law)."""
+        """Return the average number of concurrent requests in this interval (Little's law)."""
         return sum(took_ms * count for took_ms, count in enumerate(self._took)) / max(1, now_ms - self._began_ms)
 
     def _adapt(self, p99_ms: int, *, felt: bool) -> None:
-        """`felt`: background work may have slowed these answers down."""
+        """Update the baseline and the rate. `felt` means that background work may have affected `p99_ms`."""
         usual_ms = self._usual_ms
-        if usual_ms is None and felt:  # nothing to compare with
+        if usual_ms is None and felt:  # Measure a baseline first.
             self.bytes_per_s = self._least
             return
         if usual_ms is None:
@@ -99,8 +100,8 @@ class Throttle:
 
 
 def _p99(counts: list[int], total: int) -> int:
-    """Of values that are counted in the places of a list."""
-    above = total // 100  # may be greater
+    """Return the 99th percentile of a histogram of `total` samples, whose indexes are the values."""
+    above = total // 100  # Number of samples that may exceed the result.
     for value in range(len(counts) - 1, -1, -1):
         above -= counts[value]
         if above < 0:

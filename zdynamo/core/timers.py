@@ -1,4 +1,4 @@
-"""When the parts of a node have something to do: each says so itself, and nobody asks them."""
+"""Timers with which the components of a node schedule their own work, so that none needs polling."""
 
 from collections.abc import Callable
 from typing import Any
@@ -7,7 +7,7 @@ NEVER = 2**63
 
 
 class Timer:
-    """Of one part, whose `callback` is called when it is due. Then it is to be set again."""
+    """A one-shot timer that calls `callback` when due. Its component must then set it again."""
 
     __slots__ = ("_timers", "callback", "due_ms")
 
@@ -18,7 +18,7 @@ class Timer:
         self.due_ms = NEVER
 
     def set(self, due_ms: int) -> None:
-        """Replaces what was set before. NEVER: there is nothing to do."""
+        """Replace the due time. `NEVER` cancels the timer."""
         before_ms, self.due_ms = self.due_ms, due_ms
         timers = self._timers
         if due_ms < timers.next_due_ms:
@@ -27,13 +27,13 @@ class Timer:
             timers.next_due_ms = min(timer.due_ms for timer in timers.all)
 
     def by(self, due_ms: int) -> None:
-        """Then at the latest."""
+        """Ensure that the timer is due no later than `due_ms`."""
         if due_ms < self.due_ms:
             self.set(due_ms)
 
 
 class Timers:
-    """All of one node. Times are monotonic."""
+    """All timers of one node. Times are monotonic."""
 
     def __init__(self) -> None:
         self.all: list[Timer] = []
@@ -45,7 +45,7 @@ class Timers:
         return timer
 
     def due(self, now_ms: int) -> list[Timer]:
-        """Those that are due; they count as rung."""
+        """Return the timers that are due, and clear them."""
         due = [timer for timer in self.all if timer.due_ms <= now_ms]
         for timer in due:
             timer.set(NEVER)

@@ -1,6 +1,6 @@
-"""One turn of a node: what has arrived is put in order, stepped, committed once, and only then answered.
+"""A turn is one event-loop iteration: order the input, step the node, commit once, and only then respond.
 
-The server and the simulator both run it. They keep what is theirs: sockets, disks and clocks.
+The server and the simulator share this code, and each supplies its own sockets, disks and clocks.
 """
 
 from msgspec import Struct, field
@@ -31,20 +31,20 @@ from zdynamo.protocol.peer import Frame, PeerMessage
 
 
 class Incoming(Struct):
-    """All that has come since the last turn. The view is stepped first, since letters may go to members new in it."""
+    """The input since the last turn. The view is applied first, because `letters` may address its new members."""
 
-    waited_ms: int = 0  # at most so long, before it looked
+    waited_ms: int = 0  # Upper bound on the time that the input was queued.
     view: View | None = None
     letters: list[FromRouter] = field(default_factory=list)
     unreachable: list[PeerUnreachable] = field(default_factory=list)
     frames: list[Frame] = field(default_factory=list)
-    requests: list[tuple[bytes, list[ClientRequest]]] = field(default_factory=list)  # by connection
+    requests: list[tuple[bytes, list[ClientRequest]]] = field(default_factory=list)  # By connection.
 
 
 class Outgoing(Struct):
-    """What is to be done after the commit, by who is to get it."""
+    """The effects to execute after the commit, grouped by recipient."""
 
-    effects: list[Effect]  # all, as they came about
+    effects: list[Effect]  # All effects, in the order in which they were produced.
     to_peers: dict[NodeId, list[PeerMessage]] = field(default_factory=dict)
     to_clients: dict[bytes, list[ClientAnswer]] = field(default_factory=dict)
     to_router: list[ToRouter] = field(default_factory=list)
@@ -53,15 +53,15 @@ class Outgoing(Struct):
 
 
 class Turn:
-    """The turns of one node, one after the other."""
+    """Runs the successive turns of one node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._effects: list[Effect] = []
-        self._room: DiskSpace = "enough"  # as the log knows it
+        self._room: DiskSpace = "enough"  # The last state that was logged.
 
     def begin(self, arrived: Incoming, now: Now) -> None:
-        """Step the node with all that has arrived, and with the time if that is due. Nothing is told to anybody yet."""
+        """Step the node with all input and any due timers. The effects are withheld until `end`."""
         step, effects = self._node.step, self._effects
         if arrived.waited_ms >= WRITE_WAIT_MS_MAX:
             self._node.congestion.paused_at_ms = now.monotonic_ms
@@ -81,7 +81,7 @@ class Turn:
             effects += step(Tick(), now)
 
     def end(self) -> Outgoing:
-        """Commit what was staged. Raises: StoreFailed; then nothing of this turn may leave the node."""
+        """Commit and return the turn's effects. Raises: StoreFailed, after which no effect may be executed."""
         self._node.store.commit()
         effects, self._effects = self._effects, []
         room = self._node.store.room
@@ -106,7 +106,7 @@ class Turn:
 
 
 def _of_room(room: DiskSpace) -> LogEvent:
-    """For the log: how much room there is on the disk has changed."""
+    """Return the log event for a change in free disk space."""
     if room == "enough":
         return LogEvent("store.has_room", {})
     return LogEvent("store.full", {}, "error") if room == "none" else LogEvent("store.nearly_full", {}, "warning")
