@@ -1,1 +1,1 @@
-"""What is kept under a key: clocks, siblings, dots and times, and the rules by which they end."""
+"""The data stored under a key: version vectors, siblings, dots and timestamps, with their merge and expiry rules."""

@@ -1,4 +1,4 @@
-"""The opaque token that a reader gets and a writer gives back: a clock with a checksum, for one key."""
+"""The context: an opaque token that a read returns and a write passes back. It is one key's clock with a checksum."""
 
 import msgspec
 import xxhash
@@ -13,20 +13,23 @@ _decoder = msgspec.msgpack.Decoder(Clock)
 
 
 def encode_context(clock: Clock, key: bytes) -> bytes:
-    """`[version: 1 byte][xxh32 of the rest, seeded with that of the storage key: 4][msgpack clock]`."""
+    """Encode a clock as `[version: 1 byte][checksum: 4 bytes][msgpack clock]`.
+
+    The checksum is the xxh32 of the encoded clock, seeded with the xxh32 of the storage key.
+    """
     body = _encoder.encode(clock)
     return VERSION + xxhash.xxh32_digest(body, xxhash.xxh32_intdigest(key)) + body
 
 
 def decode_context(token: bytes, key: bytes) -> Clock:
-    """Raises: Malformed if it is not a whole context from a read of that storage key."""
+    """Return the clock in a context. Raises: Malformed if the context is damaged or belongs to another storage key."""
     if token[:1] != VERSION or xxhash.xxh32_digest(token[5:], xxhash.xxh32_intdigest(key)) != token[1:5]:
         raise Malformed("the context is not one that a read of this key has given, or part of it is missing")
     return clock_in(token)
 
 
 def clock_in(token: bytes) -> Clock:
-    """For who only looks: whatever key it is of. Raises: Malformed."""
+    """Return the clock in a context for inspection, without verifying its key or checksum. Raises: Malformed."""
     try:
         return _decoder.decode(token[5:])
     except msgspec.DecodeError as error:

@@ -1,37 +1,38 @@
-"""Dots that are unique: every write gets one (paper 4.4).
+"""Generation of dots, the unique identifiers of writes (paper 4.4).
 
-A dot is `(actor, birth, counter)`. The actor is drawn afresh at each start, so that a restored copy can never repeat a
-dot. Counters are node-wide and come from blocks that are reserved on disk, fsynced, before they are used.
+A dot is `(actor, birth, counter)`. The actor is chosen at random at each start, so a restored store never repeats a
+dot. The birth is the counter of the actor's first write to its local copy of the key. Counters are node-wide and come
+from blocks whose reservation is fsynced before use.
 """
 
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.protocol.cluster import Dot
 
-BLOCK = 1_000_000  # counters reserved at a time: one fsync each; what is left of a block at a stop is skipped
+BLOCK = 1_000_000  # Counters reserved per fsync. The unused rest of a block is skipped after a restart.
 COUNTER_KEY = OWN_KEYS + b"counter"
-BIRTH_BYTES = 8  # of a birth, where it is stored before its record
+BIRTH_BYTES = 8  # Size of the birth that precedes each stored record.
 
 
 class Dots:
-    """Mints dots; the store remembers how far counters are reserved."""
+    """Generates dots, and records the highest reserved counter in the store."""
 
     def __init__(self, store: Store, actor: int) -> None:
-        """Commit before the first dot is minted."""
+        """Reserve a block of counters. Commit the store before the first call to `mint`."""
         self._store = store
         self.actor = actor
         self._next = int.from_bytes(store.get(COUNTER_KEY) or b"", "big")
-        self._first = self._next  # births below are of earlier actors
+        self._first = self._next  # Births up to this value belong to earlier actors.
         self._reserved = self._next
-        self._look_at = self._next  # how far counters may be used without a look at what is reserved
-        self._staged_in = -1  # after how many commits the last block was staged; -1: it is kept
+        self._look_at = self._next  # The counter at which the reservation must be checked again.
+        self._staged_in = -1  # The commit count when the last block was staged, or -1 once it is committed.
         self._reserve()
 
     def is_of_this_process(self, birth: int) -> bool:
-        """Whether this process first minted in a copy with that birth."""
+        """Return True if this process assigned the birth."""
         return birth > self._first
 
     def mint(self, birth: int) -> Dot:
-        """The next dot for a copy born at that counter (0: not yet)."""
+        """Return the next dot for a copy with this birth. If the birth is 0 or an earlier actor's, assign a new one."""
         if self._next >= self._look_at:
             self._look()
         counter = self._next = self._next + 1

@@ -1,15 +1,15 @@
-"""What is kept under a key: a causal clock and siblings, and how two such records merge (paper 4.4).
+"""The record stored under a key, which is a causal clock and siblings, and the rules for merging it (paper 4.4).
 
-The clock is a dotted version vector: each entry `(actor, birth, counter)` claims every dot of that actor and birth up
-to the counter. `cloud` holds dots seen beyond the clock, when a client's context names a write that this replica has
-not received. Merge keeps a sibling if the other side has it too or has not seen its dot, so that it is commutative,
-associative and idempotent, and never drops a sibling for any reason but a clock that covers it. Of a sibling only the
-time to live may change, and only grow: whoever prolongs it writes nothing that could compete with another write.
+The clock is a dotted version vector. Each entry `(actor, birth, counter)` *covers* every dot of that actor and birth up
+to the counter. `cloud` contains individual dots beyond the entries, which occur when a client's context names a write
+that this replica has not received. A merge keeps a sibling if the other record also has it or does not cover its dot.
+Merging is therefore commutative, associative and idempotent, and drops only superseded siblings. A sibling's TTL can be
+extended but never shortened. An extension creates no version, so it cannot conflict with another write.
 
 An expired sibling may be *stripped*: it becomes a tombstone that keeps its expiry time. A stripped copy replaces a full
 copy with the same expiry time, and is replaced by one with a later time.
 
-Does a conditional put find what its writer wants (optimistic: two that run at a time may both)?
+Siblings written by different attempts of one client request are *twins*. Readers see at most one of them.
 """
 
 from collections.abc import Iterable
@@ -27,34 +27,34 @@ from zdynamo.protocol.peer import SiblingSummary
 
 
 class Sibling(Struct, array_like=True, frozen=True):
-    """One write that no later write has covered."""
+    """A version of a key that no later write has superseded."""
 
     dot: Dot
-    time: int  # hybrid logical: wall milliseconds << 16 | logical counter
-    expires_ms: int  # wall clock; 0: never
+    time: int  # Hybrid logical time: wall milliseconds << 16 | logical counter.
+    expires_ms: int  # Wall time. If zero, the value never expires.
     tombstone: bool
     content_type: str
     value: bytes
-    request: bytes  # of the client that wrote it: a retry is recognised by it
-    gone: tuple[bytes, ...] = ()  # requests with several attempts, its own and those it covers: twins are not shown
+    request: bytes  # The ID of the client request, by which a retry is recognized.
+    gone: tuple[bytes, ...] = ()  # IDs of retried requests, its own or superseded ones, used to hide their twins.
 
 
 class Clock(Struct, array_like=True, frozen=True):
-    """A set of dots: all up to an entry's counter, and the cloud's one by one. Entries and cloud are sorted."""
+    """A set of dots: all dots up to each entry's counter, plus those in the cloud. Both tuples are sorted."""
 
     entries: tuple[Dot, ...] = ()
     cloud: tuple[Dot, ...] = ()
 
 
 class Record(Struct, array_like=True, frozen=True):
-    """A clock and the siblings that it has seen and nothing has covered, sorted by dot."""
+    """A clock, and the siblings in it that have not been superseded, sorted by dot."""
 
     clock: Clock
     siblings: tuple[Sibling, ...]
 
 
-CLIENT_BYTES = 8  # of a request id: who made it; the rest counts
-GONE_MAX = 16  # requests that a sibling remembers; the oldest make room
+CLIENT_BYTES = 8  # Length of the client prefix of a request ID. The rest is a counter.
+GONE_MAX = 16  # Maximum length of `Sibling.gone`. The oldest IDs are dropped first.
 NOTHING_SEEN = Clock()
 EMPTY = Record(NOTHING_SEEN, ())
 
@@ -62,11 +62,11 @@ _by_dot = attrgetter("dot")
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Record)
 
-encode_record = _encoder.encode  # canonical: equal records have equal bytes
+encode_record = _encoder.encode  # The encoding is canonical: equal records have equal bytes.
 
 
 def decode_record(encoded: bytes) -> Record:
-    """Raises: Malformed, also for records that are not canonical."""
+    """Decode a record. Raises: Malformed if it is invalid or not canonical."""
     try:
         record = _decoder.decode(encoded)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -81,12 +81,12 @@ def decode_record(encoded: bytes) -> Record:
 
 
 def digest_of(encoded: bytes) -> int:
-    """64 bits that differ when two records do; 0: there is none."""
+    """Return the 64-bit hash of an encoded record, or 0 for a missing record."""
     return xxhash.xxh3_64_intdigest(encoded) if encoded else 0
 
 
 def covers(clock: Clock, dot: Dot) -> bool:
-    """Whether the clock has seen the dot."""
+    """Return True if the clock contains the dot."""
     for entry in clock.entries:
         if entry[1] == dot[1] and entry[0] == dot[0]:
             return entry[2] >= dot[2] or dot in clock.cloud
@@ -94,14 +94,14 @@ def covers(clock: Clock, dot: Dot) -> bool:
 
 
 def join(one: Clock, other: Clock) -> Clock:
-    """What either has seen; `one` or `other` itself if that has seen it all."""
+    """Return the union of two clocks. If either contains the other, return that same object."""
     if reaches(one, other):
         return one
     return other if reaches(other, one) else _clock(one.entries + other.entries, one.cloud + other.cloud)
 
 
 def reaches(clock: Clock, other: Clock) -> bool:
-    """Whether a clock has seen all that another has."""
+    """Return True if `clock` contains every dot of `other`."""
     entries = clock.entries
     for there in other.entries:
         for here in entries:
@@ -115,21 +115,21 @@ def reaches(clock: Clock, other: Clock) -> bool:
 
 
 def with_dots(clock: Clock, dots: Iterable[Dot]) -> Clock:
-    """The clock and single dots beyond it."""
+    """Return the clock with individual dots added."""
     return _clock(clock.entries, clock.cloud + tuple(dots))
 
 
 def merge(one: Record, other: Record) -> Record:
-    """The record of who has seen both: commutative, associative, idempotent.
+    """Merge two records. The operation is commutative, associative and idempotent.
 
-    It is `one` itself if nothing is new to it, else `other` itself if that has seen all of `one`.
+    Return the object `one` if the result equals it, or else the object `other` if the result equals that.
     """
     if one is EMPTY:
         return other
     mine, theirs = one.clock, other.clock
     held, brought = one.siblings, other.siblings
     if len(brought) == 1 and not covers(mine, brought[0].dot) and reaches(theirs, mine):
-        return other  # the usual case: a write over all that was there
+        return other  # The common case: a write that supersedes all siblings.
     clock = join(mine, theirs)
     if clock is mine and held == brought:
         return one
@@ -149,13 +149,14 @@ def merge(one: Record, other: Record) -> Record:
 
 
 def write(record: Record, seen: Clock, sibling: Sibling) -> Record:
-    """The record after a write by its coordinator: what `seen` covers goes, the rest stays beside the new sibling.
+    """Return the coordinator's record with `sibling` added and the siblings that `seen` covers removed.
 
-    What the same client has written later stays too: no request has seen a later one, so this is a late attempt.
-    The coordinator's record holds all that its actor ever minted for this key, so the new dot raises the clock's entry.
+    Later writes by the same client are kept: a request cannot have seen them, so it must be a delayed attempt. The
+    coordinator's record covers every dot that its actor generated for this key, so the new dot raises the clock's
+    entry.
     """
     dot, clock = sibling.dot, record.clock
-    if not clock.cloud and (seen is clock or seen == clock):  # the usual case: it covers all but what is later
+    if not clock.cloud and (seen is clock or seen == clock):  # The common case: the writer saw the whole record.
         kept = [old for old in record.siblings if is_later(old, sibling)]
         raised = Clock(_raised(clock.entries, dot))
     else:
@@ -166,10 +167,10 @@ def write(record: Record, seen: Clock, sibling: Sibling) -> Record:
 
 
 def carrying(sibling: Sibling, covered: Iterable[Sibling | SiblingSummary]) -> Sibling:
-    """The sibling, remembering what those that it covers remember.
+    """Return the sibling with the `gone` request IDs of the superseded siblings added to its own.
 
-    An attempt whose coordinator died at once may come to light when that node is back, long after another attempt has
-    been covered by this very write. It must not be taken for something new.
+    An attempt whose coordinator crashed can reappear when that node returns, long after this write superseded another
+    attempt of the same request. The IDs keep it from being mistaken for a new value.
     """
     gone = sibling.gone
     for old in covered:
@@ -179,7 +180,7 @@ def carrying(sibling: Sibling, covered: Iterable[Sibling | SiblingSummary]) -> S
 
 
 def written_by(record: Record, request: bytes) -> Sibling | None:
-    """The sibling that the request has written, or one that has covered that."""
+    """Return the sibling that the request wrote, or one known to have superseded it, or None."""
     for sibling in record.siblings:
         if sibling.request == request or request in sibling.gone:
             return sibling
@@ -187,15 +188,15 @@ def written_by(record: Record, request: bytes) -> Sibling | None:
 
 
 def current(record: Record) -> tuple[Sibling, ...]:
-    """The siblings without those that are twins of what another has covered.
+    """Return the siblings, excluding twins of superseded writes.
 
-    Where attempts of several requests have covered each other in turn, all of them stay. So there is always one.
+    If attempts of several requests superseded each other in a cycle, all are kept, so at least one sibling remains.
     """
     siblings = record.siblings
     if len(siblings) < 2 or not any(sibling.gone for sibling in siblings):
         return siblings
     requests = {sibling.request for sibling in siblings}
-    covered: dict[bytes, set[bytes]] = {request: set() for request in requests}  # what each has covered a twin of
+    covered: dict[bytes, set[bytes]] = {request: set() for request in requests}  # The requests that each superseded.
     for sibling in siblings:
         covered[sibling.request] |= requests.intersection(sibling.gone)
     hidden = {
@@ -208,14 +209,14 @@ def current(record: Record) -> tuple[Sibling, ...]:
 
 
 def is_later(one: Sibling, other: Sibling) -> bool:
-    """Whether both are of one client, which began `one` after `other`: request ids count up."""
+    """Return True if the same client wrote both siblings and started `one` later. Request IDs increase."""
     return one.request > other.request and one.request[:CLIENT_BYTES] == other.request[:CLIENT_BYTES]
 
 
 def shown(record: Record, wall_ms: int, *, lww: bool = False) -> list[Sibling]:
-    """The siblings as a reader is shown them: values only, expired ones left out, and one for each client request.
+    """Return the siblings that a reader sees: one per client request, without tombstones and expired values.
 
-    `lww`: only the last written of all siblings, and nothing if that is a tombstone or expired.
+    With `lww`, only the last written sibling is considered, so the result is empty if that is deleted or expired.
     """
     siblings = deciding(record, lww=lww)
     if len(siblings) == 1:
@@ -228,7 +229,7 @@ def shown(record: Record, wall_ms: int, *, lww: bool = False) -> list[Sibling]:
 
 
 def deciding(record: Record, *, lww: bool) -> tuple[Sibling, ...]:
-    """The siblings that say whether there is a value: all that are current; `lww`: the last written of them."""
+    """Return the siblings that decide whether the key has a value: all current ones, or with `lww` the last written."""
     siblings = current(record)
     return (last_written(record),) if lww and len(siblings) > 1 else siblings
 
@@ -254,7 +255,7 @@ def strip_expired(record: Record, wall_ms: int) -> Record:
 
 
 def prolonged(record: Record, expires_ms: int, wall_ms: int, *, lww: bool) -> Record:
-    """With what a reader is shown at that time expiring no sooner than at `expires_ms`; 0: never."""
+    """Return the record with the values visible at `wall_ms` expiring no sooner than `expires_ms` (0 means never)."""
     alive = {sibling.dot for sibling in deciding(record, lww=lww) if not has_ended(sibling, wall_ms)}
     siblings = [
         _longest(sibling, msgspec.structs.replace(sibling, expires_ms=expires_ms)) if sibling.dot in alive else sibling
@@ -264,7 +265,7 @@ def prolonged(record: Record, expires_ms: int, wall_ms: int, *, lww: bool) -> Re
 
 
 def last_written(record: Record) -> Sibling:
-    """The sibling with the greatest hybrid time; of equal times that with the greatest dot."""
+    """Return the current sibling with the greatest hybrid time, breaking ties by the greatest dot."""
     return max(current(record), key=_by_time)
 
 
@@ -276,7 +277,7 @@ def _longest(one: Sibling, same: Sibling) -> Sibling:
 
 
 def _reached(start: bytes, covered: dict[bytes, set[bytes]]) -> set[bytes]:
-    """What has been covered by a request, by what that has covered, and so on."""
+    """Return the requests that `start` has superseded, directly or transitively."""
     reached: set[bytes] = set()
     ahead = [start]
     while ahead:
@@ -287,7 +288,7 @@ def _reached(start: bytes, covered: dict[bytes, set[bytes]]) -> set[bytes]:
 
 
 def _raised(entries: tuple[Dot, ...], dot: Dot) -> tuple[Dot, ...]:
-    """With a dot that is higher than all of its actor and birth."""
+    """Return the entries advanced to `dot`, which must be the highest dot of its actor and birth."""
     if len(entries) == 1 and entries[0][0] == dot[0] and entries[0][1] == dot[1]:
         return (dot,)
     for place, entry in enumerate(entries):
@@ -297,8 +298,8 @@ def _raised(entries: tuple[Dot, ...], dot: Dot) -> tuple[Dot, ...]:
 
 
 def _clock(entries: Iterable[Dot], cloud: Iterable[Dot]) -> Clock:
-    """The one form of this set of dots: an entry reaches as far as it can, and the cloud holds what lies beyond."""
-    highest = {(entry[0], entry[1]): entry for entry in sorted(entries)}  # the last of each actor and birth
+    """Return the canonical clock for these dots, in which cloud dots are folded into entries where possible."""
+    highest = {(entry[0], entry[1]): entry for entry in sorted(entries)}  # One entry per actor and birth.
     if not cloud:
         return Clock(tuple(highest.values()))
     beyond = []
@@ -306,7 +307,7 @@ def _clock(entries: Iterable[Dot], cloud: Iterable[Dot]) -> Clock:
         entry = highest.get((dot[0], dot[1]))
         if entry is None or entry[2] + 1 < dot[2]:
             beyond.append(dot)
-        elif entry < dot:  # the next one
+        elif entry < dot:  # The dot directly follows the entry.
             highest[dot[0], dot[1]] = dot
     return Clock(tuple(highest.values()), tuple(beyond))
 
@@ -331,10 +332,11 @@ Condition = Literal["", "absent", "unchanged"]
 
 
 def holds(condition: Condition, record: Record, seen: Clock, sibling: Sibling, wall_ms: int, *, lww: bool) -> bool:
-    """Whether the record that R replicas hold lets the sibling be written over it.
+    """Return True if a put's condition holds for the record merged from R replicas.
 
-    *absent*: nothing is shown of it. *unchanged*: the writer has seen all that is in it; what it has seen and is gone
-    without a trace has changed too. Neither, if the same client has written later: this attempt comes late.
+    *absent* requires that no value is visible. *unchanged* requires that `seen` covers every sibling, and fails if the
+    record that the writer saw has been reaped. Both fail for a delayed attempt whose client has written again since.
+    The check is optimistic: two concurrent puts may both pass.
     """
     if any(is_later(old, sibling) for old in record.siblings):
         return False
