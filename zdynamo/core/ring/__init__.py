@@ -1,1 +1,1 @@
-"""Who owns a key: layouts, the ring that follows from one, and what a node knows of both."""
+"""Key ownership: layouts, the ring derived from a layout, and a node's view of both."""

@@ -1,15 +1,14 @@
-"""Who owns which partition in the next layout (paper 6.2, strategy 3): as few copies as can be are moved.
+"""Assignment of partitions to owners for the next layout, moving as few replicas as possible (paper 6.2, strategy 3).
 
-Each member is due a share of all copies by its weight (`due_shares.py`). The places of whoever has gone are filled by
-those who are short of their share. Then copies go from members with more than their share, rounded up, to members with
-less than theirs, rounded down. Where zones forbid that, others hand on in between, by the shortest chain there is.
+Each member has a target share of all replicas, proportional to its weight. A member owns a partition at most once, so
+no share exceeds the number of partitions. With at least as many zones as replicas, a zone has at most one replica of
+each partition. With fewer zones, it has at least one.
 
-One node works this out, and the layout carries it. Members are meant by their place in the layout.
+Vacancies left by departed members are filled by the members furthest below their targets. Replicas then move from
+members above their target (rounded up) to members below theirs (rounded down). If zones forbid a direct move, the
+shortest chain of moves through other members is used.
 
-How many partitions each member is due: its share by weight, as far as zones and distinct owners allow.
-
-A member can own a partition once, so no share is above the number of partitions. Zones bind too: where they are
-enough for all copies, a zone holds at most one copy of each partition; where they are fewer, at least one.
+One node computes the assignment, and the layout distributes it. Members are identified by their index in the layout.
 """
 
 from collections import Counter, deque
@@ -22,13 +21,13 @@ from zdynamo.protocol.cluster import LayoutMember, NodeId
 
 
 def due_shares(members: Sequence[LayoutMember], partitions: int, copies: int) -> list[Fraction]:
-    """The copies due to each member: proportional to weights, but for who meets a bound; the rest share the rest."""
+    """Return each member's target number of replicas, proportional to its weight within the member and zone bounds."""
     enough_zones = len({member.zone for member in members}) >= copies
     dues = [Fraction()] * len(members)
 
     def share(among: Iterable[int], total: int) -> None:
         left, weight_left = Fraction(total), sum(members[index].weight for index in among)
-        for index in sorted(among, key=lambda index: -members[index].weight):  # who may exceed the bound comes first
+        for index in sorted(among, key=lambda index: -members[index].weight):  # Cap the heaviest members first.
             dues[index] = min(Fraction(partitions), left * members[index].weight / weight_left)
             left, weight_left = left - dues[index], weight_left - members[index].weight
 
@@ -60,10 +59,10 @@ def next_owners(
     n: int,
     away: Collection[NodeId] = (),
 ) -> tuple[tuple[int, ...], ...]:
-    """By partition the places in `members` of N distinct owners, or of all members if they are fewer.
+    """Return, for each partition, the indexes in `members` of N distinct owners, or of all members if there are fewer.
 
-    `present`: the owners until now; () if there are none. `away`: members that keep what they own, and are given more
-    only where there are no others.
+    `present` lists the current owners, and is empty for a new cluster. Members in `away` receive additional partitions
+    only if no other member can.
     """
     places = {member.id: place for place, member in enumerate(members)}
     before = [[places[owner] for owner in owning if owner in places] for owning in present] or [[]] * partitions
@@ -79,26 +78,26 @@ Rounding = Callable[[float], int]
 
 
 class _Plan:
-    """Groups of owners that are changed step by step."""
+    """The replica set of each partition, adjusted one move at a time."""
 
     def __init__(
         self, groups: list[list[int]], members: Sequence[LayoutMember], copies: int, closed: frozenset[int]
     ) -> None:
-        """`closed`: who is given more only if it has to be."""
+        """Start from `groups`. Members in `closed` receive additional partitions only as a last resort."""
         self.groups = groups
         self._closed = closed
         self.dues = [float(due) for due in due_shares(members, len(groups), copies)]
         self._copies = copies
         self._ids = [member.id for member in members]
         self._zones = [member.zone for member in members]
-        self._zones_min = min(copies, len(set(self._zones)))  # of each group
-        self._held: list[dict[int, None]] = [{} for _ in members]  # by member, partitions in the order they came
+        self._zones_min = min(copies, len(set(self._zones)))  # Zones that each replica set must span.
+        self._held: list[dict[int, None]] = [{} for _ in members]  # Each member's partitions, in insertion order.
         for partition, group in enumerate(groups):
             for member in group:
                 self._held[member][partition] = None
 
     def spread_over_zones(self) -> None:
-        """Take out owners where there are too many, or too few zones: zones and N may have changed."""
+        """Remove owners from replica sets that are too large or span too few zones, as N or zones may have changed."""
         for partition, group in enumerate(self.groups):
             while len(group) > self._copies or not self._can_spread(group):
                 zones = [self._zones[member] for member in group]
@@ -106,7 +105,10 @@ class _Plan:
                 self._take_out(partition, max(twice, key=self._excess))
 
     def fill(self) -> None:
-        """Give each empty place to whoever lacks most and may have it; drawn by lot, so that all share with all."""
+        """Fill each vacancy with the eligible member furthest below its target.
+
+        Ties are broken by hash, so that every member shares partitions with every other member.
+        """
         for partition, group in enumerate(self.groups):
             while len(group) < self._copies:
                 able = [member for member in range(len(self._ids)) if self._fits(partition, member)]
@@ -116,15 +118,15 @@ class _Plan:
                 self._put_in(partition, min(tied, key=lambda member: draw(self._ids[member], partition)))
 
     def level(self) -> None:
-        """Until nobody has more than its due rounded up, or less than that rounded down, or no chain leads there."""
+        """Move replicas until every member is within rounding of its target, or no chain of moves remains."""
         self._hand_over()
         while any(self._hand_on(more, less) for more, less in ((ceil, floor), (ceil, ceil), (floor, floor))):
             pass
 
     def _hand_over(self) -> None:
-        """What goes straight from a member with too much to one with too little, which is nearly all."""
+        """Move replicas directly from members above their target to members below it. Nearly all moves are direct."""
         among = "".join(self._ids)
-        order = sorted(range(len(self.groups)), key=lambda partition: draw(among, partition))  # other ones each time
+        order = sorted(range(len(self.groups)), key=lambda partition: draw(among, partition))  # Varies by membership.
         least = [floor(due) for due in self.dues]
         for partition in order:
             takers = [at for at, held in enumerate(self._held) if len(held) < least[at] and at not in self._closed]
@@ -137,10 +139,10 @@ class _Plan:
                 self._put_in(partition, min(able, key=self._excess))
 
     def _hand_on(self, more: Rounding, less: Rounding) -> bool:
-        """Bring one copy from a member with more than its due to one with less; whether there is a chain."""
+        """Shift one replica along a chain from a member above its target to one below. Return False if none exists."""
         givers = [member for member, due in enumerate(self.dues) if len(self._held[member]) > more(due)]
         takers = {at for at, due in enumerate(self.dues) if len(self._held[at]) < less(due)} - self._closed
-        handed: dict[int, tuple[int, int]] = {}  # by member: who hands it which partition
+        handed: dict[int, tuple[int, int]] = {}  # Source member and partition, by receiving member.
         reached = set(givers)
         ahead = deque(givers)
         while ahead:
@@ -170,7 +172,7 @@ class _Plan:
         return member not in group and self._can_spread([*group, member])
 
     def _can_spread(self, group: list[int]) -> bool:
-        """Whether the group can still come to be in as many zones as it has to."""
+        """Return True if the replica set can still span the required number of zones once it is full."""
         return len({self._zones[member] for member in group}) + self._copies - len(group) >= self._zones_min
 
     def _excess(self, member: int) -> float:
@@ -186,7 +188,11 @@ class _Plan:
 
 
 def _led(groups: list[list[int]], before: list[list[int]], dues: Sequence[float]) -> list[list[int]]:
-    """Each group behind the one that is to coordinate: as before if it is the same, else who leads least of its due."""
+    """Put each replica set's preferred coordinator first.
+
+    Unchanged sets keep their order. Otherwise choose the member that leads the fewest partitions relative to its
+    target.
+    """
     leads = Counter(was[0] for group, was in zip(groups, before, strict=True) if sorted(group) == sorted(was) != [])
     led = []
     for group, was in zip(groups, before, strict=True):

@@ -1,10 +1,10 @@
-"""Layouts: numbered tables of who owns which partition, and how one follows from another.
+"""Layouts, the numbered tables of partition owners, and the transitions between them.
 
-Owners change in three steps, so that what W owners have acknowledged is always among the W of any R+W>N that are asked:
+Ownership changes in three steps, so that read and write quorums with R + W > N always overlap:
 
-taking    who is new takes over what it lacks, and all writes as well; the old owners answer reads
-leaving   the new owners have all, and answer reads; the old ones still take writes, for whoever does not know that yet
-rest      all know, and the old owners bring home what they still hold
+taking    New owners copy the data and receive all writes. The old owners serve reads.
+leaving   New owners have all data and serve reads. Old owners still receive writes, for nodes on the previous layout.
+rest      All nodes know the new owners. The old owners hand off their remaining records.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -18,13 +18,13 @@ from zdynamo.protocol.cluster import FIRST, Constants, Layout, LayoutMember, Lay
 
 _encode = msgspec.msgpack.Encoder().encode
 
-NUMBER_MAX = 2**53  # no cluster gets that far
+NUMBER_MAX = 2**53  # Higher than any real layout number.
 
-Table = tuple[tuple[int, ...], ...]  # by partition, places in the members
+Table = tuple[tuple[int, ...], ...]  # For each partition, indexes into the layout's members.
 
 
 def first_layout(members: Iterable[LayoutMember], constants: Constants, number: int = FIRST) -> Layout:
-    """Of a cluster without data. The same members in any order give the same layout."""
+    """Return the layout for a cluster without data. The order of `members` does not affect the result."""
     ordered = tuple(sorted(members))
     return signed_layout(number, "rest", ordered, next_owners((), ordered, constants.partitions, constants.n))
 
@@ -32,9 +32,10 @@ def first_layout(members: Iterable[LayoutMember], constants: Constants, number: 
 def change_to(
     wanted: Iterable[LayoutMember], layout: Layout, constants: Constants, away: Collection[NodeId] = ()
 ) -> Layout:
-    """Begin to make these the owners, from a layout at rest; if nobody has anything to take over, they are at once.
+    """Return the layout that starts moving ownership to `wanted`, given a layout at rest.
 
-    Whoever owned until now stays among the members: it may have something left. `away`: who can take nothing over now.
+    If no data has to move, the result is already at rest. Previous owners remain members, because they may still store
+    records. `away` lists the members that cannot receive partitions now.
     """
     ordered = tuple(sorted(wanted))
     chosen = next_owners(layout.owners, ordered, constants.partitions, constants.n, away)
@@ -49,7 +50,7 @@ def change_to(
 
 
 def with_reads_moved(layout: Layout) -> Layout:
-    """From *taking* to *leaving*: the new owners answer reads."""
+    """Advance from *taking* to *leaving*, in which the new owners serve reads."""
     pairs = list(zip(layout.places, layout.others, strict=True))
     readers = tuple(other or places for places, other in pairs)
     others = tuple(places if other else () for places, other in pairs)
@@ -57,7 +58,7 @@ def with_reads_moved(layout: Layout) -> Layout:
 
 
 def at_rest(layout: Layout) -> Layout:
-    """The same with those owners alone that answer reads: the end of a change."""
+    """Return the layout that completes a change, keeping only the owners that serve reads."""
     return signed_layout(layout.number + 1, "rest", layout.members, layout.places)
 
 
@@ -71,7 +72,7 @@ def turned_back(partitions: Collection[int], layout: Layout, number: int = 0) ->
 
 
 def without(gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
-    """The same, at rest, with fewer members; they must own nothing."""
+    """Return the next layout, at rest, without the members selected by `gone`. They must own no partitions."""
     kept = [at for at, member in enumerate(layout.members) if not gone(member.id)]
     place = {before: at for at, before in enumerate(kept)}
     members = tuple(layout.members[at] for at in kept)
@@ -80,10 +81,9 @@ def without(gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
 
 
 def is_genuine(layout: Layout, constants: Constants) -> bool:
-    """Whether a layout from elsewhere is whole.
+    """Return True if a received layout is well formed.
 
-    Members are sorted, each is there once, every partition has distinct owners, no more than N in a set, and the digest
-    is right.
+    Members must be sorted and unique, each replica set must have at most N distinct owners, and the digest must match.
     """
     ids = [member.id for member in layout.members]
     others = layout.others or ((),) * constants.partitions
@@ -102,7 +102,7 @@ def is_genuine(layout: Layout, constants: Constants) -> bool:
 def signed_layout(
     number: int, step: LayoutStep, members: tuple[LayoutMember, ...], places: Table, others: Table = ()
 ) -> Layout:
-    """With its digest."""
+    """Build a layout and compute its digest."""
     digest = xxhash.xxh3_64_intdigest(_encode((number, step, members, places, others)))
     return Layout(number, digest, step, members, places, others)
 

@@ -1,4 +1,4 @@
-"""Where keys live and who can be asked for them, as far as this node knows (paper 4.3, 4.6)."""
+"""This node's knowledge of which members own each key and which are reachable (paper 4.3, 4.6)."""
 
 from collections.abc import Iterable
 
@@ -8,17 +8,18 @@ from zdynamo.protocol.client import OTHER_CLUSTER
 from zdynamo.protocol.cluster import FIRST, MemberView, NodeId, Owners
 from zdynamo.protocol.internal import View
 
-NOT_THERE = ("down", "unreachable")  # whether or not others reach it: this node does not
+NOT_THERE = ("down", "unreachable")  # States in which this node cannot reach a member, even if others can.
 
 
 class Placement:
-    """A view with its ring worked out; immutable.
+    """An immutable cluster view with precomputed ownership tables.
 
-    Who owns a partition has two answers while it changes hands: those that answer reads, and those that take writes.
+    While a partition moves, its *readers* (the owners that serve reads) differ from its *writers* (the owners that
+    receive writes).
     """
 
     def __init__(self, view: View, before: "Placement | None" = None) -> None:
-        """`before`: the last that this process has had."""
+        """Compute the tables for a view. `before` is this process's previous placement."""
         self.view = view
         self.me = view.me.id
         self.level = view.level.active
@@ -31,29 +32,29 @@ class Placement:
         self.layout = layout.number
         self.step = layout.step
         self.layout_members = tuple(member.id for member in layout.members)
-        self.changing = ring.changing  # partitions that change hands, each with its other set of owners
-        self.readers = ring.owners  # who answers reads, coordinates, and can give what the partition holds
-        self.writers = ring.writers  # who takes writes, and has a say when what is dead is to go
-        # partitions whose reads this node answers
+        self.changing = ring.changing  # The other replica set of each moving partition.
+        self.readers = ring.owners  # Owners that serve reads, coordinate, and act as transfer sources.
+        self.writers = ring.writers  # Owners that receive writes and take part in reaping.
+        # Partitions for which this node serves reads.
         self.read_here = frozenset(number for number, owning in enumerate(self.readers) if self.me in owning)
-        self.readers_up = self._others_up(self.readers)  # by partition: the other readers that are not known to be down
-        self.writers_up = self._others_up(self.writers) if ring.changing else self.readers_up  # the same of the writers
-        self.peers = tuple(map(self._peers, range(self.partitions)))  # by partition: the other owners, if all are there
-        self.given_up = frozenset(filter(self._gives_up, self.changing))  # what nobody takes over from this node
-        self.fences = self._fences(before)  # by partition: what was sent under a layout before that one is refused
-        self.forming = _forming(view)  # why no data is taken or told yet; "": it is
+        self.readers_up = self._others_up(self.readers)  # By partition, the other readers not known to be down.
+        self.writers_up = self._others_up(self.writers) if ring.changing else self.readers_up  # Likewise for writers.
+        self.peers = tuple(map(self._peers, range(self.partitions)))  # By partition, the other owners if all are up.
+        self.given_up = frozenset(filter(self._gives_up, self.changing))  # Partitions left without a successor.
+        self.fences = self._fences(before)  # By partition, the oldest layout whose requests are accepted.
+        self.forming = _forming(view)  # Why the node does not serve data yet. Empty if it does.
 
     @property
     def is_first(self) -> bool:
-        """Whether no data was taken under any layout before this one."""
+        """True if no earlier layout accepted data."""
         return self.layout <= (FIRST if self.view.constants.min_members <= 1 else FIRST + 1)
 
     def takes_over(self, partition: int) -> bool:
-        """Whether this node is to get what the partition holds, and answers no reads before it has."""
+        """Return True if this node must copy the partition before it serves reads for it."""
         return self.step == "taking" and self.me in self.changing.get(partition, ()) and partition not in self.read_here
 
     def goes_on(self, partition: int, before: "Placement") -> bool:
-        """Whether a partition changes hands as under the layout just before this one, and this node has seen both."""
+        """Return True if `before` has the immediately preceding layout, with the same move of this partition."""
         return (
             before.layout + 1 == self.layout
             and before.readers[partition] == self.readers[partition]
@@ -61,19 +62,19 @@ class Placement:
         )
 
     def predecessor(self, partition: int) -> NodeId | None:
-        """The owner in whose place this node comes, if it takes the partition over."""
+        """Return the owner that this node replaces in a moving partition, or None."""
         return next((old for old, new in self._pairs(partition) if new == self.me), None)
 
     def readers_of(self, key: bytes) -> tuple[NodeId, ...]:
-        """Who answers reads of a storage key: N nodes, fewer while there are fewer members."""
+        """Return the owners that serve reads of a storage key: N nodes, or fewer in a smaller cluster."""
         return self.readers[partition_of_storage_key(key)]
 
     def writers_of(self, key: bytes) -> tuple[NodeId, ...]:
-        """Who takes writes of a storage key, repairs and hints among them."""
+        """Return the owners that receive writes of a storage key, including repairs and replayed hints."""
         return self.writers[partition_of_storage_key(key)]
 
     def fallbacks_of(self, key: bytes) -> tuple[NodeId, ...]:
-        """Who may stand in for an owner of a storage key, in order: other members that are up, and are to stay."""
+        """Return a storage key's fallbacks in preference order, excluding this node and down or leaving members."""
         return tuple(
             node
             for node in self._ring.fallbacks(partition_of_storage_key(key))
@@ -81,18 +82,18 @@ class Placement:
         )
 
     def _pairs(self, partition: int) -> list[tuple[NodeId, NodeId]]:
-        """Of a partition that is taken over: who leaves it, and who comes in its place."""
+        """Return (old owner, replacement) pairs for a partition in the *taking* step."""
         old, new = set(self.readers[partition]), set(self.changing.get(partition, ()))
         return list(zip(sorted(old - new), sorted(new - old), strict=False))
 
     def _gives_up(self, partition: int) -> bool:
-        """Whether this node leaves a partition that then has fewer owners."""
+        """Return True if this node is leaving the partition and no new owner replaces it."""
         if self.step != "taking" or partition not in self.read_here or self.me in self.changing[partition]:
             return False
         return all(old != self.me for old, _ in self._pairs(partition))
 
     def _peers(self, partition: int) -> tuple[NodeId, ...]:
-        """The other owners, where all is as usual: this node is one, all are up, and they stay; else none."""
+        """Return the other owners if this node is an owner, all are up and the partition is not moving, or else ()."""
         up = self.writers_up[partition]
         usual = partition in self.read_here and len(up) + 1 == len(self.writers[partition])
         return tuple(sorted(up)) if usual and partition not in self.changing else ()
@@ -103,7 +104,11 @@ class Placement:
         )
 
     def _fences(self, before: "Placement | None") -> tuple[int, ...]:
-        """A partition whose owners stay lets numbers pass. Who has missed a layout does not know whose they did."""
+        """Return the oldest acceptable layout number for each partition.
+
+        A fence advances only when its partition moves. A node that skipped a layout cannot know which partitions moved,
+        so it advances all fences.
+        """
         if before is not None and before.layout == self.layout:
             return before.fences
         if before is None or before.layout + 1 != self.layout:
@@ -121,7 +126,7 @@ class Placement:
         return node in self.down or node not in self.members
 
     def restarted_since(self, before: "Placement") -> list[NodeId]:
-        """The members that are known to have another process by now."""
+        """Return the other members whose generation has increased since `before`."""
         known = before.members
         return [
             node
@@ -130,14 +135,14 @@ class Placement:
         ]
 
     def names_of_down(self, nodes: Iterable[NodeId]) -> str:
-        """Those among them that are down, for people."""
+        """Return the comma-separated names of those `nodes` that are down."""
         return self.names(node for node in nodes if self.is_down(node))
 
     def names(self, nodes: Iterable[NodeId]) -> str:
         return ", ".join(self.name_of(node) for node in nodes)
 
     def other_cluster(self, cluster: str) -> str:
-        """Why a request that names another cluster is refused."""
+        """Return the error message for a request addressed to another cluster."""
         return f"{OTHER_CLUSTER}{self.view.cluster}, the other of {cluster}: check the address"
 
 

@@ -1,4 +1,4 @@
-"""The owners of a layout by name, and who stands in for them (paper 4.3)."""
+"""The owners and fallbacks of each partition in a layout, as node IDs (paper 4.3)."""
 
 from functools import lru_cache
 
@@ -12,11 +12,11 @@ class Ring:
 
     def __init__(self, layout: Layout) -> None:
         self._members = [member.id for member in layout.members]
-        self.owners = layout.owners  # who answers reads
-        self.changing = {  # partitions that change hands, with the other set of owners
+        self.owners = layout.owners  # Owners that serve reads.
+        self.changing = {  # The other replica set of each moving partition.
             partition: others for partition, others in enumerate(layout.other_owners) if others
         }
-        self.writers: Owners = self.owners  # both sets together, who answers reads first
+        self.writers: Owners = self.owners  # The union of both sets, readers first.
         if self.changing:
             self.writers = tuple(
                 tuple(dict.fromkeys((*owners, *self.changing.get(partition, ()))))
@@ -25,7 +25,7 @@ class Ring:
         self._fallbacks: dict[int, tuple[NodeId, ...]] = {}
 
     def fallbacks(self, partition: int) -> tuple[NodeId, ...]:
-        """The members of the layout that do not own the partition, in an order of its own."""
+        """Return the layout's members that do not own the partition, in an order specific to the partition."""
         found = self._fallbacks.get(partition)
         if found is None:
             others = [member for member in self._members if member not in self.writers[partition]]
@@ -33,11 +33,11 @@ class Ring:
         return found
 
 
-@lru_cache(maxsize=16)  # asked again at every view, and layouts seldom change
+@lru_cache(maxsize=16)  # Every new view needs a ring, but layouts rarely change.
 def ring_of(layout: Layout) -> Ring:
     return Ring(layout)
 
 
 def draw(member: NodeId, partition: int) -> int:
-    """64 random bits of both, the same everywhere."""
+    """Return a 64-bit hash of a member and a partition, identical on all nodes."""
     return xxhash.xxh3_64_intdigest(partition.to_bytes(2, "big") + member.encode())
