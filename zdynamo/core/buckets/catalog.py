@@ -1,4 +1,4 @@
-"""The rules of each bucket: how many answers, how long values live, how conflicts end."""
+"""The settings of each bucket: quorums, TTL and conflict resolution."""
 
 from collections.abc import Iterable
 
@@ -10,8 +10,8 @@ from zdynamo.keyspace import DEFAULT_BUCKET, split_storage_key
 from zdynamo.protocol.cluster import Bucket
 
 SIBLINGS, LWW = "siblings", "lww"
-STRANGERS_MAX = 8  # buckets without rules of their own that are remembered
-REMEMBERED_MS = 600_000  # after the last put
+STRANGERS_MAX = 8  # Maximum number of unconfigured bucket names to remember.
+REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
 
 
 class Buckets:
@@ -23,25 +23,25 @@ class Buckets:
         self._rules = {bucket.name: self._filled(bucket) for bucket in self.table}
         self._default = self._filled(Bucket(""))
         self._named = {DEFAULT_BUCKET, *self._rules}
-        self._strangers: dict[str, int] = {}  # when each was put to, the latest last
+        self._strangers: dict[str, int] = {}  # Time of the last put to each unconfigured bucket, oldest first.
         self._lww = frozenset(bucket.name.encode() for bucket in self.table if bucket.conflict == LWW)
 
     def of(self, name: str) -> Bucket:
-        """The rules of a bucket; r and w are never 0."""
+        """Return a bucket's settings. `r` and `w` are never 0."""
         return self._rules.get(name, self._default)
 
     def of_key(self, key: bytes) -> Bucket:
-        """The rules of a storage key's bucket."""
+        """Return the settings of a storage key's bucket."""
         return self.of(split_storage_key(key)[1].decode(errors="replace"))
 
     def is_lww(self, key: bytes) -> bool:
-        """Whether the bucket of a storage key shows only what was written last."""
+        """Return True if a storage key's bucket uses last-write-wins."""
         return bool(self._lww) and split_storage_key(key)[1] in self._lww
 
     def against(self, name: str, now_ms: int) -> str:
-        """Why nothing may be put into a bucket; "": it may.
+        """Return the reason why a bucket refuses puts, or "" if it accepts them.
 
-        Remembers a name that is missing from the table, if there are others in it: it may be misspelt.
+        If any buckets are configured, remember an unconfigured name for `notices`, because it may be a typo.
         """
         if name in self._named:
             return ""
@@ -56,19 +56,19 @@ class Buckets:
         return ""
 
     def notices(self, now_ms: int) -> list[str]:
-        """What an operator should know, in words."""
+        """Return a notice for operators if unconfigured buckets were written recently."""
         late = [name for name, put_ms in self._strangers.items() if now_ms - put_ms < REMEMBERED_MS]
         named = f"written to, and not in the configuration: {', '.join(sorted(late))} (compare the names in [buckets])"
         return [named] if late else []
 
     @property
     def rules(self) -> tuple[Bucket, ...]:
-        """Of every bucket in the table, and of all others, under no name."""
+        """The default settings, under an empty name, followed by those of each configured bucket."""
         return (self._default, *self._rules.values())
 
     @property
     def w_min(self) -> int:
-        """The fewest replicas that an acknowledged write has, unless its request asked for fewer."""
+        """The smallest write quorum of any bucket. An individual request may specify a smaller one."""
         return min(rules.w for rules in self.rules)
 
     def _filled(self, bucket: Bucket) -> Bucket:
@@ -85,5 +85,5 @@ class Buckets:
 
 
 def table_digest(table: Iterable[Bucket]) -> int:
-    """64 bits that differ when two nodes' tables do."""
+    """Return a 64-bit hash with which nodes compare their bucket tables."""
     return xxhash.xxh3_64_intdigest(msgpack.encode(sorted(table, key=lambda bucket: bucket.name)))
