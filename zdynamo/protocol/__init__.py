@@ -1,1 +1,1 @@
-"""What nodes, clients and threads say to each other, and how that becomes bytes."""
+"""The messages that nodes, clients and threads exchange, and their encoding."""

@@ -1,55 +1,55 @@
-"""What nodes say to each other about what nobody waits for: transfers of partitions, reaping, anti-entropy."""
+"""Peer messages for background work: partition transfers, tombstone reaping and anti-entropy."""
 
 from msgspec import Struct
 
 
 class FetchPartition(Struct, array_like=True, tag=13, frozen=True):
-    """Send me your records of a partition, from behind a storage key on."""
+    """Request the next page of a partition's records, starting after the storage key `after`."""
 
     request: int
     partition: int
     after: bytes
-    bytes_max: int  # of the page; one record may be larger
+    bytes_max: int  # Maximum page size. A single record may exceed it.
     round: int  # the partition's reaping round at the sender
-    layout: int  # number of the one that the sender has adopted; nothing is given under another
+    layout: int  # The sender's layout number. A receiver with a different layout returns no records.
 
 
 class PartitionPage(Struct, array_like=True, tag=14, frozen=True):
-    """A stretch of a partition."""
+    """One page of a partition's records, in response to `FetchPartition`."""
 
     request: int
     partition: int
-    settled: bool  # whether the sender is sure of what it holds
+    settled: bool  # False while the sender is recovering the partition.
     round: int
     records: tuple[tuple[bytes, bytes], ...]  # storage key, record
-    last: bool  # there is nothing behind
-    layout: int  # number of the one that the sender has adopted
-    durable: bool = False  # the sender has all that was there when its round began, if not what a power cut took since
-    rest_ms: int = 0  # before more is asked for: the clients of the sender come first
+    last: bool  # True on the final page.
+    layout: int  # The sender's layout number.
+    durable: bool = False  # The sender has all data from before its round began, but may have lost later writes.
+    rest_ms: int = 0  # Requested delay before the next fetch, to give the sender's clients priority.
 
 
 class ReapAsk(Struct, array_like=True, tag=15, frozen=True):
-    """Do you hold exactly these dead records?"""
+    """Ask whether the receiver stores exactly these dead records. This is phase 1 of a reaping pass."""
 
     request: int
     partition: int
-    layout: int  # number of the one that the sender has adopted, and all have to
-    round: int  # of the sender
+    layout: int  # The sender's layout number, which all participants must share.
+    round: int  # The sender's reaping round.
     items: tuple[tuple[bytes, int], ...]  # storage key, digest of the record
 
 
 class ReapHeld(Struct, array_like=True, tag=16, frozen=True):
-    """The answer, and whether anything is against removing them."""
+    """The response to `ReapAsk`."""
 
     request: int
     partition: int
     round: int
-    blocked: str  # by what, in words; "": by nothing
-    differs: tuple[int, ...]  # places in `items` of what is not held like that
+    blocked: str  # A human-readable reason why the pass cannot continue, or empty.
+    differs: tuple[int, ...]  # Indexes in `items` of the records that the sender cannot confirm.
 
 
 class BeginRound(Struct, array_like=True, tag=17, frozen=True):
-    """Begin this reaping round of the partition, if you are one before it."""
+    """Advance the partition to this reaping round, if the receiver is in the preceding one. This is phase 2."""
 
     request: int
     partition: int
@@ -58,7 +58,7 @@ class BeginRound(Struct, array_like=True, tag=17, frozen=True):
 
 
 class RoundBegun(Struct, array_like=True, tag=18, frozen=True):
-    """The round that the sender is in, kept on its disk."""
+    """The response to `BeginRound`, with the round that the sender has persisted."""
 
     request: int
     partition: int
@@ -67,7 +67,10 @@ class RoundBegun(Struct, array_like=True, tag=18, frozen=True):
 
 
 class Reap(Struct, array_like=True, tag=19, frozen=True):
-    """Every owner held these dead records before the round before this one began: remove them if you still do."""
+    """Remove these dead records if they are unchanged.
+
+    This is phase 3. Every owner confirmed the records before round `round - 1` began.
+    """
 
     request: int
     partition: int
@@ -77,100 +80,100 @@ class Reap(Struct, array_like=True, tag=19, frozen=True):
 
 
 class Reaped(Struct, array_like=True, tag=20, frozen=True):
-    """Done."""
+    """The response to `Reap`."""
 
     request: int
     partition: int
-    kept: tuple[int, ...]  # places in `items` of what is still there
+    kept: tuple[int, ...]  # Indexes in `items` of the records that were not removed.
 
 
 IN_PASSES = (ReapAsk, ReapHeld, BeginRound, RoundBegun, Reap, Reaped)
 
 
 class CompareHashes(Struct, array_like=True, tag=30, frozen=True):
-    """Send me the roots of what we both own, or the leaves of one partition, if they are not as mine."""
+    """Request the Merkle roots of all shared partitions, or one partition's leaves, unless they match `digest`."""
 
     request: int
-    layout: int  # number of the one that says what both own
-    partition: int  # -1: the roots of all
-    digest: int  # of the sender's roots; its root of the one partition
+    layout: int  # The number of the layout that determines the shared partitions.
+    partition: int  # If -1, compare the roots of all shared partitions.
+    digest: int  # The digest of the sender's roots, or its root of the given partition.
     round: int = 0  # the partition's reaping round at the sender
 
 
 class Hashes(Struct, array_like=True, tag=31, frozen=True):
-    """The hashes that were asked for."""
+    """The response to `CompareHashes`."""
 
     request: int
     partition: int
-    same: bool  # the digest is the sender's too
+    same: bool  # True if the digests match.
     round: int
-    hashes: bytes  # 8 each, the least significant first; b"": they are the same, or there are none
+    hashes: bytes  # Little-endian 64-bit hashes. Empty if they match or are unavailable.
 
 
 class CompareKeys(Struct, array_like=True, tag=32, frozen=True):
-    """Send me the keys of some leaves of a partition, from behind a storage key on."""
+    """Request the keys in the given Merkle leaves, starting after the storage key `after`."""
 
     request: int
     partition: int
     round: int
-    places: tuple[int, ...]  # of the leaves; (): all
+    places: tuple[int, ...]  # Leaf indexes. If empty, all leaves.
     after: bytes
 
 
 class LeafKeys(Struct, array_like=True, tag=33, frozen=True):
-    """A stretch of them."""
+    """One page of keys, in response to `CompareKeys`."""
 
     request: int
     partition: int
     round: int
-    entries: tuple[tuple[bytes, int], ...]  # storage key, what its record adds to the leaf
-    reached: bytes  # all keys up to this one have been looked at
-    last: bool  # and there is nothing behind
+    entries: tuple[tuple[bytes, int], ...]  # storage key, the record's contribution to its leaf hash
+    reached: bytes  # The last storage key scanned.
+    last: bool  # True on the final page.
 
 
 class SwapRecords(Struct, array_like=True, tag=34, frozen=True):
-    """Merge these records into yours, and send me those of which you then hold more."""
+    """Merge these records, and return each merged record that differs from the one sent."""
 
     request: int
     partition: int
-    round: int  # that they were read under
-    records: tuple[tuple[bytes, bytes], ...]  # storage key, record; b"": there is none
+    round: int  # The reaping round in which the records were read.
+    records: tuple[tuple[bytes, bytes], ...]  # storage key, record (empty if the sender has none)
 
 
 class RecordsSwapped(Struct, array_like=True, tag=35, frozen=True):
-    """The first of them are merged."""
+    """The response to `SwapRecords`."""
 
     request: int
     partition: int
     round: int
-    done: int  # so many of those that came
-    stored: int  # the sender had less of
+    done: int  # Number of records processed, counted from the start of the request.
+    stored: int  # Number of records that changed the sender's replica.
     refused: int
     records: tuple[tuple[bytes, bytes], ...]
 
 
 class CompareRecords(Struct, array_like=True, tag=44, frozen=True):
-    """Which of these records do you not hold exactly like that, on your disk? The sender has them left over."""
+    """Ask an owner which of the sender's leftover records have no identical, durable copy there."""
 
     request: int
     partition: int
-    layout: int  # number of the one that the sender has adopted
+    layout: int  # The sender's layout number.
     items: tuple[tuple[bytes, int], ...]  # storage key, digest of the record
 
 
 class RecordsCompared(Struct, array_like=True, tag=45, frozen=True):
-    """The answer; it says nothing if the sender has adopted another layout."""
+    """The response to `CompareRecords`. It is valid only if both nodes have the same layout."""
 
     request: int
     layout: int
-    differs: tuple[int, ...]  # places in `items`
+    differs: tuple[int, ...]  # Indexes in `items`.
 
 
 class RoundsRequest(Struct, array_like=True, tag=36, frozen=True):
-    """In which reaping rounds are the partitions that you own?"""
+    """Request the reaping rounds of the partitions that the receiver owns."""
 
 
 class RoundsResponse(Struct, array_like=True, tag=37, frozen=True):
-    """Which rounds those are, by partition."""
+    """The sender's reaping rounds, indexed by partition."""
 
-    rounds: tuple[int, ...]  # -1: the sender is no owner, or not sure of the round
+    rounds: tuple[int, ...]  # -1 if the sender does not own the partition or may have lost its round.

@@ -1,4 +1,8 @@
-"""What clients ask of nodes, and what nodes answer."""
+"""Client requests and their responses.
+
+Class docstrings and trailing field comments here, in `cluster.py` and in `statistics.py` are copied to
+`docs/protocol.md`.
+"""
 
 from typing import Annotated, Literal
 
@@ -8,14 +12,14 @@ from zdynamo.protocol.cluster import Bucket, CheckpointFile, Constants, Dot, Lay
 from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
-RequestId = Annotated[bytes, Meta(min_length=16, max_length=16)]  # 8 random bytes of the client, 8 of its counter
+RequestId = Annotated[bytes, Meta(min_length=16, max_length=16)]  # 8 random bytes per client, then an 8-byte counter
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 
 
 class ClientLimits(Struct, array_like=True, frozen=True):
-    """What clients check before they send."""
+    """The size limits that clients check before sending a request."""
 
     key_bytes_max: int
     value_bytes_max: int
@@ -25,20 +29,20 @@ class Get(Struct, array_like=True, tag=0, frozen=True):
     """Read one key from R replicas."""
 
     request: RequestId
-    cluster: str  # the cluster id that the client knows, "" if none yet
-    deadline_ms: int  # milliseconds left
+    cluster: str  # the cluster ID, or empty if the client does not know it yet
+    deadline_ms: int  # the remaining time
     bucket: str
     key: bytes
-    r: int = 0  # 0: the default
+    r: int = 0  # 0 selects the default
     pr: int = 0
-    trace: bytes = b""  # W3C trace context: 16 bytes of the trace, 8 of the parent span, 1 of flags; b"": none
-    token: bytes = b""  # who asks, and what he may do: the text of a token, decoded, without its first 32 bytes
+    trace: bytes = b""  # W3C trace ID (16 bytes), parent span ID (8) and flags (1); empty if not traced
+    token: bytes = b""  # the decoded access token without its first 32 bytes
 
 
 class Put(Struct, array_like=True, tag=1, frozen=True):
     """Write one value to W replicas."""
 
-    request: RequestId  # the same for every attempt: a retry is recognised by it
+    request: RequestId  # identical in every attempt, so that nodes recognize retries
     cluster: str
     deadline_ms: int
     bucket: str
@@ -46,19 +50,19 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     value: bytes
     content_type: str
     attempt: int = 1  # from the second on, only `context` or `started_at_ms` selects the values to replace
-    context: bytes = b""  # from a read; b"" overwrites what the coordinator knows
+    context: bytes = b""  # from a read; if empty, the put overwrites the values that the coordinator knows
     w: int = 0
     pw: int = 0
-    ttl_ms: int = -1  # expires so long after it is written; 0: never, -1: as the bucket says
-    condition: Literal["", "absent", "unchanged"] = ""  # unchanged: there is nothing that the context has not seen
-    trace: bytes = b""  # as of a get
+    ttl_ms: int = -1  # time to live; 0 never expires, and -1 selects the bucket's setting
+    condition: Literal["", "absent", "unchanged"] = ""  # "unchanged" requires that `context` includes every value
+    trace: bytes = b""  # as in `Get`
     token: bytes = b""
     started_at_ms: int = 0  # on a retry, the Unix time at which the call started; 0 if unknown
     elapsed_ms: int = 0  # on a retry, the time since the call started
 
 
 class Delete(Struct, array_like=True, tag=2, frozen=True):
-    """Write a tombstone to W replicas; without a context over what R replicas hold."""
+    """Write a tombstone to W replicas. Without a context, delete the values that R replicas return."""
 
     request: RequestId
     cluster: str
@@ -69,29 +73,29 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
     context: bytes = b""
     r: int = 0
     w: int = 0
-    trace: bytes = b""  # as of a get
+    trace: bytes = b""  # as in `Get`
     token: bytes = b""
 
 
 class Touch(Struct, array_like=True, tag=11, frozen=True):
-    """Let what R replicas show live longer, at W replicas. It writes nothing that could compete with a put."""
+    """Extend, on W replicas, the TTL of the values that R replicas return. A touch never conflicts with a put."""
 
     request: RequestId
     cluster: str
     deadline_ms: int
     bucket: str
     key: bytes
-    ttl_ms: int = -1  # from now, if it would not live longer anyway; 0: for ever, -1: as the bucket says
+    ttl_ms: int = -1  # from now, never shortening the TTL; 0 never expires, and -1 selects the bucket's setting
     attempt: int = 1
-    context: bytes = b""  # only if nothing is there that it has not seen; b"": whatever is there
+    context: bytes = b""  # if not empty, touch only if this context includes every value
     r: int = 0
     w: int = 0
-    trace: bytes = b""  # as of a get
+    trace: bytes = b""  # as in `Get`
     token: bytes = b""
 
 
 class DescribeCluster(Struct, array_like=True, tag=3, frozen=True):
-    """Ask for the topology; clients route by it, joining nodes start from it."""
+    """Request the topology. Clients use it for routing, and new nodes use it to join."""
 
     request: RequestId
     cluster: str
@@ -99,7 +103,7 @@ class DescribeCluster(Struct, array_like=True, tag=3, frozen=True):
 
 
 class DescribeNode(Struct, array_like=True, tag=4, frozen=True):
-    """Ask one node to describe itself."""
+    """Request the status and statistics of one node."""
 
     request: RequestId
     cluster: str
@@ -107,7 +111,7 @@ class DescribeNode(Struct, array_like=True, tag=4, frozen=True):
 
 
 class ListKeys(Struct, array_like=True, tag=5, frozen=True):
-    """List the keys of a bucket in one partition, as R owners agree on them, in order."""
+    """List a bucket's keys in one partition, in order, from the responses of R owners."""
 
     request: RequestId
     cluster: str
@@ -115,14 +119,14 @@ class ListKeys(Struct, array_like=True, tag=5, frozen=True):
     bucket: str
     partition: int
     prefix: bytes = b""
-    after: bytes = b""  # a key: only those behind it
-    limit: int = 1000  # keys at most
+    after: bytes = b""  # list only keys that sort after this key
+    limit: int = 1000  # the maximum number of keys
     r: int = 0
     token: bytes = b""
 
 
 class Explain(Struct, array_like=True, tag=6, frozen=True):
-    """Tell all that the owners hold under a key, and how they differ."""
+    """Request the placement of a key and its state on each replica."""
 
     request: RequestId
     cluster: str
@@ -133,24 +137,24 @@ class Explain(Struct, array_like=True, tag=6, frozen=True):
 
 
 class ChangeMember(Struct, array_like=True, tag=8, frozen=True):
-    """A member is to own data from now on, or none any more, or is dead and will not come back."""
+    """Let a member own data (`join`), decommission it (`leave`), or permanently remove a dead member (`remove`)."""
 
     request: RequestId
     cluster: str
     member: NodeId
     wish: Literal["join", "leave", "remove"]
-    force: bool = False  # also if there are fewer copies then
+    force: bool = False  # leave even if fewer than N replicas remain
     token: bytes = b""
     accept_data_loss: bool = False  # Remove the member even without a majority of owners or another replica.
 
 
 class Repair(Struct, array_like=True, tag=7, frozen=True):
-    """Compare at once what you and the other owners hold, and bring it together; or tell how far that has come."""
+    """Start anti-entropy between this node and the other owners immediately, or poll its progress."""
 
     request: RequestId
     cluster: str
-    partition: int = -1  # -1: all that this node owns
-    run: int = 0  # 0: begin; else the one to tell of
+    partition: int = -1  # -1 selects all partitions that this node owns
+    run: int = 0  # 0 starts a repair; otherwise, the `run` of the repair to poll
     token: bytes = b""
 
 
@@ -164,17 +168,21 @@ class Compact(Struct, array_like=True, tag=13, frozen=True):
 
 
 class Checkpoint(Struct, array_like=True, tag=9, frozen=True):
-    """For a backup: let go of nothing from now on; make a checkpoint of your store, and go on; or drop it again."""
+    """Perform a backup step.
+
+    `hold` suspends the removal of records, `make` creates a checkpoint and resumes removal, and `drop` deletes the
+    checkpoint.
+    """
 
     request: RequestId
     cluster: str
-    backup: str  # any text; the latest one that has begun counts
+    backup: str  # an ID that the client chooses; a node serves only the latest backup that it accepted
     step: Literal["hold", "make", "drop"]
     token: bytes = b""
 
 
 class ReadCheckpoint(Struct, array_like=True, tag=10, frozen=True):
-    """Give the part of a file of it that begins there."""
+    """Read part of a checkpoint file, starting at `offset`."""
 
     request: RequestId
     cluster: str
@@ -194,16 +202,16 @@ class FinalizeUpgrade(Struct, array_like=True, tag=12, frozen=True):
 
 
 class SiblingValue(Struct, array_like=True, frozen=True):
-    """One value as a reader is shown it."""
+    """One value of a key, as returned by a read."""
 
     content_type: str
     value: bytes
-    written_ms: int  # wall clock of the coordinator, milliseconds
-    expires_ms: int = 0  # the same; 0: never
+    written_ms: int  # Unix time on the coordinator's clock
+    expires_ms: int = 0  # Unix time, or 0 if the value never expires
 
 
 class Found(Struct, array_like=True, tag=0, frozen=True):
-    """R replicas answered and the key has one value or several siblings."""
+    """R replicas responded, and the key has one value or several siblings."""
 
     request: RequestId
     context: bytes
@@ -211,17 +219,17 @@ class Found(Struct, array_like=True, tag=0, frozen=True):
 
 
 class Absent(Struct, array_like=True, tag=1, frozen=True):
-    """R replicas agree that there is no value; the context covers a tombstone where there is one."""
+    """R replicas responded, and the key has no value. The context includes any tombstone."""
 
     request: RequestId
     context: bytes
 
 
 class Done(Struct, array_like=True, tag=2, frozen=True):
-    """W replicas hold the write; the context covers it.
+    """W replicas have stored the write, and the context includes it.
 
-    `changed` is false for a delete of what was absent, and for a touch that found nothing, or has met another write.
-    The context of a touch covers nothing.
+    `changed` is false if a delete found no value, or if a touch found no value or encountered another write. The
+    context of a touch includes no writes.
     """
 
     request: RequestId
@@ -230,7 +238,7 @@ class Done(Struct, array_like=True, tag=2, frozen=True):
 
 
 class QuorumNotMet(Struct, array_like=True, tag=3, frozen=True):
-    """Too few replicas answered; a write surely left nothing behind."""
+    """Too few replicas responded. If the request was a write, this attempt stored nothing."""
 
     request: RequestId
     needed: int
@@ -239,7 +247,7 @@ class QuorumNotMet(Struct, array_like=True, tag=3, frozen=True):
 
 
 class OutcomeUnknown(Struct, array_like=True, tag=4, frozen=True):
-    """A write reached some replicas but not W in time: it may or may not be seen later."""
+    """Fewer than W replicas acknowledged the write in time. It may or may not become visible."""
 
     request: RequestId
     needed: int
@@ -247,7 +255,7 @@ class OutcomeUnknown(Struct, array_like=True, tag=4, frozen=True):
 
 
 class Overloaded(Struct, array_like=True, tag=5, frozen=True):
-    """The node sheds load; nothing was done."""
+    """The node is shedding load and did not execute the request."""
 
     request: RequestId
     retry_after_ms: int
@@ -258,16 +266,19 @@ NOT_JOINED = "this node has not joined a cluster yet: its seeds do not answer, o
 
 
 class Refused(Struct, array_like=True, tag=6, frozen=True):
-    """The request cannot be served as it is; nothing was done. `retry` says that another node or a later try may."""
+    """The node rejected the request without executing it.
+
+    If `retry` is true, another node or a later attempt may succeed.
+    """
 
     request: RequestId
     reason: str
     retry: bool = False
-    denied: Literal["", "token", "rights"] = ""  # who asks is not known here, or may not do this
+    denied: Literal["", "token", "rights"] = ""  # "token" if authentication failed, "rights" if authorization failed
 
 
 class Topology(Struct, array_like=True, tag=7, frozen=True):
-    """The cluster as the answering node sees it."""
+    """The responding node's view of the cluster."""
 
     request: RequestId
     cluster: str
@@ -277,31 +288,31 @@ class Topology(Struct, array_like=True, tag=7, frozen=True):
     layout: Layout
     view: int
     table_digest: int
-    buckets: tuple[Bucket, ...] = ()  # of the answering node
+    buckets: tuple[Bucket, ...] = ()  # the bucket settings of the responding node
     limits: ClientLimits | None = None
-    removed: tuple[NodeId, ...] = ()  # who was a member, and is so never again
+    removed: tuple[NodeId, ...] = ()  # permanently removed members
     level: FeatureLevel = FeatureLevel()  # The feature level of the responding node.
 
     @property
     def owners(self) -> tuple[tuple[NodeId, ...], ...]:
-        """By partition, who answers reads."""
+        """The owners that serve reads, indexed by partition."""
         return self.layout.owners
 
     @property
     def is_forming(self) -> bool:
-        """Whether no data is taken yet."""
+        """True while the cluster waits for its initial members and accepts no data."""
         return self.layout.is_forming(self.constants)
 
 
 class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
-    """What one node tells of itself."""
+    """The status and statistics of one node."""
 
     request: RequestId
     id: NodeId
     name: str
     cluster: str
     counters: dict[str, int]
-    notices: tuple[str, ...]  # what an operator should know, in words
+    notices: tuple[str, ...]  # human-readable notices for operators
     engine: str
     durability: str
     uptime_ms: int
@@ -318,16 +329,16 @@ class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
 
 
 class KeysListed(Struct, array_like=True, tag=9, frozen=True):
-    """The keys that have a value. Go on after `last` for more, even if there are none."""
+    """A page of keys that have a value. While `more` is true, continue after `last`, even if the page is empty."""
 
     request: RequestId
     keys: tuple[bytes, ...]
-    last: bytes  # what has been looked at reaches so far
+    last: bytes  # the last key scanned
     more: bool
 
 
 class SiblingState(Struct, array_like=True, frozen=True):
-    """One sibling as a replica holds it, without its value."""
+    """The metadata of one stored sibling."""
 
     dot: Dot
     time_ms: int  # wall clock of the coordinator
@@ -339,68 +350,68 @@ class SiblingState(Struct, array_like=True, frozen=True):
 
 
 class ReplicaState(Struct, array_like=True, frozen=True):
-    """What one replica holds under a key."""
+    """The state of a key on one replica."""
 
     node: NodeId
     reachable: bool
     settled: bool = False
     round: int = 0  # the partition's reaping round
-    digest: int = 0  # of the record, 64 bits; 0: there is none
+    digest: int = 0  # the record's 64-bit digest, or 0 if there is no record
     clock: tuple[Dot, ...] = ()
     cloud: tuple[Dot, ...] = ()
     siblings: tuple[SiblingState, ...] = ()
-    waits: str = ""  # why what is dead has not been removed yet
-    hint: str = ""  # for whom it is held, with commas between
+    waits: str = ""  # why a deleted or expired record has not been reaped yet
+    hint: str = ""  # comma-separated IDs of the owners for which the record is stored as a hint
 
 
 class Explained(Struct, array_like=True, tag=10, frozen=True):
-    """Everything about a key."""
+    """The placement of a key and its state on each replica."""
 
     request: RequestId
     partition: int
     owners: tuple[NodeId, ...]
-    fallbacks: tuple[NodeId, ...]  # in the order in which they would be asked
+    fallbacks: tuple[NodeId, ...]  # in preference order
     bucket: Bucket
-    replicas: tuple[ReplicaState, ...]  # of the owners, in their order; then of fallbacks that hold it for them
+    replicas: tuple[ReplicaState, ...]  # the owners in order, then the fallbacks that store the key
 
 
 class ConditionFailed(Struct, array_like=True, tag=11, frozen=True):
-    """R replicas hold what the writer ruled out; nothing was written. The context covers what is there."""
+    """The condition failed on the values of R replicas, so nothing was written. The context includes those values."""
 
     request: RequestId
     context: bytes
 
 
 class RepairProgress(Struct, array_like=True, tag=12, frozen=True):
-    """How far a repair has come. Each partition counts once for each other owner that it is compared with."""
+    """The progress of a repair. Each partition counts once per other owner."""
 
     request: RequestId
-    run: int  # to ask with again
+    run: int  # pass this in `Repair` to poll again
     done: bool
     total: int
     compared: int
-    differing: int  # of those compared
-    stored_here: int  # keys of which this node had less
+    differing: int  # comparisons that found a difference
+    stored_here: int  # keys repaired on this node
     stored_there: int
-    failed: tuple[tuple[str, int], ...]  # why, and how many
-    waits: str = ""  # for what, in words
+    failed: tuple[tuple[str, int], ...]  # the reason and count of failed comparisons
+    waits: str = ""  # a human-readable reason why the repair is waiting, or empty
 
 
 class MemberChanged(Struct, array_like=True, tag=13, frozen=True):
-    """The members know of it by now, or soon; the owners follow by and by."""
+    """The node accepted the change. Gossip and rebalancing continue in the background."""
 
     request: RequestId
 
 
 class CheckpointStepped(Struct, array_like=True, tag=14, frozen=True):
-    """The step is done; once the checkpoint is made, these are its files."""
+    """The backup step is complete. After `make`, `files` lists the files of the checkpoint."""
 
     request: RequestId
     files: tuple[CheckpointFile, ...] = ()
 
 
 class CheckpointPart(Struct, array_like=True, tag=15, frozen=True):
-    """Some of a file; b"" behind its end."""
+    """Part of a checkpoint file. `data` is empty at the end of the file."""
 
     request: RequestId
     data: bytes

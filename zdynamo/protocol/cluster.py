@@ -1,7 +1,7 @@
-"""What a cluster is made of: members, layouts, constants, and the rules of buckets.
+"""The structures that describe a cluster: members, layouts, constants and bucket settings.
 
-In this package each struct is a MessagePack array on the wire, a message one that begins with its tag. Tags and fields
-are only ever added at the end.
+Every struct in this package is encoded as a MessagePack array, and a message's array starts with its tag. For
+compatibility, tags and fields may only be appended.
 """
 
 from collections.abc import Collection, Set
@@ -9,33 +9,33 @@ from typing import Literal
 
 from msgspec import Struct
 
-NodeId = str  # 16 hex digits, made once and kept in the data folder
-Dot = tuple[int, int, int]  # (node actor, birth, counter): one write
+NodeId = str  # 16 hex digits, generated once and stored in the data directory
+Dot = tuple[int, int, int]  # (node actor, birth, counter), which identifies one write
 
 
 class Addresses(Struct, array_like=True, frozen=True):
-    """Where a member is reached, as it was given: `HOST:PORT`, or a ZeroMQ endpoint with its scheme."""
+    """A member's advertised addresses. Each is `HOST:PORT` or a ZeroMQ endpoint with a scheme."""
 
-    client: str  # the public address: the only one that users and seeds name
+    client: str  # the public address, which clients and seed lists use
     peer: str
     gossip: str
     http: str
 
 
-# waiting: it has joined, and is to own data only when somebody says so. leaving: it is to own none any more.
-# removed: for ever; whoever comes back with its data folder is refused.
+# A "waiting" member owns no data until an operator admits it. A "leaving" member is being decommissioned. "removed" is
+# permanent: a node that starts with the member's data directory is rejected.
 MemberStatus = Literal["waiting", "member", "leaving", "removed"]
 
 
 class MemberRecord(Struct, array_like=True, frozen=True):
-    """What a member says of itself; the one with the higher version replaces the other."""
+    """The description that a member publishes of itself. A higher version supersedes a lower one."""
 
     id: NodeId
     version: int  # raised only by the member itself
     name: str
     generation: int  # raised at every start
-    process_id: str  # random, drawn at every start
-    started_ms: int  # wall clock of that start: of two processes with one id the later stops
+    process_id: str  # generated randomly at every start
+    started_ms: int  # Unix time of that start; if two processes share an ID, the later one stops
     addresses: Addresses
     zone: str
     weight: int
@@ -43,7 +43,7 @@ class MemberRecord(Struct, array_like=True, frozen=True):
 
     @property
     def in_layout(self) -> "LayoutMember":
-        """As far as ownership depends on it."""
+        """The fields that determine partition ownership."""
         return LayoutMember(self.id, self.zone, self.weight)
 
     @property
@@ -58,7 +58,7 @@ class MemberRecord(Struct, array_like=True, frozen=True):
 
 
 class LayoutMember(Struct, array_like=True, frozen=True, order=True):
-    """A member as far as ownership depends on it."""
+    """The attributes of a member that determine partition ownership."""
 
     id: NodeId
     zone: str
@@ -67,36 +67,36 @@ class LayoutMember(Struct, array_like=True, frozen=True, order=True):
 
 Owners = tuple[tuple[NodeId, ...], ...]  # by partition
 
-# rest: nothing changes hands. taking: the new owners take what they lack, the old ones answer reads.
-# leaving: the new owners answer reads; the old ones still take writes, for those who do not know that yet.
+# At "rest", no partition moves. During "taking", the new owners copy data while the old owners serve reads. During
+# "leaving", the new owners serve reads, and the old owners still receive writes for readers with the previous layout.
 LayoutStep = Literal["rest", "taking", "leaving"]
-FIRST = 1  # number of the layout that the founder of a cluster makes, of itself alone
+FIRST = 1  # The number of the initial layout, which contains only the bootstrapping node.
 
 
 class Layout(Struct, array_like=True, frozen=True):
-    """A numbered version of who owns which partition. Each is decided by a majority of the owners of the one before."""
+    """A numbered assignment of partitions to owners, decided by a majority of the previous layout's owners."""
 
     number: int
-    digest: int  # of all the rest, 64 bits
+    digest: int  # a 64-bit digest of the other fields
     step: LayoutStep
-    members: tuple[LayoutMember, ...]  # all who own, stand in for owners, or may have something left; sorted by id
-    places: tuple[tuple[int, ...], ...]  # by partition, those of its owners in `members`; the first coordinates writes
-    # by partition, the other set of owners, who do not answer reads yet, or any more; () where both are the same
-    others: tuple[tuple[int, ...], ...] = ()  # (): nothing changes hands
+    members: tuple[LayoutMember, ...]  # owners, fallbacks and former owners with leftover data, sorted by ID
+    places: tuple[tuple[int, ...], ...]  # per partition, its owners' indexes in `members`; the first coordinates
+    # An entry is empty if its partition is not moving.
+    others: tuple[tuple[int, ...], ...] = ()  # like `places`, for the incoming or outgoing owners; empty at rest
 
     @property
     def owners(self) -> Owners:
-        """Who answers reads. A place that there is not is left out: a client believes any node."""
+        """The owners that serve reads. Invalid indexes are skipped, because clients do not validate layouts."""
         return self._named(self.places)
 
     @property
     def other_owners(self) -> Owners:
-        """The other set of owners, who take writes as well."""
+        """The incoming or outgoing owners of moving partitions, which also receive writes."""
         return self._named(self.others)
 
     @property
     def voters(self) -> set[NodeId]:
-        """All who answer reads. They vote on the next layout."""
+        """The nodes that serve reads, and therefore vote on the next layout."""
         return {owner for owners in self.owners for owner in owners}
 
     def may_change(self, there: Set[NodeId], removed: Collection[NodeId] = ()) -> bool:
@@ -104,7 +104,7 @@ class Layout(Struct, array_like=True, frozen=True):
         return is_quorum(there, self.voters, removed)
 
     def is_forming(self, constants: "Constants") -> bool:
-        """Whether no data is taken yet: the founder owns all until enough members have joined."""
+        """Return True if the cluster accepts no data yet because too few members have joined."""
         return self.number == FIRST and constants.min_members > 1
 
     def _named(self, table: tuple[tuple[int, ...], ...]) -> Owners:
@@ -122,12 +122,12 @@ def is_quorum(nodes: Set[NodeId], voters: set[NodeId], removed: Collection[NodeI
 
 
 class Constants(Struct, array_like=True, frozen=True):
-    """What is fixed when a cluster is created; a node that differs is refused."""
+    """Settings that are fixed when a cluster is created. A node with conflicting settings is rejected."""
 
     partitions: int
     n: int
     hash_version: int
-    min_members: int  # that have to join before data is taken
+    min_members: int  # the number of members required before the cluster accepts data
 
     @property
     def founder(self) -> NodeId:
@@ -135,7 +135,7 @@ class Constants(Struct, array_like=True, frozen=True):
         return ""
 
 
-MemberState = Literal["alive", "suspect", "unreachable", "down"]  # unreachable: others reach it, this node does not
+MemberState = Literal["alive", "suspect", "unreachable", "down"]  # "unreachable" if only other nodes can reach it
 
 
 class MemberView(Struct, array_like=True, frozen=True):
@@ -143,23 +143,23 @@ class MemberView(Struct, array_like=True, frozen=True):
 
     record: MemberRecord
     state: MemberState
-    phi: float  # suspicion: -log10 of the chance that a heartbeat is still on its way
+    phi: float  # the suspicion level: -log10 of the probability that a heartbeat will still arrive
 
 
 class Bucket(Struct, array_like=True, frozen=True):
-    """The rules of a bucket; 0 and "" are the cluster's defaults."""
+    """The settings of a bucket. A quorum of 0 or an empty string selects the default."""
 
     name: str
     r: int = 0
     w: int = 0
     pr: int = 0
     pw: int = 0
-    expiry_ms: int = 0  # after its write a value expires; 0: never
+    expiry_ms: int = 0  # the default TTL; if 0, values never expire
     conflict: str = "siblings"  # or "lww", or "merge:MODULE:FUNCTION"
 
 
 class CheckpointFile(Struct, array_like=True, frozen=True):
-    """A file of a store. One of the same name, size and time is the same."""
+    """A file of a checkpoint. Files with the same name, size and modification time are identical."""
 
     name: str
     size: int

@@ -1,4 +1,4 @@
-"""Messages to bytes and back; the border where everything from outside is validated.
+"""Encodes and decodes messages, validating the types of all network input.
 
 A client frame is an array of requests or answers; a peer frame is a `Frame`; a gossip frame is one `Gossip` message.
 A message with a tag or enum value of a later release is skipped, and the rest of its frame is decoded.
@@ -17,10 +17,10 @@ from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import Frame, PeerMessage
 
 T = TypeVar("T")
-Octets = Any  # bytes, or a `zmq.Frame`, whose stubs do not say that it is read like bytes, without a copy
+Octets = Any  # bytes or `zmq.Frame`, whose type stubs omit the buffer protocol
 
 FRAME_BYTES_MAX = 2**20  # Further messages go in the next frame. A single message may be larger.
-REQUESTS_MAX = 4096  # of a client frame: enough for any batch, few enough to answer pings meanwhile
+REQUESTS_MAX = 4096  # Per client frame. Large enough for batching, but small enough not to delay pings.
 MESSAGES_MAX = 65_536  # A larger frame with unknown messages is malformed, because each message is decoded separately.
 UNKNOWN_ERRORS = ("Invalid value", "Invalid enum value")  # How msgspec reports an unknown tag or enum value.
 
@@ -119,14 +119,14 @@ def decode_gossip(frame: bytes) -> Gossip:
 
 
 def decode_view(frame: bytes) -> View:
-    """Of the router's own making. Raises: Malformed."""
+    """Decode a view from this node's router thread. Raises: Malformed."""
     return _decode(_view, frame)
 
 
 def _decode(decoder: msgspec.msgpack.Decoder[T], frame: Octets) -> T:
     try:
         return decoder.decode(frame)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:  # the second: not UTF-8
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         kind = UnknownMessage if str(error).startswith(UNKNOWN_ERRORS) else Malformed
         raise kind(str(error)) from None
 

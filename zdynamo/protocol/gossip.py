@@ -1,4 +1,4 @@
-"""What a node tells all members at once, by PUB/SUB."""
+"""Messages that a node broadcasts to all members over PUB/SUB."""
 
 from msgspec import Struct
 
@@ -7,7 +7,7 @@ from zdynamo.protocol.levels import FeatureLevel
 
 
 class Heartbeat(Struct, array_like=True, tag=0, frozen=True):
-    """I am alive, and this is what I know, as digests."""
+    """A periodic liveness signal, with digests of the sender's cluster state."""
 
     cluster: str
     id: NodeId
@@ -16,18 +16,18 @@ class Heartbeat(Struct, array_like=True, tag=0, frozen=True):
     layout_digest: int
     buckets_digest: int = 0  # of the bucket table
     incarnation: int = 0  # raised by the sender's process to refute a suspicion (SWIM)
-    suspects: tuple[tuple[NodeId, int], ...] = ()  # whom the sender suspects, with the incarnation it knows of them
-    stalled_ms: int = 0  # for which the sender has stood still in the last second
+    suspects: tuple[tuple[NodeId, int], ...] = ()  # suspected members and their last known incarnations
+    stalled_ms: int = 0  # how long the sender was paused during the last second
     level: FeatureLevel = FeatureLevel()
 
 
 class Rumor(Struct, array_like=True, tag=1, frozen=True):
-    """Records that have just changed, told to everybody at once."""
+    """Announces changed member records or a newly decided layout."""
 
     cluster: str
     id: NodeId
     members: tuple[MemberRecord, ...]
-    layout: Layout | None  # None: it is the one that was told last
+    layout: Layout | None  # None unless the sender has just decided a layout.
 
 
 Gossip = Heartbeat | Rumor

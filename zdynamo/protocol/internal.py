@@ -1,4 +1,4 @@
-"""What the threads of one node tell each other. No peer can send it."""
+"""Messages between the threads of one node. Peers cannot send them."""
 
 from typing import Literal
 
@@ -11,36 +11,36 @@ from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Pong, Refus
 
 
 class View(Struct, array_like=True, frozen=True):
-    """The membership as the router thread last saw it; immutable, replaced as a whole."""
+    """An immutable snapshot of the membership, published by the router thread."""
 
     number: int
     cluster: str
     constants: Constants
     me: MemberRecord
-    members: tuple[MemberView, ...]  # with this node, sorted by id; removed members are left out
+    members: tuple[MemberView, ...]  # Sorted by ID. Includes this node and excludes removed members.
     layout: Layout
     table_digest: int
-    took_over: bool = False  # this process took over the id of a member whose data it does not have
-    old_copy: int = 0  # above 0: members remembered a later start of this node; of each restored copy a greater number
-    buckets_differ: tuple[NodeId, ...] = ()  # members whose bucket tables are not the one of this node
-    views_differ: tuple[NodeId, ...] = ()  # members that have had another table or layout for longer than news takes
-    removed: tuple[NodeId, ...] = ()  # who was a member, and is so never again
-    listens: bool = False  # the node has started again and knows nobody: others may know of members since, and of data
+    took_over: bool = False  # This node took over a member's ID without its data.
+    old_copy: int = 0  # Positive if peers proved the data directory stale. Increases with each such detection.
+    buckets_differ: tuple[NodeId, ...] = ()  # Members whose bucket settings differ from this node's.
+    views_differ: tuple[NodeId, ...] = ()  # Members whose member table or layout differs persistently.
+    removed: tuple[NodeId, ...] = ()  # Permanently removed members.
+    listens: bool = False  # The node restarted as the sole owner, and waits for members that may have joined since.
     level: FeatureLevel = NEWEST
     keeps_replicas: bool = True  # False only while this node leaves with permission to reduce the replicas.
 
 
 class LayoutOutdated(Struct, array_like=True, tag=5, frozen=True):
-    """What the process thread tells its own router: this member has adopted a newer layout than this node."""
+    """Sent by the process thread to its router when a member has a newer layout than this node."""
 
     member: NodeId
 
 
 class PathLost(Struct, array_like=True, tag=29, frozen=True):
-    """What the process thread tells its own router: data does not get through to this member."""
+    """Sent by the process thread to its router when the data path to a member fails."""
 
     member: NodeId
-    cause: Literal["lost", "timeouts"]  # its connection is closed; requests to it time out
+    cause: Literal["lost", "timeouts"]  # The connection closed, or requests timed out.
 
 
 class PrepareLevel(Struct, array_like=True, tag=-1, frozen=True):

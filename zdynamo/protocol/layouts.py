@@ -1,6 +1,6 @@
-"""What members say to each other to change who owns the data: votes on the next layout, and how far a change has come.
+"""Messages for layout changes: votes on the next layout, and rebalancing progress.
 
-A layout is decided as a value of Paxos is, one vote for each number (Lamport, Paxos Made Simple, 2001).
+Each layout number is decided by one instance of Paxos (Lamport, Paxos Made Simple, 2001).
 """
 
 from typing import NamedTuple
@@ -11,10 +11,10 @@ from zdynamo.protocol.cluster import Layout, MemberStatus, NodeId
 
 
 class Ballot(NamedTuple):
-    """Of those that propose a layout, the one with the greater ballot is heard."""
+    """A Paxos proposal number. A higher ballot preempts a lower one."""
 
-    attempt: int = 0  # 0: of nobody
-    process_id: str = ""  # of who proposes: after a restart no ballot is used again
+    attempt: int = 0  # Zero means no ballot.
+    process_id: str = ""  # The proposer's process ID, which keeps ballots unique across restarts.
 
 
 class Recall(NamedTuple):
@@ -26,35 +26,35 @@ class Recall(NamedTuple):
 
 
 class LayoutPrepare(Struct, array_like=True, tag=38, frozen=True):
-    """Will you hear no lower ballot about the layout of this number?"""
+    """Paxos phase 1a: request a promise to reject lower ballots for this layout number."""
 
     number: int
     ballot: Ballot
-    recalls: bool = False  # the sender has forgotten what it has voted for, and proposes nothing
+    recalls: bool = False  # The sender is recovering its lost votes and proposes nothing.
     generation: int = 0  # The sender's generation.
 
 
 class LayoutPromise(Struct, array_like=True, tag=39, frozen=True):
-    """The ballot that the sender has promised to hear, and what it has voted for until now."""
+    """Paxos phase 1b: the sender's highest promise and latest vote."""
 
     number: int
     promised: Ballot
     voted: Ballot
-    layout: Layout | None  # that it has voted for
-    forgot: bool = False  # it may have voted, and does not know it
+    layout: Layout | None  # The layout that the sender voted for.
+    forgot: bool = False  # The sender may have lost a vote.
     generation: int = 0  # The sender's generation.
     recalls: tuple[Recall, ...] = ()  # The recalls for this layout number that the sender knows.
 
 
 class LayoutAccept(Struct, array_like=True, tag=40, frozen=True):
-    """Vote for this layout."""
+    """Paxos phase 2a: request a vote for this layout."""
 
     ballot: Ballot
     layout: Layout
 
 
 class LayoutAccepted(Struct, array_like=True, tag=41, frozen=True):
-    """The sender has voted for the layout of that ballot."""
+    """Paxos phase 2b: the sender has voted for the layout of this ballot."""
 
     number: int
     ballot: Ballot
@@ -62,25 +62,25 @@ class LayoutAccepted(Struct, array_like=True, tag=41, frozen=True):
 
 
 class LayoutStatusRequest(Struct, array_like=True, tag=42, frozen=True):
-    """How far have you come with the layout of this number?"""
+    """Request a member's rebalancing progress under this layout number."""
 
     number: int
 
 
 class LayoutStatusResponse(Struct, array_like=True, tag=43, frozen=True):
-    """What the sender has still to do, under the layout that it has adopted."""
+    """The sender's remaining rebalancing work under its current layout."""
 
     number: int
-    lacking: int  # partitions of which it does not have all yet, or has not brought all to the owners that stay
-    left: int  # partitions of which it may hold something though it does not own them
-    hints: int  # records that it holds for others
+    lacking: int  # Partitions still to receive, or to hand off to the remaining owners.
+    left: int  # Partitions that the sender does not own but may still have records of.
+    hints: int  # Hints that the sender stores.
     lacks_space: bool = False  # The sender's disk is too full to receive partitions.
     is_stalled: bool = False  # The sender's transfers make no progress.
     keeps_replicas: bool = False  # False if the sender may leave even if fewer than N owners remain.
 
 
 class MemberStatusChange(Struct, array_like=True, tag=46, frozen=True):
-    """Somebody wishes that this member has this status from now on."""
+    """An operator's request to change the status of a member."""
 
     member: NodeId
     status: MemberStatus

@@ -1,4 +1,4 @@
-"""What nodes say to each other over their streams."""
+"""Messages that nodes exchange over their point-to-point connections."""
 
 from typing import Annotated, Literal
 
@@ -50,19 +50,19 @@ from zdynamo.protocol.levels import FeatureLevel
 
 
 class Hello(Struct, array_like=True, tag=0, frozen=True):
-    """The first message of a generation to a peer, and the answer to whatever comes from a stranger."""
+    """The handshake. A node sends it first to each peer after starting, and in response to an unknown peer."""
 
     lowest: int  # The range of feature levels that the sender accepts.
     highest: int
     member: MemberRecord  # of the sender
     constants: Constants
-    heard_generation: int  # the addressee's generation that the sender has a Hello of; 0: none, please answer
+    heard_generation: int  # The recipient's generation in its last `Hello`. Zero requests a `Hello` in response.
     to_address: str  # the public address by which the sender knows the addressee
     level: FeatureLevel = FeatureLevel()
 
 
 class Refusal(Struct, array_like=True, tag=1, frozen=True):
-    """The sender will not talk to the addressee."""
+    """The sender rejects the recipient as a peer."""
 
     reason: str
 
@@ -71,7 +71,7 @@ Milliseconds = Annotated[int, Meta(ge=0, lt=2**46)]  # A clock reading. The boun
 
 
 class Ping(Struct, array_like=True, tag=2, frozen=True):
-    """Answered at once by the processor: proves the data path."""
+    """Probes the data path. The receiver's process thread responds immediately."""
 
     sequence: int
     sent_at_ms: Milliseconds | None = None  # The sender's monotonic clock. Release 0.2 omits it.
@@ -86,7 +86,7 @@ class ClockReading(Struct, array_like=True, frozen=True):
 
 
 class Pong(Struct, array_like=True, tag=3, frozen=True):
-    """The answer to the ping of that sequence."""
+    """The response to the `Ping` with this sequence number."""
 
     sequence: int
     clock: ClockReading | None = None  # Release 0.2 omits it.
@@ -97,11 +97,11 @@ class Table(Struct, array_like=True, tag=4, frozen=True):
 
     members: tuple[MemberRecord, ...]
     layout: Layout
-    answer: bool  # true: send yours back
+    answer: bool  # If true, the receiver responds with its own table.
 
 
 class Forward(Struct, array_like=True, tag=6, frozen=True):
-    """A client's request, handed to a node that can coordinate it."""
+    """A client request, forwarded to a node that can coordinate it."""
 
     request: int
     deadline_ms: int
@@ -113,18 +113,18 @@ DataAnswer = Found | Absent | Done | QuorumNotMet | OutcomeUnknown | Overloaded 
 
 
 class Forwarded(Struct, array_like=True, tag=7, frozen=True):
-    """The answer to a Forward, for the client."""
+    """The response to `Forward`, to be relayed to the client."""
 
     request: int
     answer: DataAnswer
 
 
 class StoreReplica(Struct, array_like=True, tag=8, frozen=True):
-    """Merge this record into yours. Replicas read `deadline_ms` only to trace it."""
+    """Merge this record into the receiver's replica. `deadline_ms` is used only for tracing."""
 
     request: int
     deadline_ms: int
-    layout: int  # number of the one that it was sent under
+    layout: int  # The sender's layout number.
     round: int  # the partition's reaping round that the record was read or minted under
     key: bytes  # a storage key: partition, bucket, key
     record: bytes
@@ -143,45 +143,45 @@ class ReplicaStored(Struct, array_like=True, tag=9, frozen=True):
     """The record is merged and as durable as configured."""
 
     request: int
-    beyond: tuple[Dot, ...] = ()  # the clock's entries of what the replica holds and the record does not cover
+    beyond: tuple[Dot, ...] = ()  # Clock entries for the stored writes that the record does not supersede.
     has_future: bool = False  # One of those uncovered siblings has a future timestamp.
     siblings: tuple[SiblingSummary, ...] = ()  # with `beyond`, all siblings after the merge; release 0.2 omits them
 
 
 class FetchReplica(Struct, array_like=True, tag=10, frozen=True):
-    """Send me your record of this key."""
+    """Request the receiver's record of a key."""
 
     request: int
     deadline_ms: int
     layout: int
     key: bytes
-    known: int = 0  # digest of a record that need not be sent, if yours is the same; 0: of none
+    known: int = 0  # The response omits a record with this digest. If zero, the record is always sent.
 
 
 class ReplicaFetched(Struct, array_like=True, tag=11, frozen=True):
-    """The record, or b"": then *absent* if the replica is a settled owner, else *don't know*."""
+    """The response to `FetchReplica`. An empty record proves absence only if `settled` is true and `same` is false."""
 
     request: int
     settled: bool
     round: int
     record: bytes
-    same: bool = False  # it is the one that was known, and not sent again
+    same: bool = False  # The record matches the request's `known` digest and is omitted.
 
 
 class ReplicaRefused(Struct, array_like=True, tag=12, frozen=True):
-    """The replica did not do it, and why."""
+    """The replica rejected a request."""
 
     request: int
     reason: Literal["stale layout", "stale round", "clock skew", "malformed", "disk", "limit", "recovering"]
-    round: int = 0  # with "stale round": the one of the replica
-    layout: int = 0  # with "stale layout": the number that the replica has adopted
+    round: int = 0  # The replica's round, if the reason is "stale round".
+    layout: int = 0  # The replica's layout number, if the reason is "stale layout".
 
 
-BatchNumber = Annotated[int, Meta(ge=0, le=2**62)]  # the next ones belong to those in the group
+BatchNumber = Annotated[int, Meta(ge=0, le=2**62)]  # The batch's items use the request numbers that follow.
 
 
 class BatchedRecord(Struct, array_like=True, frozen=True):
-    """One record among those of a group; what else there is to say is the same for all."""
+    """One record in a `StoreReplicas` batch."""
 
     round: int
     key: bytes
@@ -189,7 +189,7 @@ class BatchedRecord(Struct, array_like=True, frozen=True):
 
 
 class StoreReplicas(Struct, array_like=True, tag=47, frozen=True):
-    """Merge all of these records into yours."""
+    """Merge a batch of records into the receiver's replica."""
 
     request: BatchNumber
     deadline_ms: int
@@ -197,21 +197,21 @@ class StoreReplicas(Struct, array_like=True, tag=47, frozen=True):
     group: tuple[BatchedRecord, ...]
 
     def alone(self, place: int) -> StoreReplica:
-        """One of them as a message of its own: they are numbered from after `request` on."""
+        """Return the item at index `place` as an individual request. Items are numbered from `request + 1`."""
         one = self.group[place]
         return StoreReplica(self.request + 1 + place, self.deadline_ms, self.layout, one.round, one.key, one.record)
 
 
 class BatchedKey(Struct, array_like=True, frozen=True):
-    """One key among those of a group, and what its coordinator holds."""
+    """One key in a `FetchReplicas` batch."""
 
     round: int
     key: bytes
-    known: int  # digest of the record; 0: there is none
+    known: int  # The digest of the coordinator's record, or zero if it has none.
 
 
 class FetchReplicas(Struct, array_like=True, tag=48, frozen=True):
-    """Do you hold the same under all of these keys?"""
+    """Compare a batch of the coordinator's record digests with the receiver's records."""
 
     request: BatchNumber
     deadline_ms: int
@@ -219,42 +219,42 @@ class FetchReplicas(Struct, array_like=True, tag=48, frozen=True):
     group: tuple[BatchedKey, ...]
 
     def alone(self, place: int) -> FetchReplica:
-        """One of them as a message of its own, numbered in the same way."""
+        """Return the item at index `place` as an individual request. Items are numbered from `request + 1`."""
         one = self.group[place]
         return FetchReplica(self.request + 1 + place, self.deadline_ms, self.layout, one.key, one.known)
 
 
 class ReplicasAgreed(Struct, array_like=True, tag=49, frozen=True):
-    """All is stored, or the same as what was known, but for some that are answered apart, after this."""
+    """Every item of a batch was stored or matched its digest, except those in `apart`."""
 
     request: int
-    apart: tuple[int, ...] = ()  # their places in the group, from 0
+    apart: tuple[int, ...] = ()  # Zero-based indexes of the items whose individual responses follow.
 
 
 class ListReplica(Struct, array_like=True, tag=21, frozen=True):
-    """Send me your keys between two storage keys of one bucket in one partition."""
+    """Request the keys in a storage key range within one bucket and partition."""
 
     request: int
     deadline_ms: int
-    start: bytes  # the first that there may be
-    end: bytes  # the first that is not wanted
+    start: bytes  # inclusive
+    end: bytes  # exclusive
     limit: int
     layout: int
 
 
 class ReplicaListed(Struct, array_like=True, tag=22, frozen=True):
-    """The storage keys that show a value, each with a digest of its record."""
+    """A page of storage keys that have a value, each with its record's digest."""
 
     request: int
     settled: bool
     round: int
     entries: tuple[tuple[bytes, int], ...]
-    reached: bytes  # all keys up to this one have been looked at
-    last: bool  # and there is nothing behind
+    reached: bytes  # The last storage key scanned.
+    last: bool  # True on the final page.
 
 
 class Inspect(Struct, array_like=True, tag=23, frozen=True):
-    """Tell what you hold under this key."""
+    """Request the state of a key on the receiver, for `Explain`."""
 
     request: int
     deadline_ms: int
@@ -262,14 +262,14 @@ class Inspect(Struct, array_like=True, tag=23, frozen=True):
 
 
 class Inspected(Struct, array_like=True, tag=24, frozen=True):
-    """What is held."""
+    """The response to `Inspect`."""
 
     request: int
     state: ReplicaState
 
 
 class StoreHint(Struct, array_like=True, tag=25, frozen=True):
-    """Merge this record, and hold it for these owners: you stand in for them."""
+    """Store this record on a fallback, as a hint for the owners in `targets`."""
 
     request: int
     deadline_ms: int
@@ -281,9 +281,10 @@ class StoreHint(Struct, array_like=True, tag=25, frozen=True):
 
 
 class ReplayHint(Struct, array_like=True, tag=26, frozen=True):
-    """Merge this record that was held for you, and say so when that is fsynced: the sender then forgets it.
+    """Deliver a hint to its owner.
 
-    It may come under any layout: merging harms nobody.
+    The owner acknowledges only after an fsync, because the sender then deletes the hint. The message is valid under any
+    layout, since merging is always safe.
     """
 
     request: int
@@ -294,20 +295,20 @@ class ReplayHint(Struct, array_like=True, tag=26, frozen=True):
 
 
 class IndirectPing(Struct, array_like=True, tag=27, frozen=True):
-    """Can you reach this member? I cannot."""
+    """Ask the receiver to ping a member that the sender cannot reach (SWIM's ping-req)."""
 
     number: int
     target: NodeId
-    wait_ms: int  # for its answer to your ping
+    wait_ms: int  # The timeout of that ping.
 
 
 class IndirectPong(Struct, array_like=True, tag=28, frozen=True):
-    """Whether the sender has had an answer to a ping in that time."""
+    """Reports whether the target of an `IndirectPing` responded in time."""
 
     number: int
     target: NodeId
     reached: bool
-    stalled: bool  # the sender has just stood still itself: that it was not reached says little
+    stalled: bool  # The sender was paused recently, so a failure is weak evidence.
 
 
 PeerMessage = (
@@ -363,12 +364,12 @@ PeerMessage = (
 
 
 class Frame(Struct, array_like=True, frozen=True):
-    """One ZeroMQ message between peers: who it is from and for, and all messages of one turn."""
+    """One ZeroMQ message between peers: an envelope with the messages of one event-loop iteration."""
 
     cluster: str
     sender: NodeId
     sender_generation: int
-    to: NodeId  # "" in a Hello to a stranger
+    to: NodeId  # Empty in a `Hello` to an unknown peer.
     to_generation: int
     messages: tuple[PeerMessage, ...]
-    traces: tuple[tuple[int, bytes], ...] = ()  # trace contexts by `request` of those messages that are traced
+    traces: tuple[tuple[int, bytes], ...] = ()  # The `request` number and trace context of each traced message.

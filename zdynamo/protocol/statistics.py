@@ -1,4 +1,4 @@
-"""What a node counts and measures, as it tells it."""
+"""The statistics that a node reports in `NodeDescription`."""
 
 from msgspec import Struct
 
@@ -6,27 +6,27 @@ from zdynamo.protocol.cluster import NodeId
 
 
 class HintsHeld(Struct, array_like=True, frozen=True):
-    """What a node holds for a member that could not take it."""
+    """The hints that a node stores for one member."""
 
     target: NodeId
     count: int  # records
-    bytes: int  # of them as they were when they were stored
-    held_ms: int = -1  # for how long there has been something to hold, as far as this process knows; -1: not told
+    bytes: int  # the total size of the records when they were stored
+    held_ms: int = -1  # how long this process has continuously had hints for the member; -1 if not reported
 
 
 class Histogram(Struct, array_like=True, frozen=True):
-    """How often something took how long, by `Statistics.bounds_us`."""
+    """A histogram of durations. `Statistics.bounds_us` lists the inclusive upper bounds."""
 
     sum_us: int
-    counts: tuple[int, ...]  # above the bound before, up to this one; the last: above all
+    counts: tuple[int, ...]  # one count per bound, not cumulative, then the count above the highest bound
 
 
 class RequestCounts(Struct, array_like=True, frozen=True):
     """Requests of one kind that clients have sent to this node."""
 
     kind: str  # "get", "put", "delete", "touch", "list"
-    outcomes: dict[str, int]  # how they were answered, and how many
-    durations: Histogram  # of those neither refused nor overloaded
+    outcomes: dict[str, int]  # the number of responses by outcome
+    durations: Histogram  # excludes refused and overloaded requests
 
     @property
     def took(self) -> Histogram:
@@ -35,15 +35,15 @@ class RequestCounts(Struct, array_like=True, frozen=True):
 
 
 class StoreSizes(Struct, array_like=True, frozen=True):
-    """What a store holds and has room for."""
+    """The size of a store and its free disk space."""
 
-    keys: int  # that have a value, in the partitions that the node owns: the same at all owners
+    keys: int  # keys with a value in the partitions that the node owns
     disk_bytes: int
-    free_bytes: int  # on its disk; -1: it has none
+    free_bytes: int  # -1 if the store has no disk
 
 
 class Digests(Struct, array_like=True, frozen=True):
-    """What nodes have to agree on, 64 bits each; 0: there is none."""
+    """64-bit digests of the state that all nodes must agree on. A digest is 0 if that state is absent."""
 
     members: int  # of the table of members
     layout: int
@@ -56,14 +56,14 @@ class Digests(Struct, array_like=True, frozen=True):
 
 
 class Statistics(Struct, array_like=True, frozen=True):
-    """What a node counts and measures beside its counters, since it was started."""
+    """A node's measurements since it started, other than its counters."""
 
-    r: int  # where neither the request nor its bucket says otherwise
+    r: int  # the default, unless the request or bucket overrides it
     w: int
-    bounds_us: tuple[int, ...]  # of all histograms
+    bounds_us: tuple[int, ...]  # the upper bounds that all histograms use
     requests: tuple[RequestCounts, ...]
-    turns: Histogram  # of the process loop: from waking up until all effects are sent
+    turns: Histogram  # event-loop iterations, from wakeup until all effects are sent
     store: StoreSizes
     digests: Digests
-    buckets_differ: tuple[NodeId, ...]  # members with another table of buckets
-    views_differ: tuple[NodeId, ...]  # members that have seen another table of members or layout for long
+    buckets_differ: tuple[NodeId, ...]  # members with different bucket settings
+    views_differ: tuple[NodeId, ...]  # members whose member table or layout differs persistently

@@ -1,17 +1,17 @@
-"""Trace contexts as messages carry them: W3C in binary, 16 bytes of the trace, 8 of the parent span, 1 of flags."""
+"""Binary W3C trace contexts: a 16-byte trace ID, an 8-byte parent span ID and one byte of flags."""
 
 CONTEXT_BYTES = 25
 NOT_TRACED = b""
-SAMPLED = 0x01  # of the flags: whoever opened the trace wants the spans of others in it
+SAMPLED = 0x01  # The flag that asks downstream services to record spans.
 
 
 def is_context(trace: bytes) -> bool:
-    """Whether these bytes are a trace context; what is not is as good as none."""
+    """Return True if `trace` is a valid context. Callers treat an invalid context as absent."""
     return len(trace) == CONTEXT_BYTES and any(trace[:16]) and any(trace[16:24])
 
 
 def is_sampled(trace: bytes) -> bool:
-    """Whether spans are wanted below this context; never, if it is none."""
+    """Return True if `trace` has the length of a context and its sampled flag is set."""
     return len(trace) == CONTEXT_BYTES and bool(trace[24] & SAMPLED)
 
 
@@ -20,8 +20,8 @@ def packed(trace_id: int, span_id: int, flags: int) -> bytes:
 
 
 def unpacked(trace: bytes) -> tuple[int, int, int]:
-    """The trace id, span id and flags of a context."""
+    """Return the trace ID, span ID and flags of a context."""
     return int.from_bytes(trace[:16], "big"), int.from_bytes(trace[16:24], "big"), trace[24]
 
 
-NOT_SAMPLED = packed(1, 1, 0)  # whoever asks has decided that this is not to be traced
+NOT_SAMPLED = packed(1, 1, 0)  # Marks a request that the caller decided not to trace.
