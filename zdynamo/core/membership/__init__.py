@@ -1,1 +1,1 @@
-"""Who is in the cluster, and who of them can be reached: the router thread's half of the protocol."""
+"""Membership, gossip, failure detection and layout changes. The router thread runs this part of the protocol."""

@@ -1,4 +1,4 @@
-"""What a node knows of its cluster and keeps over a restart: its id and constants, the members, the layout."""
+"""A node's persistent view of its cluster: the ID, constants, members and layout."""
 
 from msgspec.structs import replace
 
@@ -15,16 +15,16 @@ from zdynamo.protocol.peer import Table
 
 
 class ClusterState:
-    """The cluster as this node knows it, with this node's own record, which it alone changes."""
+    """This node's cluster state, including its own member record, which only this node updates."""
 
     def __init__(self, saved: SavedMembership, profile: Profile, random: Randomness, now: Now) -> None:
-        self.id = saved.cluster  # "" while there is no cluster
+        self.id = saved.cluster  # Empty until the node joins or creates a cluster.
         self.constants = saved.constants if saved.cluster and saved.constants else profile.constants
         self.table = MemberTable(saved.records)
         self.layout = saved.layout
-        self.took_over = saved.took_over  # this and the next as in `View`
+        self.took_over = saved.took_over  # See `View` for `took_over` and `old_copy`.
         self.old_copy = saved.old_copy
-        self.vote = saved.vote  # this and the next belong to `LayoutPaxos`
+        self.vote = saved.vote  # `LayoutPaxos` maintains `vote` and `votes_forgotten_to`.
         self.votes_forgotten_to = saved.votes_forgotten_to
         self.level = saved.level
         self.fenced = saved.fenced
@@ -54,28 +54,28 @@ class ClusterState:
 
     @property
     def digests(self) -> tuple[int, int]:
-        """Of the member table, and of the layout."""
+        """The digests of the member table and the layout."""
         assert self.layout is not None
         return self.table.digest, self.layout.digest
 
     def table_for(self, member: NodeId, *, answer: bool) -> Table:
-        """All that this node knows. `answer`: it wants to know what the member does."""
+        """Return the table and layout to send to `member`. If `answer` is true, request its table in return."""
         assert self.layout is not None
         return Table(self.table.records_for(member), self.layout, answer)
 
     @property
     def is_forming(self) -> bool:
-        """Whether no member has taken any data yet: not enough have joined."""
+        """True while the cluster waits for its initial members and accepts no data."""
         return self.layout is not None and self.layout.is_forming(self.constants)
 
     def found(self, cluster: str) -> None:
-        """This node is the first member, and owns all that there will be."""
+        """Bootstrap a cluster in which this node owns every partition."""
         self.id, self.me = cluster, replace(self.me, status="member")
         self.layout = first_layout([self.me.in_layout], self.constants)
         self.level = self._bootstrap_level
 
     def give_up(self) -> None:
-        """Of the cluster; it has no data."""
+        """Abandon the current cluster, which must not have accepted any data."""
         self.id, self.table, self.layout, self.vote = "", MemberTable(), None, SavedVote()
         self.level = FeatureLevel()
 
@@ -107,7 +107,7 @@ class ClusterState:
         return is_replaced(self.me.generation, by=claim.generation) and not self.is_rejoining
 
     def take_layout(self, layout: Layout | None) -> bool:
-        """Whether it is a later one. What was said about it is over."""
+        """Adopt `layout` and clear the vote if the layout is valid and newer. Return True if it was adopted."""
         known = self.layout.number if self.layout else 0
         if layout is None or not known < layout.number <= known + LEAP_MAX or not is_genuine(layout, self.constants):
             return False
@@ -115,7 +115,7 @@ class ClusterState:
         return True
 
     def renew(self) -> MemberRecord:
-        """Raise this node's record above all that others have heard of it."""
+        """Increment the version of this node's record, and return the record."""
         self.me = replace(self.me, version=self.me.version + 1)
         self.table.put(self.me)
         return self.me

@@ -16,14 +16,14 @@ from zdynamo.protocol.client import NOT_JOINED, Refused, Topology
 from zdynamo.protocol.cluster import Constants, MemberRecord, MemberView, NodeId
 
 RETRY_FIRST_MS = 100
-SAY_AFTER_MS = 1000  # of seeds that do not answer
-ASK_ALL_MS = 1_000  # that members have to tell of the layout that they know, before one takes a place among them
-UNNAMED_MS = 3_000  # that members may not know whom this node is to replace: they may have just joined, or begun anew
-OCCUPIED_MS = 10_000  # that a member at our address may take to be called down; nobody's standing still counts
+SAY_AFTER_MS = 1000  # Delay before the first warning about unresponsive seeds.
+ASK_ALL_MS = 1_000  # How long a replacement node waits for all live members to report their layouts.
+UNNAMED_MS = 3_000  # How long to wait for an unknown replacement target. The seed may have just joined or restarted.
+OCCUPIED_MS = 10_000  # How long to wait for the member being replaced to be marked down, excluding pauses.
 
 
 class Join(Struct, frozen=True):
-    """Join the cluster, in the place of that member if there is one."""
+    """A decision to join a cluster, taking over the ID of `replaced` if it is set."""
 
     topology: Topology
     replaced: MemberRecord | None
@@ -39,7 +39,7 @@ class Survey(Struct):
 
 
 class Discovery:
-    """Asks seeds for ever, with back-off; founds only where that is right."""
+    """Queries the seeds indefinitely with backoff, and decides whether to join or bootstrap a cluster."""
 
     def __init__(self, profile: Profile, timing: MembershipTiming, now_ms: int) -> None:
         mine = profile.addresses.client
@@ -51,9 +51,9 @@ class Discovery:
         self._retry_ms = RETRY_FIRST_MS
         self._ask_due_ms = now_ms
         self._say_due_ms = now_ms + SAY_AFTER_MS
-        self._occupied_at_ms: int | None = None  # told last that a member lives at our address
-        self._occupied_ms = 0  # for so long
-        self._unnamed_since_ms: int | None = None  # nobody has told of the member that it is to replace
+        self._occupied_at_ms: int | None = None  # When the member being replaced was last reported as not down.
+        self._occupied_ms = 0  # Total time waited for that member.
+        self._unnamed_since_ms: int | None = None  # When the replacement target was first reported as unknown.
         self._surveys: dict[tuple[str, NodeId], Survey] = {}  # By cluster and replaced member.
         self._seed_clusters: dict[str, str] = {}  # The cluster that each seed last reported; empty if it has none.
         self._listens_until_ms = now_ms + timing.listen_ms
@@ -87,7 +87,7 @@ class Discovery:
         return all(self._seed_clusters.get(seed) in ("", own_cluster) for seed in self.seeds)
 
     def begin_again(self, known: str) -> None:
-        """The cluster of this node is given up for that of the node at this address."""
+        """Restart discovery after abandoning an empty cluster, with the address `known` as the first seed."""
         self._founds = False
         self.seeds = tuple(dict.fromkeys((known, *self.seeds)))
         self._occupied_at_ms, self._occupied_ms = None, 0
@@ -99,7 +99,7 @@ class Discovery:
         return self._profile.found or now_ms >= self._listens_until_ms
 
     def ask(self, now_ms: int) -> list[MembershipEffect]:
-        """Ask every seed again when it is time."""
+        """Query every seed if the next attempt is due."""
         if now_ms < self._ask_due_ms:
             return []
         self._ask_due_ms = now_ms + self._retry_ms
@@ -112,9 +112,10 @@ class Discovery:
         return effects
 
     def gives_way(self, mine: str, members: int, theirs: Topology) -> bool:
-        """Whether a node whose cluster has taken no data leaves it for another: for data, and of two founders one does.
+        """Return True if this node should abandon its empty cluster and join `theirs`.
 
-        `members`: how many its own cluster has.
+        `mine` and `members` are the ID and size of this node's cluster. A cluster that accepts data always wins. If two
+        nodes bootstrapped concurrently, only one of them yields.
         """
         if self.mismatch(theirs.constants):
             return False
@@ -122,7 +123,7 @@ class Discovery:
         return not theirs.is_forming or (members == 1 and (greater or not self._founds))
 
     def mismatch(self, theirs: Constants) -> str:
-        """In what this node is configured otherwise than the cluster was founded; "": it goes with it."""
+        """Return an error message if this node's constants conflict with the cluster's, or else an empty string."""
         mine = self._profile.constants
         if mine.hash_version != theirs.hash_version:
             versions = f"by hash version {mine.hash_version}, the cluster by {theirs.hash_version}"
@@ -134,7 +135,7 @@ class Discovery:
         return ""
 
     def decide(self, topology: Topology, now_ms: int) -> Join | list[MembershipEffect]:
-        """Join the cluster, or what to do instead."""
+        """Return a `Join` if the node can join now. Otherwise return the effects of waiting or stopping."""
         if problem := self.mismatch(topology.constants):
             return [StopNode(problem)]
         occupants = self._occupants(topology)
@@ -148,7 +149,7 @@ class Discovery:
         occupant = occupants[0] if occupants else None
         if occupant is None or occupant.state == "down":
             return Join(topology, None) if occupant is None else self._take_place(occupant.record, topology, now_ms)
-        if self._occupied_at_ms is not None and occupant.state != "suspect":  # which may be one that is gone
+        if self._occupied_at_ms is not None and occupant.state != "suspect":  # A suspect may already be dead.
             self._occupied_ms += min(now_ms - self._occupied_at_ms, 2 * RETRY_FIRST_MS)
         self._occupied_at_ms = now_ms
         if self._occupied_ms < OCCUPIED_MS:
@@ -178,19 +179,19 @@ class Discovery:
         return [AskSeed(address) for address in waits]
 
     def _occupants(self, topology: Topology) -> list[MemberView]:
-        """The members whose place this node may be meant to take: the one that it replaces, or that has its address."""
+        """Return the members that match the replacement target, or else the member at this node's address."""
         address, replaced = self._profile.addresses.client, self._profile.replaces
         owning = {member.id for member in topology.layout.members}
         at_address = [member for member in topology.members if member.record.addresses.client == address]
-        at_address.sort(key=lambda member: member.record.id not in owning)  # one that owned nothing may have been there
+        at_address.sort(key=lambda member: member.record.id not in owning)  # Prefer a member of the layout.
         named = [
             member
             for member in topology.members
             if replaced and replaced in (member.record.name, member.record.addresses.client, member.record.id)
         ]
-        return named or at_address[:1]  # who has replaced it already, and lost its disk, is there in its place
+        return named or at_address[:1]  # The address identifies a replacement node that has lost its own disk.
 
 
 def constants_for(*, partitions: int, n: int, min_members: int, seeds: Sequence[str]) -> Constants:
-    """Of a cluster that a node founds with these settings: who has seeds does not want to be alone."""
+    """Return the constants of a new cluster. A node with seeds waits for at least one other member."""
     return Constants(partitions, n, HASH_VERSION, max(min_members, 2 if seeds else 1))

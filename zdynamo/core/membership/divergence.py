@@ -1,24 +1,24 @@
-"""Do the members have the same as this node: the same view of the cluster, the same table of buckets?
+"""Detects members whose cluster view or bucket settings differ from this node's.
 
-Heartbeats carry digests. Views differ for moments all the time, and tables are then exchanged at once. Where that does
-not bring two members together, they do not reach each other with data, or one of them is at fault.
+Heartbeats carry digests of both. Brief differences between views are normal and trigger a table exchange. A persistent
+difference indicates a broken data path or a faulty node.
 """
 
 from zdynamo.core.events import LogEvent
 from zdynamo.core.membership.events import log_fields
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 
-VIEWS_LASTING_MS = 10_000  # twice the slow exchange: by then two that reach each other are alike
+VIEWS_LASTING_MS = 10_000  # Twice the periodic exchange interval, by which time connected nodes have converged.
 VIEWS_REMEDY = "check the links between the two; if they are sound, start the one anew that differs from all others"
 BUCKETS_REMEDY = "compare [buckets] in their configuration files, and restart the one that is wrong"
-AGAIN_MS = 60_000  # between two warnings about a member that still differs
+AGAIN_MS = 60_000  # Interval between warnings about the same member.
 
 
 class Divergence:
-    """The members that have something else than this node, as their heartbeats say."""
+    """Tracks the members whose heartbeats carry a different digest from this node's."""
 
     def __init__(self, subject: str, remedy: str, lasting_ms: int = 0) -> None:
-        """`subject`: of the events in the log. `lasting_ms`: differences that end earlier are nothing unusual."""
+        """Prefix log events with `subject`, and ignore differences shorter than `lasting_ms`."""
         self.members: set[NodeId] = set()
         self._subject = subject
         self._remedy = remedy
@@ -26,7 +26,7 @@ class Divergence:
         self._due_ms: dict[NodeId, int] = {}  # when to warn of a member that differs
 
     def heartbeat(self, record: MemberRecord, *, differs: bool, now_ms: int) -> LogEvent | None:
-        """What there is to log, if this member has come to differ, or does no longer."""
+        """Record whether the member differs. Return a log event if a warning is due or the member has converged."""
         if not differs:
             self._due_ms.pop(record.id, None)
             if record.id not in self.members:

@@ -1,4 +1,4 @@
-"""What happens to the membership, what it wants done, and what it starts from."""
+"""The inputs, effects and saved state of the membership state machine."""
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -13,7 +13,7 @@ from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 
 class Profile(Struct, frozen=True, kw_only=True):
-    """What the configuration says of this node."""
+    """The configuration of this node that affects membership."""
 
     name: str
     addresses: Addresses
@@ -21,26 +21,26 @@ class Profile(Struct, frozen=True, kw_only=True):
     weight: int
     seeds: tuple[str, ...]
     found: bool
-    replaces: str = ""  # the name, address or id of a dead member whose place a new node takes
-    buckets_digest: int = 0  # of the bucket table, to compare with the members'; 0: not compared
+    replaces: str = ""  # The name, address or ID of the dead member that this node replaces.
+    buckets_digest: int = 0  # The digest of the bucket settings. Zero disables the comparison with other members.
     quorums: tuple[tuple[int, int], ...] = ()  # R and W of all buckets
-    auto_join: bool = True  # it is to own data as soon as it has joined
+    auto_join: bool = True  # If true, the node receives partitions without waiting for an operator.
     bootstrap_level: FeatureLevel = NEWEST  # The level of a cluster that this node creates.
-    constants: Constants  # for a cluster that this node founds, and to compare with one that it joins
+    constants: Constants  # Used to bootstrap a cluster, or checked against the cluster that the node joins.
 
 
 class SavedVote(Struct, frozen=True):
-    """What a node has said about the layout that follows the one it knows."""
+    """A node's Paxos acceptor state for the next layout."""
 
     promised: Ballot = Ballot()
     voted: Ballot = Ballot()
-    layout: Layout | None = None  # that it has voted for
-    recalled: int = 0  # the number of the layout about which it has got back what it had forgotten
+    layout: Layout | None = None  # The layout that the node voted for.
+    recalled: int = 0  # The layout number for which the node has completed a recall.
     recalls: tuple[Recall, ...] = ()  # The recalls that this node reports with each promise.
 
 
 class SavedMembership(Struct, frozen=True):
-    """What a node keeps of the membership over a restart."""
+    """The membership state that survives a restart."""
 
     node: NodeId = ""
     cluster: str = ""
@@ -51,54 +51,57 @@ class SavedMembership(Struct, frozen=True):
     took_over: bool = False
     old_copy: int = 0  # see `View`
     vote: SavedVote = SavedVote()
-    votes_forgotten_to: int = 0  # on layouts up to this number it may have voted, and not know it any more
+    votes_forgotten_to: int = 0  # The node may have lost its votes on layouts up to this number.
     level: FeatureLevel = FeatureLevel()
     fenced: str = ""  # If not empty, the reason why this data directory must never serve again.
     is_rejoining: bool = False  # An operator restored this directory, so it may adopt a later replacement epoch.
     keeps_replicas: bool = False  # See `MemberStatusChange`.
 
     def may_wait_since(self, before: "SavedMembership") -> bool:
-        """Whether all that is new is what members will tell again, or a vote that nobody has heard of yet."""
+        """Return True if saving may be deferred because only the member records or the vote changed.
+
+        Gossip restores lost records, and a vote need not be durable until it is sent.
+        """
         return replace(self, records=before.records, vote=before.vote) == before
 
 
 class SeedAnswered(Struct, frozen=True):
-    """A seed has told its topology, or why not."""
+    """A seed returned its topology or refused the request."""
 
     address: str
     answer: Topology | Refused
 
 
 class Persist(Struct, frozen=True):
-    """Save this, fsynced, before any later effect."""
+    """Save and fsync this state before applying any later effect."""
 
     saved: SavedMembership
 
 
 class Publish(Struct, frozen=True):
-    """Tell all subscribers."""
+    """Broadcast a gossip message to all subscribers."""
 
     message: Gossip
 
 
 class AskSeed(Struct, frozen=True):
-    """Ask the node at a public address for its topology; one of another cluster than ours refuses."""
+    """Request the topology of the node at a public address."""
 
     address: str
-    cluster: str = ""  # ours, if we have one
+    cluster: str = ""  # If not empty, a node of any other cluster refuses the request.
 
 
 class NewView(Struct, frozen=True):
-    """Show this view to whoever wants it."""
+    """Publish this view to the node's other threads."""
 
     view: View
 
 
 class StopNode(Struct, frozen=True):
-    """End the whole node; the reason says what to do."""
+    """Stop the node. `reason` is the message for the operator."""
 
     reason: str
-    has_left: bool = False  # as somebody has wished: all is in order
+    has_left: bool = False  # True if the node was decommissioned, which is not an error.
 
 
 MembershipEvent = Tick | Gossip | ToRouter | SeedAnswered
@@ -106,5 +109,5 @@ MembershipEffect = Persist | Publish | Send | AskSeed | NewView | StopNode | Log
 
 
 def log_fields(record: MemberRecord, **more: object) -> dict[str, object]:
-    """A member, as the log names it."""
+    """Return the log fields that identify a member, together with `more`."""
     return {"member": record.name, "id": record.id, "address": record.addresses.client, **more}

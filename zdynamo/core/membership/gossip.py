@@ -1,4 +1,4 @@
-"""What this node tells other members, and when: heartbeats and rumors to all, whole tables to one (paper 4.8.1)."""
+"""Schedules outgoing gossip: broadcast heartbeats and rumors, and pairwise table exchanges (paper 4.8.1)."""
 
 from collections import deque
 
@@ -9,13 +9,13 @@ from zdynamo.core.membership.events import Publish
 from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Heartbeat, Rumor
 
-BEAT_APART_MS = 50  # between two heartbeats, however much there is to say
-EXCHANGE_AGAIN_MS = 200  # with one member
-CATCH_UPS_MAX = 8  # members whose digests differ that are asked in this time: what one knows, all do soon
+BEAT_APART_MS = 50  # Minimum interval between heartbeats.
+EXCHANGE_AGAIN_MS = 200  # Minimum interval between table exchanges with one member.
+CATCH_UPS_MAX = 8  # Maximum catch-up exchanges in that interval. A few suffice, because updates spread quickly.
 
 
 class Gossiper:
-    """Speaks for the cluster state and the failure detector of this node."""
+    """Builds gossip messages from this node's cluster state and failure detector."""
 
     def __init__(
         self, cluster: ClusterState, detector: FailureDetector, buckets_digest: int, heartbeat_ms: int, now_ms: int
@@ -26,22 +26,22 @@ class Gossiper:
         self._heartbeat_ms = heartbeat_ms
         self._buckets_digest = buckets_digest
         self._beat_at_ms = now_ms - BEAT_APART_MS
-        self._told_suspects: set[NodeId] = set()  # this and the next by the last heartbeat
+        self._told_suspects: set[NodeId] = set()  # The suspects and the incarnation in the last heartbeat.
         self._told_incarnation = 0
         self._exchanged_at_ms: dict[NodeId, int] = {}
         self._caught_up_at_ms: deque[int] = deque([-EXCHANGE_AGAIN_MS] * CATCH_UPS_MAX, maxlen=CATCH_UPS_MAX)
 
     def tick(self, now_ms: int) -> list[Publish]:
-        """A heartbeat if one is due, or somebody is newly suspected."""
+        """Publish a heartbeat if one is due or a member is newly suspected."""
         suspects = {member for member, _ in self._detector.suspects}
         return self.heartbeat(now_ms) if now_ms >= self.heartbeat_due_ms or suspects - self._told_suspects else []
 
     def refute(self, now_ms: int) -> list[Publish]:
-        """A heartbeat if this node has heard that it is suspected."""
+        """Publish a heartbeat if this node has raised its incarnation to refute a suspicion."""
         return self.heartbeat(now_ms) if self._detector.incarnation > self._told_incarnation else []
 
     def heartbeat(self, now_ms: int) -> list[Publish]:
-        """Now, or as soon as there may be another."""
+        """Publish a heartbeat now, or schedule it for the earliest time that the rate limit allows."""
         if now_ms - self._beat_at_ms < BEAT_APART_MS:
             self.heartbeat_due_ms = min(self.heartbeat_due_ms, self._beat_at_ms + BEAT_APART_MS)
             return []
@@ -57,22 +57,23 @@ class Gossiper:
         return [Publish(heartbeat)]
 
     def rumor(self, news: list[MemberRecord], decided: Layout | None = None) -> list[Publish]:
-        """`decided`: the layout, if this node has just decided on it.
+        """Broadcast changed records, and the layout `decided` if this node has just decided it.
 
-        It is large, and nobody tells it on: who has missed it sees that from the digest in heartbeats.
+        Layouts are large, so receivers do not relay them. A node that misses one notices the digest in later
+        heartbeats.
         """
         cluster = self._cluster
         return [Publish(Rumor(cluster.id, cluster.me.id, tuple(news), decided))] if news or decided else []
 
     def exchange(self, member: NodeId, now_ms: int) -> list[Send]:
-        """Tell a member all that this node knows, and ask for the same; not again at once."""
+        """Send this node's table to a member and request its table, at most once per `EXCHANGE_AGAIN_MS`."""
         if now_ms - self._exchanged_at_ms.get(member, -EXCHANGE_AGAIN_MS) < EXCHANGE_AGAIN_MS:
             return []
         self._exchanged_at_ms[member] = now_ms
         return [Send(member, self._cluster.table_for(member, answer=True))]
 
     def catch_up(self, member: NodeId, now_ms: int) -> list[Send]:
-        """The same where a heartbeat shows that one of the two has missed something, but not with everybody at once."""
+        """Exchange tables with a member whose digests differ, subject to `CATCH_UPS_MAX`."""
         if now_ms - self._caught_up_at_ms[0] < EXCHANGE_AGAIN_MS:
             return []
         exchange = self.exchange(member, now_ms)

@@ -8,12 +8,12 @@ from zdynamo.core.membership.events import AskSeed
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 
-SIGHTINGS = 2  # of our own record, raised by one other process: the first may be from before our restart
-ANSWER_MS = 2_000  # that the other process has to answer
+SIGHTINGS = 2  # Conflicting records required from one process. The first may predate this node's restart.
+ANSWER_MS = 2_000  # How long to wait for the other process to respond.
 
 
 class IdConflict:
-    """The process that was last seen to use this node's id."""
+    """Tracks the other process that was last seen with this node's ID."""
 
     def __init__(self) -> None:
         self._process_id: str | None = None
@@ -21,9 +21,10 @@ class IdConflict:
         self._asked_at_ms: int | None = None
 
     def sighted(self, record: MemberRecord, mine: MemberRecord, now_ms: int) -> list[AskSeed] | None:
-        """Another process has raised this node's record. None: say what is true above that.
+        """Handle a record that another process published under this node's ID.
 
-        Of two processes the later one asks whether the other is there, and says nothing until it has had its time.
+        Return None if the caller should refute the record. Otherwise return the queries to send: the process that
+        started later probes the other one, and refutes nothing for `ANSWER_MS`.
         """
         if record.process_id != self._process_id:
             self._process_id, self._sightings, self._asked_at_ms = record.process_id, 0, None
@@ -38,7 +39,7 @@ class IdConflict:
         return [AskSeed(record.addresses.client)]
 
     def is_confirmed(self, answer: Topology | Refused, me: NodeId) -> bool:
-        """Whether that process has answered, and says that it is this node."""
+        """Return True if `answer` comes from the other process and claims this node's ID."""
         return (
             isinstance(answer, Topology)
             and answer.answered_by == me

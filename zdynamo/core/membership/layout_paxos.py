@@ -32,36 +32,36 @@ from zdynamo.protocol.layouts import (
 )
 
 NOBODY = Ballot()
-RECALL_MS = 1_000  # after which the others are asked again
+RECALL_MS = 1_000  # Interval between recall attempts.
 
 
 class Proposal(Struct):
-    """What this node has the others vote on."""
+    """The state of this node's current ballot."""
 
     number: int
     ballot: Ballot
-    layout: Layout | None  # None: it only wants to know what they have voted for
+    layout: Layout | None  # None during a recall.
     heard: dict[NodeId, LayoutPromise] = {}
     is_voting: bool = False  # A quorum has promised, so the layout is fixed for this ballot.
     votes: set[NodeId] = set()
 
 
 class LayoutPaxos:
-    """This node as a voter, and as one that proposes."""
+    """This node's Paxos acceptor and proposer."""
 
     def __init__(self, cluster: ClusterState) -> None:
         self._cluster = cluster
         self._proposal: Proposal | None = None
-        self._voters: tuple[Layout | None, set[NodeId]] = None, set()  # of the layout for which it was worked out
-        self._attempts = 0  # the highest of any ballot that was heard of
+        self._voters: tuple[Layout | None, set[NodeId]] = None, set()  # A layout and its cached voters.
+        self._attempts = 0  # The highest attempt number seen.
         self._recalls: set[Recall] = set()  # All were known before the current ballot began.
         self._recall_due_ms = 0
-        self._may_outbid = False  # once each time: those who propose would else always be ahead
-        self._told: set[NodeId] = set()  # who has told its table since this process began: it may run on an old copy
+        self._may_outbid = False  # One immediate retry per recall attempt, so that proposers cannot starve it.
+        self._told: set[NodeId] = set()  # Members whose tables this process has received.
 
     @property
     def voters(self) -> set[NodeId]:
-        """Those who answer reads."""
+        """The nodes that serve reads under the current layout."""
         layout, _ = self._voters
         if layout is not self._cluster.layout:
             assert self._cluster.layout is not None
@@ -70,15 +70,15 @@ class LayoutPaxos:
         return self._voters[1]
 
     def told(self, member: NodeId) -> None:
-        """A member has told its table, and with it whether it knows of a later start of this node."""
+        """Record the receipt of a member's table, which would have revealed a stale data directory."""
         self._told.add(member)
 
     def propose(self, layout: Layout) -> list[MembershipEffect]:
-        """Have this be the next layout, unless another is being voted on. Who has forgotten its votes waits."""
+        """Start a ballot for `layout`, unless a recall is pending. A layout with earlier votes takes precedence."""
         return [] if self._has_forgotten else self._bid(layout)
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
-        """Find out what this node has forgotten, if it has: before another forgets as well."""
+        """Start or retry a recall if this node has lost its votes, before another voter can lose them too."""
         cluster = self._cluster
         assert cluster.layout is not None
         number = cluster.layout.number + 1
@@ -88,12 +88,12 @@ class LayoutPaxos:
         return self._bid(None) if self._others else self._recalled(number, NOBODY, NOBODY, None)
 
     def hears(self, sender: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
-        """A message about the next layout; `decided` tells whether there is one then."""
+        """Handle a Paxos message. The caller then checks `decided`."""
         cluster = self._cluster
         assert cluster.layout is not None
         number = message.layout.number if isinstance(message, LayoutAccept) else message.number
         ballot = message.promised if isinstance(message, LayoutPromise) else message.ballot
-        if ballot.attempt > max(self._attempts, cluster.vote.promised.attempt) + LEAP_MAX:  # nobody can outbid it
+        if ballot.attempt > max(self._attempts, cluster.vote.promised.attempt) + LEAP_MAX:  # Could exhaust the numbers.
             return []
         if number != cluster.layout.number + 1:
             asks = isinstance(message, LayoutPrepare | LayoutAccept) and number <= cluster.layout.number
@@ -115,7 +115,7 @@ class LayoutPaxos:
 
     @property
     def _has_forgotten(self) -> bool:
-        """Whether this node may have voted on the next layout, and does not know it."""
+        """True if this node may have lost a vote on the next layout."""
         cluster = self._cluster
         assert cluster.layout is not None
         forgot = cluster.vote.recalled != cluster.layout.number + 1 <= cluster.votes_forgotten_to
@@ -132,7 +132,7 @@ class LayoutPaxos:
 
     @property
     def _others(self) -> set[NodeId]:
-        """The other voters, but for those that were removed."""
+        """The other voters, excluding removed members."""
         return {record.id for record in self._cluster.others if record.id in self.voters}
 
     def _is_whole(self, heard: dict[NodeId, LayoutPromise]) -> bool:
@@ -160,12 +160,12 @@ class LayoutPaxos:
         return effects
 
     def _tell(self, to: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
-        """Over the streams, or at once if that is this node."""
+        """Send a message, or handle it immediately if this node is the recipient."""
         return self.hears(to, message) if to == self._cluster.me.id else [Send(to, message)]
 
     @property
     def _remembers(self) -> bool:
-        """Whether this node knows its votes; an old copy does not, but hears of its later start from any member."""
+        """True if this node can trust its saved vote. It first needs a peer's table to rule out a stale disk."""
         return not self._has_forgotten and (bool(self._told) or not self._others)
 
     def _bid_heard(self, sender: NodeId, message: LayoutPrepare) -> list[MembershipEffect]:
@@ -205,7 +205,7 @@ class LayoutPaxos:
         if not self._recalls.issuperset(message.recalls):
             self._recalls.update(message.recalls)
             return self._bid(proposal.layout)
-        if message.promised != proposal.ballot:  # it has heard a higher one: of that, all know by now
+        if message.promised != proposal.ballot:  # The voter promised another ballot.
             again, self._may_outbid = self._may_outbid and proposal.layout is None, False
             return self._bid(None) if again else []
         proposal.heard[sender] = message

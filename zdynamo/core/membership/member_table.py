@@ -1,4 +1,4 @@
-"""The member table: one record a member, the newer replaces the older, everywhere alike (paper 4.8.1)."""
+"""The member table. It keeps the newest record of each member, so all nodes converge (paper 4.8.1)."""
 
 from collections.abc import Iterable
 
@@ -9,25 +9,25 @@ from zdynamo.core.membership.validation import is_valid_record
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 from zdynamo.protocol.epochs import epoch_of, is_replaced
 
-MEMBERS_MAX = 1_000  # beyond, nobody new is taken in
-REMOVED_MAX = 500  # who are remembered, those that were started last
+MEMBERS_MAX = 1_000  # Further members are ignored.
+REMOVED_MAX = 500  # Number of removed members to retain, preferring the most recently started.
 
 
 class MemberTable:
-    """Records by id, removed ones too: none of them comes back by gossip."""
+    """Member records by ID. Removed members are retained so that gossip cannot resurrect them."""
 
     records: tuple[MemberRecord, ...]  # all, sorted by id
-    members: tuple[MemberRecord, ...]  # without the removed
+    members: tuple[MemberRecord, ...]  # excluding removed members
     removed: tuple[NodeId, ...]
     digest: int
 
     def __init__(self, records: Iterable[MemberRecord] = ()) -> None:
         self._by_id: dict[NodeId, MemberRecord] = {record.id: record for record in records}
-        self._outrun: dict[NodeId, MemberRecord] = {}  # replaced by a record that comes from no later start
+        self._outrun: dict[NodeId, MemberRecord] = {}  # Records superseded by a process without a higher generation.
         self._sort()
 
     def merge(self, records: Iterable[MemberRecord]) -> list[MemberRecord]:
-        """The records that were news."""
+        """Merge records into the table, and return those that changed it."""
         news: dict[NodeId, MemberRecord] = {}
         room = MEMBERS_MAX - len(self.members)
         for record in records:
@@ -45,7 +45,7 @@ class MemberTable:
         return list(news.values())
 
     def put(self, mine: MemberRecord) -> None:
-        """This node's own record, whatever others have said in its name."""
+        """Store this node's own record unconditionally."""
         self._by_id[mine.id] = mine
         self._sort()
 
@@ -58,15 +58,15 @@ class MemberTable:
         return known.status == "removed" or is_replaced(record.generation, by=known.generation)
 
     def may_be_old_copy(self, node: NodeId) -> bool:
-        """Whether the node's process may go on from an old copy of its folder, and has to hear of its later start."""
+        """Return True if the node may be running on a stale data directory and must be notified."""
         return node in self._outrun
 
     def records_for(self, node: NodeId) -> tuple[MemberRecord, ...]:
-        """All, and that of its later start if the node may be an old copy."""
+        """Return all records, plus the superseded record that proves the node's data directory stale, if any."""
         return (*self.records, self._outrun[node]) if node in self._outrun else self.records
 
     def _compare_starts(self, record: MemberRecord) -> None:
-        """Each start has a greater generation than those before: a process that has not goes on from an old copy."""
+        """Detect a stale data directory, which shows as a new process without a higher generation."""
         known = self._outrun.get(record.id) or self._by_id.get(record.id)
         if known is None or record.generation > known.generation:
             self._outrun.pop(record.id, None)
@@ -74,7 +74,7 @@ class MemberTable:
             self._outrun[record.id] = known
 
     def _forget(self) -> list[NodeId]:
-        """Those removed that are too many: the same wherever the same is known."""
+        """Evict removed members beyond `REMOVED_MAX` in a deterministic order, and return their IDs."""
         removed = [record for record in self._by_id.values() if record.status == "removed"]
         latest_first = sorted(removed, key=lambda record: (record.started_ms, record.id), reverse=True)
         forgotten = [record.id for record in latest_first[REMOVED_MAX:]]

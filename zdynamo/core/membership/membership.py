@@ -1,7 +1,7 @@
-"""Who is a member, and who is there: explicit membership by gossip, liveness as each node judges itself (paper 4.8).
+"""The membership state machine: explicit membership spread by gossip, with local failure detection (paper 4.8).
 
-`Membership.step` is pure, like the node's, and belongs to the router thread. PUB/SUB is a hint, the streams are the
-truth: a differing digest in a heartbeat, and a slow timer, exchange whole tables over the streams.
+`Membership.step` does no I/O and runs on the router thread. PUB/SUB gossip is best effort. Convergence relies on full
+table exchanges over the peer connections, which run periodically and whenever a heartbeat's digest differs.
 """
 
 from collections.abc import Sequence
@@ -48,14 +48,14 @@ from zdynamo.protocol.layouts import (
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Ping, Pong, Refusal, Table
 
-JOINING_MS = 50  # between two ticks while there is no cluster
-LOOK_MS = 250  # between two ticks at most: a node that stood still notices all but so much of it
-LEAVING_MS = 500  # that others have to hear that this node has left, before it ends
-PAUSE_MS = 1000  # that this node itself stood still, to say so; it takes account of less
+JOINING_MS = 50  # Tick interval until the node has a cluster.
+LOOK_MS = 250  # Maximum tick interval, which bounds the error in measuring a pause.
+LEAVING_MS = 500  # Delay between announcing this node's departure and stopping.
+PAUSE_MS = 1000  # Minimum pause of this node to log. The failure detector also allows for shorter pauses.
 
 
 class Membership:
-    """Finds a cluster, keeps its state alike with the other members', and shows it as views. Owned by one thread."""
+    """Discovers a cluster, synchronizes its state with the other members, and publishes views. Not thread-safe."""
 
     def __init__(
         self, *, saved: SavedMembership, profile: Profile, timing: MembershipTiming, random: Randomness, now: Now
@@ -110,7 +110,7 @@ class Membership:
 
     @property
     def next_due_ms(self) -> int:
-        """When the next Tick is wanted, monotonic. A step that comes much later means that this node stood still."""
+        """The monotonic time of the next `Tick`. A much later step indicates that this node was paused."""
         if not self.cluster.id:
             return self._ticked_at_ms + JOINING_MS
         due_ms = min(self._gossiper.heartbeat_due_ms, self.detector.next_due_ms, self._ticked_at_ms + LOOK_MS)
@@ -187,7 +187,7 @@ class Membership:
         return [LogEvent("cluster.founded", {"cluster": self.cluster.id}), *self._publish_me(now_ms)]
 
     def _ask(self, address: str) -> AskSeed:
-        """A node whose cluster has taken no data hears of others too."""
+        """Return a topology query. While this node's cluster is forming, other clusters may respond too."""
         return AskSeed(address, "" if self.cluster.is_forming else self.cluster.id)
 
     def _heard_stranger(self, message: object, now_ms: int) -> list[MembershipEffect]:
@@ -217,7 +217,7 @@ class Membership:
         effects += self._adopt_level(message.level, now_ms)
         differs = (message.table_digest, message.layout_digest) != self.cluster.digests
         noted = [self._views.heartbeat(record, differs=differs, now_ms=now_ms)]
-        if record.process_id == message.process_id:  # not of a process before or after the one that is known
+        if record.process_id == message.process_id:  # Ignore the member's earlier or later processes.
             mine, theirs = self._profile.buckets_digest, message.buckets_digest
             noted.append(self._buckets.heartbeat(record, differs=0 != mine != theirs != 0, now_ms=now_ms))
         if any(noted):
@@ -227,7 +227,7 @@ class Membership:
         return [*effects, *self._gossiper.catch_up(message.id, now_ms)] if differs else effects
 
     def _news(self, sender: NodeId, message: object, now_ms: int) -> list[MembershipEffect]:
-        """Over the streams; from this node itself, what its process thread says."""
+        """Handle a message from a peer, or from the process thread if `sender` is this node."""
         detector, mine = self.detector, sender == self.cluster.me.id
         match message:
             case Hello():
@@ -274,7 +274,7 @@ class Membership:
         return self._remove(member, now_ms) if status == "removed" else [Send(member, wish)]
 
     def _remove(self, member: NodeId, now_ms: int) -> list[MembershipEffect]:
-        """For ever: whoever comes back with its data folder is refused."""
+        """Remove a member permanently, and notify all other members."""
         record = self.cluster.table.get(member)
         assert record is not None
         removed = replace(record, status="removed")
@@ -325,7 +325,7 @@ class Membership:
         return [*self._changed([me], now_ms), *self._gossiper.exchange_with_all(now_ms)]
 
     def _changed(self, news: list[MemberRecord], now_ms: int, decided: Layout | None = None) -> list[MembershipEffect]:
-        """Keep, tell and show a change of the table or the layout. `decided`: that, if this node has decided on it."""
+        """Persist, gossip and publish a table or layout change. `decided` is a layout that this node just decided."""
         effects: list[MembershipEffect] = [Persist(self.cluster.saved)]
         for record in news:
             self._rebalancer.member_changed(record.id)
@@ -334,7 +334,7 @@ class Membership:
         return [*effects, *self._gossiper.rumor(news, decided), self._new_view(now_ms)]
 
     def _woken(self, now_ms: int) -> list[MembershipEffect]:
-        """Before anything that has waited meanwhile is taken for late."""
+        """Account for a pause of this node before handling queued events, so that peers do not appear late."""
         late_ms = now_ms - max(self.next_due_ms, self._stepped_at_ms)
         self._stepped_at_ms = now_ms
         stalled_ms = self.detector.woken(late_ms, now_ms)
@@ -364,7 +364,7 @@ class Membership:
         return effects + self._decide(self._rebalancer.tick(now_ms), now_ms)
 
     def _leave(self, now_ms: int) -> list[MembershipEffect]:
-        """Tell all that this node is no member any more, and end when they have had time to hear it."""
+        """Announce this node's departure, and stop after `LEAVING_MS`."""
         if self._leaves_at_ms is None:
             self._leaves_at_ms = now_ms + LEAVING_MS
             gone = [replace(self.cluster.me, status="removed")]
@@ -375,14 +375,17 @@ class Membership:
         return self._stop_as_removed() if now_ms >= self._leaves_at_ms else []
 
     def _listens(self, now_ms: int) -> bool:
-        """Whether a node that goes on from its data folder may be a copy from when nobody else owned anything."""
+        """Return True while a restarted sole owner waits for peers, in case its data directory predates them."""
         cluster = self.cluster
         return (
             now_ms < self._listens_until_ms and cluster.layout is not None and cluster.layout.voters <= {cluster.me.id}
         )
 
     def _exchange_with_one(self, now_ms: int) -> list[MembershipEffect]:
-        """Whoever it is; if nobody is there, seeds are asked too: they may know a later start of this node."""
+        """Exchange tables with a random member.
+
+        If no member is reachable, also query the seeds, which may know a later generation of this node.
+        """
         others = self.cluster.others
         one = others[self._random.getrandbits(16) % len(others)] if others else None
         effects: list[MembershipEffect] = [*self._gossiper.exchange(one.id, now_ms)] if one else []
@@ -392,12 +395,12 @@ class Membership:
         return effects
 
     def _show(self, findings: Findings, now_ms: int) -> list[MembershipEffect]:
-        """A view that has changed goes ahead of what is sent: whom to greet depends on it."""
+        """Return the detector's effects. A changed view precedes the messages, because handshakes depend on it."""
         noted = [finding for finding in findings if isinstance(finding, LogEvent)]
         return [*noted, *([self._new_view(now_ms)] if noted else ()), *findings[len(noted) :]]
 
     def _decide(self, effects: list[MembershipEffect], now_ms: int) -> list[MembershipEffect]:
-        """If that was the last vote that was needed, tell everybody of the next layout."""
+        """Return `effects`, and also adopt and announce the proposed layout if a quorum has voted for it."""
         cluster, decided = self.cluster, self._agreement.decided
         if decided is None or not cluster.take_layout(decided):
             return effects

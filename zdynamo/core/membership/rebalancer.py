@@ -1,10 +1,9 @@
-"""Who sees to it that the owners follow from the members: one step after the other (see `ring/layout.py`).
+"""Drives the layout changes that make partition ownership match the member table (see `ring/layout.py`).
 
-Of the owners that are alive the one with the lowest id does it; the next takes over if nothing comes of it. It asks
-those that a step concerns how far they are, and proposes the next layout when they are done. It keeps nothing: the wish
-is in the member table, what is done in the layout, and two stewards at a time harm nobody, for a layout is voted on.
-
-Tracks the obstacles to a layout change that live members report. Reports remain valid across layouts.
+The live owner with the lowest ID drives each change, and the next owner takes over if there is no progress. The driver
+polls the affected members for progress and obstacles, and proposes the next layout when they are done. It persists
+nothing: the member table records the goal, and the layout records the progress. Concurrent drivers are safe, because
+Paxos decides each layout.
 """
 
 from collections.abc import Sequence
@@ -24,7 +23,7 @@ FULL_MS = 10_000  # How long a receiving node may lack disk space before its tra
 
 
 class Obstacles:
-    """The last report of each member."""
+    """The obstacles to a layout change that each member last reported. Reports remain valid across layouts."""
 
     def __init__(self) -> None:
         self.stalled: set[NodeId] = set()
@@ -58,18 +57,18 @@ class Obstacles:
         self.may_reduce_replicas.discard(member)
 
 
-ASK_MS = 100  # between two questions to a member that is not done
+ASK_MS = 100  # The interval between progress queries to a member with remaining work.
 POLL_MS = 500  # The interval between queries to a member that is stuck, or whose leave waits.
-STEADY_MS = 1_000  # that the members have to stay as they are, so that those who join together are one change
-PROPOSE_MS = 1_000  # after which a layout that was not decided is proposed again
-TURN_MS = 5_000  # without progress, after which the next takes over
-GIVE_UP_MS = 60_000  # that a member which is to take something over may be down; then that stays where it is
+STEADY_MS = 1_000  # How long membership must be stable, so that concurrent joins become one change.
+PROPOSE_MS = 1_000  # The interval between proposals of an undecided layout.
+TURN_MS = 5_000  # Time without progress after which the next owner takes over.
+GIVE_UP_MS = 60_000  # How long a receiving node may be down before its transfers are rolled back.
 
 Quorums = Sequence[tuple[int, int]]  # R and W of each bucket
 
 
 class Rebalancer:
-    """The change that is wanted, and what keeps it from going on."""
+    """Plans a layout change, and proposes each step once its preconditions are met."""
 
     def __init__(
         self, cluster: ClusterState, agreement: LayoutPaxos, detector: FailureDetector, quorums: Quorums, now_ms: int
@@ -79,8 +78,8 @@ class Rebalancer:
         self._detector = detector
         n = cluster.constants.n
         self._w_min = min((w for _, w in quorums), default=n)
-        self._quorums = [(r, w) for r, w in quorums if r + w > n]  # of the others nobody expects to read what is new
-        self._told: dict[NodeId, LayoutStatusResponse] = {}  # under the present layout
+        self._quorums = [(r, w) for r, w in quorums if r + w > n]  # Only these guarantee fresh reads.
+        self._told: dict[NodeId, LayoutStatusResponse] = {}  # Progress reports under the current layout.
         self._down_since_ms: dict[NodeId, int] = {}
         self._obstacles = Obstacles()
         self._planned_around: tuple[set[NodeId], set[NodeId]] = set(), set()  # The stuck and the stalled members.
@@ -88,14 +87,14 @@ class Rebalancer:
         self._poll_due_ms = now_ms
         self._wanted: tuple[LayoutMember, ...] = ()
         self._wanted_since_ms = now_ms
-        self._progress_ms = now_ms  # the last layout came, or members changed
-        self._fitting: tuple[LayoutMember, ...] = ()  # for whom the present layout is right, though some own nothing
-        self._plan: Layout | None = None  # that is worked out from `_wanted` and the present layout
+        self._progress_ms = now_ms  # When the layout or the desired owners last changed.
+        self._fitting: tuple[LayoutMember, ...] = ()  # Desired owners that need no change, though some own nothing.
+        self._plan: Layout | None = None  # Computed from `_wanted` and the current layout.
         self._ask_due_ms = self._propose_due_ms = now_ms
         self._due_ms: int | None = None
 
     def layout_changed(self, now_ms: int) -> None:
-        """What was told of the one before says nothing of this one."""
+        """Discard the progress reports and the plan of the previous layout."""
         self._told.clear()
         self._plan, self._fitting = None, ()
         self._progress_ms = self._ask_due_ms = self._propose_due_ms = now_ms
@@ -114,26 +113,26 @@ class Rebalancer:
 
     @property
     def has_left(self) -> bool:
-        """Whether this node was to leave, and has nothing any more that others need."""
+        """True if this node is leaving and has handed off all its data."""
         return self._may_go(self._cluster.me)
 
     def gone(self) -> list[NodeId]:
-        """Members of which the same holds, and that have ended: their last words did not come."""
+        """Return the members that finished leaving and stopped, but whose final announcement was lost."""
         others = self._cluster.others
         return [each.id for each in others if self._may_go(each) and self._state(each.id) == "down"]
 
     def _may_go(self, member: MemberRecord) -> bool:
-        """Whether it is to leave, and no part of the layout any more."""
+        """Return True if the member is leaving, and the layout is at rest and no longer includes it."""
         layout = self._layout
         return member.status == "leaving" and layout.step == "rest" and all(at.id != member.id for at in layout.members)
 
     @property
     def next_due_ms(self) -> int | None:
-        """When there is something to do; None: the owners are as they should be, or that is another's turn."""
+        """The time of the next action, or None if no change is pending or another node drives it."""
         return self._due_ms
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
-        """Ask, or propose the next layout."""
+        """Query progress or propose the next layout, if this node drives the change."""
         self._due_ms = None
         if self._cluster.is_forming:
             return self._form(now_ms)
@@ -171,7 +170,7 @@ class Rebalancer:
         return self._cluster.layout
 
     def _form(self, now_ms: int) -> list[MembershipEffect]:
-        """Nobody has any data: as soon as enough have joined, all of them are owners at once."""
+        """Assign all partitions in one step once enough members have joined. There is no data to move yet."""
         members = [record.in_layout for record in self._cluster.table.members if record.status == "member"]
         if len(members) < self._cluster.constants.min_members or self._cluster.me.id not in self._agreement.voters:
             return []
@@ -239,7 +238,7 @@ class Rebalancer:
         return me in there and now_ms >= self._progress_ms + there.index(me) * TURN_MS
 
     def _next(self, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
-        """The next layout if it may follow; else who keeps it from that."""
+        """Return the next layout if it is ready. Otherwise return None and the members to wait for."""
         layout = self._layout
         if layout.step == "taking":
             return self._after_taking(layout, now_ms)
@@ -247,7 +246,7 @@ class Rebalancer:
             return self._after_leaving(layout)
         if self._plan is not None:
             if self._held_up(ring_of(self._plan)):
-                return None, set()  # until more of them are there
+                return None, set()  # Wait until more of the new owners are up.
             takers = _entering(ring_of(self._plan))
             return self._when(self._plan, {taker for taker in takers if not self._has_nothing_left(taker)})
         return self._without_leavers(layout)
@@ -272,7 +271,7 @@ class Rebalancer:
         if stay := _moves_involving(ring, gone, stalled) | self._held_up(ring):
             return turned_back(stay, layout), set()
         members = {record.id for record in self._cluster.table.members}
-        concerned = takers | (_given_up(ring) & members)  # who was removed brings nothing any more
+        concerned = takers | (_given_up(ring) & members)  # Removed members cannot hand off data.
         return self._when(with_reads_moved(layout), {node for node in concerned if not self._has_all(node)})
 
     def _is_change_waiting(self, ring: Ring) -> bool:
@@ -281,7 +280,7 @@ class Rebalancer:
         return self._wanted != tuple(member for member in self._layout.members if member.id in after)
 
     def _held_up(self, ring: Ring) -> set[int]:
-        """Partitions of which W of the new owners are not there, and W of the old ones are."""
+        """Return the moving partitions whose old owners can reach a write quorum but whose new owners cannot."""
         down = self._down_since_ms.keys()
         found = set()
         for partition, new in ring.changing.items():
@@ -292,9 +291,9 @@ class Rebalancer:
         return found
 
     def _after_leaving(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
-        """The old owners take no writes any more when no reader can find R of them that do not know it."""
+        """Complete the change once no stale read quorum can form among old owners that are unaware of it."""
         ring, waits_for = ring_of(layout), set[NodeId]()
-        members = {record.id for record in self._cluster.table.members}  # who was removed answers nobody any more
+        members = {record.id for record in self._cluster.table.members}  # Removed members serve no reads.
         for partition, before in ring.changing.items():
             unaware = {owner for owner in before if owner in members and owner not in self._told}
             left = unaware.difference(ring.owners[partition])
@@ -305,7 +304,7 @@ class Rebalancer:
         return self._when(at_rest(layout), waits_for)
 
     def _without_leavers(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
-        """Who owns nothing, and is not to, is no part of the layout when it has brought home all that it held."""
+        """Drop former owners from the layout once they have handed off all records and hints, or were removed."""
         members = {record.id for record in self._cluster.table.members}
         leavers = {member.id for member in layout.members} - self._agreement.voters
         leavers -= {member.id for member in self._wanted}
@@ -340,12 +339,12 @@ def _moves_involving(ring: Ring, receivers: set[NodeId], senders: set[NodeId]) -
 
 
 def _entering(ring: Ring) -> set[NodeId]:
-    """Who takes a partition over."""
+    """Return the nodes that receive a partition."""
     return {node for partition, new in ring.changing.items() for node in set(new).difference(ring.owners[partition])}
 
 
 def _given_up(ring: Ring) -> set[NodeId]:
-    """Who leaves a partition that then has fewer owners."""
+    """Return the nodes that leave a partition whose replica count decreases."""
     return {
         node
         for partition, new in ring.changing.items()

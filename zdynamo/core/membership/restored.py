@@ -1,4 +1,4 @@
-"""What a node that begins from a backup knows of its cluster. Any member of the old one can tell all that it takes."""
+"""The cluster state of a node that is restored from a backup. Any member's topology is enough to build it."""
 
 from collections.abc import Set
 
@@ -49,15 +49,16 @@ def backed_up(backup: str, topology: Topology) -> BackedUpCluster:
 
 
 def holders(topology: Topology) -> list[MemberRecord]:
-    """The members that are up and may hold something."""
+    """Return the live members of the layout, which may store data."""
     holding = {member.id for member in topology.layout.members}
     return [each.record for each in topology.members if each.state == "alive" and each.record.id in holding]
 
 
 def needed(topology: Topology, whole: Set[NodeId], w: int) -> list[str]:
-    """Names of members without which something that W replicas have acknowledged might be nowhere; []: none.
+    """Return the names of the missing members if a backup without them could lose an acknowledged write.
 
-    `whole`: who is there and has all its data. Of all members, not of the owners of a partition: fallbacks hold writes.
+    `whole` contains the members that are up and have all their data. The check spans the entire layout instead of each
+    partition's owners, because fallbacks also acknowledge writes.
     """
     names = {member.record.id: member.record.name for member in topology.members}
     away = sorted(names.get(member.id, member.id) for member in topology.layout.members if member.id not in whole)

@@ -1,10 +1,10 @@
-"""Which records of members are believed, whoever brings them."""
+"""Range checks for member records received from peers."""
 
 from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.protocol.epochs import epoch_of, starts_of
 
-NUMBER_MAX = 2**53  # of versions and generations, which their owner must be able to raise, and of times
-LEAP_MAX = 2**20  # starts and changes of a member that another may have missed
+NUMBER_MAX = 2**53  # Bound on versions, generations and times. A member must always be able to increment its numbers.
+LEAP_MAX = 2**20  # Largest accepted increase in a member's version or generation.
 WEIGHT_MAX = 1_000
 
 
