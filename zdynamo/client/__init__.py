@@ -1,4 +1,4 @@
-"""Clients of a cluster: for threads, and for asyncio."""
+"""The blocking and asyncio clients."""
 
 from typing import TYPE_CHECKING
 
@@ -13,7 +13,7 @@ __all__ = ["DELETE", "AsyncClient", "Client", "Value"]
 
 
 def __getattr__(name: str) -> object:
-    if name == "AsyncClient":  # brings in asyncio, which takes its time
+    if name == "AsyncClient":  # Imported lazily because asyncio is slow to import.
         from zdynamo.client.aio import AsyncClient
 
         return AsyncClient

@@ -1,4 +1,4 @@
-"""The client for asyncio: the same calls as coroutines, over the same I/O thread and core as the blocking client."""
+"""The asyncio client. It uses the same operations, I/O thread and core as the blocking client."""
 
 import asyncio
 import threading
@@ -20,11 +20,11 @@ from zdynamo.compat import keys_argument
 
 Awaited = Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]
 
-_of_thread = threading.local()  # the delivery to its event loop
+_of_thread = threading.local()  # Caches each thread's LoopDelivery.
 
 
 def awaited(operation: Operation[P, T]) -> Awaited[P, T]:
-    """The operation as a coroutine method."""
+    """Wrap an operation as a coroutine method."""
 
     @documented(operation)
     async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -34,7 +34,7 @@ def awaited(operation: Operation[P, T]) -> Awaited[P, T]:
 
 
 def submitting(operation: Operation[P, T]) -> Callable[Concatenate["AsyncClient", P], "asyncio.Future[T]"]:
-    """The operation as a method that gives a future at once, which saves a task."""
+    """Wrap an operation as a method that returns a future immediately, without creating a task."""
 
     @documented(operation, asyncio.Future)
     def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> "asyncio.Future[T]":
@@ -44,7 +44,7 @@ def submitting(operation: Operation[P, T]) -> Callable[Concatenate["AsyncClient"
 
 
 def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Awaited[P, Any]:
-    """The operation as a coroutine method that goes through its steps."""
+    """Wrap a multi-step operation as a coroutine method."""
 
     @documented(operation)
     async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> Any:
@@ -60,10 +60,13 @@ def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Awaited[
 
 
 class AsyncClient(BaseClient):
-    """A connection to a cluster for coroutines, of any number of event loops. Use it with `async with`.
+    """An asyncio connection to a cluster, safe to share between event loops.
 
-    What calls raise is said at `zdynamo.Client`; a cancelled call is forgotten, and a write among them may or may not
-    be kept.
+    Arguments and errors are the same as for `zdynamo.Client`. A cancelled write may or may not be stored.
+
+    Example:
+        async with AsyncClient("127.0.0.1:7400") as client:
+            await client.put("greeting", "hello")
     """
 
     get = awaited(operations.get)
@@ -95,16 +98,16 @@ class AsyncClient(BaseClient):
         r: int | None = None,
         deadline_ms: int | None = None,
     ) -> "AsyncKeys":
-        """As `Client.keys`."""
+        """Iterate over keys with `async for`. See `Client.keys` for the arguments and errors."""
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return AsyncKeys(self, listing)
 
     async def close(self) -> None:
-        """Calls in flight fail, in other loops too; later ones raise. Safe to repeat."""
+        """Close the client. Calls in flight in any event loop fail, as do later calls. Safe to repeat."""
         self._closed = True
         try:
             await asyncio.to_thread(self._shut)
-        except RuntimeError:  # the interpreter is ending and starts no thread
+        except RuntimeError:  # The interpreter is shutting down and cannot start a thread.
             self._shut()
 
     async def __aenter__(self) -> Self:
@@ -134,7 +137,7 @@ class AsyncClient(BaseClient):
         return driver, future
 
     def _delivery(self) -> LoopDelivery:
-        """That of the running loop; each thread runs one at a time."""
+        """Return the running event loop's LoopDelivery, cached per thread."""
         loop = asyncio.get_running_loop()
         delivery: LoopDelivery | None = getattr(_of_thread, "delivery", None)
         if delivery is None or delivery.loop is not loop:
@@ -143,14 +146,14 @@ class AsyncClient(BaseClient):
 
 
 class AsyncKeys(AsyncIterator[bytes]):
-    """The keys of a listing. For one task at a time."""
+    """An asynchronous iterator over keys. Use it from one task at a time."""
 
     def __init__(self, client: AsyncClient, listing: Listing) -> None:
         self._client = client
         self._listing = listing
 
     async def __anext__(self) -> bytes:
-        """Raises: RequestError; then the iterator can be asked again."""
+        """Return the next key. After a RequestError, the call can be retried."""
         while (fetch := self._listing.fetch()) is not None:
             await self._client._wait(fetch)
         key = self._listing.next_key()
@@ -160,5 +163,5 @@ class AsyncKeys(AsyncIterator[bytes]):
 
     @property
     def cursor(self) -> str:
-        """Text that goes on behind the last key, as `keys(after=...)`, in any process."""
+        """A cursor that `keys(after=...)` accepts, in any process, to resume after the last key returned."""
         return self._listing.cursor

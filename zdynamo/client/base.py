@@ -1,4 +1,4 @@
-"""What all clients have in common: their settings, a driver for each process, and how a call is begun and withdrawn."""
+"""The base class of all clients: settings, one driver per process, and starting and cancelling calls."""
 
 import os
 import random
@@ -32,10 +32,10 @@ DEADLINE_MS = 5_000
 
 
 class BaseClient:
-    """A connection to a cluster. Nothing is connected before the first call."""
+    """A connection to a cluster, opened on the first call."""
 
-    _only_below = False  # whether calls are traced only where a span is current that is
-    _chance: Callable[[], float] = staticmethod(random.random)  # 0 to below 1: how long an update waits to try again
+    _only_below = False  # If True, trace a call only when the current span is recording.
+    _chance: Callable[[], float] = staticmethod(random.random)  # Retry jitter for `update`, in [0, 1).
     _now_ms: Callable[[], int] = staticmethod(monotonic.now_ms)
 
     def __init__(
@@ -48,18 +48,26 @@ class BaseClient:
         context: "zmq.Context[Any] | None" = None,
         tracing: "bool | TracerProvider" = False,
     ) -> None:
-        """Any one member's public address (`HOST:PORT`) is enough; give several in case it is down, one by one or with
-        commas between. Without any it is those in `ZDYNAMO_NODES` in the environment.
+        """Create a client without connecting.
 
-        `deadline_ms` is what a call has if it names none. `cluster` is the cluster id to insist on, "" to take any.
-        `hedge_after_ms`: a get without an answer by then is sent to another node as well; 0: only if a node is silent.
-        `token` comes from the operator of a cluster that has a key; None: as `ZDYNAMO_TOKEN` says in the environment.
-        Of several with spaces between each is tried, and `none` is an unencrypted connection. `context` is shared with
-        others, for `inproc://`, and not used in a fork. `tracing` opens an OpenTelemetry span for each call, under the
-        current one, and has the nodes open theirs below it: True for the program's TracerProvider, or one of its own.
-        Raises: ValueError for what is no address or token; ImportError if OpenTelemetry is wanted and not installed.
+        Args:
+            *addresses: Public node addresses (`HOST:PORT`), as separate arguments, a list or a comma-separated string.
+                One reachable node is enough. Defaults to the environment variable `ZDYNAMO_NODES`.
+            deadline_ms: The default time limit for a call.
+            cluster: The required cluster ID. If empty, any cluster is accepted.
+            hedge_after_ms: The delay before a pending get is also sent to a second node. If zero, a get is resent only
+                when its node is unresponsive.
+            token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Space-separated tokens
+                are tried in order, and `none` selects an unencrypted connection.
+            context: A shared ZeroMQ context, for `inproc://` addresses. It is not used after a fork.
+            tracing: True to open an OpenTelemetry span per call with the global TracerProvider, or the provider to use.
+                The span is a child of the current span and the parent of the nodes' spans.
+
+        Raises:
+            ValueError: There is no address, or an address or token is invalid.
+            ImportError: Tracing is enabled but OpenTelemetry is not installed.
         """
-        self._drivers: dict[int, Driver] = {}  # by process: in a fork those of the parent are not touched
+        self._drivers: dict[int, Driver] = {}  # By process ID, so a forked child never uses its parent's driver.
         self._closed = False
         self._addresses = parse_addresses(_flatten(addresses) if addresses else (os.environ.get(NODES_VARIABLE, ""),))
         if not self._addresses:
@@ -68,12 +76,12 @@ class BaseClient:
         self._cluster = cluster
         self._hedge_after_ms = check_hedge(hedge_after_ms)
         self._token = token
-        _ = self._credentials  # raises for what is none
+        _ = self._credentials  # Validates the token.
         self._context = context
         self._tracing = tracing
         if tracing:
             _check_installed()
-        self._spans: CallSpans | None = None  # made with the first call that is traced
+        self._spans: CallSpans | None = None  # Created on the first traced call.
         self._made_in = os.getpid()
 
     @property
@@ -81,7 +89,7 @@ class BaseClient:
         return own_credentials() if self._token is None else credentials_of(self._token)
 
     def __copy__(self) -> Self:
-        """A client with the same settings and connections of its own. It is open, and closed by itself."""
+        """Return an open client with the same settings and separate connections. Close it separately."""
         made = object.__new__(type(self))
         vars(made).update(self._unopened())
         return made
@@ -90,9 +98,9 @@ class BaseClient:
         return copy(self)
 
     def __getstate__(self) -> dict[str, Any]:
-        """For a copy in another process, where the context and a TracerProvider of the client's own are not.
+        """Return the state to pickle, without the ZeroMQ context or a custom TracerProvider.
 
-        Raises: TypeError for `inproc://` addresses.
+        Raises: TypeError if the client has `inproc://` addresses.
         """
         if any(address.startswith("inproc:") for address in self._addresses):
             raise TypeError("cannot pickle a client with inproc:// addresses: they lead nowhere in another process")
@@ -102,7 +110,7 @@ class BaseClient:
         return {**vars(self), "_drivers": {}, "_spans": None, "_closed": False}
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
-        """Closes a client that is dropped. One that is there when the interpreter ends simply ends with it."""
+        """Close a garbage-collected client, unless the interpreter is shutting down."""
         if not is_finalizing():
             self._shut(waits=False)
 
@@ -110,7 +118,7 @@ class BaseClient:
         return self._deadline_ms if deadline_ms is None else check_deadline(deadline_ms)
 
     def _driver(self) -> Driver:
-        """That of this process, made on first use. Of two threads that do so at a time the first counts."""
+        """Return this process's driver, creating it on first use. If two threads race, the first wins."""
         if self._closed:
             raise RequestError("the client is closed")
         pid = os.getpid()
@@ -121,11 +129,11 @@ class BaseClient:
         return IoThread(self._core_factory(), context=context, credentials=self._credentials)
 
     def _core_factory(self) -> Callable[[], ClientCore]:
-        """What makes one. It holds nothing of the client, which can be dropped."""
+        """Return a ClientCore factory that does not keep the client from being garbage-collected."""
         return partial(_new_core, self._addresses, self._cluster, self._hedge_after_ms)
 
     def _begin(self, submission: Submission[Any]) -> Driver:
-        """Its time begins, and its span. Returns the driver that is to serve it, once it has a completion."""
+        """Start the submission's deadline and span, and return its driver. The caller sets the completion."""
         driver = self._driver()
         submission.due_ms = self._now_ms() + submission.deadline_ms
         if self._tracing:
@@ -134,7 +142,7 @@ class BaseClient:
         return driver
 
     def _withdraw(self, submission: Submission[Any], driver: Driver) -> None:
-        """Nobody waits for it any more."""
+        """Cancel a submission whose caller has stopped waiting."""
         if self._spans is not None:
             self._spans.withdraw(submission)
         driver.tell(Cancelled(submission))
@@ -170,6 +178,6 @@ def _wall_ms() -> int:
 
 
 def _check_installed() -> None:
-    """Raises: ImportError."""
+    """Raise ImportError if OpenTelemetry is not installed."""
     if find_spec("opentelemetry") is None:
         raise ImportError("tracing needs OpenTelemetry: pip install 'zdynamo[otel]', or leave tracing out")

@@ -1,4 +1,4 @@
-"""The client for programs with threads: every method blocks until the answer is there or the deadline has passed."""
+"""The blocking client. Calls wait until the response arrives or the deadline passes."""
 
 import time
 from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
@@ -22,7 +22,7 @@ from zdynamo.compat import keys_argument
 
 
 def blocking(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], T]:
-    """The operation as a method that waits for its outcome."""
+    """Wrap an operation as a blocking method."""
 
     @documented(operation)
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -32,7 +32,7 @@ def blocking(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], T
 
 
 def submitting(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], Future[T]]:
-    """The operation as a method that gives a future at once, whose callbacks run on a thread of the client."""
+    """Wrap an operation as a method that returns a future immediately. Callbacks run on a client thread."""
 
     @documented(operation, Future)
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -42,7 +42,7 @@ def submitting(operation: Operation[P, T]) -> Callable[Concatenate["Client", P],
 
 
 def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Callable[Concatenate["Client", P], Any]:
-    """The operation as a method that goes through its steps, and blocks likewise."""
+    """Wrap a multi-step operation as a blocking method."""
 
     @documented(operation)
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Any:
@@ -61,18 +61,25 @@ def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Callable
 
 
 class Client(BaseClient):
-    """A connection to a cluster, safe to share between threads and to use on in a fork.
+    """A connection to a cluster, safe to share between threads and to use after a fork.
 
-    Knows which nodes own a key and asks one of them; tries others when it fails, within the deadline. Nothing is
-    connected before the first call.
+    The client connects on the first call. It sends each request to an owner of the key and retries on other nodes
+    within the deadline. Keys are str or bytes: "a" and b"a" are the same key.
 
-    A call that does not end well raises a `RequestError` that says what became of it: `QuorumNotMet` (too few replicas;
-    nothing was written), `ConditionFailed` (nothing was written), `OutcomeUnknown` and `DeadlineExceeded` (a write may
-    or may not have been kept), `Overloaded` and `Refused` (nothing was done), `Unreachable` (never sent).
+    A failed request raises a subclass of `RequestError`:
+        QuorumNotMet: Too few replicas responded. Nothing was written.
+        ConditionFailed: The condition of a put was not met. Nothing was written.
+        OutcomeUnknown, DeadlineExceeded: A write may or may not have been stored.
+        Overloaded, Refused: The request had no effect.
+        Unreachable: The request was never sent.
 
-    What is found can be no use either: `Malformed` (bytes that cannot be read), `SiblingsFound` (several values, and
-    nobody to merge them) and `MergeFunctionError`; these are no RequestErrors, all are `ZdynamoError`s. A wrong type is
-    a TypeError. Keys are str or bytes: "a" and b"a" are the same key.
+    Reading a value can also raise `Malformed` (undecodable bytes), `SiblingsFound` (concurrent values and no resolver)
+    or `MergeFunctionError`. These derive from `ZdynamoError`, but not from `RequestError`. An argument of the wrong
+    type raises TypeError.
+
+    Example:
+        with Client("127.0.0.1:7400") as client:
+            client.put("greeting", "hello")
     """
 
     get = blocking(operations.get)
@@ -105,7 +112,7 @@ class Client(BaseClient):
         r: int | None = None,
         deadline_ms: int | None = None,
     ) -> "Keys":
-        """Iterate over the keys that have a value, as bytes, partition by partition and in order within each.
+        """Iterate over the keys that have a value, partition by partition and in order within each.
 
         Args:
             first: The prefix. It is the bucket if `prefix` is given, or if `ZDYNAMO_COMPAT=0.1` is set and `bucket` is
@@ -116,14 +123,20 @@ class Client(BaseClient):
             r: The number of replicas that must respond.
             deadline_ms: The time limit for fetching each page.
 
+        Returns:
+            An iterator over the keys, as bytes.
+
         Raises:
             Refused: `after` is not a cursor. `next` raises the same errors as `get`, and can be retried.
+
+        Example:
+            users = list(client.keys(prefix="user:"))
         """
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return Keys(self, listing)
 
     def close(self) -> None:
-        """Calls in flight in other threads fail; later ones raise. Safe to repeat."""
+        """Close the client. Calls in flight in other threads fail, as do later calls. Safe to repeat."""
         self._shut()
 
     def __enter__(self) -> "Client":
@@ -156,14 +169,14 @@ class Client(BaseClient):
 
 
 class Keys(Iterator[bytes]):
-    """The keys of a listing. For one thread at a time."""
+    """An iterator over keys. Use it from one thread at a time."""
 
     def __init__(self, client: Client, listing: Listing) -> None:
         self._client = client
         self._listing = listing
 
     def __next__(self) -> bytes:
-        """Raises: RequestError; then the iterator can be asked again."""
+        """Return the next key. After a RequestError, the call can be retried."""
         while (fetch := self._listing.fetch()) is not None:
             self._client._wait(fetch)
         key = self._listing.next_key()
@@ -173,5 +186,5 @@ class Keys(Iterator[bytes]):
 
     @property
     def cursor(self) -> str:
-        """Text that goes on behind the last key, as `keys(after=...)`, in any process."""
+        """A cursor that `keys(after=...)` accepts, in any process, to resume after the last key returned."""
         return self._listing.cursor

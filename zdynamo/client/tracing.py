@@ -1,4 +1,4 @@
-"""Spans of a client's calls; those of the nodes become their children. Imported only for clients that trace."""
+"""Spans for client calls, which are the parents of the nodes' spans. Imported only if tracing is enabled."""
 
 from typing import Any
 
@@ -50,15 +50,15 @@ OUTCOMES: dict[type, str] = {
 
 
 class CallSpans:
-    """Opens a span for each call of data, under the span that is current where it is made."""
+    """Opens a span for each data request or batch, as a child of the caller's current span."""
 
     def __init__(self, provider: TracerProvider | None, *, only_below: bool = False) -> None:
-        """`provider`: None for the one of the program. `only_below`: whoever calls has decided what is traced."""
+        """Use the global provider if `provider` is None. With `only_below`, trace only under a recording span."""
         self._only_below = only_below
         self._tracer = trace.get_tracer("zdynamo", tracer_provider=provider)
 
     def begin(self, submission: Submission[Any]) -> None:
-        """The requests carry its context, and it ends where the outcome is read."""
+        """Start a span and add its trace context to the requests. The span ends when the outcome is read."""
         if isinstance(submission, Batch):
             context = self._begin(submission, MANY, {REQUESTS: len(submission.requests)})
             submission.requests = [
@@ -83,7 +83,7 @@ class CallSpans:
 
 
 class SpanEnd:
-    """Ends the span of a call where its outcome is read: what exporters do, and lock, does not hold up the others."""
+    """Ends a span on the thread that reads the outcome, so that exporters cannot block the I/O thread."""
 
     __slots__ = ("_read", "_span")
 
@@ -104,5 +104,5 @@ def _outcome(outcome: Any) -> str:
 
 
 def _of_many(outcomes: list[Any]) -> str:
-    """The first that failed, or that none did."""
+    """Return the name of the first failed outcome, or "answered" if none failed."""
     return next((name for name in map(_outcome, outcomes) if name in FAILED), "answered")

@@ -1,7 +1,7 @@
-"""Python values to what is stored and back: bytes as they are, str as text, everything else as MessagePack.
+"""Value encoding: bytes are stored unchanged, str as UTF-8 text, and everything else as MessagePack.
 
-What comes back is equal to what went in, except: tuples come back as lists, bytearray and memoryview as bytes, an aware
-datetime as the same moment in UTC, subclasses as their base type. Nothing is ever pickled.
+Values round-trip unchanged, except that tuples become lists, bytearray and memoryview become bytes, aware datetimes are
+converted to UTC, and subclasses become their base type. Values are never pickled.
 """
 
 import json
@@ -22,42 +22,43 @@ TEXT = "text/plain"
 MSGPACK = "application/msgpack"
 
 BIGGER = "an int beyond 64 bits"
-NESTED_MAX = 100  # lists and dicts in each other; the deepest that any reader has to show, as JSON or in a program
+NESTED_MAX = 100  # Maximum nesting depth of lists and dicts, so that every reader can decode and display a value.
 NESTING = {list, dict}
 
-# What unpackb raises for the bytes of others. Not every exception: a signal handler may raise one here.
+# The errors that unpackb raises for invalid data. Catching Exception would hide errors from signal handlers.
 UNREADABLE = (ValueError, TypeError, ArithmeticError, RecursionError, msgpack.UnpackException)
 
-Resolver = Callable[[list[Any]], Any]  # siblings, at least two, to the one value that they amount to
+Resolver = Callable[[list[Any]], Any]  # Merges two or more siblings into one value.
 
 
 class Value(Struct, frozen=True):
-    """What R replicas hold under a key. False in a condition if that is nothing."""
+    """The result of a get, merged from R replicas. It is falsy if the key has no value."""
 
-    siblings: list[Any]  # none, one, or as many as there were concurrent writes
-    context: bytes  # opaque: a put or delete that passes it on replaces exactly what was seen here
+    siblings: list[Any]  # One value per concurrent write. Empty if the key has no value.
+    context: bytes  # Opaque. Pass it to a put or delete to supersede exactly these siblings.
     resolver: Resolver | None = None
-    expires_ms: int = 0  # wall clock, milliseconds since 1970; 0: never
+    expires_ms: int = 0  # Unix time. If zero, the value never expires.
 
     def __bool__(self) -> bool:
         return self.exists
 
     @property
     def exists(self) -> bool:
-        """Whether there is a value; it may be one that is false itself, such as 0."""
+        """True if the key has a value, even a falsy value such as 0."""
         return bool(self.siblings)
 
     @property
     def expires_at(self) -> datetime | None:
-        """When there will be nothing any more, in UTC, if nobody writes or touches it; None: never."""
+        """The UTC time when the last sibling expires, or None if it never does."""
         return datetime.fromtimestamp(self.expires_ms / 1000, UTC) if self.expires_ms else None
 
     @property
     def value(self) -> Any:
-        """The one value, or what the resolver makes of several; None if there is none.
+        """The stored value, or None if the key has no value. Siblings are merged by the resolver.
 
-        Raises: SiblingsFound when there are several and no resolver; MergeFunctionError when the one that the bucket
-        names cannot be used.
+        Raises:
+            SiblingsFound: There are several siblings and no resolver.
+            MergeFunctionError: The bucket's merge function failed or cannot be loaded.
         """
         if len(self.siblings) > 1:
             return (self.resolver or no_resolver)(list(self.siblings))
@@ -80,7 +81,7 @@ class Value(Struct, frozen=True):
 
 
 def no_resolver(siblings: list[Any]) -> NoReturn:
-    """What becomes of siblings if nobody has said how to resolve them. Raises: SiblingsFound."""
+    """Raise SiblingsFound. This is the default resolver."""
     raise SiblingsFound(
         f"{len(siblings)} siblings from concurrent writes: look at .siblings and put the value that settles it with "
         "context=found.context, or give a resolver"
@@ -88,7 +89,7 @@ def no_resolver(siblings: list[Any]) -> NoReturn:
 
 
 def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:
-    """What a get has found. Raises: RequestError, Malformed."""
+    """Convert the outcome of a get to a Value. Raises: RequestError, Malformed."""
     if isinstance(outcome, Absent):
         return Value([], outcome.context)
     if not isinstance(outcome, Found):
@@ -98,21 +99,21 @@ def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:
 
 
 def ends_ms(siblings: Sequence[SiblingValue]) -> int:
-    """When the last of them expires, wall clock; 0: never."""
+    """Return the Unix time when the last sibling expires, or 0 if any sibling never expires."""
     ends = [sibling.expires_ms for sibling in siblings]
     return 0 if 0 in ends else max(ends)
 
 
 def encode_value(value: object) -> tuple[str, bytes]:
-    """Content type and bytes. Raises: TypeError for what could not be read back."""
+    """Return the content type and encoded bytes. Raises: TypeError if the value could not be read back."""
     if isinstance(value, bytes | bytearray | memoryview):
         return OCTETS, bytes(value)
     try:
         if isinstance(value, str):
             return TEXT, value.encode()
         packed = msgpack.packb(value, use_bin_type=True, datetime=True, default=_refuse)
-        unpacked = _unpack(packed)  # packb takes what unpackb cannot give back, such as a tuple as a key
-        if len(packed) > NESTED_MAX:  # each level is a byte at least
+        unpacked = _unpack(packed)  # packb accepts some values that unpackb rejects, such as tuple keys.
+        if len(packed) > NESTED_MAX:  # Each nesting level uses at least one byte.
             check_nesting(unpacked)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise TypeError(f"cannot store this {type(value).__name__}: {_reason(error)}") from None
@@ -120,9 +121,9 @@ def encode_value(value: object) -> tuple[str, bytes]:
 
 
 def check_nesting(data: Any) -> None:
-    """Of what JSON or MessagePack stood for. Raises: ValueError if it is too deep to be stored."""
+    """Raise ValueError if decoded JSON or MessagePack data is nested too deeply to store."""
     parts = [data]
-    for _ in range(NESTED_MAX + 1):  # a level at a time, as fast as Python can: values may be large
+    for _ in range(NESTED_MAX + 1):  # Breadth-first, which is fast for large values.
         if NESTING.isdisjoint(map(type, parts)):
             return
         nested = [part.values() if type(part) is dict else part for part in parts if type(part) in NESTING]
@@ -131,7 +132,7 @@ def check_nesting(data: Any) -> None:
 
 
 def decode_value(content_type: str, stored: bytes) -> Any:
-    """What was stored; bytes for a content type that this client does not know. Raises: Malformed."""
+    """Decode a stored value. Return the raw bytes if the content type is unknown. Raises: Malformed."""
     try:
         if content_type == TEXT:
             return stored.decode()

@@ -1,4 +1,4 @@
-"""One call for many keys: a request for each, and an answer for each."""
+"""Multi-key calls, with one request and one result per key."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
@@ -15,9 +15,9 @@ T = TypeVar("T")
 def batch_of(
     keys: Iterable[K], make: Callable[[K], ClientRequest], read: Callable[[Any], T], deadline_ms: int
 ) -> Batch[dict[K, T | ZdynamoError]]:
-    """Each key gets what is read of its outcome, or the error that this raises.
+    """Build a batch whose result maps each key to `read(outcome)`, or to the error for that key.
 
-    Raises: TypeError for a key or value of the wrong type, and then nothing is sent.
+    Raises: TypeError if a key or value has the wrong type. Nothing is sent in that case.
     """
     if isinstance(keys, str | bytes):
         raise TypeError(f"give the keys as a list, not one {type(keys).__name__}")
@@ -26,7 +26,7 @@ def batch_of(
         if key not in requests:
             try:
                 requests[key] = make(key)
-            except Refused as refused:  # for its form: it is not sent
+            except Refused as refused:  # An invalid request is not sent.
                 requests[key] = refused
     sent = [request for request in requests.values() if not isinstance(request, ZdynamoError)]
 

@@ -1,4 +1,4 @@
-"""Deleting whatever begins with a prefix: page by page, so that it can be begun again wherever it stopped."""
+"""Deletion by key prefix. It works page by page, so an interrupted deletion can be rerun."""
 
 from collections.abc import Callable
 
@@ -9,13 +9,16 @@ from zdynamo.client.api.validation import make_delete
 from zdynamo.client.engine.outcomes import changed_by
 from zdynamo.errors import ZdynamoError
 
-AT_ONCE = 1_000  # keys
+AT_ONCE = 1_000  # Keys per batch.
 
-Progress = Callable[[int], None]  # takes how many are gone so far
+Progress = Callable[[int], None]  # Receives the number of keys deleted so far.
 
 
 def clearing(prefix: str | bytes, bucket: str, deadline_ms: int, progress: Progress | None) -> Steps:
-    """Returns how many were deleted. Raises: RequestError; what is deleted by then stays so; TypeError."""
+    """Delete the keys with this prefix and return their count.
+
+    Raises: TypeError, RequestError. Keys deleted before an error stay deleted.
+    """
     if progress is not None and not callable(progress):
         raise TypeError(f"progress is a function that takes a number, not {type(progress).__name__}")
     listing = Listing(bucket, prefix, None, None, deadline_ms)

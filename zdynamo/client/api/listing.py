@@ -1,4 +1,4 @@
-"""The keys of a bucket, page by page: which page is wanted next, and the cursor that goes on behind the last key."""
+"""Paginated key listing with resumable cursors."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections import deque
@@ -14,29 +14,29 @@ from zdynamo.errors import Malformed, Refused
 from zdynamo.protocol.client import ClientRequest, DescribeCluster, KeysListed, ListKeys, Topology
 
 PAGE_KEYS = 1_000
-AHEAD = 128  # partitions that are asked for their first keys at a time: most buckets have few in each
-AHEAD_KEYS = 250  # of each
+AHEAD = 128  # Partitions whose first page is fetched concurrently. Most buckets have few keys per partition.
+AHEAD_KEYS = 250  # Keys in each first page.
 VERSION = b"\x01"
 
 
 class Listing:
-    """Partition by partition, each in order. Invariant: the cursor stands behind the last key taken, and no further."""
+    """Lists keys in order within each partition. Invariant: the cursor never skips a key that was not returned."""
 
     def __init__(self, bucket: str, prefix: str | bytes, after: str | None, r: int | None, deadline_ms: int) -> None:
-        """`deadline_ms` is for each fetch. Raises: Refused if `after` is not a cursor."""
+        """Prepare a listing with `deadline_ms` per fetch. Raises: Refused if `after` is not a cursor."""
         self._bucket = check_bucket(bucket)
         self._prefix = check_key(prefix, name="prefix", bytes_min=0)
         self._r = DEFAULT if r is None else check_copies("r", r)
         self._deadline_ms = deadline_ms
         self._given = after or ""
         self._scope, self._partition, self._after = _decoded(self._given) if self._given else (b"", 0, b"")
-        self._partitions = 0  # not known yet
-        self._pages: dict[int, KeysListed] = {}  # the next of this partition, and the first of those behind it
+        self._partitions = 0  # Zero until the topology is known.
+        self._pages: dict[int, KeysListed] = {}  # Fetched but unread pages, by partition.
         self._keys: deque[bytes] = deque()
-        self._page: KeysListed | None = None  # where the keys are from
+        self._page: KeysListed | None = None  # The page that `_keys` came from.
 
     def fetch(self) -> Submission[None] | None:
-        """What fetches the next keys; after an error the same again. None: `next_key` knows."""
+        """Return the next fetch to submit, or None if `next_key` is ready. A failed fetch is returned again."""
         if not self._partitions:
             return Call(DescribeCluster(UNSENT, ""), read=self._begin, deadline_ms=self._deadline_ms)
         while not self._keys and self._partition < self._partitions:
@@ -50,7 +50,7 @@ class Listing:
         return None
 
     def _next_pages(self) -> Batch[None]:
-        """One of a partition that has been begun, else the first of many."""
+        """Request the next page of a partly read partition, or else the first pages of up to `AHEAD` partitions."""
         if self._after:
             wanted, limit = [self._partition], PAGE_KEYS
         else:
@@ -62,7 +62,10 @@ class Listing:
         return Batch(requests=pages, read=partial(self._take, wanted), deadline_ms=self._deadline_ms)
 
     def _take(self, wanted: Sequence[int], outcomes: Sequence[Outcome]) -> None:
-        """Raises: RequestError, Malformed if the first page did not come; others are asked for again in their turn."""
+        """Store the fetched pages.
+
+        Raises: RequestError or Malformed if the first page failed. Other failed pages are fetched again when needed.
+        """
         for partition, outcome in zip(wanted, outcomes, strict=True):
             if isinstance(outcome, KeysListed) and (outcome.last > self._after or not outcome.more):
                 self._pages[partition] = outcome
@@ -71,7 +74,7 @@ class Listing:
             raise Malformed("a node listed keys and got no further")
 
     def next_key(self) -> bytes | None:
-        """None: there is no more."""
+        """Return the next key, or None at the end. Call only after `fetch` has returned None."""
         if not self._keys:
             return None
         key = self._after = self._keys.popleft()
@@ -87,7 +90,7 @@ class Listing:
         return urlsafe_b64encode(VERSION + xxhash.xxh32_digest(body) + body).decode().rstrip("=")
 
     def _begin(self, outcome: Outcome) -> None:
-        """Raises: Refused if the cursor is of another listing; RequestError, Malformed."""
+        """Read the topology. Raises: Refused if the cursor is from another listing; RequestError, Malformed."""
         topology = answer_of(outcome, Topology)
         named = (topology.cluster.encode(), self._bucket.encode(), self._prefix)
         scope = xxhash.xxh3_64_digest(b"".join(len(part).to_bytes(4, "big") + part for part in named))
@@ -97,13 +100,13 @@ class Listing:
         self._partitions = topology.constants.partitions
 
     def _go_on(self, page: KeysListed) -> None:
-        """To the next page, or the next partition."""
+        """Advance to the next page or partition."""
         self._after = page.last if page.more else b""
         self._partition += not page.more
 
 
 def _decoded(cursor: str) -> tuple[bytes, int, bytes]:
-    """Scope, partition and last key."""
+    """Decode a cursor into its scope, partition and last key."""
     if not isinstance(cursor, str):
         raise TypeError(f"a cursor is the str that .cursor gave, not {type(cursor).__name__}")
     try:

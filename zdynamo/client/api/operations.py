@@ -1,7 +1,7 @@
-"""What clients can do, each operation once: its parameters, what they mean, and the call that it makes.
+"""The public client operations, each defined once.
 
-The functions become methods of the clients, which wait for the call in a way of their own. A call that does not end
-well raises; `Client` says what.
+Each function builds a call. `Client` and `AsyncClient` wrap the functions as methods that submit the call and wait for
+its result. The docstrings describe those methods.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -48,10 +48,26 @@ def get(
     resolver: Resolver | None = None,
     deadline_ms: int | None = None,
 ) -> Call[Value]:
-    """What R replicas hold; the `Value` is false in a condition if they agree that there is nothing.
+    """Read a key.
 
-    `r` and `pr` replace the bucket's defaults. `resolver` makes one value of a list of siblings, when `.value` is
-    asked for; without it the merge function of the bucket does, if it has one.
+    Args:
+        key: The key, as str or bytes.
+        bucket: The bucket name.
+        r: The number of replicas that must respond. Defaults to the bucket's setting.
+        pr: The number of responses that must come from owners, not fallbacks.
+        resolver: A function that merges a list of siblings. Defaults to the bucket's merge function.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        A `Value`, which is falsy if the key has no value. Siblings are merged when `.value` is accessed.
+
+    Raises:
+        RequestError: The request failed. `Client` lists the subclasses.
+        Malformed: The stored value cannot be decoded.
+
+    Example:
+        if found := client.get("cart"):
+            print(found.value)
     """
     request = make_get(key, bucket, r=r, pr=pr)
     read = partial(value_of, resolver=resolver or BucketResolver(self._driver(), bucket))
@@ -72,13 +88,35 @@ def put(
     if_context: bytes | None = None,
     deadline_ms: int | None = None,
 ) -> Call[bytes]:
-    """Store bytes, str or plain data (`client.values`). Returns the context of what was written.
+    """Store a value.
 
-    With the `context` of a get it replaces what that get saw, and what was written meanwhile stays as a sibling.
-    `ttl_ms` after the write the value expires; 0: never, None: as the bucket says. `if_absent` writes only if R
-    replicas hold no value, `if_context` only if they hold nothing that this context has not seen; both are
-    optimistic: while nodes come and go, of two at the same moment both may be written. Raises: ConditionFailed, with
-    the `context` of what is there; ValueError for conditions that do not go together.
+    Conditions are optimistic: while nodes fail, join or leave, two concurrent conditional puts may both succeed.
+
+    Args:
+        key: The key, as str or bytes.
+        value: Bytes, str or plain data. See `zdynamo.client.values`.
+        bucket: The bucket name.
+        context: The context of an earlier get or put. The write replaces those values, and values written since then
+            remain as siblings.
+        w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
+        pw: The number of acknowledgements that must come from owners, not fallbacks.
+        ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
+        if_absent: Write only if R replicas have no value for the key.
+        if_context: Write only if R replicas have no write that is missing from this context.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        The context of the written value.
+
+    Raises:
+        ConditionFailed: The condition was not met. The error carries the current `context`.
+        RequestError: The request failed. `Client` lists the subclasses.
+        TypeError: The value cannot be encoded.
+        ValueError: More than one of `context`, `if_absent` and `if_context` was passed.
+
+    Example:
+        context = client.put("cart", ["milk"])
+        client.put("cart", ["milk", "eggs"], context=context)
     """
     request = make_put(
         key,
@@ -104,7 +142,25 @@ def delete(
     w: int | None = None,
     deadline_ms: int | None = None,
 ) -> Call[bool]:
-    """Whether there was something to delete. With a `context`, only what it has seen goes."""
+    """Delete a key.
+
+    Args:
+        key: The key, as str or bytes.
+        bucket: The bucket name.
+        context: The context of an earlier get or put. If passed, only those values are deleted.
+        r: The number of replicas that must respond. Defaults to the bucket's setting.
+        w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        True if there was a value to delete.
+
+    Raises:
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        client.delete("cart")
+    """
     request = make_delete(key, bucket, context=context, r=r, w=w)
     return Call(request, read=changed_by, deadline_ms=self._within_ms(deadline_ms))
 
@@ -120,10 +176,28 @@ def touch(
     w: int | None = None,
     deadline_ms: int | None = None,
 ) -> Call[bool]:
-    """Let a value live for `ttl_ms` from now, if it would not live longer anyway, without sending it again.
+    """Extend a key's TTL without resending its value.
 
-    0: for ever; None: as the bucket says, if its values expire. With the `context` of a get only what that get saw, and
-    nothing if somebody has written since. Returns whether a value lives so long now. It never competes with a write.
+    A touch never shortens the TTL and never conflicts with a write.
+
+    Args:
+        key: The key, as str or bytes.
+        ttl_ms: The time to live from now. If zero, the value never expires. Defaults to the bucket's TTL, if any.
+        bucket: The bucket name.
+        context: The context of an earlier get. If passed, only those values are extended, and none if the key has been
+            written since.
+        r: The number of replicas that must respond. Defaults to the bucket's setting.
+        w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        True if a value now has at least this TTL.
+
+    Raises:
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        client.touch("session:42", ttl_ms=60_000)
     """
     request = make_touch(key, bucket, ttl_ms=ttl_ms, context=context, r=r, w=w)
     return Call(request, read=changed_by, deadline_ms=self._within_ms(deadline_ms))
@@ -141,17 +215,33 @@ def update(
     ttl_ms: Duration | None = None,
     deadline_ms: int | None = None,
 ) -> Steps:
-    """Read the value, store what `function` makes of it, and merge it with what others stored meanwhile.
+    """Read a value, apply `function`, and write the result back.
 
-    `function` gets the value (None if there is none; siblings as the resolver or the bucket merges them) and returns
-    the new one, or `zdynamo.DELETE`. It may be called several times. Returns the value that is left, or None after a
-    delete. `deadline_ms` is for all of it; a write that is acknowledged by then is a success. The value expires
-    `ttl_ms` after it; None: as the bucket says.
+    With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost.
+    Otherwise the write is conditional, and the update restarts if the key has changed.
 
-    With a resolver or a bucket that merges nothing acknowledged is lost. Otherwise it is written only if nothing else
-    was. After `OutcomeUnknown` the change may or may not be stored: call again if making it twice does no harm.
-    Raises: SiblingsFound for siblings that nobody can merge; MergeFunctionError if merging failed; both say so when the
-    update itself *is written*.
+    Args:
+        key: The key, as str or bytes.
+        function: Receives the current value, or None if there is none, and returns the new value or `zdynamo.DELETE`.
+            It may be called several times.
+        bucket: The bucket name.
+        resolver: A function that merges a list of siblings. Defaults to the bucket's merge function.
+        r: The number of replicas that must respond. Defaults to the bucket's setting.
+        w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
+        ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
+        deadline_ms: The time limit for all steps together. A write acknowledged by then counts as a success.
+
+    Returns:
+        The resulting value, or None after a delete.
+
+    Raises:
+        OutcomeUnknown: The change may or may not be stored. Retry only if applying it twice is harmless.
+        RequestError: The request failed. `Client` lists the subclasses.
+        SiblingsFound: There are siblings and no resolver. The message states if the update was written.
+        MergeFunctionError: Merging failed. The message states if the update was written.
+
+    Example:
+        client.update("cart", lambda items: [*(items or []), "milk"])
     """
     by_bucket = BucketResolver(self._driver(), bucket)
     return Update(
@@ -179,7 +269,21 @@ def get_many(
     resolver: Resolver | None = None,
     deadline_ms: int | None = None,
 ) -> Batch[dict[K, Value | ZdynamoError]]:
-    """As `get`, for each key at once: its value, or the error that a get would raise."""
+    """Read several keys concurrently.
+
+    Args:
+        keys: The keys to read. The other arguments are the same as for `get`.
+        deadline_ms: The time limit for the whole batch.
+
+    Returns:
+        A dict that maps each key to its `Value`, or to the error that `get` would raise.
+
+    Raises:
+        TypeError: A key has the wrong type. Nothing is sent.
+
+    Example:
+        results = client.get_many(["a", "b"])
+    """
     read = partial(value_of, resolver=resolver or BucketResolver(self._driver(), bucket))
     return batch_of(keys, lambda key: make_get(key, bucket, r=r, pr=pr), read, self._within_ms(deadline_ms))
 
@@ -195,10 +299,23 @@ def put_many(
     ttl_ms: Duration | None = None,
     deadline_ms: int | None = None,
 ) -> Batch[dict[K, bytes | ZdynamoError]]:
-    """As `put`, for each key at once: the context of what was written, or the error that a put would raise.
+    """Store several values concurrently. This is not a transaction: each key succeeds or fails separately.
 
-    `contexts` may have those of some or all keys; ValueError for others. It is no transaction: each key is written or
-    not.
+    Args:
+        values: The values by key. The other arguments are the same as for `put`.
+        contexts: The contexts for some or all of the keys.
+        deadline_ms: The time limit for the whole batch.
+
+    Returns:
+        A dict that maps each key to its new context, or to the error that `put` would raise.
+
+    Raises:
+        TypeError: A key or value has the wrong type. Nothing is sent.
+        ValueError: `contexts` has a key that is not in `values`, or a key appears as both str and bytes.
+
+    Example:
+        results = client.put_many({"a": 1, "b": 2})
+        failed = [key for key, result in results.items() if isinstance(result, Exception)]
     """
     if not isinstance(values, Mapping):
         raise TypeError(f"give the values as a dict by their keys, not as a {type(values).__name__}")
@@ -224,7 +341,21 @@ def delete_many(
     w: int | None = None,
     deadline_ms: int | None = None,
 ) -> Batch[dict[K, bool | ZdynamoError]]:
-    """As `delete`, for each key at once: whether there was something, or the error that a delete would raise."""
+    """Delete several keys concurrently.
+
+    Args:
+        keys: The keys to delete. The other arguments are the same as for `delete`.
+        deadline_ms: The time limit for the whole batch.
+
+    Returns:
+        A dict that maps each key to whether it had a value, or to the error that `delete` would raise.
+
+    Raises:
+        TypeError: A key has the wrong type. Nothing is sent.
+
+    Example:
+        results = client.delete_many(["a", "b"])
+    """
     return batch_of(keys, lambda key: make_delete(key, bucket, r=r, w=w), changed_by, self._within_ms(deadline_ms))
 
 
@@ -236,51 +367,133 @@ def delete_prefix(
     progress: Progress | None = None,
     deadline_ms: int | None = None,
 ) -> Steps:
-    """Delete every key that begins with this. Returns how many there were.
+    """Delete every key that starts with a prefix.
 
-    `progress` is called with how many are gone so far. `deadline_ms` is for each 1,000 keys. What is deleted when it
-    raises stays deleted: call it again for the rest. Raises: Refused for an empty prefix; `clear` is for all keys.
+    Args:
+        prefix: A non-empty key prefix.
+        bucket: The bucket name.
+        progress: Called after each batch with the number of keys deleted so far.
+        deadline_ms: The time limit for each batch of 1,000 keys.
+
+    Returns:
+        The number of keys deleted.
+
+    Raises:
+        Refused: The prefix is empty. Use `clear` to delete all keys.
+        RequestError: A request failed. Deleted keys stay deleted; call again to delete the rest.
+
+    Example:
+        client.delete_prefix("session:")
     """
     check_key(prefix, name="prefix")
     return clearing(prefix, bucket, self._within_ms(deadline_ms), progress)
 
 
 def clear(self: BaseClient, *, bucket: str, progress: Progress | None = None, deadline_ms: int | None = None) -> Steps:
-    """Delete every key of a bucket, as `delete_prefix` does."""
+    """Delete every key in a bucket.
+
+    Args:
+        bucket: The bucket to empty. The other arguments are the same as for `delete_prefix`.
+
+    Returns:
+        The number of keys deleted.
+
+    Raises:
+        RequestError: A request failed. Deleted keys stay deleted; call again to delete the rest.
+
+    Example:
+        client.clear(bucket="sessions")
+    """
     return clearing(b"", bucket, self._within_ms(deadline_ms), progress)
 
 
 def explain(
     self: BaseClient, key: str | bytes, bucket: str = DEFAULT_BUCKET, *, deadline_ms: int | None = None
 ) -> Call[Explained]:
-    """Where a key belongs, and what each of its owners holds."""
+    """Inspect the placement and replicas of a key.
+
+    Args:
+        key: The key, as str or bytes.
+        bucket: The bucket name.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        The key's partition and a description of each owner's copy.
+
+    Raises:
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        print(client.explain("cart"))
+    """
     read = partial(answer_of, wanted=Explained)
     return Call(make_explain(key, bucket), read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
 def topology(self: BaseClient, *, deadline_ms: int | None = None) -> Call[Topology]:
-    """The cluster as one of its nodes sees it now."""
+    """Fetch one node's current view of the cluster.
+
+    Args:
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        The members, partition owners, bucket settings and limits.
+
+    Raises:
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        cluster_id = client.topology().cluster
+    """
     read = partial(answer_of, wanted=Topology)
     return Call(DescribeCluster(UNSENT, ""), read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
 def members(self: BaseClient, *, deadline_ms: int | None = None) -> Call[tuple[MemberView, ...]]:
-    """All members with their states, as one node sees them now."""
+    """List the members of the cluster.
+
+    Args:
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        Each member's record and state, according to one node.
+
+    Raises:
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        down = [member for member in client.members() if member.state == "down"]
+    """
     call = topology(self, deadline_ms=deadline_ms)
     return Call(call.request, read=lambda outcome: call.read(outcome).members, deadline_ms=call.deadline_ms)
 
 
 def node_status(self: BaseClient, address: str, *, deadline_ms: int | None = None) -> Call[NodeDescription]:
-    """The figures of the node at this public address; `Unreachable` as soon as connecting to it fails."""
+    """Fetch the status of one node.
+
+    Args:
+        address: The node's public address.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        The node's description and statistics.
+
+    Raises:
+        Unreachable: Connecting failed. The call does not wait for the deadline.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        print(client.node_status("127.0.0.1:7400"))
+    """
     check_address(address)
     read = partial(answer_of, wanted=NodeDescription)
     return Call(DescribeNode(UNSENT, ""), only_at=address, read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
 def documented(operation: Callable[..., Any], future: Any = None) -> Callable[[M], M]:
-    """As `functools.wraps`, but `help` says that the method gives the outcome, and not the call.
+    """Return a decorator like `functools.wraps` that makes `help` show the result type instead of the call type.
 
-    `future`: the kind that a method of the name `submit_...` gives at once.
+    For a `submit_*` method, `future` is the future class that the method returns.
     """
 
     def decorate(method: M) -> M:

@@ -1,13 +1,12 @@
-"""Read, change, write back, until one value is left: the steps of an update, without sockets and clocks.
+"""The read-modify-write loop of `update`, and the resolver that applies a bucket's merge function.
 
-With a resolver an update writes over what it has read, and what others wrote meanwhile stays as siblings. Those are
-read, merged and written again until one value is left. So nothing acknowledged is lost, however many write at a time.
-Without one it writes only if nothing was written meanwhile, and begins again if something was. Two such writes of the
-same moment may both stay, as siblings that nobody can merge; then it says so.
+With a resolver, an update overwrites the values that it read, and concurrent writes remain as siblings. The update then
+reads, merges and rewrites the siblings until one value remains, so no acknowledged write is lost.
 
-The function is applied anew only where its last result surely was not written.
+Without a resolver, the write is conditional and the update restarts if the key has changed. Two simultaneous
+conditional writes may both succeed. The update then raises SiblingsFound.
 
-Resolves siblings by the merge function that the cluster's configuration names for their bucket.
+The caller's function is applied again only if its previous result was definitely not written.
 """
 
 from collections.abc import Callable, Generator
@@ -27,29 +26,29 @@ from zdynamo.errors import MergeFunctionError
 from zdynamo.merge.marking import MergeFunction, check_plain, load_merge_function
 from zdynamo.protocol.client import ClientRequest, Get, Put
 
-PAUSE_MS = 10.0  # at most, before the first time that something is tried again; twice as long each time
+PAUSE_MS = 10.0  # Maximum delay before the first retry. It doubles with each retry.
 PAUSE_MAX_MS = 320.0
-UNWRITTEN = (errors.ConditionFailed, errors.QuorumNotMet, errors.Overloaded)  # surely not written: to be done again
+UNWRITTEN = (errors.ConditionFailed, errors.QuorumNotMet, errors.Overloaded)  # Safe to retry.
 
 Function = Callable[[Any], Any]
 
 
 class Sentinel(Enum):
-    """What the function of an update returns instead of a value."""
+    """Special return values for the function passed to `update`."""
 
     DELETE = "delete"
 
 
-DELETE = Sentinel.DELETE  # the key is to be deleted
+DELETE = Sentinel.DELETE
 
 
 class Pause(Struct, frozen=True):
-    """Wait so long before going on."""
+    """A step that tells the client to sleep for `ms` milliseconds."""
 
     ms: float
 
 
-Steps = Generator[Submission[Any] | Pause, Any, Any]  # takes the outcome of each call; returns what the method does
+Steps = Generator[Submission[Any] | Pause, Any, Any]  # Receives each call's result; returns the method's result.
 
 
 class Update:
@@ -70,8 +69,10 @@ class Update:
         w: int | None = None,
         ttl_ms: Duration | None = None,
     ) -> None:
-        """`merges`: whether the resolver can merge, asked once something has been read, and before a put is sent; it
-        raises if the one that there is cannot be used. `chance`: of 0 to below 1.
+        """Validate the arguments and start the deadline.
+
+        `merges` returns whether the resolver can merge, and raises if the merge function is unusable. It is called
+        after a read and before the put is sent. `chance` returns a random number in [0, 1).
         """
         check_plain("the function", function)
         check_plain("the resolver", resolver)
@@ -85,11 +86,14 @@ class Update:
         self._due_ms = now_ms() + deadline_ms
         self._get: Get = make_get(key, bucket, r=r)
         self._r, self._w, self._ttl_ms = r, w, ttl_ms
-        make_put(key, ("", b""), bucket, w=w, ttl_ms=ttl_ms)  # what is wrong is told before anything is read
+        make_put(key, ("", b""), bucket, w=w, ttl_ms=ttl_ms)  # Validates the write arguments before the first read.
         self._pauses = 0
 
     def steps(self) -> Steps:
-        """Raises: RequestError, SiblingsFound, MergeFunctionError, TypeError, and whatever the function raises."""
+        """Yield the calls and pauses of the update, and return the resulting value.
+
+        Raises: RequestError, SiblingsFound, MergeFunctionError, TypeError, and any error from the caller's function.
+        """
         while True:
             try:
                 found = value_of((yield self._call(self._get)), self._resolver)
@@ -119,7 +123,7 @@ class Update:
     def _write(self, changed: Any, found: Value) -> ClientRequest:
         if changed is DELETE:
             return make_delete(self._key, self._bucket, context=found.context or None, r=self._r, w=self._w)
-        if not found.context:  # nothing at all is known of the key
+        if not found.context:  # The key has no recorded history.
             return self._put(changed, if_absent=True)
         return (
             self._put(changed, context=found.context)
@@ -131,7 +135,7 @@ class Update:
         return make_put(self._key, encode_value(value), self._bucket, w=self._w, ttl_ms=self._ttl_ms, **condition)
 
     def _settle(self, written: Any) -> Steps:
-        """The write is acknowledged: merge it with what else was written, as far as time and nodes allow."""
+        """Merge the acknowledged write with concurrent writes, as far as the deadline and availability allow."""
         self._pauses = 0
         while self._left_ms > 0:
             try:
@@ -141,7 +145,7 @@ class Update:
                 if not self._merges():
                     raise errors.SiblingsFound(_beside(found))
                 written, put = self._merged(found)
-                if self._pauses:  # the first time another may be about to do it
+                if self._pauses:  # Skip the first round: another client may be about to merge.
                     context_of((yield self._call(put)))
             except (errors.QuorumNotMet, errors.Overloaded):
                 pass
@@ -155,11 +159,11 @@ class Update:
         return written
 
     def _merged(self, found: Value) -> tuple[Any, Put]:
-        """The one value, and the put that makes it so."""
+        """Return the merged value and the put that stores it."""
         try:
             merged = found.value
             return merged, self._put(merged, context=found.context)
-        except Exception as error:  # of the program's own functions
+        except Exception as error:  # The resolver is user code.
             why = str(error) if isinstance(error, errors.ZdynamoError) else f"{type(error).__name__}: {error}"
             raise errors.MergeFunctionError(f"the update is written, but merging failed: {why}") from error
 
@@ -186,24 +190,24 @@ MERGE = "merge:"
 
 
 class BucketResolver(Struct, frozen=True):
-    """A resolver that looks at the rules of the bucket when it is called, and imports the function then."""
+    """A resolver that looks up and imports the bucket's merge function when called."""
 
-    driver: Driver  # which knows the rules as a node has last told them
+    driver: Driver  # Provides the latest known bucket settings.
     bucket: str
 
     def __call__(self, siblings: list[Any]) -> Any:
-        """Raises: SiblingsFound where the bucket has no function; MergeFunctionError."""
+        """Merge the siblings. Raises: SiblingsFound if the bucket has no merge function; MergeFunctionError."""
         function = self._function()
         if function is None:
             no_resolver(siblings)
         try:
             return reduce(function, siblings)
-        except Exception as error:  # whatever its author's code raises
+        except Exception as error:  # The merge function is user code.
             why = f"{self._conflict} raised {type(error).__name__}: {error}"
             raise MergeFunctionError(f"bucket {self.bucket}: {why}") from error
 
     def can_merge(self) -> bool:
-        """Whether the bucket has a merge function. Raises: MergeFunctionError if it has one that cannot be used."""
+        """Return True if the bucket has a merge function. Raises: MergeFunctionError if it is unusable."""
         return self._function() is not None
 
     def _function(self) -> MergeFunction | None:

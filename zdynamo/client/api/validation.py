@@ -1,7 +1,7 @@
-"""A user's arguments made into a request that the cluster will not turn down for its form.
+"""Validation of user arguments and construction of requests.
 
-Each raises `Refused` for what the cluster would refuse, in the cluster's words, and TypeError for the wrong type. How
-large keys and values may be is the cluster's to say: the core checks that.
+The functions raise TypeError for a wrong type, and `Refused` for a value that the cluster would reject. Key and value
+size limits depend on the cluster, so `engine.limits` checks them.
 """
 
 import math
@@ -13,11 +13,11 @@ from zdynamo.errors import Refused
 from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.client import CONTEXT_BYTES_MAX, TTL_MS_MAX, Delete, Explain, Get, Put, Touch
 
-COPIES_MAX = 255  # far above any N, which only the cluster knows
-DEADLINE_MS_MAX = 2**31  # of a call; what a node gets of it is in `calls`
-DEFAULT = 0  # as many replicas as the bucket or the cluster says
-BY_BUCKET = -1  # a value expires as its bucket says
-UNSENT = bytes(16)  # the core fills in the request id, as well as cluster and deadline
+COPIES_MAX = 255  # Far above any real replication factor, which only the cluster knows.
+DEADLINE_MS_MAX = 2**31  # For a whole call. `engine.calls` limits the deadline sent to a node.
+DEFAULT = 0  # Use the default quorum of the bucket or cluster.
+BY_BUCKET = -1  # Use the bucket's TTL.
+UNSENT = bytes(16)  # Placeholder. The core sets the request ID, cluster ID and deadline.
 
 
 Duration = int | float | timedelta  # Numbers are milliseconds.
@@ -41,7 +41,7 @@ def make_put(
     if_absent: bool = False,
     if_context: bytes | None = None,
 ) -> Put:
-    """`stored`: as `encode_value` gives it. Raises: ValueError for conditions that do not go together."""
+    """Build a put from `stored`, the result of `encode_value`. Raises: ValueError for conflicting conditions."""
     content_type, value = stored
     copies = DEFAULT if w is None else check_copies("w", w)
     primary = DEFAULT if pw is None else check_copies("pw", pw)
@@ -86,7 +86,7 @@ def make_explain(key: str | bytes, bucket: str) -> Explain:
 def _condition(
     if_absent: bool, if_context: bytes | None, context: bytes | None
 ) -> tuple[bytes, Literal["absent", "unchanged"]]:
-    """The context and the condition of a put that has one."""
+    """Return the context and condition of a conditional put."""
     if context is not None:
         raise ValueError("context goes with a put that has no condition: leave it out")
     if if_absent and if_context is not None:
@@ -97,7 +97,7 @@ def _condition(
 
 
 def check_key(key: str | bytes, *, name: str = "key", bytes_min: int = 1) -> bytes:
-    """A key, or a part of one, as bytes. Raises: TypeError, Refused."""
+    """Validate a key or prefix and return it as bytes. Raises: TypeError, Refused."""
     if isinstance(key, str):
         try:
             key = key.encode()
@@ -130,7 +130,7 @@ def check_context(context: bytes) -> bytes:
 
 
 def contexts_by_key(keys: Iterable[str | bytes], contexts: Mapping[Any, bytes] | None) -> dict[bytes, bytes]:
-    """By the bytes of the keys. Raises: ValueError for a key that is there twice, or a context of no key."""
+    """Index the contexts by encoded key. Raises: ValueError for a duplicate key or a context for an unknown key."""
     put, named = _by_bytes(keys, "the dict"), _by_bytes(contexts or (), "contexts")
     for key, given in named.items():
         if key not in put:
@@ -139,7 +139,7 @@ def contexts_by_key(keys: Iterable[str | bytes], contexts: Mapping[Any, bytes] |
 
 
 def _by_bytes(keys: Iterable[str | bytes], what: str) -> dict[bytes, str | bytes]:
-    """The keys as they were given. Raises: ValueError for one that is there as str and as bytes."""
+    """Map each encoded key to its original form. Raises: ValueError if a key appears as both str and bytes."""
     found: dict[bytes, str | bytes] = {}
     for given in keys:
         if found.setdefault(check_key(given, bytes_min=0), given) is not given:

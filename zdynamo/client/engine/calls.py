@@ -1,6 +1,6 @@
-"""One struct for a call: made by its caller, routed by the core, and given back with the outcome.
+"""Calls and batches: created by the caller, routed by the core, and completed with an outcome.
 
-Points in time are milliseconds of any clock that never goes back.
+Timestamps are milliseconds on a monotonic clock.
 """
 
 from collections.abc import Callable
@@ -26,8 +26,8 @@ from zdynamo.protocol.client import (
     WriteRequest,
 )
 
-MARGIN_MS = 50  # the node is given a tenth less than what is left, at most this, so that its answer comes in time
-NODE_DEADLINE_MS_MAX = 60_000  # a node takes no longer deadline; the rest of a longer one stays with the client
+MARGIN_MS = 50  # A node's deadline is shortened by 10%, up to this much, so that its response arrives in time.
+NODE_DEADLINE_MS_MAX = 60_000  # The longest deadline that a node accepts. The client enforces longer ones.
 
 T = TypeVar("T")
 Denial = QuorumNotMet | OutcomeUnknown | Overloaded | Refused | ConditionFailed
@@ -40,46 +40,46 @@ WORDS: dict[object, str] = {
     ConditionFailed: "condition failed",
 }
 
-# Takes the outcome, on the thread of the driver. May return what wakes an event loop, to be called once a turn.
+# Receives the outcome on the driver's thread. May return an event-loop wake-up, called once per driver iteration.
 Completion = Callable[[Any], Callable[[], None] | None]
 
 
 def nobody_waits(_: Any) -> None:
-    """The completion of what has not been submitted yet."""
+    """Do nothing. This is the default completion until a call is submitted."""
 
 
 class Submission(Struct, Generic[T], eq=False, kw_only=True):
-    """What a caller hands to the client in one piece, and gets one outcome for."""
+    """A unit of work that a caller submits and that has exactly one outcome."""
 
     deadline_ms: int
-    due_ms: int = 0  # when that has passed; set when it is submitted
-    read: Callable[[Any], T]  # makes of the outcome what the caller gets; called where he waits; raises
+    due_ms: int = 0  # The absolute deadline, set on submission.
+    read: Callable[[Any], T]  # Converts the outcome to a result or raises. Runs on the caller's side.
     completion: Completion = nobody_waits
-    timer: int = 0  # by which the core looks at it again; 0: it has had none
+    timer: int = 0  # The ID of the latest timer, or 0 if none was set.
 
     def outcome_at_end(self, end: Outcome) -> Any:
-        """The outcome if all that has not ended yet ends like this."""
+        """Return the submission's outcome, using `end` for every unfinished request."""
         return end
 
 
 class Call(Submission[T], Generic[T], eq=False):
-    """One request. Invariant: `attempts_open` counts the attempts that may have left something behind."""
+    """One request. Invariant: `attempts_open` counts the attempts that may have stored data."""
 
     request: ClientRequest
-    only_at: str = ""  # the address of the one node to ask, "" for whichever serves best
-    batch: "Batch[Any] | None" = None  # that it belongs to
-    position: int = 0  # there
-    # What follows is for the core alone.
-    id: bytes = b""  # of the request, the same for every attempt
-    bound_to: Link | None = None  # the one node to ask
-    link: Link | None = None  # where the latest attempt is; None while the call waits for a node or a later try
-    tried: list[Link] = []  # where earlier attempts went, each node once, the latest last
+    only_at: str = ""  # If set, the request is sent only to this address.
+    batch: "Batch[Any] | None" = None
+    position: int = 0  # The index in `batch`.
+    # Only the core uses the remaining fields.
+    id: bytes = b""  # The request ID, the same for every attempt.
+    bound_to: Link | None = None  # The link for `only_at`.
+    link: Link | None = None  # The target of the latest attempt. None while waiting for a node or a retry.
+    tried: list[Link] = []  # The distinct targets of earlier attempts, most recent last.
     attempts: int = 0
     attempts_open: int = 0
     patience_ms: int = 0
-    hedge_after_ms: int = 0  # without an answer another node is asked as well, once; 0: no more
+    hedge_after_ms: int = 0  # The delay before the single hedged request. Zero if disabled or already used.
     pauses: int = 0
-    tried_again: bool = False  # the one immediate retry after a missed quorum is spent
+    tried_again: bool = False  # True after the single immediate retry that follows a missed quorum.
     last: Denial | None = None
 
     @property
@@ -87,7 +87,7 @@ class Call(Submission[T], Generic[T], eq=False):
         return type(self.request) in WRITES
 
     def leave(self) -> None:
-        """The node that has it is no longer the one that decides."""
+        """Detach the call from its current node and record that node as tried."""
         assert self.link, "it is at a node"
         self.tried = [*(link for link in self.tried if link is not self.link), self.link]
         self.link = None
@@ -107,9 +107,10 @@ class Call(Submission[T], Generic[T], eq=False):
         return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms)
 
     def verdict(self, unreached: NoNodeReached | None) -> Outcome:
-        """How the call ends without a final answer: never *nothing was done* for a write that may have been kept.
+        """Return the outcome of a call that did not succeed.
 
-        `unreached`: if every node has turned the connection down.
+        A write that may have been stored is never reported as a definite failure. `unreached` is set if connecting to
+        every node failed.
         """
         last = self.last
         if not self.attempts and unreached:
@@ -125,11 +126,11 @@ class Call(Submission[T], Generic[T], eq=False):
 
 
 class Batch(Submission[T], Generic[T], eq=False):
-    """Many requests of one caller. The core makes a call of each as soon as it fits in the window."""
+    """Several requests from one caller. Each becomes a call when the window has capacity."""
 
     requests: list[ClientRequest]
-    begun: int = 0  # so many are calls, or were
-    outcomes: dict[int, Outcome] = {}  # by position
+    begun: int = 0  # The number of requests started so far.
+    outcomes: dict[int, Outcome] = {}  # By request index.
 
     @property
     def is_begun(self) -> bool:
@@ -151,5 +152,5 @@ class Batch(Submission[T], Generic[T], eq=False):
         )
 
     def outcome_at_end(self, end: Outcome) -> list[Outcome]:
-        """The outcome of each request, in their order."""
+        """Return the outcomes in request order, using `end` for unfinished requests."""
         return [self.outcomes.get(position, end) for position in range(len(self.requests))]

@@ -1,10 +1,10 @@
-"""The client without sockets: routes each call, tries other nodes within its deadline, ends it once (paper 4.5, 6.4).
+"""The client state machine: routes calls and retries them within their deadlines (paper 4.5, 6.4).
 
-`step` turns what happened into what is to be done. A driver owns sockets and clock and carries effects out in order.
+`step` converts an event to effects. A driver owns the sockets and the clock, and applies the effects in order.
 
-What a no from a node means: *overloaded* and *refused, try again* wait a little and go elsewhere until the deadline.
-*Quorum not met* and *outcome unknown* are tried once more at another node at once, then told to the caller. *Condition
-failed* is told at once. A write of which an earlier attempt stayed without answer never ends as *nothing was done*.
+`Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline.
+`QuorumNotMet` and `OutcomeUnknown` are retried once, immediately, on another node. `ConditionFailed` is not retried. A
+write with an unanswered earlier attempt is never reported as a definite failure.
 """
 
 from collections.abc import Callable, Iterable
@@ -60,31 +60,31 @@ from zdynamo.protocol.levels import PIECES_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.system.addresses import endpoint
 
-IN_FLIGHT_MAX = 10_000  # calls; beyond, and beyond this many bytes of values, a call ends as overloaded
+IN_FLIGHT_MAX = 10_000  # Above this many calls, or IN_FLIGHT_BYTES_MAX of values, new calls fail as overloaded.
 IN_FLIGHT_BYTES_MAX = 256 * 2**20
-REFRESH_MS = 5_000  # between looks at the topology while calls are made
-REFRESH_AGAIN_MS = 1_000  # when a look was not answered
-REFRESH_SOON_MS = 100  # when something suggests that the topology has changed: at most one look in this time
-PAUSE_MS = 10  # before a refused call is tried again; doubled each time
+REFRESH_MS = 5_000  # Interval between topology refreshes while the client is in use.
+REFRESH_AGAIN_MS = 1_000  # Retry interval for an unanswered refresh.
+REFRESH_SOON_MS = 100  # Minimum interval between refreshes when the topology appears to have changed.
+PAUSE_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
 PAUSE_MAX_MS = 200
 OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
-NOBODY_MS = 1_000  # how long a call waits for a first node while every node given turns the connection down
-PATIENCE_MS = 250  # of silence, or a tenth of the node's deadline if that is more; then another node is asked as well
+NOBODY_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
+PATIENCE_MS = 250  # A node is unresponsive after this long, or after a tenth of its deadline if that is longer.
 PATIENCE_SHARE = 10
-SLOW_PATIENCES = 4  # a node that answers others may take this many times the patience for one call
-HEDGED_SHARE = 0.1  # of the gets at most: a cluster that is slow because it has too much to do is not given more
+SLOW_PATIENCES = 4  # Multiple of `patience_ms` allowed to a node that is responding to other calls.
+HEDGED_SHARE = 0.1  # Maximum fraction of gets that are hedged, to limit the extra load on an overloaded cluster.
 HEDGES_SAVED_MAX = 10.0
-TRY_AGAIN_MS = 5  # a call with less time left than this is not tried once more
+TRY_AGAIN_MS = 5  # Minimum remaining time for a retry.
 
 FINAL = (
     Found, Absent, Done, NodeDescription, KeysListed, Explained, RepairProgress, MemberChanged,
     CheckpointStepped, CheckpointPart, FinalizeStarted, CompactionProgress,
 )  # fmt: skip
-OWN_REQUESTS = (1 << 63) + 1  # request counters from here on are the core's own questions
+OWN_REQUESTS = (1 << 63) + 1  # The first request counter for the core's internal requests.
 
 
 class ClientCore:
-    """Invariant: each call that is not withdrawn is completed exactly once, by its deadline plus the driver's delay."""
+    """Invariant: each call that is not cancelled completes exactly once, by its deadline plus the driver's delay."""
 
     def __init__(
         self,
@@ -98,10 +98,10 @@ class ClientCore:
         routes: Callable[[Iterable[str]], Routes] = Routes,
         wall_ms: Callable[[], int] | None = None,
     ) -> None:
-        """`client` is 8 random bytes, never used by another core; `cluster` the id to insist on, "" to take any.
+        """Create a core. See `BaseClient` for `cluster` and `hedge_after_ms`.
 
-        `hedge_after_ms`: a get without an answer by then is sent to another node as well; 0: only if a node is silent.
-        `wall_ms` returns the Unix time, which lets a retried put replace the values written before its call.
+        `client` is 8 random bytes, unique to this core. `wall_ms` returns the Unix time, which lets a retried put
+        replace the values written before its call.
         """
         assert len(client) == 8, f"a client id has 8 bytes, not {len(client)}"
         self._client = client
@@ -110,21 +110,21 @@ class ClientCore:
         self._is_pinned = bool(cluster)
         self._identified_at_ms = -REFRESH_SOON_MS
         self._hedge_after_ms = hedge_after_ms
-        self._hedges = HEDGES_SAVED_MAX  # that may be sent now
+        self._hedges = HEDGES_SAVED_MAX  # The remaining budget of hedged requests.
         self._in_flight_max = in_flight_max
         self._in_flight_bytes_max = in_flight_bytes_max
         self._routes = routes(bootstrap)
         self._limits = Limits(in_flight_bytes_max)
-        self.timers = Timers()  # say when to tick next
+        self.timers = Timers()
         self.may_send_pieces = False  # True if the last topology reported the required feature level.
         self._window = Window(self.timers, in_flight_max)
         self._calls: dict[bytes, Call[Any]] = {}
         self._bytes_in_flight = 0
-        self._parked: dict[bytes, Call[Any]] = {}  # calls that wait until a node is up, or its limits are known
-        self._number = 1  # of the next call
+        self._parked: dict[bytes, Call[Any]] = {}  # Calls waiting for a connection or for the cluster's limits.
+        self._number = 1  # The request counter of the next call.
         self._questions = count(OWN_REQUESTS)
         self._asked_at_ms = -REFRESH_MS
-        self._refresh_at_ms = -1  # the next look is due by then, if there are calls
+        self._refresh_at_ms = -1  # A call submitted after this time triggers a topology refresh.
         self._steps: dict[type, Any] = {
             Call: self._submitted,
             Batch: self._submitted_many,
@@ -145,7 +145,7 @@ class ClientCore:
 
     @property
     def topology(self) -> Topology | None:
-        """The cluster as last told by a node; None: not known yet."""
+        """The latest topology received, or None before the first."""
         return self._routes.topology
 
     @property
@@ -175,7 +175,7 @@ class ClientCore:
         return self._refresh(now_ms) if now_ms >= self._refresh_at_ms else []
 
     def _has_room(self, request: ClientRequest, in_flight_max: int) -> bool:
-        """Also for what never fits: it is refused at once, and nothing waits behind it."""
+        """Return True if the request can start. A value that can never fit is admitted, to be refused promptly."""
         size, most = len(request.value) if type(request) is Put else 0, self._in_flight_bytes_max
         return len(self._calls) < in_flight_max and (self._bytes_in_flight + size <= most or size > most)
 
@@ -258,7 +258,7 @@ class ClientCore:
         return effects
 
     def _woken(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        """Its time is over, its node is silent, or the pause before another attempt is."""
+        """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
         if now_ms >= call.due_ms:
             return self._finish(call)
         if call.link and call.hedge_after_ms:
@@ -273,9 +273,9 @@ class ClientCore:
         return self._refresh(now_ms) if self.topology is None and now_ms >= self._refresh_at_ms else []
 
     def _route(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        """Send it to the best node there is, or let it wait for one; never after its deadline.
+        """Send the call to the best node, or park it until a node is available. Never send after the deadline.
 
-        What is larger than usual waits until the cluster has told its limits.
+        A large request stays parked until the cluster's limits are known.
         """
         if now_ms >= call.due_ms:
             return self._finish(call)
@@ -289,7 +289,7 @@ class ClientCore:
             return [self._send(call, link, now_ms)]
         self._parked[call.id] = call
         if link:
-            link.outstanding[call.id] = now_ms  # so that it ends when the one node that may serve it cannot be reached
+            link.outstanding[call.id] = now_ms  # Lets the call fail if its only permitted node is unreachable.
         self.timers.wake(call, min(call.due_ms, now_ms + NOBODY_MS))
         return []
 
@@ -312,7 +312,7 @@ class ClientCore:
         return Send(link.address, call.message(self._cluster, now_ms, self._wall_ms))
 
     def _hedge(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
-        """Ask another node as well. Whichever finds an answer first ends the call; a no of the other one is ignored."""
+        """Send the get to a second node. The first success wins, and an error from the second node is ignored."""
         call.hedge_after_ms = 0
         self.timers.wake(call, min(call.due_ms, link.outstanding[call.id] + call.patience_ms))
         other = self._routes.pick(call.request, [*call.tried, link])
@@ -333,7 +333,7 @@ class ClientCore:
         silent = now_ms - quiet_since_ms >= call.patience_ms
         if silent and not link.silent:
             link.silent = True
-            effects.append(Send(link.address, DescribeNode(self._own_request(), self._cluster)))  # its answer ends that
+            effects.append(Send(link.address, DescribeNode(self._own_request(), self._cluster)))  # A liveness probe.
         if type(call.request) is Put and len(call.request.value) > DIRECT_BYTES_MAX:
             should_move = now_ms - quiet_since_ms >= 2 * call.patience_ms
         else:
@@ -353,7 +353,7 @@ class ClientCore:
         if not isinstance(answer, OutcomeUnknown):
             call.attempts_open -= 1
         if call.link is not link:
-            return []  # the no of an earlier attempt: the latest decides
+            return []  # An earlier attempt failed. The latest attempt decides the outcome.
         match answer:
             case Refused(retry=True):
                 return self._refresh_soon(now_ms) + self._back_off(call, now_ms)
@@ -367,7 +367,7 @@ class ClientCore:
         return self._finish(call)
 
     def _elsewhere(self, call: Call[Any], missed_at: Link, now_ms: int) -> list[Effect]:
-        """Once, another node may reach the replicas that this one has missed."""
+        """Retry once on another node, which may reach replicas that `missed_at` could not."""
         if call.tried_again or call.due_ms - now_ms < TRY_AGAIN_MS:
             return self._finish(call)
         call.leave()
@@ -398,19 +398,19 @@ class ClientCore:
         return []
 
     def _finish(self, call: Call[Any], outcome: Outcome | None = None) -> list[Effect]:
-        """End it with a final answer, or with what follows from all that was tried."""
+        """Complete the call with `outcome`, or by default with the verdict from its attempts."""
         del self._calls[call.id]
         self._parked.pop(call.id, None)
         self._bytes_in_flight -= len(call.request.value) if type(call.request) is Put else 0
         self.timers.forget(call)
-        for link in (*call.tried, call.link, call.bound_to):  # at the last it may wait unsent
+        for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
             if link is not None:
                 link.outstanding.pop(call.id, None)
         outcome = outcome or call.verdict(self._routes.unreached)
         return collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]
 
     def _refresh(self, now_ms: int) -> list[Effect]:
-        """Look at the topology, through another node each time."""
+        """Request the topology, rotating through the nodes."""
         self._asked_at_ms = now_ms
         self._refresh_at_ms = now_ms + REFRESH_AGAIN_MS
         effects = self._open(self._routes.unopened())
@@ -431,7 +431,7 @@ class ClientCore:
             self.may_send_pieces = topology.level.active >= PIECES_LEVEL
             effects += [Disconnect(link.address) for link in self._routes.learn(topology) if link.opened]
             effects += self._open(self._routes.unopened())
-            effects += self._route_parked(now_ms)  # the limits are known now
+            effects += self._route_parked(now_ms)  # The limits are now known.
         return effects
 
     def _open(self, links: list[Link]) -> list[Effect]:

@@ -1,4 +1,4 @@
-"""What drives a client core: a thread, an event loop, or virtual time. They differ in how they wait, not in a turn."""
+"""The base class that drives a client core from a thread, an event loop or the simulator."""
 
 from abc import ABC, abstractmethod
 from collections import defaultdict, deque
@@ -13,7 +13,7 @@ from zdynamo.protocol.client import ClientRequest, Topology
 
 
 class Connections(Protocol):
-    """Carries out what the core wants of the network."""
+    """The network operations that the core's effects require."""
 
     may_send_pieces: bool
 
@@ -25,34 +25,34 @@ class Connections(Protocol):
 
 
 class Driver(ABC):
-    """Owns a core. Whatever is submitted ends: with an outcome, or with the driver."""
+    """Owns a core. Every submission completes with an outcome, or fails when the driver stops."""
 
     def __init__(self, core: ClientCore) -> None:
         self._core = core
-        self._inbox: deque[Submission[Any] | Cancelled] = deque()  # from callers, for the next turn
-        self._pending: dict[Submission[Any], None] = {}  # in order, as no set is
-        self._due_ms: int | None = None  # when the next turn is due even if nothing happens
+        self._inbox: deque[Submission[Any] | Cancelled] = deque()  # Caller events for the next iteration.
+        self._pending: dict[Submission[Any], None] = {}  # An ordered set.
+        self._due_ms: int | None = None  # When the core's next timer is due.
 
     @property
     def topology(self) -> Topology | None:
-        """The cluster as last told by a node; from any thread: it is never changed, only replaced."""
+        """The latest topology received. Any thread may read it, because it is replaced and never mutated."""
         return self._core.topology
 
     @property
     def pending(self) -> int:
-        """So many calls and batches have not ended."""
+        """The number of unfinished calls and batches."""
         return len(self._pending)
 
     @abstractmethod
     def tell(self, event: Submission[Any] | Cancelled) -> None:
-        """Serve what a caller has submitted, or forget it. For any thread that the client may be used on."""
+        """Queue a submission or cancellation. Safe on any thread that may use the client."""
 
     @abstractmethod
     def close(self, *, waits: bool = True) -> None:
-        """What is pending ends with `DriverEnded`. `waits`: until that is done, two seconds or so at most."""
+        """Fail pending calls with `DriverEnded`. If `waits` is True, wait up to a few seconds for shutdown."""
 
     def _turn(self, events: list[Event], now_ms: int, connections: Connections) -> None:
-        """Step all that has happened and send what follows, one frame a node. Then tell who waits."""
+        """Step the core with all events, send the requests grouped by node, and deliver the outcomes."""
         if self._due_ms is not None and self._due_ms <= now_ms:
             events.append(Tick())
         while self._inbox:
@@ -84,7 +84,7 @@ class Driver(ABC):
                 self._complete(completed)
 
     def _complete(self, completed: list[Complete]) -> None:
-        """Tell who waits, and wake each event loop once."""
+        """Deliver the outcomes and wake each event loop once."""
         wakes: set[Callable[[], None]] = set()
         for complete in completed:
             submission = complete.submission
@@ -96,16 +96,16 @@ class Driver(ABC):
             wake()
 
     def _end(self, end: Outcome) -> None:
-        """That is what becomes of all that is pending."""
+        """Complete all pending and queued submissions with `end`."""
         self._complete([Complete(submission, submission.outcome_at_end(end)) for submission in self._pending])
         self._end_inbox(end)
 
     def _end_inbox(self, end: Outcome) -> None:
-        """The same, for what no turn will take in any more. For any thread."""
+        """Complete the queued submissions with `end`. Safe on any thread."""
         while self._inbox:
             try:
                 event = self._inbox.popleft()
-            except IndexError:  # another thread does the same
+            except IndexError:  # Another thread emptied the inbox.
                 return
             if isinstance(event, Submission):
                 self._complete([Complete(event, event.outcome_at_end(end))])

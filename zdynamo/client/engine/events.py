@@ -1,4 +1,4 @@
-"""What the client core is told, and what it wants done. Addresses are ZeroMQ endpoints with their scheme."""
+"""The events and effects of the client core. Addresses are ZeroMQ endpoints, including the scheme."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from zdynamo.protocol.client import ClientAnswer, ClientRequest
 
 
 class Cancelled(Struct, frozen=True):
-    """Nobody waits any more for what was submitted: forget it. A write among it may or may not be kept."""
+    """The caller stopped waiting for a submission. Its writes may or may not be stored."""
 
     submission: Submission[Any]
 
@@ -28,49 +28,49 @@ class Progressed(Struct, frozen=True):
 
 
 class Connected(Struct, frozen=True):
-    """The node at this address can be sent to from now on."""
+    """The connection to this address is ready."""
 
     address: str
 
 
 class Disconnected(Struct, frozen=True):
-    """The connection broke, or an attempt to connect failed; what was sent there and not answered is lost."""
+    """A connection broke or could not be opened. Its unanswered requests are lost."""
 
     address: str
-    problem: str = ""  # what to say of it, if it is not simply that nobody is there
+    problem: str = ""  # The cause, if more specific than an unreachable address.
 
 
 class Tick(Struct, frozen=True):
-    """Time has passed; due by `Timers.next_due_ms`."""
+    """The time in `Timers.next_due_ms` has been reached."""
 
 
 Event = Submission[Any] | Cancelled | Answered | Progressed | Connected | Disconnected | Tick
 
 
 class Connect(Struct, frozen=True):
-    """Connect, and reconnect until told to disconnect; tell `Connected` and `Disconnected` each time."""
+    """Connect, and keep reconnecting until `Disconnect`. Report each change as `Connected` or `Disconnected`."""
 
     address: str
 
 
 class Disconnect(Struct, frozen=True):
-    """Close the connection; nothing is outstanding there."""
+    """Close a connection that has no outstanding requests."""
 
     address: str
 
 
 class Send(Struct, frozen=True):
-    """Send a request to a connected node. All of one turn to one node may travel in one frame."""
+    """Send a request to a connected node. Requests from one iteration may be batched into one frame."""
 
     address: str
     message: ClientRequest
 
 
 class Complete(Struct, frozen=True):
-    """The one end of a call or batch; what was withdrawn has none."""
+    """Deliver the outcome of a call or batch. Cancelled submissions are not completed."""
 
     submission: Submission[Any]
-    outcome: Any  # of a batch: the list of the outcomes of its requests
+    outcome: Any  # For a batch, a list with one outcome per request.
 
 
 Effect = Connect | Disconnect | Send | Complete

@@ -1,4 +1,4 @@
-"""How a call can end: with the answer of a node, or for a reason of the client's own; and which error says so."""
+"""Call outcomes, from a node or from the client itself, and their conversion to exceptions."""
 
 from typing import Any, NoReturn, TypeVar
 
@@ -7,29 +7,29 @@ from msgspec import Struct
 from zdynamo import errors
 from zdynamo.protocol import client as messages
 
-RETRY_AFTER_MS = 50  # when the client itself has too much to do
+RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
 CLOSED = "the client is closed; a write in flight may or may not have been kept"
 
 T = TypeVar("T")
 
 
 class DeadlinePassed(Struct, frozen=True):
-    """Nobody gave a final answer in time; a write may or may not have been kept, unless there were no attempts."""
+    """No final response arrived in time. Unless `attempts` is zero, a write may have been stored."""
 
     deadline_ms: int
     attempts: int
-    last: str  # what the last answer said, "" if there was none
+    last: str  # A summary of the last response, if any.
 
 
 class NoNodeReached(Struct, frozen=True):
-    """The request was never sent: every node turned the connection down."""
+    """The request was never sent, because connecting to every node failed."""
 
     addresses: tuple[str, ...]
-    problem: str = ""  # if it is not simply that nobody is there
+    problem: str = ""  # The cause, if more specific than an unreachable address.
 
 
 class NothingSent(Struct, frozen=True):
-    """The client itself has as much to do as it may; the reason says what to do."""
+    """The client reached its own in-flight limit. `reason` includes the remedy."""
 
     reason: str
 
@@ -42,7 +42,7 @@ NO_TURN = NothingSent("its turn among many keys had not come when the deadline p
 
 
 class DriverEnded(Struct, frozen=True):
-    """Whoever drives the core has ended before the call did; a write may or may not have been kept."""
+    """The driver stopped before the call completed. A write may or may not have been stored."""
 
     error: BaseException
 
@@ -51,33 +51,33 @@ Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent |
 
 
 def context_of(outcome: Outcome) -> bytes:
-    """The context that a write ended with. Raises: RequestError, Malformed."""
+    """Return the context of a successful write. Raises: RequestError, Malformed."""
     if isinstance(outcome, messages.Done):
         return outcome.context
     fail(outcome)
 
 
 def changed_by(outcome: Outcome) -> bool:
-    """Whether a write changed anything. Raises: RequestError, Malformed."""
+    """Return True if the write changed anything. Raises: RequestError, Malformed."""
     return answer_of(outcome, messages.Done).changed
 
 
 def answer_of(outcome: Outcome, wanted: type[T]) -> T:
-    """The outcome, if it is the answer that was asked for. Raises: RequestError, Malformed."""
+    """Return the outcome if it has the type `wanted`. Raises: RequestError, Malformed."""
     if isinstance(outcome, wanted):
         return outcome
     fail(outcome)
 
 
 def raw_outcome(outcome: Any) -> Any:
-    """The outcome itself, for a caller that reads it by itself. Raises: what has ended the driver."""
+    """Return the outcome unchanged, or raise the error that stopped the driver."""
     if type(outcome) is DriverEnded:
         raise outcome.error
     return outcome
 
 
 def fail(outcome: Outcome) -> NoReturn:
-    """Raise the error that stands for an outcome."""
+    """Raise the exception that corresponds to an outcome."""
     match outcome:
         case messages.QuorumNotMet(needed=needed, got=got, reason=reason):
             raise errors.QuorumNotMet(needed, got, reason)

@@ -1,6 +1,6 @@
-"""Which node a request goes to: an owner of its key that is up and answers, else anyone (paper 4.5, client-driven).
+"""Client-driven routing: prefer a responsive owner of the key, and otherwise use any node (paper 4.5).
 
-What a connection shows (up, silent) counts before what the topology says of a member.
+The observed state of a connection takes precedence over the member state in the topology.
 """
 
 from collections.abc import Collection, Iterable
@@ -15,20 +15,20 @@ from zdynamo.system.addresses import endpoint
 
 
 class Link(Struct, eq=False):
-    """One node as this client knows it."""
+    """The client's state for one node."""
 
     address: str
     bootstrap: bool = False
-    member: MemberState | None = None  # as the topology says; None: no member, or not known yet
-    opened: bool = False  # the driver was told to connect
+    member: MemberState | None = None  # From the topology. None if the node is not a known member.
+    opened: bool = False  # A Connect effect has been issued.
     up: bool = False
-    failed: bool = False  # the last attempt to connect failed
-    problem: str = ""  # why, if it is not simply that nobody is there
-    silent: bool = False  # it let a call wait; avoided until it says anything
+    failed: bool = False  # The last connection broke or could not be opened.
+    problem: str = ""  # The cause, if more specific than an unreachable address.
+    silent: bool = False  # The node is unresponsive, and is avoided until its next message.
     cluster: str = ""  # The cluster ID that the node has reported on the current connection.
     heard_at_ms: int = -1
     progressed_at_ms: int = -1  # When a piece was last transferred.
-    outstanding: dict[bytes, int] = {}  # when requests were sent that it may still answer, or that wait for it alone
+    outstanding: dict[bytes, int] = {}  # Start times of unanswered requests, including unsent ones bound to this node.
 
     @property
     def good(self) -> bool:
@@ -36,16 +36,16 @@ class Link(Struct, eq=False):
 
 
 class Routes:
-    """All links, and the owners among them by partition."""
+    """The links to all known nodes, and the owners of each partition."""
 
     def __init__(self, bootstrap: Iterable[str]) -> None:
         self.links = {address: Link(address, bootstrap=True) for address in map(endpoint, bootstrap)}
         self._owners: tuple[tuple[Link, ...], ...] = ()
-        self._informants = 0  # asked so far
+        self._informants = 0  # Round-robin counter for topology requests.
         self.topology: Topology | None = None
 
     def at(self, address: str) -> Link:
-        """The link to an address, made if need be."""
+        """Return the link to an address, creating it if necessary."""
         link = self.links.get(address)
         if link is None:
             link = self.links[address] = Link(address)
@@ -53,7 +53,7 @@ class Routes:
 
     @property
     def unreached(self) -> NoNodeReached | None:
-        """If every node that calls may go to has turned the connection down; None while one still may take it."""
+        """The outcome to report if connecting to every eligible node has failed, or else None."""
         links = self.links.values()
         if not all(link.failed for link in links if link.bootstrap or (link.member and link.opened)):
             return None
@@ -61,7 +61,7 @@ class Routes:
         return NoNodeReached(tuple(self.links), "; ".join(problems))
 
     def unopened(self) -> list[Link]:
-        """Links that should be connected and are not yet: bootstrap nodes, and members that are not down."""
+        """Return the links that need opening: bootstrap nodes, and members that are not down."""
         return [
             link
             for link in self.links.values()
@@ -69,9 +69,9 @@ class Routes:
         ]
 
     def pick(self, request: ClientRequest, tried: Collection[Link]) -> Link | None:
-        """The owner with the fewest requests outstanding; if none is good, the best of the rest. None: nobody is up.
+        """Return the least busy healthy owner not yet tried, else the best other node, or None if none is connected.
 
-        Conditional puts go to the first owner, whoever sends them: one node that has them all lets one of them win.
+        Every client sends conditional puts to the first healthy owner, so that one node serializes them.
         """
         owners, best = self.owners(request), None
         for link in owners:
@@ -83,7 +83,7 @@ class Routes:
         return best or self._pick_any(owners, list(tried))
 
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:
-        """Of its key or partition; none while nobody has told."""
+        """Return the owners of the request's key or partition, or an empty tuple if they are unknown."""
         if self._owners and isinstance(request, DataRequest):
             return self._owners[partition_of(request.bucket.encode(), request.key, len(self._owners))]
         if isinstance(request, ListKeys) and request.partition < len(self._owners):
@@ -91,11 +91,11 @@ class Routes:
         return ()
 
     def up(self) -> list[Link]:
-        """Links that a call may go to, whoever owns its key."""
+        """Return the connected links to members and bootstrap nodes."""
         return [link for link in self.links.values() if link.up and (link.member or link.bootstrap)]
 
     def informant(self) -> Link | None:
-        """A node to ask for the topology: each in turn, the good ones if there are any."""
+        """Choose the node for the next topology request, round-robin, preferring healthy nodes."""
         up = [link for link in self.up() if not link.silent]
         good = [link for link in up if link.member == "alive"] or up
         self._informants += 1
@@ -114,11 +114,12 @@ class Routes:
         return any(link.bootstrap for link in reachable) and all(link.cluster == topology.cluster for link in reachable)
 
     def learn(self, topology: Topology) -> list[Link]:
-        """Replace what is known of the cluster. Returns the links that nobody needs any more."""
+        """Apply a new topology. Remove and return the links that are no longer needed."""
         by_id = {member.record.id: self.at(endpoint(member.record.addresses.client)) for member in topology.members}
         for link in self.links.values():
             link.member = None
-        for member in sorted(topology.members, key=lambda member: member.state != "down"):  # another may be there now
+        # A live member may have reused the address of a member that is down.
+        for member in sorted(topology.members, key=lambda member: member.state != "down"):
             by_id[member.record.id].member = member.state
         self._owners = tuple(tuple(by_id[id] for id in owners if id in by_id) for owners in topology.owners)
         self.topology = topology
@@ -130,7 +131,7 @@ class Routes:
 
     def _pick_any(self, owners: Collection[Link], tried: list[Link]) -> Link | None:
         def preference(link: Link) -> tuple[bool, int, bool, bool, int]:
-            tried_at = tried.index(link) if link in tried else -1  # who was tried longest ago comes first
+            tried_at = tried.index(link) if link in tried else -1  # Prefer the least recently tried node.
             return link.silent, tried_at, link.member != "alive", link not in owners, len(link.outstanding)
 
         return min(self.up(), key=preference, default=None)

@@ -1,4 +1,4 @@
-"""Which call is due next: a heap of times. Entries of what has ended are skipped, and swept out before they pile up."""
+"""A timer heap for calls. Stale entries are skipped and periodically removed."""
 
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -6,22 +6,22 @@ from typing import Any
 
 from zdynamo.client.engine.calls import Batch, Call
 
-STALE_MAX = 1024  # entries beyond two for each that waits; then the heap is swept
+STALE_MAX = 1024  # The heap is rebuilt when it exceeds twice the active timers by this many entries.
 
 
 class Timers:
-    """Invariant: nothing is kept here that has ended. A batch may be large, and its deadline far away."""
+    """Invariant: no finished submission is referenced, because a large batch may have a distant deadline."""
 
     def __init__(self) -> None:
-        self._heap: list[tuple[int, int]] = []  # due, number
-        self._waiting: dict[int, Call[Any] | Batch[Any]] = {}  # by the number of the entry that counts
+        self._heap: list[tuple[int, int]] = []  # (due time, timer ID)
+        self._waiting: dict[int, Call[Any] | Batch[Any]] = {}  # By active timer ID.
         self._numbers = count(1)
 
     def __len__(self) -> int:
         return len(self._heap)
 
     def wake(self, submission: Call[Any] | Batch[Any], at_ms: int) -> None:
-        """Replaces the time set before."""
+        """Set the submission's timer, replacing any earlier timer."""
         self._waiting.pop(submission.timer, None)
         number = submission.timer = next(self._numbers)
         self._waiting[number] = submission
@@ -34,7 +34,7 @@ class Timers:
         self._waiting.pop(submission.timer, None)
 
     def due(self, now_ms: int) -> list[Call[Any] | Batch[Any]]:
-        """Take out what is due."""
+        """Remove and return the submissions whose timers are due."""
         found = []
         while self._heap and self._heap[0][0] <= now_ms:
             submission = self._waiting.pop(heappop(self._heap)[1], None)
@@ -44,7 +44,7 @@ class Timers:
 
     @property
     def next_due_ms(self) -> int | None:
-        """None: not before something else has happened."""
+        """The time of the next timer, or None if no timer is set."""
         heap = self._heap
         while heap and heap[0][1] not in self._waiting:
             heappop(heap)

@@ -1,4 +1,4 @@
-"""The window of a client: of the requests in batches as many are in flight as fit in it; the rest waits here."""
+"""Flow control that limits how many batched requests are in flight."""
 
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -10,11 +10,11 @@ from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.engine.timers import Timers
 from zdynamo.protocol.client import ClientRequest
 
-WINDOW = 256  # calls in flight, single ones too; beyond, requests of batches wait: more would only wait in the nodes
+WINDOW = 256  # Batches pause at this many calls in flight, including single calls. More would only queue on nodes.
 
 
 class Window:
-    """The batches with requests that are no calls yet, the oldest first."""
+    """The batches that have unstarted requests, oldest first."""
 
     def __init__(self, timers: Timers, in_flight_max: int) -> None:
         self.batches: deque[Batch[Any]] = deque()
@@ -26,7 +26,7 @@ class Window:
         self._timers.wake(batch, batch.due_ms)
 
     def calls(self, has_room: Callable[[ClientRequest, int], bool]) -> Iterator[Call[Any]]:
-        """The next calls; each has to begin before another is asked for. `has_room`: among so many in flight."""
+        """Yield calls while `has_room(request, window_size)` is True. Start each call before taking the next."""
         while self.batches and has_room(self.batches[0].next_request, self._size):
             batch = self.batches[0]
             call = batch.next_call()
@@ -35,19 +35,19 @@ class Window:
             yield call
 
     def drop(self, batch: Batch[Any]) -> None:
-        """No more of its requests become calls."""
+        """Stop starting the batch's requests."""
         if batch in self.batches:
             self._timers.forget(batch)
             self.batches.remove(batch)
 
     def expired(self, batch: Batch[Any], outcome: Outcome) -> list[Effect]:
-        """The time is over while some have not even begun: these end like this."""
+        """Complete the unstarted requests of an expired batch with `outcome`."""
         self.drop(batch)
         unbegun = range(batch.begun, len(batch.requests))
         return [effect for position in unbegun for effect in collect(batch, position, outcome)]
 
 
 def collect(batch: Batch[Any], position: int, outcome: Outcome) -> list[Effect]:
-    """A batch is complete with the last outcome of its requests."""
+    """Record one request's outcome, and complete the batch if that was the last."""
     batch.outcomes[position] = outcome
     return [Complete(batch, batch.outcome_at_end(outcome))] if len(batch.outcomes) == len(batch.requests) else []

@@ -1,4 +1,4 @@
-"""How outcomes come home: to a thread that waits, or into a future. What is made of them is made there."""
+"""Delivery of outcomes to a waiting thread or a future."""
 
 from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its own
 from collections.abc import Callable
@@ -6,11 +6,11 @@ from typing import Any
 
 from zdynamo.errors import DeadlineExceeded
 
-GRACE_MS = 1_000  # after its deadline a call ends whatever has become of the I/O thread
+GRACE_MS = 1_000  # A call fails this long after its deadline even if the I/O thread is stalled.
 
 
 def complete(future: Any, read: Callable[[Any], Any], outcome: Any) -> None:
-    """Give a future, be it of threads or of an event loop, what is read of an outcome; unless it was cancelled."""
+    """Resolve a concurrent or asyncio future with `read(outcome)`, unless it is already done or cancelled."""
     if future.done():
         return
     try:
@@ -22,10 +22,10 @@ def complete(future: Any, read: Callable[[Any], Any], outcome: Any) -> None:
 
 
 def wait_for_outcome(outcomes: "SimpleQueue[Any]", deadline_ms: int) -> Any:
-    """The outcome that the I/O thread puts there. Raises: DeadlineExceeded.
+    """Wait for the I/O thread to queue the outcome. Raises: DeadlineExceeded.
 
-    A signal handler may end the waiting anywhere, and Python's own conditions and futures then stay locked for ever.
-    Such a queue does not: who puts something into it takes no lock.
+    An exception from a signal handler can leave a Condition or Future permanently locked. A SimpleQueue is safe because
+    its `put` never blocks.
     """
     try:
         return outcomes.get(timeout=max(0, deadline_ms + GRACE_MS) / 1000)

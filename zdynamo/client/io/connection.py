@@ -1,10 +1,9 @@
-"""The DEALER to one node, and a monitor beside it that tells when the connection comes and goes.
+"""The DEALER socket to one node, and the monitor that reports its connection state.
 
-Over inproc there is nothing to monitor, and a pipe does not mend: there a node is connected when it has answered a
-question.
+An inproc pipe has no monitor and does not reconnect. It counts as connected after the node's first response.
 
-With IMMEDIATE set ZeroMQ forgets what it could not deliver when a connection breaks: a write that waited in a queue for
-a dead node must not be carried out when the node is back.
+IMMEDIATE makes ZeroMQ discard undelivered messages when a connection breaks. A write that was queued for a failed node
+must not be applied when that node returns.
 """
 
 import os
@@ -26,14 +25,14 @@ from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import HEARTBEATS, RECONNECTING, set_options
 from zdynamo.system.monotonic import now_ms
 
-FRAME_BYTES = 2**20  # requests beyond go in the next frame
-REQUEST_BYTES = 512  # of a request without key, value and context, and more: few enough fit for a node to take them
-ANSWER_BYTES_MAX = 256 * 2**20  # above any legal frame; a node that sends more loses the connection
-ASSEMBLED_BYTES_MAX = 2**33  # Of a response that arrives in pieces.
+FRAME_BYTES = 2**20  # The target frame size.
+REQUEST_BYTES = 512  # Per-request overhead, overestimated to keep a frame's request count within the node's limit.
+ANSWER_BYTES_MAX = 256 * 2**20  # Larger than any valid frame. Exceeding it closes the connection.
+ASSEMBLED_BYTES_MAX = 2**33  # Maximum size of a response that arrives in pieces.
 QUEUED_MS_MAX = 60_000  # Time that a request without a deadline may wait behind pieces.
-FRAMES_AT_ONCE = 64  # read from one node before the others have their turn
+FRAMES_AT_ONCE = 64  # Maximum frames read from one node per iteration, for fairness.
 
-NOBODY = b"-"  # in place of a token: the request goes out without any
+NOBODY = b"-"  # A token placeholder that makes the request anonymous.
 
 COMING = zmq.EVENT_HANDSHAKE_SUCCEEDED
 GOING = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
@@ -43,13 +42,13 @@ class Connection:
     """The socket to one node, and its monitor."""
 
     def __init__(self, context: "zmq.Context[Any]", address: str, endpoint: str, credential: Credential = OPEN) -> None:
-        """`endpoint`: where the address leads, without a name."""
+        """Connect to `endpoint`, which is `address` with its host name resolved."""
         self._credential = credential
         self.address = address
         self.endpoint = endpoint
-        self.up = False  # as its monitor has told
-        self.turned_away = False  # for good: another credential may fit
-        self.problem = ""  # what has become of the last attempt, if it is not simply that nobody is there
+        self.up = False  # As reported by the monitor.
+        self.turned_away = False  # The node rejected this credential.
+        self.problem = ""  # Why the last attempt failed, if more specific than an unreachable address.
         self.socket = context.socket(zmq.DEALER)
         self.monitor: zmq.Socket[bytes] | None = None
         self._answered = False
@@ -70,35 +69,35 @@ class Connection:
         options = {
             zmq.LINGER: 0,
             zmq.IMMEDIATE: 1,
-            zmq.SNDHWM: 0,  # the core bounds what is in flight, in calls and in bytes
+            zmq.SNDHWM: 0,  # The core limits the calls and bytes in flight.
             zmq.RCVHWM: 0,
             zmq.MAXMSGSIZE: ANSWER_BYTES_MAX,
             zmq.IPV6: int("[" in self.endpoint),
         }
-        set_options(self.socket, options | RECONNECTING | HEARTBEATS)  # so a machine that vanished is noticed
+        set_options(self.socket, options | RECONNECTING | HEARTBEATS)  # Heartbeats detect a vanished host.
         set_curve_client(self.socket, self._credential.port_key)
         if not self.endpoint.startswith("inproc:"):
             self.monitor = self.socket.get_monitor_socket(COMING | GOING | TURNED_AWAY)
             self.monitor.linger = 0
         self.socket.connect(self.endpoint)
-        if self.monitor is None:  # waits there until somebody binds the address
+        if self.monitor is None:  # The probe stays queued until a node binds the address.
             self.send([DescribeNode(os.urandom(16), "")])
 
     def close(self) -> None:
         if self.monitor is not None:
-            with suppress(zmq.ZMQError):  # the context is terminated
-                self.socket.disable_monitor()  # first, or ZeroMQ waits for ever to tell of an event that nobody reads
+            with suppress(zmq.ZMQError):  # The context may be terminated.
+                self.socket.disable_monitor()  # Must come first, or ZeroMQ blocks on an event with no reader.
             self.monitor.close(0)
         self.socket.close(0)
 
     def give_up(self) -> None:
-        """Try no more: a new connection will, with another credential."""
+        """Stop reconnecting. A new connection will try another credential."""
         self.turned_away = True
         with suppress(zmq.ZMQError):
             self.socket.disconnect(self.endpoint)
 
     def news(self) -> Iterator[int]:
-        """The kind of each event that the monitor saw."""
+        """Yield the type of each pending monitor event."""
         while self.monitor is not None:
             try:
                 yield unpack_from("=H", self.monitor.recv_multipart(zmq.DONTWAIT)[0])[0]
@@ -123,7 +122,7 @@ class Connection:
                 for answer in codec.decode_answers(frame) if frame is not None else ():
                     events.append(Answered(self.address, answer))
             except Malformed:
-                continue  # as good as no answer: the core goes elsewhere
+                continue  # Treated as no response, so the core retries on another node.
         return events
 
     def send(self, messages: list[ClientRequest], *, may_send_pieces: bool = False) -> bool:
@@ -168,18 +167,18 @@ class Connection:
 
     @property
     def port_key(self) -> bytes:
-        """With which this connection knocks."""
+        """The key that this connection uses in its CURVE handshake."""
         return self._credential.port_key
 
     def _signed(self, message: ClientRequest) -> ClientRequest:
-        """With the token that it is made with, or that of this connection. None ever goes out in the clear."""
+        """Attach the connection's token unless the request has one. Never send a token unencrypted."""
         credential = self._credential
         token = (message.token or credential.token) if credential.port_key and message.token != NOBODY else b""
         return message if token == message.token else replace(message, token=token)
 
 
 def cut(messages: list[ClientRequest]) -> list[list[ClientRequest]]:
-    """Into frames of about `FRAME_BYTES`, or one message."""
+    """Split messages into frames of about `FRAME_BYTES`. A larger message gets a separate frame."""
     frames: list[list[ClientRequest]] = []
     frame_bytes = 0
     for message in messages:

@@ -1,7 +1,7 @@
 """The futures of `submit_*`, and the threads that complete them.
 
-To complete a future takes locks that an interrupted caller may have left locked for ever, and runs callbacks of users.
-So the I/O thread does not do it, and a thread that hangs in one future leaves the rest to another thread.
+Completing a future runs user callbacks and acquires a lock that an interrupted caller may never release. Worker threads
+therefore do this instead of the I/O thread, and a blocked worker is replaced.
 """
 
 from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
@@ -19,17 +19,17 @@ from zdynamo.client.io.completions import GRACE_MS, complete, overdue
 from zdynamo.errors import DeadlineExceeded
 from zdynamo.system.daemons import started
 
-PATIENCE_S = 0.02  # that one future may take while others wait; then another thread goes on with these
+PATIENCE_S = 0.02  # How long one future may delay others before a new worker starts.
 IDLE = float("inf")
-THREADS_MAX = 256  # that hang at a time; then the futures behind wait until one is free, or until their deadline
+THREADS_MAX = 256  # With this many workers blocked, other futures wait for a free worker or their deadline.
 
 T = TypeVar("T")
 
 
 class CallFuture(Future[Any]):
-    """The future of a call. Waiting for it ends soon after the deadline of the call, whoever should have completed it.
+    """The future of a call. It cannot be cancelled.
 
-    It cannot be cancelled: what is asked is asked.
+    Waiting stops shortly after the call's deadline, even if no thread completes the future.
     """
 
     def __init__(self, within_ms: int) -> None:
@@ -40,22 +40,22 @@ class CallFuture(Future[Any]):
 
     @property
     def is_locked(self) -> bool:
-        """Whether a thread is busy with it, or was interrupted then and has left it locked."""
+        """True if another thread holds the future's lock, or was interrupted while holding it."""
         if free := self._condition.acquire(blocking=False):
             self._condition.release()
         return not free
 
     @property
     def is_over(self) -> bool:
-        """Whether nobody waits for it any more."""
+        """True once the deadline and its grace period have passed."""
         return monotonic() > self._end_s
 
     def result(self, timeout: float | None = None) -> Any:
-        """As that of every future; raises DeadlineExceeded."""
+        """Return the result like `Future.result`. Raise DeadlineExceeded if the call is overdue."""
         return self._waited(super().result, timeout)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        """As that of every future; gives DeadlineExceeded."""
+        """Return the exception like `Future.exception`, or DeadlineExceeded if the call is overdue."""
         try:
             return self._waited(super().exception, timeout)
         except DeadlineExceeded as error:
@@ -71,38 +71,38 @@ class CallFuture(Future[Any]):
             raise overdue(self._within_ms) from None
 
 
-Arrival = tuple[CallFuture, Callable[[Any], Any], Any]  # a future, what reads the outcome, and that
+Arrival = tuple[CallFuture, Callable[[Any], Any], Any]  # (future, read function, outcome)
 
 
 class Worker:
-    """A thread that completes futures, until another one has replaced it."""
+    """A thread that completes futures until it is replaced."""
 
     __slots__ = ("busy_since_s", "replaced", "thread")
 
     def __init__(self) -> None:
-        self.busy_since_s = IDLE  # with the present future
+        self.busy_since_s = IDLE  # When work on the current future started.
         self.replaced = False
         self.thread: Thread | None = None
 
 
 class FutureQueue:
-    """What is on its way to futures. The I/O thread puts it in, and looks whether anybody gets on with it."""
+    """Outcomes waiting for a worker. The I/O thread adds them and checks that the worker makes progress."""
 
     def __init__(self) -> None:
         self._arrived: SimpleQueue[Arrival | None] = SimpleQueue()
-        self._workers: list[Worker] = []  # the last one goes on, the others hang
-        self._locked: deque[Arrival] = deque()  # to be tried again
+        self._workers: list[Worker] = []  # The last worker is active. The others were blocked.
+        self._locked: deque[Arrival] = deque()  # Locked futures to retry.
         self._look_at_s = 0.0
         self._closed = False
 
     def put(self, future: CallFuture, read: Callable[[Any], Any], outcome: Any) -> None:
         if self._closed or is_finalizing() or not (self._workers or self._begin()):
-            complete(future, read, outcome)  # here: no other thread will
+            complete(future, read, outcome)  # No worker is available.
         else:
             self._arrived.put((future, read, outcome))
 
     def look(self) -> int | None:
-        """Let another thread go on if the present one hangs. Returns when to look again, in ms; None: nothing waits."""
+        """Replace the worker if it is blocked. Return the milliseconds until the next check, or None if idle."""
         if self._arrived.empty() and not self._locked:
             return None
         now_s = monotonic()
@@ -115,7 +115,7 @@ class FutureQueue:
         return int(PATIENCE_S * 1000)
 
     def close(self) -> None:
-        """What has arrived is still completed."""
+        """Stop the workers after they complete the queued futures."""
         self._closed = True
         self._arrived.put(None)
 
@@ -125,7 +125,7 @@ class FutureQueue:
             thread.join(timeout_s)
 
     def _begin(self) -> bool:
-        """False: no thread is to be had."""
+        """Start a new active worker. Return False if no thread can be started."""
         hanging = [worker for worker in self._workers if worker.thread and worker.thread.is_alive()]
         worker = Worker()
         if len(hanging) < THREADS_MAX:
@@ -142,7 +142,7 @@ class FutureQueue:
         while not worker.replaced:
             arrived = self._arrived.get()
             if arrived is None:
-                self._arrived.put(None)  # for the others
+                self._arrived.put(None)  # Stop the other workers too.
                 return
             future = arrived[0]
             if future.is_locked:

@@ -1,7 +1,7 @@
-"""A client whose event loop does its I/O as well: no thread beside it, and nobody to wake.
+"""A client that performs I/O on its event loop instead of a separate thread.
 
-For a process that does little else than wait for the cluster, such as one that serves HTTP. There a thread of its own
-costs more than the work: the two would hand the GIL to each other for each request.
+This suits a process that mostly waits for the cluster, such as the HTTP server. Passing the GIL between two threads
+would cost more than handling the request.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from zdynamo.system.monotonic import now_ms
 
 
 class IoLoop(Driver):
-    """Made, used and closed in one event loop. What is submitted goes out when the loop comes round."""
+    """A driver confined to one event loop. Submissions are sent on the loop's next iteration."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class IoLoop(Driver):
         self._sockets = Sockets(self._context, credentials=credentials, opened=self._opened, closing=self._closing)
         self._scheduled = False
         self._alarm: asyncio.TimerHandle | None = None
-        self._alarm_ms = 0  # when it rings
+        self._alarm_ms = 0  # When `_alarm` fires.
         self._closed = False
 
     def tell(self, event: Submission[Any] | Cancelled) -> None:
@@ -57,7 +57,7 @@ class IoLoop(Driver):
             self._loop.call_soon(self._go_on)
 
     def close(self, *, waits: bool = True) -> None:
-        """Also when the loop has ended."""
+        """Close the sockets and fail pending calls. Safe after the event loop has closed."""
         if self._closed:
             return
         self._closed = True
@@ -70,7 +70,7 @@ class IoLoop(Driver):
             self._end(DriverEnded(RequestError(CLOSED)))
 
     def _go_on(self) -> None:
-        """Turns until nothing more has happened: a socket tells of news once, and sending may swallow that."""
+        """Process events until idle. ZeroMQ descriptors are edge-triggered, and a send can consume the edge."""
         self._scheduled = False
         while not self._closed:
             events, now = self._sockets.wait(0), now_ms()
@@ -80,7 +80,7 @@ class IoLoop(Driver):
             self._turn(events, now, self._sockets)
 
     def _set_alarm(self, now: int) -> None:
-        """One that rings too early does no harm, so it is set anew only if it would ring too late."""
+        """Schedule the next wake-up. Keep an existing earlier timer, because waking early is harmless."""
         in_ms = self._sockets.connects_in_ms
         due_ms = sooner(self._due_ms, None if in_ms is None else now + in_ms)
         if due_ms is None or (self._alarm is not None and now < self._alarm_ms <= due_ms):
@@ -99,22 +99,23 @@ class IoLoop(Driver):
 
 
 class DirectDelivery(LoopDelivery):
-    """Delivery into the event loop that does the I/O as well, and need not be woken."""
+    """Delivers outcomes directly, because I/O runs on the same event loop."""
 
     def wake(self) -> None:
         self._deliver()
 
 
 class LoopClient(AsyncClient):
-    """An `AsyncClient` for one event loop, which does its I/O as well. Whoever calls it decides what is traced."""
+    """An `AsyncClient` that performs I/O on a single event loop. It traces only under a recording span."""
 
     _only_below = True
     _io: Driver | None = None
-    token_shown: Callable[[], bytes | None] | None = None  # says what present calls are made with; None: its own
+    # Returns the token for the current call, or None to use the client's token.
+    token_shown: Callable[[], bytes | None] | None = None
     _direct_delivery: DirectDelivery | None = None
 
     def _driver(self) -> Driver:
-        """Without asking each time which process this is: a loop does not outlive a fork."""
+        """Return the cached driver. No process ID check is needed, because an event loop does not survive a fork."""
         if self._io is None or self._closed:
             self._io = super()._driver()
         return self._io
@@ -142,23 +143,23 @@ class LoopClient(AsyncClient):
         return super()._begin(submission)
 
     async def ask(self, request: ClientRequest, deadline_ms: int | None = None, *, at: str = "") -> Outcome:
-        """The outcome as it is, for who reads it himself; `at`: the address of the one node to ask."""
+        """Send a request and return its raw outcome. If `at` is set, send only to that address."""
         return await self._wait(Call(request, only_at=at, read=raw_outcome, deadline_ms=self._within_ms(deadline_ms)))
 
     async def ask_many(self, requests: list[ClientRequest], deadline_ms: int | None = None) -> list[Outcome]:
-        """The outcome of each; a bounded number is in flight at a time."""
+        """Send requests with bounded concurrency and return their raw outcomes in order."""
         return await self._wait(Batch(requests, read=list, deadline_ms=self._within_ms(deadline_ms)))
 
     def resolver_of(self, bucket: str) -> Resolver | None:
-        """What the bucket says siblings amount to; None if it leaves that to readers. Raises: MergeFunctionError."""
+        """Return the bucket's resolver, or None if it has no merge function. Raises: MergeFunctionError."""
         resolver = BucketResolver(self._driver(), bucket)
         return resolver if resolver.can_merge() else None
 
     @property
     def topology_known(self) -> Topology | None:
-        """The cluster as last told by a node, without asking."""
+        """The cached topology. Reading it sends no request."""
         return self._driver().topology
 
     async def close(self) -> None:
-        """As `AsyncClient.close`, in the loop that has used it."""
+        """Close the client. Call this from the event loop that used it."""
         self._shut()

@@ -1,4 +1,4 @@
-"""Outcomes for event loops: each loop is woken once for all that a turn of the I/O thread has for it."""
+"""Delivery of outcomes to event loops, with one wake-up per loop and I/O thread iteration."""
 
 import asyncio
 from collections import deque
@@ -9,19 +9,19 @@ from zdynamo.client.io.completions import complete
 
 
 class LoopDelivery:
-    """What is on its way into one event loop."""
+    """The outcomes queued for one event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self._arrived: deque[tuple[asyncio.Future[Any], Callable[[Any], Any], Any]] = deque()
 
     def add(self, future: "asyncio.Future[Any]", read: Callable[[Any], Any], outcome: Any) -> Callable[[], None]:
-        """Returns what wakes the loop."""
+        """Queue an outcome and return the function that wakes the loop."""
         self._arrived.append((future, read, outcome))
         return self.wake
 
     def wake(self) -> None:
-        """Nothing, if the loop is closed: nobody waits then."""
+        """Schedule delivery, or discard the outcomes if the loop is closed."""
         try:
             self.loop.call_soon_threadsafe(self._deliver)
         except RuntimeError:
@@ -33,5 +33,5 @@ class LoopDelivery:
                 complete(*self._arrived[0])
                 self._arrived.popleft()
         finally:
-            if self._arrived:  # a signal handler has raised an exception
+            if self._arrived:  # A signal handler raised an exception.
                 self.wake()

@@ -1,8 +1,8 @@
-"""The connections of a client to nodes, wherever the names of these lead.
+"""A client's connections to nodes, including name resolution and reconnection.
 
-ZeroMQ connects again when a connection breaks, but not when it has heard something impossible there, such as an answer
-that is too large: then the socket is replaced. So it is when nobody is there and the name leads elsewhere by now, and
-over inproc, where a broken pipe does not mend. Only connected nodes are sent to.
+ZeroMQ normally reconnects automatically. This module replaces the socket in the remaining cases: after a protocol error
+such as an oversized response, when an unreachable host resolves to a new address, and when an inproc pipe breaks.
+Requests are sent only to connected nodes.
 """
 
 from collections import defaultdict
@@ -21,14 +21,14 @@ from zdynamo.system.monotonic import now_ms
 from zdynamo.system.resolver import LookUp, NameResolver, ask_system
 from zdynamo.system.waker import Waker
 
-GIVEN_UP_MS = 500  # after a loss ZeroMQ tells at once that it tries again; by then it would have
+GIVEN_UP_MS = 500  # If ZeroMQ reports no retry this long after a disconnect, it has stopped reconnecting.
 WANTS_TOKEN = "connection closed: does it want a token (ZDYNAMO_TOKEN) or another one, or is this its HTTP port?"
 
 Watch = Callable[[int], None]
 
 
 class Sockets:
-    """All connections of one client. Made, used and closed by one thread."""
+    """All connections of one client. A single thread creates, uses and closes them."""
 
     def __init__(
         self,
@@ -40,19 +40,21 @@ class Sockets:
         closing: Watch | None = None,
         look_up: LookUp = ask_system,
     ) -> None:
-        """`waker`: ends `wait` as well; `credentials`: each is tried. `opened`, `closing`: told of each descriptor, by
-        who does not wait here.
+        """Set up polling.
+
+        `waker` interrupts `wait`. The `credentials` are tried in order. `opened` and `closing` receive each file
+        descriptor, so that an external event loop can watch it.
         """
         self.may_send_pieces = False
         self._context = context
         self._credentials = credentials
-        self._choices: defaultdict[str, KeyChoice] = defaultdict(partial(KeyChoice, len(credentials)))  # by address
+        self._choices: defaultdict[str, KeyChoice] = defaultdict(partial(KeyChoice, len(credentials)))  # By address.
         self._names = NameResolver(look_up)
         self._opened = opened
         self._closing = closing
         self._connections: dict[str, Connection] = {}
-        self._by_source: dict[Any, Callable[[], Iterable[Event] | None]] = {}  # sockets and descriptors
-        self._anew: dict[str, int] = {}  # when to connect addresses anew that ZeroMQ does not try by itself
+        self._by_source: dict[Any, Callable[[], Iterable[Event] | None]] = {}  # By socket or file descriptor.
+        self._anew: dict[str, int] = {}  # When to reconnect each address that ZeroMQ does not retry.
         self._news: list[Event] = []
         self._poller = zmq.Poller()
         if waker is not None:
@@ -73,17 +75,17 @@ class Sockets:
     def connect(self, address: str) -> None:
         self._anew[address] = now_ms() + GIVEN_UP_MS
         endpoints = self._names.endpoints(address)
-        if not endpoints:  # not known yet
+        if not endpoints:  # The name is not resolved yet.
             return
         try:
             credential = self._credentials[self._choices[address].place]
             connection = Connection(self._context, address, endpoints[0], credential)
-        except zmq.ZMQError:  # not an address, or no descriptors left
+        except zmq.ZMQError:  # The address is invalid, or no file descriptors are left.
             self._news.append(Disconnected(address))
             return
         del self._anew[address]
         self._connections[address] = connection
-        self._watch(connection.socket, connection.answers)  # before the monitor: answers count before the loss
+        self._watch(connection.socket, connection.answers)  # Registered first, so responses precede a disconnect.
         if connection.monitor is not None:
             self._watch(connection.monitor, partial(self._news_of, connection))
 
@@ -106,7 +108,7 @@ class Sockets:
             self.connect(address)
 
     def wait(self, at_most_ms: int | None) -> list[Event]:
-        """What has happened, as soon as something has, or the waker wakes. None: for as long as it takes."""
+        """Wait for events, the waker or the timeout, and return the events. None disables the timeout."""
         if self._anew:
             self._connect_anew()
             at_most_ms = sooner(at_most_ms, self.connects_in_ms)
@@ -118,7 +120,7 @@ class Sockets:
     def _news_of(self, connection: Connection) -> Iterator[Event]:
         address = connection.address
         for kind in connection.news():
-            if connection.turned_away:  # and about to be replaced
+            if connection.turned_away:  # The connection is about to be replaced.
                 continue
             connection.up = kind == COMING
             connection.reset()
@@ -150,12 +152,12 @@ class Sockets:
                 self._anew[found.address] = now_ms()
 
     def _is_elsewhere(self, connection: Connection) -> bool:
-        """Whether nobody is there and the name leads elsewhere, as far as is known; it is looked up again, too."""
+        """Return True if the connection is down and its host now resolves differently. Also refresh the lookup."""
         return not connection.up and self._names.endpoints(connection.address)[:1] != (connection.endpoint,)
 
     @property
     def connects_in_ms(self) -> int | None:
-        """When `wait` has something to do of itself; None: never."""
+        """The time until `wait` must run to reconnect, or None if no reconnection is scheduled."""
         return max(0, min(self._anew.values()) - now_ms()) if self._anew else None
 
     def _connect_anew(self) -> None:
@@ -182,5 +184,5 @@ def descriptor(source: "zmq.Socket[bytes] | int") -> int:
 
 
 def sooner(one_ms: int | None, other_ms: int | None) -> int | None:
-    """None: never."""
+    """Return the earlier of two times, treating None as never."""
     return min((ms for ms in (one_ms, other_ms) if ms is not None), default=None)

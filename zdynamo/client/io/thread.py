@@ -1,8 +1,8 @@
-"""The thread that drives a client's core; callers hand it requests and say where the outcomes go.
+"""The I/O thread that drives a client's core.
 
-A signal handler may raise an exception at any point of a caller's code, and what that has begun is then never finished.
-So this thread takes no lock that a caller may hold and runs no code of users, and what a caller has left half done is
-either not seen here or done anew by the next one.
+A signal handler can raise an exception anywhere in a caller's code. The I/O thread therefore acquires no lock that a
+caller may hold, and runs no user code. An interrupted caller's partial work is either invisible to the thread or
+repeated by the next caller.
 """
 
 import sys
@@ -27,12 +27,12 @@ from zdynamo.system.daemons import started
 from zdynamo.system.monotonic import now_ms
 from zdynamo.system.waker import Waker
 
-JOIN_S = 2.0  # the thread only has to close its sockets
-ENDED = -1  # instead of the number of a thread, which another one may get
+JOIN_S = 2.0  # The thread only has to close its sockets.
+ENDED = -1  # Replaces the ID of a finished thread, because thread IDs are reused.
 
 
 class IoThread(Driver):
-    """Starts with the first request. In a fork it is neither running nor to be touched."""
+    """A driver whose thread starts on the first request. It must not be used after a fork."""
 
     def __init__(
         self,
@@ -47,12 +47,12 @@ class IoThread(Driver):
         self._context = context
         self._credentials = credentials
         self._waker = Waker()
-        self._sleeps = False  # or is about to: set before the last look at the inbox
-        self._owner = threading.Lock()  # of core and sockets: the thread that has taken it
-        self._thread: threading.Thread | None = None  # that thread, as soon as it runs
-        self._ident = 0  # its number
+        self._sleeps = False  # Set before the last inbox check that precedes a wait.
+        self._owner = threading.Lock()  # The thread that acquires this lock owns the core and sockets.
+        self._thread: threading.Thread | None = None  # The owning thread, once it runs.
+        self._ident = 0  # The owning thread's ID.
         self._closing = False
-        self._ended: DriverEnded | None = None  # set before the last look at the inbox
+        self._ended: DriverEnded | None = None  # Set before the final inbox check.
 
     def tell(self, event: Submission[Any] | Cancelled) -> None:
         if sys.is_finalizing() or threading.get_ident() == self._ident or not (self._ident or self._begin()):
@@ -73,7 +73,7 @@ class IoThread(Driver):
             self.futures.join(JOIN_S)
 
     def _begin(self) -> bool:
-        """False: the interpreter is ending. Callers that come together start a thread each; one of these will own."""
+        """Start the thread, or return False at interpreter shutdown. If callers race, only one thread continues."""
         return started(self._run, "zdynamo-client") is not None
 
     def _run(self) -> None:
@@ -85,7 +85,7 @@ class IoThread(Driver):
             with self._connected(self._waker) as sockets:
                 while not self._closing:
                     self._wait_and_turn(sockets)
-        except BaseException as error:  # whatever it is, nobody may wait for a thread that is gone
+        except BaseException as error:  # Callers must never wait for a dead thread.
             ended = DriverEnded(error)
         self._ended, self._ident = ended, ENDED
         self._end(ended)
@@ -102,15 +102,15 @@ class IoThread(Driver):
         self._turn(events, now_ms(), sockets)
 
     def _serve_here(self, event: Submission[Any] | Cancelled) -> None:
-        """On the thread of the caller, over connections of its own, where no other can do it.
+        """Run a submission on the calling thread, over temporary connections.
 
-        The interpreter is ending and runs no other thread, or a finalizer calls that the collector runs on this one.
+        This is needed during interpreter shutdown, and when a finalizer makes a call from the I/O thread itself.
         """
-        if sys.is_finalizing():  # it has forgotten all modules, and pyzmq imports from these while it works
+        if sys.is_finalizing():  # Shutdown clears sys.modules, but pyzmq imports from these modules at run time.
             sys.modules.update({"zmq": zmq, "zmq.backend": zmq.backend})
         other = IoThread(self._new_core, context=self._context, credentials=self._credentials)
         if threading.get_ident() != self._ident:
-            self._core = other._core  # nobody else uses the other any more
+            self._core = other._core  # The I/O thread no longer uses the old core.
         other._inbox.append(event)
         with other._connected() as sockets:
             while other._inbox or other._pending:
