@@ -1,4 +1,4 @@
-"""The `zdynamo` program: its verbs, and how every failure becomes one line and an exit code."""
+"""The `zdynamo` entry point. Dispatches commands and converts each failure to a one-line message and an exit code."""
 
 import os
 import re
@@ -43,9 +43,10 @@ CALLED_ELSEWHERE = {
     "nodes": "members",
     "expire": "touch",
 }
-SEVERAL = {"join", "plan"}  # nodes, behind the first as what is left over: typer shows lists as Python has them
-KEYED = {"key", "value"}  # arguments that may begin with a dash
-UNTIL_TOLD = {"start", "local", "gateway", "top"}  # verbs that are meant to be interrupted
+# Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax.
+SEVERAL = {"join", "plan"}
+KEYED = {"key", "value"}  # Arguments that may start with a dash.
+UNTIL_TOLD = {"start", "local", "gateway", "top"}  # Commands for which Ctrl-C is a normal exit.
 
 NO_ROCKSDB = (
     "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
@@ -56,7 +57,7 @@ PLAIN: dict[str, Any] = {"rich_markup_mode": None, "pretty_exceptions_enable": F
 
 
 class LazyCommands(TyperGroup):
-    """Makes the command of a verb when it is asked for."""
+    """A command group that imports each command on first use."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -85,7 +86,7 @@ class LazyCommands(TyperGroup):
 
 app = typer.Typer(
     cls=LazyCommands,
-    epilog="Exit codes: 0 done, 1 refused or failed, 2 wrong usage or settings, 3 not found, 4 quorum not met.",
+    epilog="Exit codes: 0 success, 1 refused or failed, 2 invalid usage or settings, 3 not found, 4 quorum not met.",
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     **PLAIN,
 )
@@ -99,7 +100,7 @@ def program(
 
     To begin: zdynamo local; then, in another terminal: zdynamo put greeting hello; zdynamo get greeting
 
-    With an example each: zdynamo VERB --help
+    For options and examples, run zdynamo COMMAND --help.
     """
     if version:
         from zdynamo import __version__
@@ -111,7 +112,7 @@ def program(
 
 
 def run() -> None:
-    """The entry point of the installed program."""
+    """Run the command in `sys.argv`, flush the output and exit."""
     if not _has_output():
         print("zdynamo: standard output is closed: give it a file, or /dev/null", file=sys.stderr)
         sys.exit(FAILED)
@@ -127,19 +128,22 @@ def run() -> None:
 
 
 def _has_output() -> bool:
-    """Whether there is a standard output. The numbers of closed streams are taken: no file or socket gets them."""
+    """Return True if standard output is open.
+
+    Closed standard descriptors are reopened on /dev/null, so that no file or socket reuses them.
+    """
     for number in range(3):
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # gets the lowest number that is free: this one
-    if sys.stderr is None:  # print would go to standard output instead
+            os.open(os.devnull, os.O_RDWR)  # Allocates the lowest free descriptor, which is `number`.
+    if sys.stderr is None:  # Otherwise print(file=None) would write to standard output.
         sys.stderr = os.fdopen(2, "w", closefd=False)
     return sys.stdout is not None
 
 
 def main(arguments: list[str]) -> int:
-    """Run one command line; returns the exit code."""
+    """Run one command line and return the exit code."""
     try:
         code = int(app(arguments, prog_name="zdynamo", standalone_mode=False) or DONE)
     except BrokenPipeError:
@@ -154,8 +158,8 @@ def main(arguments: list[str]) -> int:
 
 
 def _explain(error: Exception, arguments: list[str]) -> tuple[str, int]:
-    """An error as one line that says what to do, and the exit code."""
-    if hasattr(error, "format_message"):  # typer's own usage errors, whichever version made them
+    """Return the one-line message and the exit code for an error."""
+    if hasattr(error, "format_message"):  # A usage error. Its class depends on the typer version.
         return _usage(error, arguments), int(getattr(error, "exit_code", FAILED))
     if isinstance(error, QuorumNotMet):
         return one_line(error), QUORUM_NOT_MET
@@ -172,7 +176,7 @@ def _explain(error: Exception, arguments: list[str]) -> tuple[str, int]:
 
 
 def _usage(error: Exception, arguments: list[str]) -> str:
-    """A usage error in our words: an option without quotes, a sentence that begins in lower case."""
+    """Reformat a typer usage error with unquoted options, a lower-case first letter and a remedy."""
     message = one_line(error.format_message()).rstrip(".")  # type: ignore[attr-defined]
     message = re.sub(r"'(-[\w-]+)'", r"\1", message)
     context = getattr(error, "ctx", None)
@@ -186,6 +190,6 @@ def _usage(error: Exception, arguments: list[str]) -> str:
 
 
 def _reader_left() -> int:
-    """The exit code when nobody reads our output any more, which Python must not try to flush at exit then."""
+    """Redirect a broken standard output to /dev/null so that the flush at exit succeeds. Return FAILED."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return FAILED

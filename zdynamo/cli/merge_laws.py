@@ -1,4 +1,4 @@
-"""The laws of merge functions, and the search for the smallest example that breaks one."""
+"""The laws that merge functions must satisfy, and a search for minimal counterexamples."""
 
 import copy
 import inspect
@@ -19,14 +19,14 @@ from zdynamo.console import one_line
 from zdynamo.errors import Malformed, MergeFunctionError
 from zdynamo.merge.marking import MergeFunction
 
-SHOWN = 200  # characters of a value in words
-PROBES = 20  # examples by which a function shows what it takes
-NOT_TAKEN = (TypeError, AttributeError, LookupError)  # of a function that was given what it is not for
-SEED = 7400  # the same function gets the same verdict
+SHOWN = 200  # Maximum characters of a value in a message.
+PROBES = 20  # Examples used to infer whether a function accepts a kind of value.
+NOT_TAKEN = (TypeError, AttributeError, LookupError)  # Errors that indicate an unsupported argument type.
+SEED = 7400  # Fixed, so that results are reproducible.
 
-Term = Any  # the letter of a value, or a pair of terms that are merged
+Term = Any  # A variable name, or a pair of terms to merge.
 WELL_BEHAVED = "well_behaved"
-LAWS: dict[str, tuple[Term, Term]] = {  # both sides are the same, whatever the values
+LAWS: dict[str, tuple[Term, Term]] = {  # Both terms must be equal for all values.
     "commutative": (("a", "b"), ("b", "a")),
     "associative": ((("a", "b"), "c"), ("a", ("b", "c"))),
     "idempotent": ((("a", "b"), "b"), ("a", "b")),
@@ -38,17 +38,17 @@ class Verdict(NamedTuple):
 
     law: str
     says: str
-    holds: bool | None  # None: no example breaks it, but then the function is not even well behaved
-    broken: str  # how, in words
+    holds: bool | None  # None if there is no counterexample but the function is not well behaved.
+    broken: str  # Description of the violation.
     example: tuple[Any, ...]
 
 
 class Report(NamedTuple):
-    """What a check found."""
+    """The result of checking a merge function."""
 
-    values: list[str]  # the kinds that it was tried on
+    values: list[str]  # Names of the kinds of values tested.
     verdicts: list[Verdict]
-    normal_form: str  # in words, if merging a value with itself changes it; "" if not
+    normal_form: str  # Describes a case where merge(a, a) differs from a, or is empty.
 
     @property
     def holds(self) -> bool:
@@ -56,7 +56,7 @@ class Report(NamedTuple):
 
 
 class InvalidMergeFunction(Exception):
-    """The function did what no merge function may; the message says what."""
+    """The function raised an exception, returned a value that cannot be stored or modified its arguments."""
 
     def __init__(self, words: str, cause: BaseException | None = None) -> None:
         super().__init__(words)
@@ -64,14 +64,14 @@ class InvalidMergeFunction(Exception):
 
 
 class Trial:
-    """A function that is tried on examples. The words are "" where nothing is wrong."""
+    """Tests a merge function on examples. Methods that describe a problem return "" if there is none."""
 
     def __init__(self, function: MergeFunction, name: str) -> None:
         self._function = function
         self._name = name
 
     def misbehaves(self, a: Any, b: Any, c: Any) -> str:
-        """How the function does what no merge function may."""
+        """Describe any exception, unstorable result, modified argument or nondeterminism for these values."""
         try:
             merged, again = self._merge(a, b), self._merge(a, b)
             if not same(merged, again):
@@ -83,7 +83,7 @@ class Trial:
         return ""
 
     def breaks(self, law: str, *values: Any) -> str:
-        """How these values break the law; "" too if the function misbehaves."""
+        """Describe how the values violate the law. Problems that `misbehaves` reports are ignored."""
         given = dict(zip("abc", values, strict=False))
         left, right = LAWS[law]
         try:
@@ -104,7 +104,7 @@ class Trial:
         return True
 
     def changes(self, value: Any) -> str:
-        """How merging a value with itself changes it."""
+        """Describe how merging a value with itself changes the value."""
         try:
             merged = self._merge(value, value)
         except InvalidMergeFunction:
@@ -115,7 +115,7 @@ class Trial:
         return given[term] if isinstance(term, str) else self._merge(*(self._evaluated(each, given) for each in term))
 
     def _merge(self, one: Any, other: Any) -> Any:
-        """What readers would get for two siblings. Raises: Unfit."""
+        """Merge two values and return the result after encoding and decoding it, or raise InvalidMergeFunction."""
         call = self._call(one, other)
         given = copy.deepcopy([one, other])
         try:
@@ -138,9 +138,10 @@ class Trial:
 
 
 def check(function: MergeFunction, name: str, samples: list[Any], examples: int) -> Report:
-    """Try each law on so many examples.
+    """Test each law on about `examples` generated inputs.
 
-    Raises: MergeFunctionError if it cannot be called as clients do, or is not for what they store.
+    Raises:
+        MergeFunctionError: Clients cannot call the function, or cannot store its parameter types.
     """
     _check_callable(function, name)
     trial = Trial(function, name)
@@ -160,14 +161,14 @@ def check(function: MergeFunction, name: str, samples: list[Any], examples: int)
 
 
 def spelled(term: Term, words: Mapping[str, str] = MappingProxyType({}), name: str = "merge") -> str:
-    """A term such as `merge(merge(a, b), c)`, with these words for the letters."""
+    """Format a term, such as `merge(merge(a, b), c)`, substituting `words` for the variables."""
     if isinstance(term, str):
         return words.get(term, term)
     return f"{name}({', '.join(spelled(each, words, name) for each in term)})"
 
 
 def same(one: Any, other: Any) -> bool:
-    """Whether both are the same when they are stored: 1, 1.0 and True are not."""
+    """Return True if two values are equal when stored. 1, 1.0 and True are distinct."""
     return bool(_form(one) == _form(other))
 
 
@@ -181,7 +182,7 @@ def _check_callable(function: MergeFunction, name: str) -> None:
         raise MergeFunctionError(f"{name} is async, and clients do not await it: make it a plain function")
     try:
         signature = inspect.signature(function)
-    except (TypeError, ValueError):  # of some builtins nothing is known
+    except (TypeError, ValueError):  # Some builtins have no signature.
         return
     try:
         signature.bind(None, None)
@@ -192,7 +193,7 @@ def _check_callable(function: MergeFunction, name: str) -> None:
 
 
 def _values(function: MergeFunction, trial: Trial, samples: list[Any]) -> dict[str, Values]:
-    """By name, the kinds of values to try: like the samples, as annotated, or whatever it takes."""
+    """Return named strategies derived from the samples, else from the annotations, else by probing the function."""
     if samples:
         return {"like the samples": like(samples)}
     said = annotated(function)
@@ -210,7 +211,7 @@ def _values(function: MergeFunction, trial: Trial, samples: list[Any]) -> dict[s
 def _breaking(
     words: Callable[..., str], arity: int, values: dict[str, Values], examples: int
 ) -> tuple[tuple[Any, ...], str]:
-    """The smallest example that breaks something, and how `words` says that; nothing if there is none."""
+    """Return the smallest example for which `words` describes a problem, and the description, or `((), "")`."""
     for strategy in values.values():
         found = _smallest(lambda *drawn: bool(words(*drawn)), arity, strategy, examples)
         if found:
@@ -226,7 +227,7 @@ def _smallest(
     *,
     phases: Sequence[Phase] = (Phase.generate, Phase.shrink),
 ) -> tuple[Any, ...]:
-    """The smallest example that meets the condition, or (); the last one if it meets it only now and then."""
+    """Return the smallest example that meets the condition, or (). For a flaky condition, return the last match."""
     met: list[tuple[Any, ...]] = []
 
     def meets(drawn: tuple[Any, ...]) -> bool:

@@ -1,4 +1,4 @@
-"""Values to try a merge function on: like samples, as its annotations say, or of every kind that clients store."""
+"""Hypothesis strategies that generate inputs for merge functions."""
 
 import types
 import typing
@@ -13,11 +13,11 @@ from zdynamo.errors import MergeFunctionError
 
 Values = SearchStrategy[Any]
 
-SIZE_MAX = 4  # of generated lists and dicts: small ones break a law as well as large ones
+SIZE_MAX = 4  # Maximum length of generated values. Small values are enough to expose violations.
 LETTERS = "abcxyz019 -_éß漢🙂"
 
-ints = st.integers(-3, 3) | st.integers(-(2**63), 2**63 - 1)  # few enough to meet the same one twice
-floats = st.floats(allow_nan=False).map(lambda number: number + 0.0)  # no -0.0
+ints = st.integers(-3, 3) | st.integers(-(2**63), 2**63 - 1)  # The small range produces duplicates.
+floats = st.floats(allow_nan=False).map(lambda number: number + 0.0)  # Excludes -0.0.
 text = st.text(st.sampled_from(LETTERS), max_size=SIZE_MAX)
 octets = st.binary(max_size=SIZE_MAX)
 moments = st.datetimes(min_value=datetime(1970, 1, 1), timezones=st.just(UTC))
@@ -43,7 +43,7 @@ DICTS = (dict, Mapping)
 
 
 def kinds() -> dict[str, Values]:
-    """By name, the kinds of values that a function without annotations may be meant for."""
+    """Return the candidate strategies for a function without annotations, by name."""
     return {
         "int": ints,
         "float": floats,
@@ -59,13 +59,14 @@ def kinds() -> dict[str, Values]:
 
 
 def annotated(function: Callable[..., Any]) -> tuple[str, Values] | None:
-    """Values of the types that its first two parameters are annotated with; None if nothing is said.
+    """Return a name and a strategy for the types of the first two parameters, or None if they are unspecified.
 
-    Raises: MergeFunctionError for types that clients do not store.
+    Raises:
+        MergeFunctionError: Clients cannot store an annotated type.
     """
     try:
         hints = typing.get_type_hints(function)
-    except Exception:  # of builtins, or of names that are only known to type checkers
+    except Exception:  # A builtin, or an annotation that is imported only under TYPE_CHECKING.
         return None
     hints.pop("return", None)
     said = list(dict.fromkeys(list(hints.values())[:2]))
@@ -75,7 +76,7 @@ def annotated(function: Callable[..., Any]) -> tuple[str, Values] | None:
 
 
 def of_type(hint: Any) -> Values:
-    """Values of a type. Raises: MergeFunctionError."""
+    """Return a strategy for a type. Raise MergeFunctionError if clients cannot store the type."""
     if hint in SIMPLE:
         return SIMPLE[hint]
     origin, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
@@ -97,7 +98,7 @@ def of_type(hint: Any) -> Values:
 
 
 def like(samples: Sequence[Any]) -> Values:
-    """The samples themselves, and values made of the same types in the same places."""
+    """Return a strategy for the samples and for other values with the same structure."""
     return st.sampled_from(samples) | _of_kind(samples)
 
 

@@ -1,4 +1,4 @@
-"""The options that several verbs share, and how verbs reach the cluster."""
+"""Options, argument parsers and connection helpers shared by the commands."""
 
 import json
 import math
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from zdynamo.protocol.client import Topology
     from zdynamo.protocol.cluster import MemberView
 
-DEFAULT_NODES = [f"127.0.0.1:{port}" for port in (7400, 7410, 7420)]  # of `zdynamo local`
+DEFAULT_NODES = [f"127.0.0.1:{port}" for port in (7400, 7410, 7420)]  # The ports of `zdynamo local`.
 DEFAULT_TIMEOUT_MS = 5000
 
 T = TypeVar("T")
@@ -71,7 +71,7 @@ NodesOption = Annotated[
         "--node",
         envvar=[NODES_VARIABLE, ADDRESS_VARIABLE],
         metavar="HOST:PORT",
-        help="The public address of any member; of several, with commas between, in case one is down.",
+        help="Comma-separated addresses of members. One reachable member is enough.",
     ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
@@ -81,13 +81,13 @@ TimeoutOption = Annotated[
         "--timeout-ms", parser=duration_parser("ms", 1), metavar="MS", help="The request timeout, such as 500 or 5s."
     ),
 ]
-FullSpeed = Annotated[bool, typer.Option("--full-speed", help="Do not rest in between for the sake of other clients.")]
-YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask first.")]
-BucketOption = Annotated[str, typer.Option("--bucket", metavar="NAME", help="The bucket that the key is in.")]
+FullSpeed = Annotated[bool, typer.Option("--full-speed", help="Do not throttle to protect other clients.")]
+YesOption = Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")]
+BucketOption = Annotated[str, typer.Option("--bucket", metavar="NAME", help="The bucket that contains the key.")]
 
 
 def connect(nodes: Sequence[str], timeout_ms: int) -> "Client":
-    """A client that begins with these nodes."""
+    """Return a client that uses `nodes` as its seeds."""
     addresses = addresses_in(nodes, timeout_ms)
     from zdynamo.client import Client
 
@@ -95,7 +95,12 @@ def connect(nodes: Sequence[str], timeout_ms: int) -> "Client":
 
 
 def addresses_in(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
-    """As `--node` has them. Raises: typer.BadParameter for what is no address, Unreachable if no host is known."""
+    """Parse and validate the values of `--node`.
+
+    Raises:
+        typer.BadParameter: An address is malformed.
+        Unreachable: No host name can be resolved.
+    """
     from zdynamo.admin.rpc import leads_to
     from zdynamo.security.tokens import own_credentials
     from zdynamo.system.addresses import parse_addresses
@@ -114,7 +119,7 @@ def addresses_in(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
 
 
 def member_called(name: str, topology: "Topology") -> "MemberView":
-    """The member of that name, id or address. Raises: typer.BadParameter."""
+    """Return the one member with this name, ID or address, or raise typer.BadParameter."""
     from zdynamo.admin.snapshot import by_name, is_called
 
     members = by_name(topology)
@@ -128,7 +133,7 @@ def member_called(name: str, topology: "Topology") -> "MemberView":
 
 
 def parse_json(text: str | bytes, option: str) -> Any:
-    """Raises: typer.BadParameter."""
+    """Parse an option's value as strict JSON, or raise typer.BadParameter."""
     try:
         return json.loads(text, parse_constant=_no_number)
     except RecursionError:

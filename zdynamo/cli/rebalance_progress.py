@@ -1,4 +1,4 @@
-"""Members that come and go, watched until it is done."""
+"""Progress display for membership changes."""
 
 import sys
 import time
@@ -14,18 +14,20 @@ from zdynamo.protocol.client import Topology
 if TYPE_CHECKING:
     from zdynamo.client import Client
 
-LOOK_SECONDS = 0.25  # between two looks at how far it is
-NOTE_SECONDS = 5.0  # between two lines about that, where there is no progress bar
-IDLE_SECONDS = 5.0  # without anything under way: it will not be done
-ANSWER_MS = 1_000  # that each member has to describe itself: who needs longer is shown as silent
+LOOK_SECONDS = 0.25  # Polling interval.
+NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
+IDLE_SECONDS = 5.0  # The change is considered cancelled after this long without a rebalance.
+ANSWER_MS = 1_000  # Timeout for each member's status. Slower members are shown as unresponsive.
 
 
 def watch(client: "Client", is_done: Callable[[Topology], bool], doing: str, timeout_ms: int) -> Topology:
-    """Show how far it is until it is done.
+    """Show rebalance progress until `is_done` returns True, and return the final topology.
 
-    Raises: RequestError if no node answers any more, Refused if somebody has wished otherwise meanwhile.
+    Raises:
+        RequestError: No node responds.
+        Refused: No rebalance is in progress, because another request superseded the change.
     """
-    seen_s = time.monotonic()  # that something was under way
+    seen_s = time.monotonic()  # When a rebalance was last observed.
     note_due_s = seen_s + NOTE_SECONDS
     with progress_bar(doing) as update:
         while not is_done(topology := client.topology(deadline_ms=timeout_ms)):

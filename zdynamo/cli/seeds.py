@@ -1,4 +1,4 @@
-"""Which seeds are simulated, and by how many processes."""
+"""Seed selection and parallel execution for `zdynamo simulate`."""
 
 import time
 from collections.abc import Iterator
@@ -10,12 +10,12 @@ from zdynamo.simulation.runs import RunPlan, RunResult, run
 from zdynamo.system.processes import end_with_parent
 
 FROM_DATE = "from-date"
-OF_A_WEEK = 1_000_000  # seeds
-CHUNK = 4  # seeds that a process is given at a time
+OF_A_WEEK = 1_000_000  # Seeds reserved for each week.
+CHUNK = 4  # Maximum seeds sent to a worker at a time.
 
 
 def first_seed(text: str, today: date) -> int:
-    """The seed to begin with; `from-date`: the first of the seeds of this week. Raises: ValueError."""
+    """Parse `--seed`, or raise ValueError. `from-date` selects the first seed of the current ISO week."""
     if text == FROM_DATE:
         year, week, _ = today.isocalendar()
         return (year * 100 + week) * OF_A_WEEK
@@ -23,7 +23,7 @@ def first_seed(text: str, today: date) -> int:
 
 
 def results(plans: list[RunPlan], jobs: int) -> Iterator[tuple[RunResult, float]]:
-    """Run the plans. Returns: their results in order, each with the seconds of processor time that it took."""
+    """Run the plans in up to `jobs` processes, and yield (result, CPU seconds) pairs in order."""
     jobs = min(jobs, len(plans))
     if jobs == 1:
         yield from map(_timed, plans)
@@ -32,7 +32,7 @@ def results(plans: list[RunPlan], jobs: int) -> Iterator[tuple[RunResult, float]
     with ProcessPoolExecutor(jobs, initializer=end_with_parent) as pool:
         try:
             yield from pool.map(_timed, plans, chunksize=size)
-        except BaseException:  # interrupted: the pool would go on until all is done
+        except BaseException:  # Otherwise the pool would finish its work before exiting.
             for worker in active_children():
                 worker.kill()
             raise

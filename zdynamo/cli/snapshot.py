@@ -1,4 +1,4 @@
-"""Asking the cluster what it is like at the moment."""
+"""Collects the current status of every member."""
 
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
@@ -12,13 +12,13 @@ from zdynamo.protocol.cluster import MemberView
 if TYPE_CHECKING:
     from zdynamo.client import Client
 
-ASKED_AT_A_TIME = 16  # members; who is silent must not keep the others waiting
+ASKED_AT_A_TIME = 16  # Concurrent requests, so that an unresponsive member does not delay the others.
 
 
 def take_snapshot(client: "Client", deadline_ms: int, describe_ms: int = 0) -> ClusterSnapshot:
-    """Ask one node for the members, and each member to describe itself. Raises: RequestError if no node answers.
+    """Fetch the topology from one node and the status from each member. Raise RequestError if no node responds.
 
-    `describe_ms`: that each member has for that; 0: as long as the deadline.
+    `describe_ms` is the timeout of each status request. If zero, `deadline_ms` applies.
     """
 
     def describe(member: MemberView) -> NodeDescription | str:

@@ -1,4 +1,4 @@
-"""The verbs for secrets: `keygen` makes the key of a cluster, `token` lets a client in."""
+"""The commands `keygen` and `token`, which generate cluster keys and client tokens."""
 
 import time
 from pathlib import Path
@@ -16,21 +16,22 @@ DAY_S = 86_400
 DAYS_MAX = 36_500
 
 FileArgument = Annotated[
-    Path, typer.Argument(metavar="FILE", parser=path_parser, help="A new file; one that there is stays as it is.")
+    Path, typer.Argument(metavar="FILE", parser=path_parser, help="The file to create. It must not exist.")
 ]
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Whose it is: logs say so, and it can be revoked by it.")]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Identifies the token in logs and for revocation.")]
 Buckets = Annotated[
-    list[str] | None, Option("--read", metavar="BUCKET", help="May be read; * for all; comma-separated.")
+    list[str] | None, Option("--read", metavar="BUCKET", help="Comma-separated readable buckets, or * for all.")
 ]
 Written = Annotated[
-    list[str] | None, Option("--write", metavar="BUCKET", help="May be read and written; * for all; comma-separated.")
+    list[str] | None, Option("--write", metavar="BUCKET", help="Comma-separated read-write buckets, or * for all.")
 ]
 
 
 def keygen(file: FileArgument) -> None:
-    """Make the key of a cluster.
+    """Generate a cluster key.
 
-    Every node needs a copy, and nobody else: whoever has it may do anything. Keep one in a password safe.
+    Every node needs a copy. The key grants full access, so do not share it with clients. Keep a backup in a secret
+    store.
 
     Example: zdynamo keygen cluster.key; zdynamo start --key cluster.key
     """
@@ -45,16 +46,17 @@ def keygen(file: FileArgument) -> None:
 
 def token(
     name: Name,
-    key: Annotated[str, Option("--key", metavar="FILE", help="The key of the cluster.")],
+    key: Annotated[str, Option("--key", metavar="FILE", help="The cluster key file.")],
     read: Buckets = None,
     write: Written = None,
     days: Annotated[
-        int, Option("--days", metavar="N", min=0, max=DAYS_MAX, help="Expires after so many; 0: never.")
+        int, Option("--days", metavar="N", min=0, max=DAYS_MAX, help="Days until expiry, or 0 for no expiry.")
     ] = 0,
 ) -> None:
-    """Make a token that lets a client in. No node has to be told.
+    """Generate an access token for a client.
 
-    Without --read and --write its holder sees the cluster and no data. Programs take it from ZDYNAMO_TOKEN.
+    Nodes accept the token without reconfiguration. Without --read or --write, the token grants access to the cluster
+    status but not to data. Clients read it from ZDYNAMO_TOKEN.
 
     Example: zdynamo token shop --key cluster.key --read orders --write carts
     """

@@ -1,4 +1,4 @@
-"""The verbs `backup` and `restore`: all that a cluster holds as a folder, and such a folder as a cluster."""
+"""The commands `backup` and `restore`."""
 
 import sys
 from pathlib import Path
@@ -31,29 +31,38 @@ REJOIN_WARNING = (
 )
 
 BackupsArgument = Annotated[
-    Path, Argument(metavar="FOLDER", parser=path_parser, help="Where backups are kept; each gets a folder there.")
+    Path, Argument(metavar="FOLDER", parser=path_parser, help="The directory in which to create the backup.")
 ]
-KeepOption = Annotated[int | None, Option("--keep", metavar="N", min=1, help="Then delete all but the latest N.")]
+KeepOption = Annotated[
+    int | None,
+    Option(
+        "--keep",
+        metavar="N",
+        min=1,
+        help="Keep the latest N complete backups. Partial backups are neither counted nor deleted.",
+    ),
+]
 PartialOption = Annotated[bool, Option("--partial", help="Back up the available nodes even if writes may be missing.")]
 BackupArgument = Annotated[
-    Path, Argument(metavar="FOLDER", parser=path_parser, help="A backup, or where they are kept: then the latest.")
+    Path, Argument(metavar="FOLDER", parser=path_parser, help="A backup, or a directory of backups to use the latest.")
 ]
-MemberArgument = Annotated[str, Argument(metavar="[NODE]", help="Only this one, by its name, id or address.")]
+MemberArgument = Annotated[str, Argument(metavar="[NODE]", help="The name, ID or address of a single node to restore.")]
 DataOption = Annotated[
     Path,
     Option(
         "--data",
         metavar="FOLDER",
         parser=path_parser,
-        help="The data folder of NODE; without NODE, a folder for each in it.",
+        help="The data directory of NODE. Without NODE, the parent of all data directories.",
     ),
 ]
 AsOption = Annotated[
-    str, Option("--as", metavar="WORD", help="With NODE: names the new cluster. Give all its nodes the same word.")
+    str,
+    Option("--as", metavar="WORD", help="With NODE, a label for the new cluster. Use the same label for every node."),
 ]
-RejoinOption = Annotated[bool, Option("--rejoin", help="NODE goes back to its cluster, which lives on.")]
+RejoinOption = Annotated[bool, Option("--rejoin", help="Restore NODE into its original, running cluster.")]
 CheckOption = Annotated[bool, Option("--check", help="Verify every file and record; restore nothing.")]
-ForceOption = Annotated[bool, Option("--force", help="Replace what is in the data folder, without a question.")]
+ForceOption = Annotated[bool, Option("--force", help="Overwrite existing data without confirmation.")]
 
 
 def backup(
@@ -113,10 +122,11 @@ def restore(
     force: ForceOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Make the data folders of a backup, to start nodes with.
+    """Restore data directories from a backup.
 
-    On one machine, or on each of several, also at other addresses: then give each node --seed. They are a cluster of
-    its own, with all that the old one held; nodes of the old one do not mix with it.
+    Restore all nodes on one machine, or each NODE on its own machine. If the addresses have changed, start each node
+    with --seed. Unless --rejoin is passed, the restored nodes form a new cluster, which nodes of the original cluster
+    cannot join.
 
     Example: zdynamo restore /backups --data restored; zdynamo local --data restored
     """
@@ -165,7 +175,7 @@ def _check(path: Path, manifest: "Manifest", nodes: "list[MemberRecord]") -> Non
 
 
 def _restore(path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]", cluster: str, *, force: bool) -> None:
-    """Raises: BackupError, WrongUsage where somebody would have to be asked; then all is as it was."""
+    """Validate every target directory, then restore the nodes. Raise BackupError or WrongUsage on failure."""
     from zdynamo.backup.manifest import is_name
     from zdynamo.backup.restore import restore as restore_nodes
 
@@ -178,7 +188,12 @@ def _restore(path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]"
 
 
 def _make_sure(target: Path, *, force: bool) -> None:
-    """That nothing goes which somebody still wants. Raises: BackupError, WrongUsage where nobody can be asked."""
+    """Require confirmation before a node's existing data is overwritten.
+
+    Raises:
+        BackupError: The directory is in use, or the user declines.
+        WrongUsage: Confirmation is required and standard input is not a terminal.
+    """
     from zdynamo.server.data_directory import in_use
 
     if not (target / "store").exists() and not (target / "membership.json").exists():

@@ -1,4 +1,4 @@
-"""The verb `bench`: throughput and latency of a cluster."""
+"""The command `bench`, which measures throughput and latency."""
 
 import os
 import sys
@@ -33,29 +33,32 @@ CLONES = (Path(__file__).parents[3], Path())
 def bench(
     node: Annotated[
         list[str] | None,
-        Option("--node", metavar="HOST:PORT", help="A running cluster. Default: three nodes of its own."),
+        Option("--node", metavar="HOST:PORT", help="A running cluster. Default: start three temporary nodes."),
     ] = None,
     in_flight: Annotated[
-        list[str] | None, Option("--in-flight", metavar="N[,N...]", help=f"Default: {IN_FLIGHT}.")
+        list[str] | None, Option("--in-flight", metavar="N[,N...]", help=f"Concurrency levels. Default: {IN_FLIGHT}.")
     ] = None,
     seconds: Annotated[
         float,
         Option("--seconds", metavar="N", parser=duration_parser("s", 0.1), help="The length of each measurement."),
     ] = 3.0,
-    requests: Annotated[int, Option("--requests", metavar="N", min=0, help="So many requests each, not seconds.")] = 0,
+    requests: Annotated[
+        int, Option("--requests", metavar="N", min=0, help="Requests per measurement. Overrides --seconds.")
+    ] = 0,
     value_bytes: Annotated[
-        int, Option("--value-bytes", metavar="SIZE", parser=size_parser, help="Bytes of each value.")
+        int, Option("--value-bytes", metavar="SIZE", parser=size_parser, help="The size of each value.")
     ] = 100,
-    keys: Annotated[int, Option("--keys", metavar="N", min=1, help="How many different keys.")] = 10_000,
+    keys: Annotated[int, Option("--keys", metavar="N", min=1, help="The number of distinct keys.")] = 10_000,
     storage: Annotated[
-        str | None, Option("--storage", metavar="memory|rocksdb", help="Of nodes of its own. Default: memory.")
+        str | None,
+        Option("--storage", metavar="memory|rocksdb", help="Engine of the temporary nodes. Default: memory."),
     ] = None,
-    ceiling: Annotated[bool, Option("--ceiling", help="Compare with bare pyzmq, in turn; in a clone.")] = False,
+    ceiling: Annotated[bool, Option("--ceiling", help="Compare with bare pyzmq. Needs a source checkout.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Measure puts and gets.
+    """Measure put and get throughput and latency.
 
-    On a running cluster (--node) it writes to the bucket `bench`, and deletes what it has written.
+    With --node, the benchmark writes to the bucket `bench` and deletes its keys afterwards.
 
     Example: zdynamo bench --node 127.0.0.1:7400 --in-flight 64,256
     """
@@ -122,7 +125,7 @@ def _levels(texts: list[str] | None) -> list[int]:
 
 
 def _checked(given: list[str] | None, storage: str | None) -> tuple[str, ...]:
-    """The addresses of the nodes to measure. Raises: typer.BadParameter, Unreachable."""
+    """Validate --node and --storage and return the addresses. Raise typer.BadParameter or Unreachable."""
     nodes = addresses_in(given, DEFAULT_TIMEOUT_MS) if given else ()
     if storage not in (None, "memory", "rocksdb"):
         raise typer.BadParameter(f"{storage!r} is neither memory nor rocksdb", param_hint="--storage")
@@ -133,7 +136,7 @@ def _checked(given: list[str] | None, storage: str | None) -> tuple[str, ...]:
 
 @contextmanager
 def _nodes(given: Sequence[str], storage: str) -> Iterator[Sequence[str]]:
-    """The addresses of the cluster to measure; starts one if none is given."""
+    """Yield the addresses to benchmark, starting a temporary cluster if `given` is empty."""
     if given:
         yield given
         return
@@ -141,7 +144,7 @@ def _nodes(given: Sequence[str], storage: str) -> Iterator[Sequence[str]]:
     from zdynamo.security.keys import PLAIN
     from zdynamo.security.tokens import VARIABLE
 
-    os.environ[VARIABLE] = PLAIN  # it may hold the token of another cluster
+    os.environ[VARIABLE] = PLAIN  # Ignore any token for another cluster.
     memory, port = storage == "memory", free_ports(NODES)
     with (
         tempfile.TemporaryDirectory(prefix="zdynamo-bench-") as folder,
@@ -153,7 +156,7 @@ def _nodes(given: Sequence[str], storage: str) -> Iterator[Sequence[str]]:
 
 
 def _topology(addresses: Sequence[str], value_bytes: int) -> "Topology":
-    """Raises: RequestError, typer.BadParameter for values that are too large: thousands of puts would be refused."""
+    """Fetch the topology. Raise typer.BadParameter if the cluster would refuse values of this size."""
     from zdynamo.client import Client
 
     with Client(*addresses) as client:

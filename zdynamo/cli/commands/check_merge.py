@@ -1,4 +1,4 @@
-"""The verb `check-merge`: look for values with which a merge function breaks its laws."""
+"""The command `check-merge`, which tests a merge function on generated values."""
 
 import os
 import sys
@@ -24,29 +24,28 @@ UNMARKED = "is not marked with @zdynamo.merge_function: clients do not call it b
 
 def check_merge(
     function: Annotated[
-        str, typer.Argument(metavar="MODULE:FUNCTION", help="As in `merge:MODULE:FUNCTION`; modules here are found.")
+        str, typer.Argument(metavar="MODULE:FUNCTION", help="The function. The current directory is also searched.")
     ],
     like: Annotated[
         list[str] | None,
-        typer.Option("--like", metavar="JSON", help="A value of the kind that it merges; repeatable."),
+        typer.Option("--like", metavar="JSON", help="A sample value; repeatable."),
     ] = None,
     values: Annotated[
         Path | None,
-        typer.Option(
-            "--values", metavar="FILE", exists=True, dir_okay=False, help="A JSON list of values that it merges."
-        ),
+        typer.Option("--values", metavar="FILE", exists=True, dir_okay=False, help="A JSON list of sample values."),
     ] = None,
     examples: Annotated[
-        int, typer.Option("--examples", metavar="N", min=1, max=1_000_000, help="How many to try for each law.")
+        int, typer.Option("--examples", metavar="N", min=1, max=1_000_000, help="Test cases per law.")
     ] = DEFAULT_EXAMPLES,
     as_json: JsonOption = False,
 ) -> None:
-    """Look for values with which a merge function breaks its laws.
+    """Test a merge function on generated values.
 
-    Siblings come in any order, and more than once. So a merge function has to be commutative, associative and
-    idempotent, and has to leave its arguments alone. It is tried on values like those given, or as its annotations
-    say, or of every kind that it takes. Exit code 1: an example was found that breaks a law;
-    2: it could not be tried.
+    Siblings can be merged in any order and more than once, so a merge function must be commutative, associative and
+    idempotent, and must not modify its arguments. Test values are derived from the samples, else from the type
+    annotations, else from the types that the function accepts.
+
+    The exit code is 1 if a counterexample is found, and 2 if the function cannot be tested.
 
     Example: zdynamo check-merge zdynamo.merge:union
 
@@ -54,7 +53,7 @@ def check_merge(
     """
     samples = [parse_json(text, "--like") for text in like or ()] + (_samples_in(values) if values else [])
     with tempfile.TemporaryDirectory(prefix="zdynamo-check-") as scratch, as_usage(MergeFunctionError):
-        os.environ["HYPOTHESIS_STORAGE_DIRECTORY"] = scratch  # it would leave a folder here
+        os.environ["HYPOTHESIS_STORAGE_DIRECTORY"] = scratch  # Keep .hypothesis out of the working directory.
         try:
             from zdynamo.cli.merge_laws import check
         except ImportError as error:
@@ -64,8 +63,8 @@ def check_merge(
         from zdynamo.merge.marking import is_merge_function, load_function
 
         if os.getcwd() not in sys.path:
-            sys.path.append(os.getcwd())  # last: a file random.py there is not Python's own
-        with redirect_stdout(sys.stderr):  # what the function or its module prints is no verdict
+            sys.path.append(os.getcwd())  # Last, so that a local random.py cannot shadow the standard library.
+        with redirect_stdout(sys.stderr):  # Keep the function's own output out of the report.
             loaded = load_function(function)
             report = check(loaded, function.rpartition(":")[2], samples, examples)
     marked = is_merge_function(loaded)

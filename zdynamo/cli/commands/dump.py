@@ -29,19 +29,19 @@ BATCH_BYTES = 16 * 2**20  # The size of the previous batch's values determines t
 
 def dump(
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, Option("--bucket", metavar="NAME", help="The bucket to write out.")] = DEFAULT_BUCKET,
-    prefix: Annotated[str, Option("--prefix", metavar="P", help="Only keys that begin with this.")] = "",
+    bucket: Annotated[str, Option("--bucket", metavar="NAME", help="The bucket to export.")] = DEFAULT_BUCKET,
+    prefix: Annotated[str, Option("--prefix", metavar="P", help="Export only keys with this prefix.")] = "",
     after: Annotated[
-        str, Option("--after", metavar="CURSOR", help="Go on where an earlier dump of the same has stopped.")
+        str, Option("--after", metavar="CURSOR", help="Resume an earlier dump of the same bucket and prefix.")
     ] = "",
     r: R = 0,
     full_speed: FullSpeed = False,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
 ) -> None:
-    """Write the keys of a bucket as JSON Lines.
+    """Export a bucket as JSON Lines.
 
-    To standard output, with all siblings, their types, and when they expire; `zdynamo load` reads them again. Each key
-    is as it is at some moment: this is no snapshot of all. With -r 1, a single surviving node can be dumped.
+    Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Keys are read at
+    different times, so a dump is not a point-in-time snapshot. With -r 1, a single surviving node can be dumped.
 
     Example: zdynamo dump --bucket carts > carts.json
     """

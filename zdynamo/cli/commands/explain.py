@@ -1,4 +1,4 @@
-"""The verb `explain`: where a key belongs, what each of its owners holds, and how they differ."""
+"""The command `explain`, which compares the replicas of a key."""
 
 import os
 import time
@@ -21,7 +21,7 @@ from zdynamo.cli.options import (
 from zdynamo.console import show_json, show_line, show_table
 from zdynamo.keyspace import DEFAULT_BUCKET
 
-ACTOR_SHOWN = 6  # hex digits of an actor for people; --json has all 16
+ACTOR_SHOWN = 6  # Hex digits of an actor ID in tables. --json prints all 16.
 TYPES = {"": "bytes", "text/plain": "text", "application/msgpack": "data"}
 
 
@@ -32,17 +32,17 @@ def explain(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Show where a key belongs, and what each owner holds.
+    """Show a key's owners and the record on each replica.
 
-    Each write has a dot, ACTOR.BIRTH.COUNTER. An owner whose clock has seen a dot, but that does not hold it, has seen
-    it overwritten. A deleted value stays as a tombstone until every owner is known to hold it. In an lww bucket
-    what the last write hides stays until the next write, or goes with the last one when that is deleted or expired.
+    Each write is identified by a dot, ACTOR.BIRTH.COUNTER. A dot that is in an owner's clock but not among its siblings
+    has been overwritten. A deleted value remains as a tombstone until every owner is known to store the tombstone. In
+    an lww bucket, losing writes remain until the next write, or until the winning write is deleted or expires.
 
-    STATE: settled, or recovering while the owner may lack records, such as after a lost disk, and copies them anew.
+    STATE: "recovering" while the owner copies records that it may lack, such as after a disk loss; otherwise "settled".
 
-    ROUND: counts up as tombstones of the partition are removed; owners in sound health are at most one apart.
+    ROUND: increases as the partition's tombstones are removed. Healthy owners differ by at most one.
 
-    RECORD: a fingerprint of all that the owner holds for the key. The same fingerprint: the same record.
+    RECORD: a hash of the owner's record for the key. Equal hashes indicate identical records.
 
     Example: zdynamo explain greeting
     """
@@ -56,7 +56,7 @@ def explain(
 
 
 def show(key: str, shown: KeyExplanation) -> None:
-    """Print an explanation for people."""
+    """Print an explanation in human-readable form."""
     rules = shown.rules
     strict = "".join(f" {name}={number}" for name, number in (("pr", rules.pr), ("pw", rules.pw)) if number)
     expiry = f"values expire after {rules.expiry_ms} ms" if rules.expiry_ms else "values do not expire"

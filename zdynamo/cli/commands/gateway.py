@@ -1,4 +1,4 @@
-"""The verb `gateway`: HTTP without a node, in processes that hold no state."""
+"""The command `gateway`, which serves HTTP from stateless worker processes."""
 
 import os
 import select
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 DEFAULT_PORT = 7480
 FLAGS = {"cluster.seeds": "--seed", "node.host": "--host", "log.level": "--log-level"}
-NOTE_SECONDS = 2.0  # until it is logged that no seed has answered, and they are asked again
+NOTE_SECONDS = 2.0  # Delay before unresponsive seeds are logged and retried.
 
 
 def gateway(
@@ -30,28 +30,30 @@ def gateway(
         list[str], typer.Option("--seed", metavar="HOST:PORT", help="The public address of any member; repeatable.")
     ],
     workers: Annotated[
-        int, typer.Option("--workers", metavar="K", min=1, max=256, help="How many processes share the port.")
+        int, typer.Option("--workers", metavar="K", min=1, max=256, help="The number of worker processes.")
     ] = 1,
     host: Annotated[str, typer.Option("--host", metavar="TEXT", help="The address to listen on.")] = "127.0.0.1",
     port: Annotated[
         int, typer.Option("--port", metavar="N", min=1, max=65535, help="The port to listen on.")
     ] = DEFAULT_PORT,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Allow an address beyond loopback.")] = False,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Allow a non-loopback address without HTTPS and tokens.")
+    ] = False,
     name: Annotated[
         list[str] | None,
         typer.Option(
             "--name",
             metavar="TEXT",
-            help="A name under which a gateway on loopback is reached, such as by a proxy; repeatable.",
+            help="An additional Host name to accept on loopback, such as a proxy's; repeatable.",
         ),
     ] = None,
     log_level: LogLevel = None,
     as_json: LogJson = False,
 ) -> None:
-    """Serve HTTP for a cluster, until Ctrl-C.
+    """Run an HTTP gateway for a cluster, until Ctrl-C.
 
-    It is no node and holds no state: start as many as you like. Give several seeds, so that it can start while one of
-    them is down. A worker that dies is started again.
+    A gateway is stateless and is not a cluster member, so you can run any number of them. Pass several seeds so that it
+    can start while one is down. Crashed workers are restarted.
 
     Example: zdynamo gateway --seed 10.0.0.1:7400 --seed 10.0.0.2:7400 --workers 2 --port 8080
     """
@@ -68,7 +70,7 @@ def gateway(
     flags = {
         "cluster.seeds": _items(seed, "--seed"),
         "node.host": host,
-        "node.insecure": True,  # what is asked of nodes does not hold for who is none
+        "node.insecure": True,  # Skip the security checks for nodes. The gateway's check is below.
         "log.level": log_level,
         "log.format": "json" if as_json else None,
     }
@@ -102,7 +104,7 @@ def _items(texts: list[str], option: str) -> list[str]:
 
 
 def _look_for_seeds(seeds: list[str], log: "Log") -> None:
-    """Ask the seeds until one has answered, and log why not: workers answer no more than a 503 meanwhile."""
+    """Poll the seeds until one responds, logging each failure. Until then, workers only return 503."""
     from zdynamo.client import Client
 
     began = time.monotonic()
@@ -118,7 +120,7 @@ def _look_for_seeds(seeds: list[str], log: "Log") -> None:
 
 
 def _keep(workers: "list[Supervisor]", wake: socket.socket) -> None:
-    """Keep all workers running, until this process is to end."""
+    """Supervise the workers until a termination signal arrives, then stop them."""
     for worker in workers:
         worker.start()
     while not is_ending(wake):

@@ -1,4 +1,4 @@
-"""The verb `keys`: list the keys of a bucket, as a stream."""
+"""The command `keys`, which streams the keys of a bucket."""
 
 import json
 import os
@@ -25,12 +25,13 @@ from zdynamo.keyspace import DEFAULT_BUCKET
 def keys(
     nodes: NodesOption = DEFAULT_NODES,
     bucket: Annotated[str, typer.Option("--bucket", metavar="NAME", help="The bucket to list.")] = DEFAULT_BUCKET,
-    prefix: Annotated[str, typer.Option("--prefix", metavar="P", help="Only keys that begin with this.")] = "",
+    prefix: Annotated[str, typer.Option("--prefix", metavar="P", help="List only keys with this prefix.")] = "",
     after: Annotated[
-        str, typer.Option("--after", metavar="CURSOR", help="Go on where an earlier listing of the same has stopped.")
+        str, typer.Option("--after", metavar="CURSOR", help="Resume a listing of the same bucket and prefix.")
     ] = "",
     limit: Annotated[
-        int | None, typer.Option("--limit", min=1, metavar="N", help="Stop after so many keys, and say how to go on.")
+        int | None,
+        typer.Option("--limit", min=1, metavar="N", help="Stop after N keys and print a cursor for --after."),
     ] = None,
     r: R = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
@@ -38,9 +39,10 @@ def keys(
 ) -> None:
     """List the keys that have a value.
 
-    One on a line, partition by partition, in order within each. Keys may have newlines: these are shown as with --json.
-    With it each line is an object with one key, and the last one holds the cursor: null if all have been listed, else
-    what --after takes.
+    Prints one key per line, sorted within each partition. Keys that have newlines are printed in the --json format.
+
+    With --json, each key is a JSON object on its own line. The last line contains the cursor for --after, which is null
+    if the listing is complete.
 
     Example: zdynamo keys --prefix session/ --limit 100
     """
@@ -62,7 +64,7 @@ def keys(
 
 
 def _stopped(cursor: str | None, told: int, as_json: bool) -> None:
-    """Say how to go on, if there may be more."""
+    """Print the cursor to resume from. `cursor` is None if the listing is complete."""
     if as_json:
         sys.stdout.buffer.write(json.dumps({"cursor": cursor}).encode() + b"\n")
     sys.stdout.buffer.flush()

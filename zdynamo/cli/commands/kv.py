@@ -1,4 +1,4 @@
-"""The verbs on one key: put, get, delete, touch."""
+"""The commands `put`, `get`, `delete` and `touch`."""
 
 import os
 import shlex
@@ -29,37 +29,37 @@ from zdynamo.parsing.values import parse_duration_ms
 
 INPUT_BYTES_MAX = 64 * 2**20  # The highest setting of limits.value_bytes_max.
 
-FROM_INPUT = "-"  # in the place of a key: those that standard input has
+FROM_INPUT = "-"  # As KEY, reads the keys from standard input.
 
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY", show_default=False, help="Any text or bytes.")]
-KeyOrInput = typer.Argument(metavar="KEY", show_default=False, help="Any text or bytes; -: all in standard input.")
+KeyOrInput = typer.Argument(metavar="KEY", show_default=False, help="A key, or - to read keys from standard input.")
 ContextOption = Annotated[
     str | None,
-    typer.Option("--context", metavar="C", help="The context of a `get --json`: only what that get saw is meant."),
+    typer.Option("--context", metavar="C", help="A context from `get --json`. Affects only the versions read."),
 ]
-R = Annotated[int, typer.Option("-r", min=0, metavar="N", help="Replicas that a read waits for; 0: the default.")]
-W = Annotated[int, typer.Option("-w", min=0, metavar="N", help="Replicas that a write waits for; 0: the default.")]
-PR = Annotated[int, typer.Option("--pr", min=0, metavar="N", help="How many of those have to be owners of the key.")]
-PW = Annotated[int, typer.Option("--pw", min=0, metavar="N", help="How many of those have to be owners of the key.")]
+R = Annotated[int, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the default.")]
+W = Annotated[int, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the default.")]
+PR = Annotated[int, typer.Option("--pr", min=0, metavar="N", help="Responses required from the key's owners.")]
+PW = Annotated[int, typer.Option("--pw", min=0, metavar="N", help="Acknowledgements required from owners.")]
 
 
 def put(
     key: KeyArgument,
     value: Annotated[str, typer.Argument(metavar="VALUE", help="Text, or - to read bytes from standard input.")],
     value_is_json: Annotated[
-        bool, typer.Option("--as-json", help="The value is JSON and is stored as the data that it stands for.")
+        bool, typer.Option("--as-json", help="Parse VALUE as JSON and store it as structured data.")
     ] = False,
     nodes: NodesOption = DEFAULT_NODES,
     bucket: BucketOption = DEFAULT_BUCKET,
     context: ContextOption = None,
-    if_absent: Annotated[bool, typer.Option("--if-absent", help="Only if there is no value.")] = False,
+    if_absent: Annotated[bool, typer.Option("--if-absent", help="Write only if the key has no value.")] = False,
     if_context: Annotated[
         str | None,
-        typer.Option("--if-context", metavar="C", help="Only if nothing was written since the get of this context."),
+        typer.Option("--if-context", metavar="C", help="Write only if the key is unchanged since context C was read."),
     ] = None,
     ttl: Annotated[
         str | None,
-        typer.Option("--ttl", metavar="DURATION", help="Expires so long after: 500ms, 30s, 5m, 2h, 7d; 0: never."),
+        typer.Option("--ttl", metavar="DURATION", help="Time to live, such as 500ms, 30s or 7d, or 0 for no expiry."),
     ] = None,
     w: W = 0,
     pw: PW = 0,
@@ -68,7 +68,7 @@ def put(
 ) -> None:
     """Store a value under a key.
 
-    With --if-absent or --if-context it is written only if that holds; else the exit code is 1 and nothing is written.
+    If the condition of --if-absent or --if-context fails, nothing is written and the exit code is 1.
 
     Example: zdynamo put greeting 'hello world'
 
@@ -115,13 +115,14 @@ def get(
 ) -> None:
     """Print the value of a key.
 
-    Raw, or with --json together with its context. Siblings, from concurrent writes, are numbered; where they may have
-    newlines, --json keeps them apart, as "siblings" in place of "value". To settle them: zdynamo put KEY VALUE
-    --context C, with the context that --json shows. Exit code 3: R replicas agree that there is none; the context then
-    covers the delete, if there was one.
+    Prints the raw value, or with --json the value and its context. Siblings (values of concurrent writes) are numbered.
+    If values may have newlines, use --json, which lists them under "siblings". To resolve siblings, run zdynamo put KEY
+    VALUE --context C with the context from --json.
 
-    With - in the place of the key those that standard input has, one on a line or as `keys --json` has them, each
-    answered by a line of JSON.
+    The exit code is 3 if R replicas agree that there is no value. The context then includes any earlier delete.
+
+    If KEY is -, keys are read from standard input, one per line or in the format of `keys --json`. Each result is
+    printed as one JSON line.
 
     Example: zdynamo get greeting
 
@@ -163,19 +164,19 @@ def delete(
     bucket: BucketOption = DEFAULT_BUCKET,
     context: ContextOption = None,
     prefix: Annotated[
-        str | None, typer.Option("--prefix", metavar="P", help="All keys that begin with this, after a question.")
+        str | None, typer.Option("--prefix", metavar="P", help="Delete all keys with this prefix, after confirmation.")
     ] = None,
-    whole_bucket: Annotated[bool, typer.Option("--all", help="All keys of the bucket, after a question.")] = False,
+    whole_bucket: Annotated[bool, typer.Option("--all", help="Empty the bucket, after confirmation.")] = False,
     yes: YesOption = False,
     r: R = 0,
     w: W = 0,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Delete a key, or many.
+    """Delete one or more keys.
 
-    Without a context it deletes what R replicas hold now. Deleting what is not there is no failure; --json says
-    whether it was there. With - in the place of the key it deletes those that standard input has, as `get` reads them.
+    Without --context, deletes the versions that R replicas currently store. Deleting a missing key succeeds; --json
+    reports whether the key existed. If KEY is -, keys are read from standard input, as for `get`.
 
     Example: zdynamo delete greeting
 
@@ -209,7 +210,7 @@ def touch(
     ttl: Annotated[
         str | None,
         typer.Option(
-            "--ttl", metavar="DURATION", help="From now: 30s, 5m, 2h, 7d; 0: for ever. Without it: as its bucket says."
+            "--ttl", metavar="DURATION", help="TTL from now, such as 30m, or 0 for no expiry. Default: the bucket's."
         ),
     ] = None,
     nodes: NodesOption = DEFAULT_NODES,
@@ -220,10 +221,10 @@ def touch(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Let a value live longer, without sending it again.
+    """Extend a key's TTL without resending its value.
 
-    It never lives shorter for it. With the context of a get it is done only if nobody has written since. Exit code 3:
-    it was not done, since there is no value or another.
+    The TTL is never shortened. With --context, the TTL is extended only if the key is unchanged since that read. The
+    exit code is 3 if the key has no value or has changed.
 
     Example: zdynamo touch session/17 --ttl 30m
     """
@@ -251,7 +252,7 @@ def _ttl_ms(text: str) -> int:
 
 
 def _value(argument: str, is_json: bool) -> object:
-    """The value that the argument stands for. Raises: typer.BadParameter."""
+    """Return the value to store for the VALUE argument. Raise typer.BadParameter or Refused if it is invalid."""
     if argument != "-":
         given = _text_or_bytes(argument)
     else:
@@ -272,7 +273,7 @@ def _value(argument: str, is_json: bool) -> object:
 
 
 def _text_or_bytes(argument: str) -> str | bytes:
-    """The argument as text if it is text, else the bytes that the shell gave."""
+    """Return the argument as text if it is valid UTF-8, and as bytes otherwise."""
     raw = os.fsencode(argument)
     try:
         return raw.decode()
@@ -281,7 +282,7 @@ def _text_or_bytes(argument: str) -> str | bytes:
 
 
 def _look(key: str, bucket: str) -> str:
-    """The command that shows the key with its context."""
+    """Return the shell command that prints the key with its context."""
     return shlex.join(["zdynamo", "get", key, "--json", *(["--bucket", bucket] if bucket != DEFAULT_BUCKET else [])])
 
 
@@ -290,7 +291,7 @@ def _named(key: str) -> object:
 
 
 def _context(text: str | None, option: str, if_empty: str) -> bytes | None:
-    """Raises: typer.BadParameter; an empty one too, as it may be a shell variable that was never set."""
+    """Decode a context, or raise typer.BadParameter. Empty text is refused: it may be an unset shell variable."""
     if text is None:
         return None
     if not text:

@@ -1,4 +1,4 @@
-"""The verb `local`: a cluster of processes on this machine, until Ctrl-C."""
+"""The command `local`, which runs a cluster of processes on this machine."""
 
 import os
 import shlex
@@ -22,37 +22,42 @@ if TYPE_CHECKING:
     from zdynamo.devtools.local_cluster import Child, LocalCluster
 
 WATCH_SECONDS = 0.2
-HTTP_SECONDS = 10.0  # that the processes beside the nodes have to answer
+HTTP_SECONDS = 10.0  # Startup timeout of the HTTP sidecars.
 DEFAULT_DATA = Path("zdynamo-data")
 
 
 def local(
     nodes: Annotated[
-        int | None, typer.Option("--nodes", metavar="N", min=1, max=26, help="Default: the nodes in --data, or 3.")
+        int | None,
+        typer.Option(
+            "--nodes", metavar="N", min=1, max=26, help="The number of nodes. Default: the nodes in --data, or 3."
+        ),
     ] = None,
     data: Annotated[
         Path | None,
         typer.Option(
-            "--data", metavar="DIR", parser=path_parser, help=f"One folder a node in here. Default: {DEFAULT_DATA}."
+            "--data",
+            metavar="DIR",
+            parser=path_parser,
+            help=f"Parent of the data directories. Default: {DEFAULT_DATA}.",
         ),
     ] = None,
     memory: Annotated[
-        bool, typer.Option("--memory", help="Keep records in memory only; a clean stop leaves nothing.")
+        bool, typer.Option("--memory", help="Keep records in memory only. A clean shutdown leaves no files.")
     ] = False,
     config: Annotated[
         Path | None,
-        typer.Option(
-            "--config", metavar="FILE", parser=path_parser, help="A TOML file for all of them, such as for buckets."
-        ),
+        typer.Option("--config", metavar="FILE", parser=path_parser, help="A TOML configuration file for all nodes."),
     ] = None,
     port: Annotated[
-        int, typer.Option("--port", metavar="N", min=1, max=65000, help="The first node's; the next have +10.")
+        int,
+        typer.Option("--port", metavar="N", min=1, max=65000, help="The first node's port. Each further node adds 10."),
     ] = 7400,
     as_json: JsonOption = False,
 ) -> None:
     """Run a cluster on this machine, until Ctrl-C.
 
-    What it stores survives a restart with the same folder. A node that dies is reported and not restarted.
+    Data persists across restarts with the same --data directory. A node that exits is reported but not restarted.
 
     Example: zdynamo local --nodes 3 --data data
     """
@@ -67,7 +72,7 @@ def local(
         settings = load(config, os.environ, {})
         http = settings.node.http == "process"
         if not settings.security.keys:
-            os.environ[VARIABLE] = PLAIN  # it may hold the token of another cluster
+            os.environ[VARIABLE] = PLAIN  # Ignore any token for another cluster.
     names = list(ascii_lowercase[: nodes or DEFAULT_COUNT]) if memory else node_names(data or DEFAULT_DATA, nodes)
     nodes = len(names)
     check_ports(nodes, port)
@@ -75,7 +80,7 @@ def local(
     if not memory:
         check_folders(names, folder)
     flags = (f"--config={config}",) if config else ()
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's background processes begin without it
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs of scripts start with SIGINT ignored.
     try:
         with LocalCluster(
             nodes=nodes, port=port, folder=folder, memory=memory, flags=flags, http=http, names=names
@@ -121,7 +126,7 @@ def _say_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
 
 
 def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> None:
-    """Say which node has died, and go on; ends when none is left."""
+    """Report each node that exits. Exit with code 1 when none remain."""
     reported: set[str] = set()
     while len(reported) < len(cluster.children):
         for child, code in cluster.ended():

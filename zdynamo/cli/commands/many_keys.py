@@ -1,4 +1,4 @@
-"""What `get` and `delete` do with many keys: those that come over standard input, or begin with a prefix."""
+"""Bulk `get` and `delete`, for keys from standard input or with a common prefix."""
 
 import json
 import os
@@ -26,7 +26,7 @@ LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consis
 
 
 def get_lines(client: "Client", **options: Any) -> None:
-    """Print a line of JSON for each key."""
+    """Get each key listed on standard input, and print the results as JSON Lines."""
     absent = failed = 0
     for page in _pages():
         for key, found in client.get_many(page, **options).items():
@@ -43,7 +43,7 @@ def get_lines(client: "Client", **options: Any) -> None:
 
 
 def shown(found: Value | ZdynamoError) -> dict[str, object]:
-    """What was found, as JSON has it. Raises: the error, if it is one."""
+    """Return the JSON fields for the result of a get. If `found` is an error, raise it."""
     if isinstance(found, ZdynamoError):
         raise found
     context = {"context": encode_context(found.context)}
@@ -67,7 +67,7 @@ def merge_siblings(found: Value) -> list[Any]:
 
 
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
-    """Delete each key, and say how many were there."""
+    """Delete each key listed on standard input, and report how many existed."""
     deleted = absent = failed = 0
     for page in _pages():
         for key, answer in client.delete_many(page, **options).items():
@@ -84,7 +84,13 @@ def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
 
 
 def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, as_json: bool) -> None:
-    """Delete what begins so, after a question with the number. Raises: typer.Abort, WrongUsage, RequestError."""
+    """Count and delete the keys with a prefix. If `asks` is true, prompt for confirmation first.
+
+    Raises:
+        typer.Abort: The user declines.
+        WrongUsage: Confirmation is required and standard input is not a terminal.
+        RequestError: A request fails. Some keys may already be deleted.
+    """
     count = sum(1 for _ in client.keys(prefix, bucket=bucket))
     what = f"{counted(count, 'key')} of the bucket {bucket}" + f" that begin with {os.fsdecode(prefix)}" * bool(prefix)
     if count and asks:

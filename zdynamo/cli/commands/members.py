@@ -1,4 +1,4 @@
-"""The verbs that say who is to be a member: join, leave, remove. The owners of the data follow by themselves."""
+"""The commands `join`, `leave` and `remove`. They change a member's status, and the cluster then rebalances."""
 
 import sys
 import time
@@ -35,16 +35,17 @@ if TYPE_CHECKING:
     from zdynamo.client import Client
 
 Wish = Literal["join", "leave", "remove"]
-HEARD = {"join": ("member",), "leave": ("leaving", "removed"), "remove": ("removed",)}  # the status of the member then
-AGAIN_SECONDS = 1.0  # after which a wish is said again that the members do not know of: word of it may be lost
-LOOK_SECONDS = 0.05  # between two looks at whether they do
+# Member statuses that confirm each request.
+HEARD = {"join": ("member",), "leave": ("leaving", "removed"), "remove": ("removed",)}
+AGAIN_SECONDS = 1.0  # Retry interval, because a forwarded request can be lost.
+LOOK_SECONDS = 0.05  # Polling interval.
 
-JoinArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Members, by their names, ids or addresses.")]
+JoinArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members.")]
 LeaveArgument = Annotated[
-    str, typer.Argument(metavar="NODE", help="A member, by its name, id or address. Without it: the one at --node.")
+    str, typer.Argument(metavar="NODE", help="A member's name, ID or address. Default: the member at --node.")
 ]
-RemoveArgument = Annotated[str, typer.Argument(metavar="NODE", help="A dead member, by its name, id or address.")]
-FewerOption = Annotated[bool, typer.Option("--fewer-copies", help="Also if fewer than N members are left then.")]
+RemoveArgument = Annotated[str, typer.Argument(metavar="NODE", help="A dead member's name, ID or address.")]
+FewerOption = Annotated[bool, typer.Option("--fewer-copies", help="Leave even if fewer than N members would remain.")]
 ForceOption = Annotated[
     bool, typer.Option("--force", help="Remove even if half of the owners or more are down. This can lose data.")
 ]
@@ -57,10 +58,10 @@ def join(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Let members that wait take over their share of the data.
+    """Assign waiting members their share of the data.
 
-    Nodes do that by themselves when they are started, unless their configuration has cluster.auto_join = false. It also
-    takes a leave back. Ctrl-C ends the watching, not the joining.
+    Nodes join automatically at startup unless cluster.auto_join is false. This command also cancels a leave. Ctrl-C
+    stops the progress display, not the join.
 
     Example: zdynamo join d e
     """
@@ -83,10 +84,10 @@ def leave(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Have a member hand over all that it holds, and end.
+    """Decommission a member after transferring its data.
 
-    It serves requests until others have everything; then its process ends, with exit code 0, and so does this. Ctrl-C
-    ends the watching, not the leaving: the same command watches it again, and zdynamo join takes it back.
+    The node serves requests until the transfer is complete. Then the node and this command exit with code 0. Ctrl-C
+    stops only the progress display; repeat the command to resume it. To cancel the leave, run zdynamo join.
 
     Example: zdynamo leave d
     """
@@ -94,7 +95,7 @@ def leave(
         raise typer.BadParameter("say which node is to leave", param_hint="NODE")
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
-        member = member_called(name or topology.answered_by, topology)  # a client that is new knows only that node
+        member = member_called(name or topology.answered_by, topology)  # A new client knows only the node at --node.
         name, id = member.record.name, member.record.id
         _wish("leave", member, topology, client, timeout_ms, force=fewer_copies)
         with _going_on(f"{name} leaves all the same: see zdynamo status; zdynamo join {name} takes it back"):
@@ -157,7 +158,7 @@ def _data_loss_warning(member: MemberView, snapshot: ClusterSnapshot) -> str:
 
 
 def _ask_first(whom: str) -> None:
-    """Raises: WrongUsage where nobody can be asked, Refused if the answer is no."""
+    """Prompt for confirmation. Raise Refused if the user declines, or WrongUsage if there is no terminal."""
     if not sys.stdin.isatty():
         raise WrongUsage(f"{whom} would be removed for ever: to do that without being asked, say --yes")
     if not typer.confirm(one_line(f"Remove {whom} permanently?"), err=True):
@@ -202,13 +203,13 @@ def _wish(
 
 
 def _status(node: NodeId, topology: Topology) -> str:
-    """`removed` too for who has left."""
+    """Return a member's status, or "removed" if it is no longer in the topology."""
     return next((member.record.status for member in topology.members if member.record.id == node), "removed")
 
 
 @contextmanager
 def _going_on(remark: str) -> Iterator[None]:
-    """Whoever ends the watching is told that the change goes on."""
+    """On Ctrl-C, print `remark`, which explains that the change continues."""
     try:
         yield
     except KeyboardInterrupt:
@@ -217,18 +218,18 @@ def _going_on(remark: str) -> Iterator[None]:
 
 
 def _own(nodes: set[NodeId], topology: Topology) -> bool:
-    """Whether these have taken their share over."""
+    """Return True if all of `nodes` are owners and no rebalance is in progress."""
     return topology.layout.step == "rest" and nodes <= topology.layout.voters
 
 
 def _is_rid_of(node: NodeId, topology: Topology) -> bool:
-    """Whether others have all that it owned."""
+    """Return True if the node is removed and its partitions have been rebalanced."""
     layout = topology.layout
     return node in topology.removed and layout.step == "rest" and all(member.id != node for member in layout.members)
 
 
 def _show(done: str, members: Sequence[MemberView], topology: Topology, *, as_json: bool) -> None:
-    """`done`: in a sentence that begins with the name."""
+    """Print the outcome for each member. `done` is a format string for the text after the member's name."""
     owned = partitions_owned(topology.owners)
     states = {member.record.id: member.state for member in topology.members}
     documents = [

@@ -1,4 +1,4 @@
-"""The verb `plan`: what would move if members came or went, before anything does."""
+"""The command `plan`, a dry run of a membership change."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -26,14 +26,14 @@ from zdynamo.protocol.cluster import LayoutMember
 if TYPE_CHECKING:
     from zdynamo.admin.plans import Plan
 
-NEW_MAX = 100  # nodes that may be thought of
+NEW_MAX = 100  # Maximum number of hypothetical nodes.
 
 ChangeArgument = Annotated[
-    str, typer.Argument(metavar="join|leave|remove", help="Without it: the change that is under way, or due.")
+    str, typer.Argument(metavar="join|leave|remove", help="The change to preview. Default: the current or pending one.")
 ]
 NodesArgument = Annotated[
     str,
-    typer.Argument(metavar="NODE...", help="Members, by names, ids or addresses. To join: also a number of new ones."),
+    typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members, or a number of new nodes to join."),
 ]
 
 
@@ -45,11 +45,13 @@ def plan(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Show what a change of members would move, without making it.
+    """Preview the data that a membership change would move.
 
-    OWNS: of how many partitions a node has a copy; THEN: after the change. Keys and bytes are estimates: all partitions
-    of a node count alike. COPIES: that each key has; ZONES: in which they are; FULLEST: how much the node with the most
-    owns, against the mean by weight.
+    OWNS and THEN count a node's partitions before and after the change. Key and byte counts are estimates, which assume
+    that a node's partitions are equal in size.
+
+    COPIES is the number of replicas per key, and ZONES the number of zones that they span. FULLEST is the largest
+    node's share relative to the weighted mean.
 
     Example: zdynamo plan leave b; with two more machines: zdynamo plan join 2
     """
@@ -70,7 +72,7 @@ def plan(
 
 
 def wanted_by(change: str, names: list[str], topology: Topology) -> list[LayoutMember] | None:
-    """Who would own the data; None: who is to own it as it is. Raises: typer.BadParameter, Refused."""
+    """Return the owners after the change, or None if `change` is empty. Raise typer.BadParameter or Refused."""
     if not change:
         return None
     if change not in ("join", "leave", "remove"):
@@ -95,7 +97,7 @@ def _is_member(name: str, topology: Topology) -> bool:
 
 
 def _with_new(members: list[LayoutMember], count: str) -> list[LayoutMember]:
-    """So many more, each of weight 1 and in the zone that has least. Raises: typer.BadParameter."""
+    """Return `members` plus `count` nodes of weight 1, each in the lightest zone. Raise typer.BadParameter."""
     if len(count) > len(str(NEW_MAX)) or not 1 <= int(count) <= NEW_MAX:
         raise typer.BadParameter(f"use 1 to {NEW_MAX} new nodes", param_hint="NODE")
     for number in range(1, int(count) + 1):
@@ -107,7 +109,7 @@ def _with_new(members: list[LayoutMember], count: str) -> list[LayoutMember]:
 
 
 def show(plan: "Plan") -> None:
-    """Print it for people."""
+    """Print a plan as tables."""
     print(f"{counted(plan.copies, 'partition')} to take over, about {_sized(plan.keys, plan.bytes)}\n", flush=True)
     shares = [(each.name, each.before, each.after, each.takes, _sized(each.keys, each.bytes)) for each in plan.members]
     show_table(("NODE", "OWNS", "THEN", "TAKES OVER", "ABOUT"), shares, right=("OWNS", "THEN", "TAKES OVER"))

@@ -1,4 +1,4 @@
-"""The verb `repair`: nodes compare what they hold with the other owners at once, and bring it together."""
+"""The command `repair`, which runs anti-entropy on demand."""
 
 import sys
 import time
@@ -15,27 +15,27 @@ from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import Repair, RepairProgress, Topology
 from zdynamo.protocol.cluster import MemberView
 
-ALL = -1  # in place of a partition
-DIGITS_MAX = 9  # of a partition; with more there is none
-LOOK_SECONDS = 0.2  # between two looks at how far it is
-NOTE_SECONDS = 5.0  # between two lines about what a node waits for
-PROGRESS = ("done", "total", "compared", "differing", "stored_here", "stored_there")  # in JSON; null: not answered
+ALL = -1  # Partition number that selects every partition.
+DIGITS_MAX = 9  # Maximum digits of a partition number.
+LOOK_SECONDS = 0.2  # Polling interval.
+NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
+PROGRESS = ("done", "total", "compared", "differing", "stored_here", "stored_there")  # JSON fields.
 
 TargetArgument = Annotated[
     str,
     typer.Argument(
         metavar="NODE|PARTITION",
-        help="A node by its name, id or address, or the number of a partition. Without it: every node.",
+        help="A node's name, ID or address, or a partition number. Default: every node.",
     ),
 ]
 
 
 class NodeRepair(Struct):
-    """The repair session of one node, as far as it is known here."""
+    """The last known state of one node's repair session."""
 
     member: MemberView
     progress: RepairProgress | None = None
-    error: str = ""  # why nothing more is known of it
+    error: str = ""  # The reason why polling stopped.
 
     @property
     def over(self) -> bool:
@@ -43,7 +43,7 @@ class NodeRepair(Struct):
 
     @property
     def failures(self) -> int:
-        """Partitions that could not be compared."""
+        """The number of partitions that could not be compared."""
         return sum(count for _, count in self.progress.failed) if self.progress else 0
 
 
@@ -53,12 +53,13 @@ def repair(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Compare copies now, and bring them together.
+    """Compare replicas and repair differences now.
 
-    Nodes do this all the time by themselves. This begins at once, leaves nothing out, and shows what came of it.
+    Anti-entropy normally runs in the background. This command immediately compares every selected partition with each
+    other owner and reports the results. Ctrl-C stops the progress display, not the repair.
 
-    Each partition is compared with each other owner. COMPARED: so many were; DIFFERING: so many were not alike. STORED
-    HERE and THERE: keys of which the node, and the others, had less. Ctrl-C ends the watching, not the repair.
+    COMPARED counts the comparisons, and DIFFERING those that found differences. STORED HERE and STORED THERE count the
+    keys repaired on the node and on the other owners.
 
     Example: zdynamo repair; of one node: zdynamo repair node-2; of a partition: zdynamo repair 17
     """
@@ -76,7 +77,7 @@ def repair(
 
 
 def targets(target: str, topology: Topology) -> tuple[list[MemberView], int]:
-    """Which members are to repair, and which partition. Raises: typer.BadParameter, Refused."""
+    """Return the members and the partition (or ALL) that `target` selects. Raise typer.BadParameter or Refused."""
     members = by_name(topology)
     named = [member for member in members if is_called(member, target)]
     if len(named) > 1:
@@ -100,7 +101,7 @@ def targets(target: str, topology: Topology) -> tuple[list[MemberView], int]:
 
 
 def _watch(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: int) -> None:
-    """Tell the nodes, and ask until all are through; off a terminal, note now and then what is waited for."""
+    """Start a repair on each node, and show progress until all have finished."""
     note_due_s = time.monotonic() + NOTE_SECONDS
     with progress_bar("comparing") as update:
         while True:
@@ -134,7 +135,7 @@ def _ask(repair: NodeRepair, partition: int, cluster: str, timeout_ms: int) -> N
 
 
 def progress_of(repairs: list[NodeRepair]) -> tuple[int, int, str]:
-    """Of all nodes: how many partitions there are, how many are through, and what one of them waits for."""
+    """Return the total and finished comparison counts of all nodes, and one node's reason for waiting, if any."""
     answers = [(each.member.record.name, each.progress) for each in repairs if each.progress]
     total = sum(progress.total for _, progress in answers)
     through = sum(progress.compared for _, progress in answers) + sum(each.failures for each in repairs)

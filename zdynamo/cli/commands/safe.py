@@ -1,4 +1,4 @@
-"""The verb `safe`: may a node be stopped, or removed, while clients go on? For scripts."""
+"""The command `safe`, which checks whether the cluster stays available without a node."""
 
 from typing import Annotated
 
@@ -18,10 +18,10 @@ from zdynamo.cli.options import (
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.console import FAILED, counted, note, show_json, show_line
 
-NAMED_MAX = 5  # partitions in a line for people
+NAMED_MAX = 5  # Maximum partitions listed in a message.
 
-LossArgument = Annotated[str, typer.Argument(metavar="stop|remove", help="What is to be done with it.")]
-NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A member, by its name, id or address.")]
+LossArgument = Annotated[str, typer.Argument(metavar="stop|remove", help="The action to check.")]
+NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A member's name, ID or address.")]
 
 
 def safe(
@@ -58,7 +58,7 @@ def safe(
 
 
 def in_words(found: list[SafetyViolation]) -> str:
-    """Which partitions need a node, and what for."""
+    """Describe the affected partitions and the reasons in one line."""
     partitions = sorted({partition for danger in found for partition in danger.partitions})
     named, more = ", ".join(map(str, partitions[:NAMED_MAX])), len(partitions) - NAMED_MAX
     others = f" and {more} others" if more > 0 else ""

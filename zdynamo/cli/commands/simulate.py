@@ -1,4 +1,4 @@
-"""The verb `simulate`: whole clusters in virtual time, with faults; every promise is checked after each run."""
+"""The command `simulate`, which runs deterministic fault simulations."""
 
 import sys
 from collections import Counter
@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from zdynamo.simulation.runs import RunPlan, RunResult
 
 NODES_MIN, NODES_MAX = 3, 9
-BROKEN_SHOWN = 5  # of a run
-FAULTS = (  # as `zdynamo.simulation.faults.kinds` has them; not imported for every other verb
+BROKEN_SHOWN = 5  # Maximum violations printed per run.
+FAULTS = (  # Mirrors `zdynamo.simulation.faults.kinds`, to avoid importing the simulator for the help text.
     "kill, pause, pause-in-turn, pause-all, outage, restart, join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks"
@@ -26,15 +26,15 @@ FAULTS = (  # as `zdynamo.simulation.faults.kinds` has them; not imported for ev
 
 def simulate(
     seed: Annotated[
-        str, Option("--seed", metavar="S|from-date", help="The first seed; from-date: other ones each week.")
+        str, Option("--seed", metavar="S|from-date", help="The first seed. from-date selects new seeds each week.")
     ] = "1",
-    seeds: Annotated[int, Option("--seeds", metavar="K", min=1, help="How many, one after the other.")] = 20,
+    seeds: Annotated[int, Option("--seeds", metavar="K", min=1, help="The number of consecutive seeds.")] = 20,
     nodes: Annotated[
-        int, Option("--nodes", metavar="N", min=0, max=NODES_MAX, help="0: 3 to 9, as the seed says.")
+        int, Option("--nodes", metavar="N", min=0, max=NODES_MAX, help="Cluster size. If 0, the seed selects 3 to 9.")
     ] = 0,
     faults: Annotated[
         list[str] | None,
-        Option("--faults", metavar="NAME[,NAME...]", help=f"Default: all; none: no faults. Names: {FAULTS}."),
+        Option("--faults", metavar="NAME[,NAME...]", help=f"Faults to inject, or none. Default: all of {FAULTS}."),
     ] = None,
     seconds: Annotated[
         float,
@@ -45,13 +45,13 @@ def simulate(
             help="Virtual seconds of load and faults in each run.",
         ),
     ] = 20.0,
-    jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="Processes.")] = 1,
+    jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
     as_json: JsonOption = False,
 ) -> None:
-    """Break simulated clusters, and check every promise.
+    """Inject faults into simulated clusters and check invariants.
 
-    Whole clusters run in virtual time, and all follows from the seed. A seed that breaks a promise is told as a story,
-    with the command that runs it again. Exit code 1: a promise was broken.
+    Clusters run in virtual time, and the seed determines the whole run. If an invariant is violated, the output
+    includes an event trace and the command to reproduce the run, and the exit code is 1.
 
     Example: zdynamo simulate --seeds 100 --jobs 2
 
@@ -103,7 +103,7 @@ def _kinds(texts: list[str] | None) -> tuple[str, ...]:
 
 
 def _show(done: "list[RunResult]", spent_s: float) -> None:
-    """Print how much was simulated, what clients did, and which faults there were."""
+    """Print the simulated time and the counts of operations and faults."""
     virtual_s = sum(result.virtual_ms for result in done) / 1_000
     operations, faults = _sums(done)
     print(
@@ -122,7 +122,7 @@ def _show(done: "list[RunResult]", spent_s: float) -> None:
 
 
 def _tell(failed: "list[RunResult]", given: list[str] | None) -> None:
-    """Print the first failure as a story, and how to see each again."""
+    """Print each failed run's violations and reproduction command, and an event trace for the first."""
     from zdynamo.simulation.runs import story
 
     for number, result in enumerate(failed):
@@ -142,7 +142,7 @@ def _tell(failed: "list[RunResult]", given: list[str] | None) -> None:
 
 
 def _command(plan: "RunPlan", given: list[str] | None) -> str:
-    """The command that runs exactly this plan."""
+    """Return the shell command that reproduces the plan."""
     command = f"zdynamo simulate --seed {plan.seed} --seeds 1 --seconds {plan.seconds:g}"
     if plan.nodes:
         command += f" --nodes {plan.nodes}"

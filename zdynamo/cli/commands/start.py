@@ -1,4 +1,4 @@
-"""The verb `start`: one node in the foreground."""
+"""The command `start`, which runs one node in the foreground."""
 
 import os
 import socket
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from zdynamo.config.options import Config
     from zdynamo.server.supervisor import Command
 
-PARENT_GONE_GRACE_SECONDS = 10.0  # a node that has not stopped by then is ended hard
+PARENT_GONE_GRACE_SECONDS = 10.0  # Time allowed for a clean shutdown after the parent process exits.
 
 OF_NODE = ("name", "host", "port", "peer_port", "gossip_port", "http_port", "http", "bind", "data", "zone")
-SETTINGS = {flag: f"node.{flag}" for flag in OF_NODE}  # flags that are a setting as they stand
+SETTINGS = {flag: f"node.{flag}" for flag in OF_NODE}  # Flags that map directly to a setting.
 SETTINGS |= {
     "min_members": "cluster.min_members",
     "replace": "cluster.replace",
@@ -50,34 +50,34 @@ PeerPort = Annotated[Number, _port("--peer-port", "For requests between nodes. D
 GossipPort = Annotated[Number, _port("--gossip-port", "For gossip between nodes. Default: the client port + 2.")]
 HttpPort = Annotated[Number, _port("--http-port", "For HTTP. Default: the client port + 3.")]
 Http = Annotated[
-    Text, Option("--http", metavar="process|off", help="Serve HTTP, in a process beside the node. Default: process.")
+    Text, Option("--http", metavar="process|off", help="Serve HTTP from a sidecar process. Default: process.")
 ]
 ConfigFile = Annotated[
     Path | None, Option("--config", metavar="FILE", parser=path_parser, help="A TOML file, see configs/zdynamo.toml.")
 ]
-Name = Annotated[Text, Option("--name", metavar="TEXT", help="The name that people know the node by.")]
+Name = Annotated[Text, Option("--name", metavar="TEXT", help="A human-readable node name.")]
 Host = Annotated[
-    Text, Option("--host", metavar="TEXT", help="The host that others reach this node at. Default: 127.0.0.1.")
+    Text, Option("--host", metavar="TEXT", help="The host advertised to clients and peers. Default: 127.0.0.1.")
 ]
-Bind = Annotated[Text, Option("--bind", metavar="TEXT", help="The address to listen on, if it is not the host.")]
+Bind = Annotated[Text, Option("--bind", metavar="TEXT", help="The address to listen on. Default: --host.")]
 Seeds = Annotated[
     list[str] | None, Option("--seed", metavar="HOST:PORT", help="The public address of any member; repeatable.")
 ]
-Data = Annotated[Text, Option("--data", metavar="DIR", help="The data folder. Default: data.")]
+Data = Annotated[Text, Option("--data", metavar="DIR", help="The data directory. Default: data.")]
 Memory = Annotated[bool, Option("--memory", help="Keep records in memory only.")]
-Found = Annotated[bool, Option("--found", help="Found a cluster at once, without listening for one.")]
+Found = Annotated[bool, Option("--found", help="Bootstrap a cluster without listening for an existing one.")]
 Replace = Annotated[
-    Text, Option("--replace", metavar="MEMBER", help="Take the place of a dead member: its name, address or id.")
+    Text, Option("--replace", metavar="MEMBER", help="The name, address or ID of a dead member to replace.")
 ]
 Keys = Annotated[
     list[str] | None,
-    Option("--key", metavar="FILE", help="The cluster key, from zdynamo keygen: encrypts all links; repeatable."),
+    Option("--key", metavar="FILE", help="A cluster key from zdynamo keygen, to enable encryption; repeatable."),
 ]
-Insecure = Annotated[bool, Option("--insecure", help="Allow addresses beyond loopback without a key.")]
+Insecure = Annotated[bool, Option("--insecure", help="Allow non-loopback addresses without encryption.")]
 Durability = Annotated[
     Text, Option("--durability", metavar="always|interval|never", help="When writes are fsynced. Default: interval.")
 ]
-Zone = Annotated[Text, Option("--zone", metavar="TEXT", help="The failure domain: rack, room, region.")]
+Zone = Annotated[Text, Option("--zone", metavar="TEXT", help="The failure domain, such as a rack or region.")]
 MinMembers = Annotated[
     Number,
     Option(
@@ -85,7 +85,7 @@ MinMembers = Annotated[
         metavar="N",
         min=1,
         max=1000,
-        help="A new cluster takes data once so many have joined. Default: 1.",
+        help="Nodes that must join before a new cluster accepts data. Default: 1.",
     ),
 ]
 LogLevel = Annotated[
@@ -121,8 +121,8 @@ def start(
 ) -> None:
     """Run one node in the foreground, until Ctrl-C or SIGTERM.
 
-    Without --seed it founds a cluster, unless its data folder says which one it belongs to. That takes data once
-    --min-members have joined; whoever joins later takes its share of the data over.
+    Without --seed, the node bootstraps a new cluster, unless its data directory already belongs to one. A new cluster
+    accepts data once --min-members nodes have joined. Nodes that join later receive their share by rebalancing.
 
     Example: zdynamo start --data data/a --min-members 3
 
@@ -146,7 +146,7 @@ def start(
         loaded = load(config, os.environ, flags, FLAGS)
         check_installed(loaded.tracing)
         read_keys(loaded.security.keys, "security.keys")
-    wake = signals()  # now: an exception in the middle of its start would leave it half made
+    wake = signals()  # Installed early, because KeyboardInterrupt would leave the node partly initialized.
     if stop_with_stdin:
         end_with_stdin(PARENT_GONE_GRACE_SECONDS)
     from zdynamo.server.main import run_node
@@ -157,7 +157,10 @@ def start(
 
 
 def _http(config: "Config") -> "Command | None":
-    """How to start the process that serves HTTP; None over ipc and inproc, which have no ports. Raises: ConfigError."""
+    """Return a function that builds the HTTP sidecar's command line, or raise ConfigError.
+
+    Return None if HTTP is disabled or the node uses ipc or inproc, which have no ports.
+    """
     if config.node.http == "off" or "://" in config.node.host:
         return None
     from zdynamo.http.settings import HttpSettings, command

@@ -1,4 +1,4 @@
-"""The verb `status`: what every node has counted since its start in a table, or all that one of them has to tell."""
+"""The command `status`, which shows cumulative node statistics."""
 
 from collections.abc import Iterator
 from typing import Annotated, Any
@@ -33,14 +33,12 @@ COLUMNS = (
     "NAME", "ADDRESS", "STATE", "UPTIME", "REQUESTS", "FAILED", "PUT MS", "GET MS", "HELD", "DIFFER", "RECOVERING",
     "KEYS", "DISK", "FREE",
 )  # fmt: skip
-TEXTS = 3  # columns; the others are numbers
-UNKNOWN = dict.fromkeys(  # in JSON, of a node that does not answer
+TEXTS = 3  # Number of leading text columns. The rest are numeric.
+UNKNOWN = dict.fromkeys(  # JSON fields that are null for an unresponsive node.
     ("engine", "durability", "uptime_ms", "notices", "hints", "counters", "requests", "latency_ms", "store", "digests")
 )
 
-NodeArgument = Annotated[
-    str, typer.Argument(metavar="NODE", help="One node, by its name, id or address. Without it: all of them.")
-]
+NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A node's name, ID or address. Default: every node.")]
 
 
 def status(
@@ -49,12 +47,13 @@ def status(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the statistics of every node, or all that one tells.
+    """Show statistics for all nodes, or details for one.
 
-    They count from the start of each node, which is its uptime ago. REQUESTS: of its own clients; with the median and
-    the 99th percentile of their time. HELD: records kept for members that are away. DIFFER: partitions known to differ
-    from another owner. RECOVERING: partitions of which it may lack records. Below: how far members are that come or go,
-    and what an operator should know.
+    Counts start at each node's last restart. REQUESTS counts requests received directly from clients. PUT MS and GET MS
+    are the median and 99th percentile latencies. HELD counts hints for unavailable members. DIFFER counts partitions
+    known to differ from another owner, and RECOVERING those that may be missing records.
+
+    Rebalance progress and warnings follow the table.
 
     Example: zdynamo status; of one node: zdynamo status node-2
     """
@@ -79,7 +78,7 @@ def status(
 
 
 def document(member: MemberView, snapshot: ClusterSnapshot) -> dict[str, Any]:
-    """What scripts are told of a member; what its node does not tell is null."""
+    """Return a member's JSON status. The statistics are null if the node did not respond."""
     id = member.record.id
     node = snapshot.descriptions.get(id)
     return {**member_document(member), "error": snapshot.errors.get(id), **(_document(node) if node else UNKNOWN)}
@@ -102,7 +101,7 @@ def _document(node: NodeDescription) -> dict[str, Any]:
 
 
 def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
-    """The row of a member in the table of all nodes."""
+    """Return a member's row in the summary table."""
     named = (member.record.name, member.record.addresses.client, member.state)
     node = snapshot.descriptions.get(member.record.id)
     if node is None:
@@ -124,14 +123,14 @@ def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
 
 
 def _sizes(store: StoreSizes) -> tuple[str, str, str]:
-    """The cells for keys, disk and free space."""
+    """Return the KEYS, DISK and FREE cells."""
     if store.free_bytes < 0:
         return short_count(store.keys), "-", "-"
     return short_count(store.keys), short_bytes(store.disk_bytes), short_bytes(store.free_bytes)
 
 
 def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[str, object]]:
-    """All that one node tells, as rows of title and cell."""
+    """Yield the (label, value) rows of one node's detailed status."""
     yield "address", member.record.addresses.client
     yield "id", member.record.id
     yield "state", member.state

@@ -1,4 +1,4 @@
-"""The verb `top`: what every node is doing, live."""
+"""The command `top`, a live view of node activity."""
 
 import shutil
 import sys
@@ -31,17 +31,15 @@ if TYPE_CHECKING:
 
     from zdynamo.client import Client
 
-ANSWER_MS = 1_000  # that nodes have to describe themselves: who needs longer is shown as not answering
-LEAST_ROOM = 3  # lines of notices shown, however low the terminal is
+ANSWER_MS = 1_000  # Default status timeout. Slower nodes are shown as unresponsive.
+LEAST_ROOM = 3  # Minimum lines for notices, regardless of terminal height.
 COLUMNS = ("NODE", "STATE", "BUSY", "PUT/S", "PUT MS", "GET/S", "GET MS", "FAIL/S", "HELD", "REPAIR/S")
 NUMBERS = COLUMNS[2:]
 
-OnceOption = Annotated[bool, typer.Option("--once", help="Look for one interval, print it, and end.")]
+OnceOption = Annotated[bool, typer.Option("--once", help="Sample one interval, print it and exit.")]
 IntervalOption = Annotated[
     float,
-    typer.Option(
-        "--interval", parser=duration_parser("s", 0.1, 60), metavar="SECONDS", help="Seconds between two looks."
-    ),
+    typer.Option("--interval", parser=duration_parser("s", 0.1, 60), metavar="SECONDS", help="The refresh interval."),
 ]
 
 
@@ -52,13 +50,13 @@ def top(
     timeout_ms: TimeoutOption = ANSWER_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Show live what every node is doing.
+    """Show live activity for every node, until Ctrl-C.
 
-    Requests are those that clients have sent to the node, with their median and 99th percentile. BUSY: the share of
-    its time that its process loop is at work. HELD: records kept for members that are away. REPAIR/S: records brought
-    to replicas that lacked them. The last line is of all nodes. Below: what an operator should know. Ctrl-C ends it.
+    Rates count requests received directly from clients. PUT MS and GET MS are the median and 99th percentile latencies.
+    BUSY is the event loop's utilization. HELD counts hints for unavailable members. REPAIR/S is the rate of records
+    sent to replicas that lacked them. The last row shows totals, and warnings follow the table.
 
-    With --json: a line for each interval, until Ctrl-C, or one with --once.
+    With --json, prints one line per interval.
 
     Example: zdynamo top; for a script: zdynamo top --once --json
     """
@@ -68,7 +66,7 @@ def top(
                 _print(client, interval, timeout_ms, once=once, as_json=as_json)
             else:
                 _live(client, interval, timeout_ms)
-        except KeyboardInterrupt:  # how it is meant to end
+        except KeyboardInterrupt:  # Ctrl-C is the normal way to exit.
             return
 
 
@@ -88,7 +86,7 @@ def _print(client: "Client", interval: float, timeout_ms: int, *, once: bool, as
 
 
 def _live(client: "Client", interval: float, timeout_ms: int) -> None:
-    """Show it live on the other screen of the terminal, which shows again what it did when this ends."""
+    """Refresh the view on the terminal's alternate screen until a termination signal arrives."""
     from rich.console import Console
     from rich.live import Live
 
@@ -98,7 +96,7 @@ def _live(client: "Client", interval: float, timeout_ms: int) -> None:
     def screen() -> "RenderableType":
         return picture(before, after, console.width, console.height, problem)
 
-    wake = signals()  # an exception could leave the screen half drawn, or get lost
+    wake = signals()  # KeyboardInterrupt could leave the screen partly drawn, or be swallowed.
     with Live(screen(), console=console, screen=True, auto_refresh=False) as live:
         while True:
             select([wake], [], [], interval)
@@ -114,7 +112,7 @@ def _live(client: "Client", interval: float, timeout_ms: int) -> None:
 def picture(
     before: ClusterSnapshot | None, after: ClusterSnapshot, width: int, height: int, problem: str = ""
 ) -> "RenderableType":
-    """A screen: the cluster in a line, a table of its nodes, and as many notices as there is room for."""
+    """Render the cluster summary, the node table and as many notices as fit on the screen."""
     from rich.console import Group
     from rich.text import Text
 
@@ -130,13 +128,13 @@ def picture(
 
 
 def lines(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int | None) -> list[str]:
-    """The same as `picture` shows, as lines of text."""
+    """Return the cluster summary, the node table and all notices as plain text."""
     table = format_table(COLUMNS, _rows(before, after), NUMBERS, width)
     return [headline(after), *map(str, table), *_noted(after)]
 
 
 def _noted(snapshot: ClusterSnapshot) -> list[str]:
-    """Below the table: the change of owners that is under way, and what an operator should know."""
+    """Return the lines below the table, with rebalance progress and notices."""
     change = change_of(snapshot)
     return [one_line(line) for line in (*([in_words(change)] if change else []), *snapshot.notices(snapshot.members))]
 
@@ -163,7 +161,7 @@ def _rows(before: ClusterSnapshot | None, after: ClusterSnapshot) -> list[tuple[
 
 
 def _cells(load: Load | None, held: int | None) -> tuple[str, ...]:
-    """The cells of one row in the columns of numbers."""
+    """Return the numeric cells of one row."""
     hints = "-" if held is None else short_count(held)
     if load is None:
         return (*"------", hints, "-")

@@ -1,4 +1,4 @@
-"""The verbs that show the cluster as one member sees it: members, ring."""
+"""The commands `members` and `ring`, which show one member's view of the cluster."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -16,11 +16,12 @@ def members(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """List the members, and who of them is alive.
+    """List the members and their states.
 
-    STATE is the opinion of the node asked; unreachable: others reach the member, that node does not. PHI says how
-    suspicious the silence of a member is; OWNS, of how many partitions it has a copy. STATUS, if somebody is not simply
-    a member: waiting, until zdynamo join has it own data; leaving, until others have its data.
+    STATE is the view of the queried node. An "unreachable" member responds to other nodes but not to that node. PHI is
+    the failure detector's suspicion level. OWNS counts the member's partitions.
+
+    STATUS appears if a member is "waiting" for zdynamo join, or is "leaving" and still transferring its data.
 
     Example: zdynamo members --node 127.0.0.1:7400
     """
@@ -53,10 +54,10 @@ def ring(
 ) -> None:
     """Show each member's share of the ring.
 
-    OWNS: of how many partitions it has a copy; FIRST OF: for how many it is preferred to the other owners. While
-    partitions change hands, WILL OWN: how many it has afterwards.
+    OWNS counts the member's partitions, and FIRST OF those for which it is the preferred coordinator. During a
+    rebalance, WILL OWN shows the final count.
 
-    With --json: the owners of each partition too, by their ids, in order of preference.
+    --json also lists the IDs of each partition's owners, in order of preference.
 
     Example: zdynamo ring --json
     """
@@ -92,11 +93,11 @@ def ring(
 
 
 def _show(columns: Sequence[str], documents: Iterable[dict[str, Any]], right: Sequence[str]) -> None:
-    """Print documents as a table with these of their keys."""
+    """Print the fields named in `columns` as a table, with one row per document."""
     titles = [column.upper().replace("_", " ") for column in columns]
     show_table(titles, [[document[column] for column in columns] for document in documents], right)
 
 
 def _phi(document: dict[str, Any]) -> str:
-    """Of who is down it only grows."""
+    """Format a member's phi. Omit it for a down member, whose phi grows without bound."""
     return "-" if document["state"] == "down" else f"{document['phi']:.1f}"
