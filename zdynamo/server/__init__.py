@@ -1,1 +1,1 @@
-"""A node as threads joined by inproc pipes: the only place with its sockets, threads and clocks."""
+"""The node's runtime: its sockets, clocks, and threads connected by inproc pipes."""

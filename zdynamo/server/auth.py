@@ -1,4 +1,4 @@
-"""Who may ask for what: judged at the first node, before a request reaches the protocol, which knows of no rights."""
+"""Token authorization. The node that receives a client request checks it; the core has no notion of permissions."""
 
 from collections.abc import Collection, Iterable
 from typing import Literal
@@ -26,7 +26,7 @@ from zdynamo.protocol.client import (
 from zdynamo.security.keys import Keyring
 from zdynamo.security.tokens import ALL, Grant, grant_of
 
-ALLOWED_MAX = 4_096  # of what tokens may do is remembered; beyond, all are looked at anew
+ALLOWED_MAX = 4_096  # Cached authorizations. The cache is cleared when it is full.
 FOR_EVER = 2**63
 NEEDS: dict[type[ClientRequest], Literal["any", "read", "write", "read all", "write all"]] = {
     DescribeCluster: "any",
@@ -47,14 +47,14 @@ NEEDS: dict[type[ClientRequest], Literal["any", "read", "write", "read all", "wr
 
 
 class Authorizer:
-    """Judges the requests of clients by their tokens."""
+    """Authorizes client requests by their tokens."""
 
     def __init__(self, keys: Keyring, revoked: Collection[str]) -> None:
-        """`revoked`: names of tokens that count no more."""
+        """Accept tokens signed with any of `keys`, unless the token's name is in `revoked`."""
         self._keys = [key for key in keys if key]
-        self._open = None in keys  # whoever shows nothing may do anything
+        self._open = None in keys  # If True, a request without a token has all permissions.
         self._revoked = frozenset(revoked)
-        self._allowed: dict[tuple[bytes, type, str], int] = {}  # what was, by token, kind and bucket, and until when
+        self._allowed: dict[tuple[bytes, type, str], int] = {}  # Expiry time by token, request type and bucket.
 
     def judge(
         self, requests: Iterable[ClientRequest], now_s: int, *, is_time_known: bool = True
@@ -93,13 +93,13 @@ class Authorizer:
         if len(self._allowed) >= ALLOWED_MAX:
             self._allowed.clear()
         bucket = getattr(request, "bucket", "")
-        if len(bucket) <= BUCKET_BYTES_MAX:  # else the request is refused for that
+        if len(bucket) <= BUCKET_BYTES_MAX:  # The core refuses a longer name, so it is not worth caching.
             self._allowed[token, type(request), bucket] = grant.until_s or FOR_EVER
         return None
 
 
 def _against(grant: Grant, request: ClientRequest) -> str:
-    """Why it may not do this; "" if it may."""
+    """Return the reason why the grant forbids the request, or an empty string if it permits the request."""
     needs = NEEDS[type(request)]
     if needs == "any":
         return ""

@@ -1,7 +1,7 @@
-"""The clocks of a node, as the core wants them.
+"""The monotonic and wall clocks that the server passes to the core.
 
-So that wrong clocks can be tried on real processes, the environment variable `TEST_ZDYNAMO_CLOCK` may name a file of 8
-bytes: milliseconds (signed, little-endian) by which the wall clock is wrong, as they stand there at that moment.
+To test clock skew on real processes, set `TEST_ZDYNAMO_CLOCK` to the path of an 8-byte file. The file contains the wall
+clock's offset in milliseconds (signed, little-endian), and changes to it apply immediately.
 """
 
 import mmap
@@ -15,7 +15,7 @@ from zdynamo.core.events import Now
 from zdynamo.system import monotonic
 
 TEST_CLOCK = "TEST_ZDYNAMO_CLOCK"
-SHIFT = Struct("<q")  # what the file holds
+SHIFT = Struct("<q")  # The format of the offset file.
 
 
 def true_now() -> Now:
@@ -23,7 +23,7 @@ def true_now() -> Now:
 
 
 def shifted_by(file: Path) -> Callable[[], Now]:
-    """A clock that is wrong by what the file says. Raises: OSError, ValueError if there are no 8 bytes to read."""
+    """Return a clock with the offset stored in `file`. Raises OSError or ValueError if 8 bytes cannot be read."""
     with file.open("rb") as opened:
         shift = mmap.mmap(opened.fileno(), SHIFT.size, access=mmap.ACCESS_READ)
 

@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 def in_use(path: Path) -> bool:
-    """Whether a node runs with that data folder now."""
+    """Return True if another user of the data directory holds its lock, or if the lock cannot be tested."""
     if not (path / LOCK).exists():
         return False
     try:
@@ -50,7 +50,7 @@ def in_use(path: Path) -> bool:
 
 
 class DataDirectory:
-    """Locks the folder until closed. Raises: ConfigError if it cannot be used."""
+    """A data directory, locked until it is closed. The constructor raises ConfigError if it is unusable."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -72,7 +72,7 @@ class DataDirectory:
 
     @property
     def place(self) -> str:
-        """The same text while it is the same folder, another for a copy; "" if that cannot be known."""
+        """An identifier that distinguishes this directory from its copies. Empty if it cannot be determined."""
         return place_of(self.path / "store")
 
     def load(self) -> SavedMembership:
@@ -170,7 +170,7 @@ class DataDirectory:
 
 
 class MemoryDirectory:
-    """What a node with the memory engine has in place of a data folder."""
+    """Replaces the data directory for a node that uses the memory engine."""
 
     def __init__(self) -> None:
         self.place = f"memory {id(self):x}"
@@ -183,7 +183,7 @@ class MemoryDirectory:
         self._saved = membership
 
     def close(self) -> None:
-        """Stays as it is."""
+        """Do nothing. The saved membership remains available."""
 
 
 Folder = DataDirectory | MemoryDirectory

@@ -1,4 +1,4 @@
-"""Logs: constant event names, data as keys, `node` bound once; people's format on a terminal, JSON lines otherwise."""
+"""Structured, rate-limited logging. By default the output is human-readable on a terminal and JSON Lines otherwise."""
 
 import sys
 import time
@@ -11,8 +11,8 @@ from zdynamo.compat.names import with_former_event
 from zdynamo.config.options import LogSettings
 
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
-REPEAT_S = 1.0  # until one more may be said under a name that has been said too often
-CHANGES_MAX = 64  # under one name in a row: a large cluster that starts says them all, a flood is cut short
+REPEAT_S = 1.0  # Interval between the lines of an event that has reached its rate limit.
+CHANGES_MAX = 64  # Burst size per event: enough for the start of a large cluster, but not for a flood.
 
 
 def configure(settings: LogSettings) -> None:
@@ -34,19 +34,19 @@ def configure(settings: LogSettings) -> None:
 
 
 class RateLimit:
-    """Of one event: so many in a row, then one in a while (a token bucket)."""
+    """A token bucket for one event name: allows a burst, then one line per `REPEAT_S`."""
 
     __slots__ = ("_at", "_burst", "_room", "last", "left_out")
 
     def __init__(self, burst: int, now: float) -> None:
         self.left_out = 0
-        self.last: tuple[str, dict[str, object]] = ("", {})  # of those, with its level
+        self.last: tuple[str, dict[str, object]] = ("", {})  # Level and fields of the last suppressed line.
         self._burst = burst
         self._room = float(burst)
         self._at = now
 
     def take(self, now: float) -> bool:
-        """Whether there is room for one more; then it is taken."""
+        """Consume a token and return True, or return False if none is available."""
         self._room = min(self._burst, self._room + (now - self._at) / REPEAT_S)
         self._at = now
         if self._room < 1:
@@ -56,7 +56,7 @@ class RateLimit:
 
 
 class Log:
-    """The log of one thread. What is left out is counted in `repeated` of what is said next under that name."""
+    """The logger of one thread. Suppressed lines are counted in the `repeated` field of the event's next line."""
 
     def __init__(self, node: str, clock: Callable[[], float] = time.monotonic) -> None:
         self._log: Any = structlog.get_logger().bind(node=node)
@@ -75,11 +75,11 @@ class Log:
             self._lost = 0
 
     def seldom(self, level: str, name: str, fields: dict[str, object]) -> None:
-        """What strangers can cause: at most one in a while, however often it happens."""
+        """Log an event at most once per `REPEAT_S`. Use this for events that untrusted senders can trigger."""
         self.change(level, name, fields, burst=1)
 
     def change(self, level: str, name: str, fields: dict[str, object], *, burst: int = CHANGES_MAX) -> None:
-        """A change of state, such as of a member: all of them, unless there is a flood."""
+        """Log a state change, such as a member going down. Lines are rate-limited after the first `burst`."""
         now = self._clock()
         limit = self._limits.get(name)
         if limit is None:
@@ -91,12 +91,12 @@ class Log:
             limit.last = level, fields
 
     def catch_up(self) -> None:
-        """Say the last of what was left out where nothing has followed. Call now and then."""
+        """Log the last suppressed line of each event whose rate limit now allows it. Call this periodically."""
         now = self._clock()
         for name, limit in self._limits.items():
             if limit.left_out and limit.take(now):
                 level, fields = limit.last
-                limit.left_out -= 1  # this one is said
+                limit.left_out -= 1  # This line no longer counts as suppressed.
                 self._say(level, name, fields, limit)
 
     def _say(self, level: str, name: str, fields: dict[str, object], limit: RateLimit) -> None:

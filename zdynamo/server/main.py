@@ -1,4 +1,4 @@
-"""A node as a whole process: signals, limits of the system, the HTTP process beside it, and how it ends."""
+"""The node process: signal handling, resource limits, the HTTP sidecar and shutdown."""
 
 import os
 import socket
@@ -19,16 +19,16 @@ from zdynamo.server.supervisor import Command, Supervisor, listen
 from zdynamo.server.threads.router import NodeFailed
 from zdynamo.system.processes import MORE_FILES, collect_seldom, files_max, is_ending, raise_file_limit
 
-SWITCH_INTERVAL_S = 0.0005  # the GIL goes from hand to hand this often: threads here wait for each other all the time
-FILES_MIN = 128  # descriptors, of which a node in a cluster of three has 80 before anybody has connected
+SWITCH_INTERVAL_S = 0.0005  # A short GIL switch interval, because the node's threads constantly wait for each other.
+FILES_MIN = 128  # File descriptors. A node in a three-node cluster uses 80 before any client connects.
 
 
 def run_node(config: Config, wake: socket.socket, http: Command | None = None) -> int:
-    """One node in the foreground until it is told to end; the exit code.
+    """Run a node in the foreground until it receives a termination signal, and return the exit code.
 
-    `wake`: from `signals`. `http`: starts the process that serves HTTP.
+    `wake` is the socket returned by `signals`. `http` builds the command line of the HTTP sidecar.
 
-    Raises: ConfigError, StoreDamaged, StoreFailed if it cannot start.
+    Raises ConfigError, StoreDamaged or StoreFailed if the node cannot start.
     """
     configure(config.log)
     raise_file_limit()
@@ -44,7 +44,7 @@ def run_node(config: Config, wake: socket.socket, http: Command | None = None) -
             log.note("warning", "setting.raised", raised)
         if TEST_CLOCK in os.environ:
             log.note("warning", "clock.may_be_wrong", {"by_the_file": os.environ[TEST_CLOCK]})
-        token = {VARIABLE: server.visitor_token}  # not on the command line, which everybody on this machine can read
+        token = {VARIABLE: server.visitor_token}  # Passed in the environment: any local user can read arguments.
         supervisor = Supervisor("http", http, sockets[0], log, token) if http else None
         for path in filter(readable_by_all, config.security.keys):
             log.note("warning", "key.readable", {"path": path, "remedy": "chmod 600"})
@@ -63,7 +63,7 @@ def run_node(config: Config, wake: socket.socket, http: Command | None = None) -
 
 
 def _run(server: Server, supervisor: Supervisor | None, wake: socket.socket) -> None:
-    """Until it is told to end. Raises: NodeFailed."""
+    """Supervise the node and its sidecar until a termination signal arrives, then stop both. Raises NodeFailed."""
     if supervisor:
         supervisor.start()
     while not is_ending(wake):
@@ -79,7 +79,7 @@ def _run(server: Server, supervisor: Supervisor | None, wake: socket.socket) -> 
 
 
 def _listening(config: Config) -> socket.socket:
-    """Raises: ConfigError."""
+    """Return a socket that listens on the HTTP port. Raises ConfigError."""
     host, _, port = addresses_of(config).http.rpartition(":")
     option, place = ("node.bind", config.node.bind) if config.node.bind else ("node.host", host)
     return listen(option, place, "node.http_port", int(port))

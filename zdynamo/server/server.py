@@ -1,7 +1,7 @@
-"""One node: makes its sockets and channels, starts its threads, and stops them in order.
+"""Create a node's sockets and channels, start its threads, and stop them in order.
 
-A thread that dies takes the node down, loudly. Stopping begins at the source: the processor finishes what is in
-progress, the pump ends, then each thread runs dry and closes the next.
+If a thread dies, the node stops with an error. At shutdown the process thread finishes the requests in progress and the
+receive thread exits. Each remaining thread then drains its input and signals the next to stop.
 """
 
 import random
@@ -49,15 +49,15 @@ if TYPE_CHECKING:
 
     from zdynamo.server.tracing import Tracer
 
-LEFT = b"left"  # as the last word of a thread: the node is no member any more, as it should be
-PROCESS = 1  # its place among the threads, behind the pump
-HANDSHAKE_MS = 3_000  # that a stranger may take to begin as ZeroMQ does; then the connection is closed
-CAUSE_MS = 200  # within which a thread that died says why, when others have ended for want of it
-STOP_S = 1.9  # for everything to end; afterwards the process ends anyway
+LEFT = b"left"  # In a thread's exit message: the node has left the cluster, as requested.
+PROCESS = 1  # Index of the process thread, which follows the receive thread.
+HANDSHAKE_MS = 3_000  # A connection that does not complete the ZeroMQ handshake in this time is closed.
+CAUSE_MS = 200  # How long to wait for a failed thread's error after a dependent thread has exited.
+STOP_S = 1.9  # Shutdown timeout. The process then exits even if threads are still running.
 
 
 class Server:
-    """A running node. `start` returns when its sockets are bound; `wait` when it has ended."""
+    """A node and its threads. The constructor binds the sockets, and `start` starts the threads."""
 
     def __init__(
         self,
@@ -70,12 +70,14 @@ class Server:
         bound: Callable[[], None] | None = None,
         spans: "TracerProvider | None" = None,
     ) -> None:
-        """`context`: shared by nodes in one process that talk over inproc; `store`: instead of the configured engine;
-        `folder`: instead of the one at `node.data`, given with a store; `log_of`: makes the log of a node by its name;
-        `bound`: called when the ports are bound and nothing is opened yet, may raise ConfigError; `spans`: takes the
-        spans of traced requests, in place of what is configured.
+        """Bind the sockets and open the store. Raises ConfigError, StoreDamaged or StoreFailed.
 
-        Raises: ConfigError, StoreDamaged, StoreFailed.
+        - `context` is shared by nodes in one process that communicate over inproc.
+        - `store` replaces the configured engine.
+        - `folder` replaces the directory at `node.data`. Pass it together with `store`.
+        - `log_of` creates a logger from the node's name.
+        - `bound` is called after the ports are bound and before the store opens. It may raise ConfigError.
+        - `spans` replaces the configured trace provider.
         """
         self._config = config
         self._store = store
@@ -88,7 +90,7 @@ class Server:
         self._keys = keys_of(config)
         self.visitor_token = visitor_token(self._keys)
         self._threads: list[threading.Thread] = []
-        self._made: list[Socket] = []  # to close should the start fail; their threads close them otherwise
+        self._made: list[Socket] = []  # Closed here if startup fails, otherwise by the threads that own them.
         self._limits: list[ConnectionLimit] = []
         channels = self._channels = Channels(self.context, uuid.uuid4().hex)
         self._orders = channels.sink("orders")
@@ -115,7 +117,7 @@ class Server:
             generation=kept.generation, machine_boot=machine_boot(), place=folder.place,
             buckets=buckets_of(config),
         )  # fmt: skip
-        store.commit()  # before the membership keeps its next generation
+        store.commit()  # This must precede the membership saving its next generation.
         membership = Membership(
             saved=kept, profile=profile_of(config, self._name, self.addresses), timing=timing_of(config),
             random=random.Random(), now=moment,
@@ -144,14 +146,14 @@ class Server:
 
     @property
     def _port_keys(self) -> tuple[bytes, ...]:
-        """With which peers may be reached."""
+        """The public keys to try when connecting to peers. An empty key means no encryption."""
         return tuple(key.peers.public if key else b"" for key in self._keys)
 
     def _authorizer(self) -> Authorizer | None:
         return Authorizer(self._keys, self._config.security.revoked) if any(self._keys) else None
 
     def _open_sockets(self) -> tuple[Socket, Socket, Socket, list[Socket]]:
-        """To clients, peers, and subscribers of gossip, bound; and to hear gossip. Raises: ConfigError."""
+        """Return the bound client, peer and gossip sockets, and the gossip subscribers. Raises ConfigError."""
         limits, host = self._config.limits, self._config.node.bind
         clients = self._border(zmq.ROUTER, limits.value_bytes_max + REQUEST_OVERHEAD_BYTES)
         peers = self._border(zmq.ROUTER, limits.record_bytes_max + limits.value_bytes_max + 2**21)
@@ -171,7 +173,7 @@ class Server:
     def _subscriber(self, port_key: bytes) -> Socket:
         sub = self._border(zmq.SUB, 2**20)
         sub.setsockopt(zmq.SUBSCRIBE, b"")
-        if port_key:  # who has another one is knocked at again and again
+        if port_key:  # Limit the rate of failed handshakes with members that use another key.
             sub.setsockopt(zmq.RECONNECT_IVL, STRANGE_MS)
         set_curve_client(sub, port_key)
         return sub
@@ -193,7 +195,7 @@ class Server:
         return folder, kept, store
 
     def _open_export(self) -> "TracerProvider | None":
-        """None: nothing is traced. Raises: ConfigError."""
+        """Start the trace exporter and return its provider, or None if tracing is disabled. Raises ConfigError."""
         log = self._log_of(self._name)
         export = open_export(
             self._config.tracing, instance=self._name,
@@ -213,12 +215,12 @@ class Server:
         )  # fmt: skip
 
     def _resolver(self) -> NameResolver:
-        """For one thread. Raises: ConfigError."""
+        """Create a resolver for use by a single thread. Raises ConfigError."""
         source = self._config.node.connect_from
         return NameResolver(source=own_ip_address("node.connect_from", source) if source else "")
 
     def limit_connections(self, log: Log) -> None:
-        """By the descriptors that are left. Before `start`, by the thread that will then be in `wait`."""
+        """Limit connections by free descriptors. Call this before `start`, from the thread that will call `wait`."""
         if "://" not in self.addresses.client:
             clients, peers, pub = self._made[:3]
             self._limits = connection_limits(clients, [peers, pub], log)
@@ -228,9 +230,9 @@ class Server:
             thread.start()
 
     def wait(self, wake: int | None = None, within_s: float | None = None) -> None:
-        """Until there is something to read from `wake`, or time is over, or somebody has connected.
+        """Block until `wake` is readable, `within_s` seconds have passed, or a monitored port accepts a connection.
 
-        Raises: NodeFailed when a thread has ended by itself.
+        Raises NodeFailed if a thread has exited unexpectedly.
         """
         poller = zmq.Poller()
         poller.register(self._ends, zmq.POLLIN)
@@ -244,12 +246,12 @@ class Server:
             limit.look()
         if self._ends in ready:
             name, problem, left = self._ends.recv_multipart()
-            while not problem and self._ends.poll(CAUSE_MS):  # it ended because another did, which says so next
+            while not problem and self._ends.poll(CAUSE_MS):  # The thread that caused this exit reports next.
                 _, problem, left = self._ends.recv_multipart()
             raise NodeFailed(problem.decode() or f"the thread {name.decode()} has ended", has_left=left == LEFT)
 
     def stop(self) -> None:
-        """Finish what is in progress, end all threads, release everything. Raises: NodeFailed if a thread had died."""
+        """Drain requests, stop all threads and release resources. Raises NodeFailed if a thread died or is stuck."""
         deadline = time.monotonic() + STOP_S
         while self._limits:
             self._limits.pop().close()
@@ -273,7 +275,7 @@ class Server:
         made.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
         made.zap_domain = b"zdynamo"  # so ZeroMQ refuses ZMTP 1 and 2, which can abort the process when it stops
         if kind == zmq.ROUTER:
-            # what was sent before a silence must not arrive when that ends, long after its deadline
+            # Close stalled connections, so that their messages are not delivered long after their deadlines.
             set_options(made, HEARTBEATS)
         self._made.append(made)
         return made
@@ -283,7 +285,7 @@ class Server:
         for socket in (self._orders, self._pump_control, self._ends, self._drained, *(() if running else self._made)):
             socket.close(0)
         if running:
-            return  # a thread that does not end still has the store
+            return  # A stuck thread may still be using the store.
         self._channels.close()
         self._cleanup.close()
         if self._own_context:
@@ -291,7 +293,7 @@ class Server:
 
 
 def _run(name: str, body: Callable[[], None], ending: Socket) -> None:
-    """The whole life of a thread: its body, and word of its end."""
+    """Run a thread's body, and report its exit and any error on `ending`."""
     problem, left = "", b""
     try:
         body()
@@ -300,7 +302,7 @@ def _run(name: str, body: Callable[[], None], ending: Socket) -> None:
     except StoreError as error:
         problem = str(error)
     except Exception as error:
-        with suppress(OSError, ValueError):  # whatever standard error is like, the end is told
+        with suppress(OSError, ValueError):  # Report the exit even if standard error is unwritable.
             traceback.print_exc()
         problem = f"the thread {name} died of {type(error).__name__}: {error}"
     offer(ending, [name.encode(), problem.encode(), left])

@@ -1,4 +1,4 @@
-"""What the configuration says, in the words of the core."""
+"""Convert the configuration to the settings types of the core."""
 
 import msgspec
 
@@ -13,9 +13,9 @@ from zdynamo.system.addresses import joined
 
 
 def addresses_of(config: Config) -> Addresses:
-    """The four addresses of a node, as they are given; ports not set follow the client port."""
+    """Return the node's four unresolved addresses. Unset ports are numbered consecutively after the client port."""
     node = config.node
-    if "://" in node.host:  # inproc and ipc have no ports: the host names them all
+    if "://" in node.host:  # inproc and ipc have no ports, so all addresses derive from the host.
         return Addresses(*(f"{node.host}-{part}" for part in ("client", "peer", "gossip", "http")))
     ports = (node.port, node.peer_port, node.gossip_port, node.http_port)
     return Addresses(*(joined(node.host, port or node.port + place) for place, port in enumerate(ports)))
@@ -57,7 +57,7 @@ def limits_of(config: Config) -> NodeLimits:
 
 
 def keys_of(config: Config) -> Keyring:
-    """Raises: ConfigError."""
+    """Read the configured cluster keys. Raises ConfigError."""
     return read_keys(config.security.keys, "security.keys")
 
 

@@ -1,7 +1,7 @@
-"""A process kept running beside this one: started again when it ends by itself, with growing pauses.
+"""Run a sidecar process, and restart it with exponential backoff when it exits.
 
-Nobody waits for it. It has a socket that this process listens on, so that connections wait while there is none, and a
-pipe on standard input, whose end tells it that this process is gone, however that came about.
+The node does not wait for the sidecar to start. The sidecar inherits a listening socket, so connections queue while it
+is down. Its standard input is a pipe that closes when the parent exits for any reason.
 """
 
 import contextlib
@@ -18,27 +18,24 @@ from zdynamo.server.log import Log
 from zdynamo.server.net.sockets import own_ip_address
 from zdynamo.system.addresses import joined
 
-PAUSE_S = 0.2  # before it is started again; twice as long each time
+PAUSE_S = 0.2  # Initial restart delay. It doubles after each restart.
 PAUSE_MAX_S = 10.0
-STEADY_S = 10.0  # what has run so long is started again after the shortest pause
-STOP_S = 1.5  # that it has to end when it is told to; then it is killed
-TAKEN_S = 1.0  # that a port may be taken by the process beside a node that was killed just now
+STEADY_S = 10.0  # Running for this long resets the restart delay.
+STOP_S = 1.5  # Time between SIGTERM and SIGKILL.
+TAKEN_S = 1.0  # How long the sidecar of a node that was just killed may still occupy the port.
 LOOK_S = 0.05
-BACKLOG = 1_024  # connections that wait to be accepted; beyond, clients try again by themselves
+BACKLOG = 1_024  # Connections waiting to be accepted. Beyond this, clients retry.
 
-Command = Callable[[socket.socket], list[str]]  # by the socket that it is to serve
+Command = Callable[[socket.socket], list[str]]  # Builds the command line from the listening socket.
 
 
 class Supervisor:
-    """Keeps one process running.
-
-    For one thread, which calls `look` when a child has ended (SIGCHLD) and when `due_s` has come.
-    """
+    """Keeps one process running. A single thread must call `look` on SIGCHLD and when `due_s` is reached."""
 
     def __init__(
         self, name: str, command: Command, listening: socket.socket, log: Log, environment: dict[str, str] | None = None
     ) -> None:
-        """`name`: of its events in the log; `environment`: what its own has beside that of this process."""
+        """Use `name` as the prefix of log events, and add `environment` to the variables that the child inherits."""
         self._environment = os.environ | (environment or {})
         self._name = name
         self._command = command
@@ -47,10 +44,10 @@ class Supervisor:
         self._process: subprocess.Popen[bytes] | None = None
         self._began_s = 0.0
         self._pause_s = PAUSE_S
-        self.due_s: float | None = None  # when to look again, on the monotonic clock; None: when a child ends
+        self.due_s: float | None = None  # Monotonic time of the next restart, if one is scheduled.
 
     def start(self) -> None:
-        """If there cannot be one now, there will be later."""
+        """Start the process, or schedule a retry if that fails."""
         self.due_s = None
         self._began_s = time.monotonic()
         fd = self._listening.fileno()
@@ -70,7 +67,7 @@ class Supervisor:
         self._log.note("info", f"{self._name}.started", {"address": address, "pid": self._process.pid})
 
     def look(self) -> None:
-        """Has it ended, or is it time to start it again?"""
+        """Schedule a restart if the process has exited, or perform a restart that is due."""
         process = self._process
         if process is not None and process.poll() is not None:
             _close(process)
@@ -80,14 +77,14 @@ class Supervisor:
             self.start()
 
     def stop(self) -> None:
-        """Tell it to end; `reap` waits."""
+        """Signal the process to exit, without waiting. Call `reap` afterwards."""
         self.due_s = None
         if self._process is not None:
             self._process.send_signal(signal.SIGTERM)
             _close(self._process)
 
     def reap(self) -> None:
-        """After `stop`."""
+        """Wait for the process to exit after `stop`, and kill it after `STOP_S`."""
         if self._process is None:
             return
         try:
@@ -107,7 +104,7 @@ class Supervisor:
 
 
 def listen(host_option: str, host: str, port_option: str, port: int) -> socket.socket:
-    """A listening socket. Raises: ConfigError that names the option which is wrong."""
+    """Return a listening socket. Raises a ConfigError that names the offending option."""
     own, address = own_ip_address(host_option, host), joined(host, port)
     family = socket.AF_INET6 if ":" in own else socket.AF_INET
     give_up_s = time.monotonic() + TAKEN_S
@@ -125,7 +122,7 @@ def listen(host_option: str, host: str, port_option: str, port: int) -> socket.s
 
 
 def reached_at(listening: socket.socket) -> str:
-    """The IP address at which this machine reaches what listens there: no name server is needed for that."""
+    """Return the IP address at which local processes reach the socket, without using DNS."""
     number = str(listening.getsockname()[0])
     return "127.0.0.1" if number in ("0.0.0.0", "::") else number
 

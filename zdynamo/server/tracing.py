@@ -1,7 +1,7 @@
-"""Spans of what a node does for requests that are traced: at their coordinator, and at replicas.
+"""Spans for traced requests, on coordinators and replicas.
 
-For the process thread. The core knows nothing of it: what came with a context, or was drawn by lot, is remembered by
-whose request it is, and what goes out for that request carries the context of its span.
+Tracing runs in the process thread, outside the core. A request that carries a trace context or is sampled gets a span,
+indexed by its origin. Messages sent for that request carry the span's context.
 """
 
 from collections.abc import Callable
@@ -59,9 +59,9 @@ from zdynamo.tracing.spans import (
     trace_of,
 )
 
-OPEN_MAX = 4_096  # spans at a time; what comes while there are so many is not traced
-LOOK_MS = 1_000  # between looks at what has had no answer until its deadline
-DEADLINE_MS_MAX = 60_000  # of a span, whatever deadline came with it
+OPEN_MAX = 4_096  # Maximum number of open spans. Further requests are not traced.
+LOOK_MS = 1_000  # Interval between scans for expired spans.
+DEADLINE_MS_MAX = 60_000  # Maximum lifetime of a span, regardless of the request's deadline.
 
 REQUESTS: dict[type, str] = {
     Get: "zdynamo.get",
@@ -78,10 +78,10 @@ ASKING = (StoreReplica, FetchReplica, StoreHint, Forward)
 REPLICA_OUTCOMES: dict[type, str] = {ReplicaStored: "stored", ReplicaFetched: "fetched", ReplicaRefused: "refused"}
 UNANSWERED = "unanswered"
 
-RequestKey = tuple[Origin, bytes]  # whose request, and the client's id of it
-ReplicaKey = tuple[NodeId, int]  # which peer has asked, and its number of it
+RequestKey = tuple[Origin, bytes]  # The request's origin and the ID that the client assigned.
+ReplicaKey = tuple[NodeId, int]  # The requesting peer and its request number.
 ReplicaAnswer = ReplicaStored | ReplicaFetched | ReplicaRefused
-Traces = dict[int, bytes]  # contexts by the number of what goes out
+Traces = dict[int, bytes]  # Trace contexts by outgoing request number.
 
 
 class OpenSpan(NamedTuple):
@@ -89,7 +89,7 @@ class OpenSpan(NamedTuple):
 
     span: Span
     trace: bytes
-    due_ms: int  # then it is ended
+    due_ms: int  # When the span expires.
 
 
 class Tracer:
@@ -104,7 +104,10 @@ class Tracer:
         chance: Callable[[], float],
         asked_by: Callable[[int], RequestKey | None],
     ) -> None:
-        """`chance`: of 0 to below 1. `asked_by`: whose request an operation of this node serves."""
+        """Create a tracer for the named node.
+
+        `chance` returns a random number in [0, 1). `asked_by` maps an operation number to the request that it serves.
+        """
         self._tracer = provider.get_tracer("zdynamo")
         self._node = node
         self._sample_ratio = sample_ratio
@@ -114,9 +117,9 @@ class Tracer:
         self._look_ms = 0
 
     def asked(self, client: bytes, requests: list[ClientRequest], now_ms: int) -> None:
-        """Open spans of a client's requests. Call it before the node is stepped with them.
+        """Open spans for a client's requests. Call this before stepping the node with them.
 
-        Those that are drawn by lot get a context, by which the node knows that they are traced.
+        Requests sampled here are replaced in the list by copies with a trace context, which marks them as traced.
         """
         for place, request in enumerate(requests):
             if not isinstance(request, DataRequest):
@@ -128,7 +131,7 @@ class Tracer:
                     requests[place] = replace(request, trace=opened)
 
     def heard(self, frame: Frame, now_ms: int) -> None:
-        """Open spans of what a peer asks for. Call it before the node is stepped with the frame."""
+        """Open spans for a peer's requests. Call this before stepping the node with the frame."""
         traces = {number: trace for number, trace in frame.traces if is_context(trace) and is_sampled(trace)}
         for message in frame.messages if traces else ():
             if not isinstance(message, ASKING) or message.request not in traces:
@@ -143,15 +146,15 @@ class Tracer:
             self._open(asked, REPLICAS[type(message)], about, trace, message.deadline_ms, now_ms)
 
     def leaving(self, effects: list[Effect]) -> Traces:
-        """End the spans of what is answered. Returns: the contexts that go with what is asked of others.
+        """End the spans of completed requests, and return the trace contexts for outgoing requests.
 
-        After the commit, before the effects are carried out.
+        Call this after the commit and before executing the effects.
         """
         if not self._spans:
             return {}
         traces = self._traces_of_what_is_asked(
             effects
-        )  # before any ends: in one turn it may ask others and be answered
+        )  # Collect these first: a request may contact peers and complete in the same iteration.
         for effect in effects:
             if type(effect) is Reply:
                 self._end((effect.client, effect.answer.request), effect.answer)
@@ -163,7 +166,7 @@ class Tracer:
         return traces
 
     def marked(self, frame: Frame, traces: Traces) -> Frame:
-        """The frame with the contexts of those of its messages that are traced."""
+        """Return the frame with the contexts of its traced messages attached."""
         told = tuple(
             (message.request, traces[message.request])
             for message in frame.messages
@@ -172,7 +175,7 @@ class Tracer:
         return replace(frame, traces=told) if told else frame
 
     def look(self, now_ms: int) -> None:
-        """End the spans of what has had no answer until its deadline. Call it now and then."""
+        """End the spans of requests that reached their deadline without a response. Call this periodically."""
         if now_ms >= self._look_ms:
             self._look_ms = now_ms + LOOK_MS
             self._end_unanswered(now_ms)
@@ -184,7 +187,7 @@ class Tracer:
     def _open_request(
         self, asker: RequestKey, request: DataRequest, trace: bytes, deadline_ms: int, now_ms: int
     ) -> bytes:
-        """Returns the context of the span; b"": there is none."""
+        """Open a span for a client request. Return its context, or empty bytes if no span was opened."""
         about = of_key(request.bucket, request.key)
         if isinstance(request, WriteRequest):
             about[ATTEMPT] = request.attempt
@@ -201,9 +204,9 @@ class Tracer:
             return b""
         span = self._tracer.start_span(name, parent_of(trace), SpanKind.SERVER, {NODE: self._node, **about})
         context = trace_of(span)
-        if not span.is_recording() or not context:  # OpenTelemetry is switched off by a variable of its own
+        if not span.is_recording() or not context:  # OpenTelemetry is disabled by its environment variable.
             return b""
-        if asker in self._spans:  # of an earlier attempt, which will not be answered on its own
+        if asker in self._spans:  # An earlier attempt, which gets no separate response.
             end(self._spans[asker].span, UNANSWERED)
         self._spans[asker] = OpenSpan(span, context, now_ms + min(max(deadline_ms, 0), DEADLINE_MS_MAX))
         return context
@@ -214,7 +217,7 @@ class Tracer:
         for effect in effects:
             if type(effect) is Send and isinstance(effect.message, ASKING):
                 number = effect.message.request
-                if number == last:  # the same is asked of several, one after the other
+                if number == last:  # The same request is sent to several peers consecutively.
                     continue
                 last = number
                 opened = spans.get(asked_by(number))  # type: ignore[arg-type]
@@ -229,7 +232,7 @@ class Tracer:
             end(opened.span, OUTCOMES.get(type(answer)) or REPLICA_OUTCOMES.get(type(answer), UNANSWERED))
 
     def _end_unanswered(self, until_ms: float) -> None:
-        """Those that were due by then."""
+        """End the spans that expire at or before `until_ms`."""
         for asker in [asker for asker, opened in self._spans.items() if opened.due_ms <= until_ms]:
             end(self._spans.pop(asker).span, UNANSWERED)
 

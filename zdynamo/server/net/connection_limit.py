@@ -1,7 +1,7 @@
-"""How many connections from outside a node takes: the last descriptors are for its store, and for links to other nodes.
+"""A limit on incoming connections, which reserves file descriptors for the store and for peer links.
 
-ZeroMQ has no such limit. Out of descriptors, its I/O thread would try to accept the next one again and again at full
-speed, and the store could open no file. So whoever is accepted beyond the limit is cut off at once. Others stay.
+ZeroMQ has no such limit. Without free descriptors its I/O thread would spin on `accept`, and the store could not open
+files. Connections accepted beyond the limit are closed immediately. Existing connections are unaffected.
 """
 
 import struct
@@ -14,19 +14,19 @@ from zdynamo.server.log import Log
 from zdynamo.server.threads.channels import Socket, waiting
 from zdynamo.system.processes import MORE_FILES, files_max
 
-KEPT_MAX = 512  # descriptors that clients leave, or a quarter of all; other nodes may take half of these
-EVENTS_MAX = 256  # looked at in a turn
-ACCEPTED = struct.Struct("=Hi")  # what a monitor tells: the event, and the descriptor
+KEPT_MAX = 512  # Descriptors withheld from clients, capped at a quarter of all. Peers may use half of them.
+EVENTS_MAX = 256  # Monitor events handled per call.
+ACCEPTED = struct.Struct("=Hi")  # A monitor message: the event and the descriptor.
 
 
 class ConnectionLimit:
-    """Of one listening socket, for one thread.
+    """The connection limit of one listening socket.
 
-    It has to look whenever `monitor` has something to read: if a thousand events are unread, ZeroMQ waits for it.
+    One thread must call `look` whenever `monitor` is readable, because ZeroMQ blocks once 1,000 events are unread.
     """
 
     def __init__(self, listening: Socket, most: int, log: Log) -> None:
-        """`most`: descriptors that may be in use. Before another thread uses the socket."""
+        """Allow `most` descriptors to be in use. Call this before another thread uses the socket."""
         self._listening = listening
         self._port = int(listening.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2])
         self._most = most
@@ -37,17 +37,17 @@ class ConnectionLimit:
     def look(self) -> None:
         for event, _ in waiting(self.monitor, EVENTS_MAX):
             _, descriptor = ACCEPTED.unpack(event)
-            if descriptor >= self._most:  # a new one has the lowest number that is free: so many are in use
+            if descriptor >= self._most:  # Descriptors are allocated lowest first, so this many are in use.
                 self._cut_off(descriptor)
 
     def close(self) -> None:
-        """Before the socket is closed."""
+        """Stop monitoring. Call this before closing the listening socket."""
         self.look()
         self._listening.disable_monitor()
         self.monitor.close(0)
 
     def _cut_off(self, descriptor: int) -> None:
-        with suppress(OSError):  # ZeroMQ may have closed it, and the number be that of a file
+        with suppress(OSError):  # ZeroMQ may have closed the descriptor, and a file may have reused it.
             connection = socket(fileno=descriptor)
             try:
                 if connection.getsockname()[1] == self._port:
@@ -59,7 +59,7 @@ class ConnectionLimit:
 
 
 def connection_limits(clients: Socket, nodes: list[Socket], log: Log) -> list[ConnectionLimit]:
-    """Of the sockets that clients, and other nodes, connect to."""
+    """Return the limits for the client socket and for the sockets that other nodes connect to."""
     kept = min(KEPT_MAX, files_max() // 4)
     for_nodes = [ConnectionLimit(each, files_max() - kept // 2, log) for each in nodes]
     return [ConnectionLimit(clients, files_max() - kept, log), *for_nodes]

@@ -1,4 +1,4 @@
-"""Connections to nodes that are asked for their topology: seeds, and members when nobody else is there."""
+"""Connections for requesting the topology from seeds, and from known members when the node is isolated."""
 
 import os
 from collections.abc import Iterator
@@ -16,13 +16,13 @@ from zdynamo.server.net.sockets import STRANGE_MS, border, connect
 from zdynamo.server.threads.channels import Context, Socket, offer, waiting
 from zdynamo.system.resolver import NameResolver
 
-SEEDS_MAX = 32  # connections, and questions that wait for a name; the oldest makes room
-SEED_HWM = 2  # questions that wait for a seed; beyond, it is asked over a new connection
-MESSAGES_MAX = 512  # taken from one socket in a row
+SEEDS_MAX = 32  # Limits both connections and requests awaiting DNS resolution. The oldest is evicted.
+SEED_HWM = 2  # Requests queued per seed. If the queue is full, the connection is replaced.
+MESSAGES_MAX = 512  # Consecutive messages read from one socket.
 
 
 class Seeds:
-    """Asks each over a DEALER of its own. For the thread that polls `poller`."""
+    """Queries each seed over a dedicated DEALER. Belongs to the thread that polls `poller`."""
 
     def __init__(
         self,
@@ -32,18 +32,18 @@ class Seeds:
         log: Log,
         credentials: tuple[Credential, ...] = (OPEN,),
     ) -> None:
-        """`credentials`: each seed is asked with all of them, as one of them may let this node in."""
+        """Prepare to query each seed with all `credentials`, because the seed may accept only one of them."""
         self._context = context
         self._credentials = credentials
         self._resolver = resolver
         self._poller = poller
         self._log = log
         self._dealers: dict[tuple[str, Credential], Socket] = {}  # by endpoint
-        self._asked: dict[Socket, str] = {}  # the address that has led there
-        self._unasked: dict[str, str] = {}  # an address whose name is not known yet -> the cluster to ask for
+        self._asked: dict[Socket, str] = {}  # The seed address of each DEALER.
+        self._unasked: dict[str, str] = {}  # Maps an unresolved address to the cluster ID to request.
 
     def ask(self, address: str, cluster: str) -> None:
-        """Everybody whom its name stands for, as soon as it is known."""
+        """Request the topology from every endpoint of `address`. Defer the request if the name is unresolved."""
         endpoints = self._resolver.endpoints(address)
         if not endpoints:
             self._unasked[address] = cluster
@@ -53,20 +53,20 @@ class Seeds:
             dealer = self._dealers.get(way) or self._connect(way, address)
             question = DescribeCluster(os.urandom(16), cluster, way[1].token)
             if dealer is not None and not offer(dealer, [codec.encode([question])]):
-                self._disconnect(way)  # ZeroMQ has given up, or the seed takes nothing
+                self._disconnect(way)  # ZeroMQ has stopped reconnecting, or the seed is not reading.
 
     def ask_unasked(self) -> None:
-        """Those whose names were not known."""
+        """Retry the requests that were deferred for DNS resolution."""
         unasked, self._unasked = self._unasked, {}
         for address, cluster in unasked.items():
             self.ask(address, cluster)
 
     def answers(self, dealer: Socket) -> Iterator[tuple[str, Topology | Refused]]:
-        """With the address of the seed, as it was given."""
+        """Yield each response waiting on `dealer`, with the seed address that was passed to `ask`."""
         address = self._asked.get(dealer)
-        if address is None:  # it has just made room
+        if address is None:  # The connection has just been evicted.
             return
-        for parts in list(waiting(dealer, MESSAGES_MAX)):  # it may be closed to make room before all are taken
+        for parts in list(waiting(dealer, MESSAGES_MAX)):  # Read first: the socket may be evicted between yields.
             try:
                 answers = codec.decode_answers(parts[-1])
             except Malformed:
@@ -85,7 +85,7 @@ class Seeds:
         dealer.close(0)
 
     def _connect(self, way: tuple[str, Credential], address: str) -> Socket | None:
-        """None if there is no descriptor for it: it is asked later."""
+        """Open a DEALER to a seed. Return None if no descriptor is available; a later request retries."""
         while len(self._dealers) >= SEEDS_MAX:
             self._disconnect(next(iter(self._dealers)))
         try:
@@ -94,7 +94,7 @@ class Seeds:
             return None
         endpoint, credential = way
         dealer.hwm = SEED_HWM
-        if len(self._credentials) > 1:  # all but one are turned away again and again
+        if len(self._credentials) > 1:  # All credentials but one are rejected repeatedly.
             dealer.setsockopt(zmq.RECONNECT_IVL, STRANGE_MS)
         set_curve_client(dealer, credential.port_key)
         connect(dealer, endpoint)

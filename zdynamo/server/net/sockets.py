@@ -1,7 +1,4 @@
-"""The sockets of a node to the outside: how they are made, bound and connected.
-
-Which IP address of this machine a host in the configuration stands for.
-"""
+"""Create, bind and connect a node's external sockets, and resolve the local addresses that they use."""
 
 import contextlib
 import socket
@@ -16,10 +13,9 @@ from zdynamo.system.resolver import ask_system
 
 
 def own_ip_address(option: str, host: str) -> str:
-    """The IP address to listen on, or to connect from. Waits for the name server.
+    """Resolve `host` to the IP address to listen on or connect from, blocking on DNS.
 
-    Of a name that leads to both it is that of IPv4, which programs on this machine go by. Raises: ConfigError that
-    names the option, which is that of the host.
+    IPv4 is preferred, because local programs use it. If the host is unknown, raises a ConfigError that names `option`.
     """
     if host == "*":
         return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
@@ -29,7 +25,7 @@ def own_ip_address(option: str, host: str) -> str:
         raise ConfigError(f"{option}: the host {host} is not known: use a name or an address of this machine") from None
 
 
-STRANGE_MS = 1_000  # between two tries of a key at a port that has another one
+STRANGE_MS = 1_000  # Interval between connection attempts to a port that rejects the key.
 BORDER_HWM = 1_000  # Messages queued for sending on one connection. Further messages are dropped.
 
 
@@ -47,7 +43,7 @@ def border(context: Context, kind: int, *, message_bytes_max: int = -1) -> Socke
 
 
 def connect(socket: Socket, endpoint: str) -> bool:
-    """To an IP address, inproc or ipc. False if it is none: others may say what they like of where they are."""
+    """Connect to an IP, inproc or ipc endpoint. Return False if it is invalid: peers can advertise any text."""
     try:
         socket.setsockopt(zmq.IPV6, int("[" in endpoint))
         socket.connect(endpoint)
@@ -57,13 +53,13 @@ def connect(socket: Socket, endpoint: str) -> bool:
 
 
 def disconnect(socket: Socket, endpoint: str) -> None:
-    """It may be gone already: an inproc pipe goes with whoever bound it."""
+    """Disconnect if still connected. An inproc pipe disappears when the socket that bound it closes."""
     with contextlib.suppress(zmq.ZMQError):
         socket.disconnect(endpoint)
 
 
 def bind(socket: Socket, option: str, address: str, host: str = "") -> None:
-    """Bind to an address as given; `host` replaces its host. Raises: ConfigError that names the option."""
+    """Bind to `address`, using `host` as its host if given. Raises a ConfigError that names the option."""
     target = address
     if "://" not in address:
         advertised, _, port = address.rpartition(":")

@@ -1,15 +1,10 @@
-"""Channels: ZeroMQ inproc pipes between the threads of a node, used as Go uses channels.
+"""ZeroMQ inproc pipes between the threads of a node, used like Go channels.
 
-Each end has one owner thread. Along the flow a sender waits for room; against the flow (answers, evidence, news) it
-offers and drops. A slot holds one message, in which the newer replaces the older.
+Each end belongs to one thread. When a channel is full, a downstream sender blocks and an upstream sender drops the
+message. A slot is a channel that keeps only the newest message.
 
-`send` and `waiting` do what `send_multipart` and `recv_multipart` of pyzmq do. Those combine and look up its options as
-enums for each part, which takes longer than to pass it on.
-
-Which of a thread's sockets have something to read: one system call, where `zmq.Poller` makes three for each socket.
-
-ZeroMQ signals the descriptor of a socket once, and again only after its reader has found that there is nothing more. So
-`take` reads until then, or remembers that it has not.
+`send_parts` and `waiting` replace pyzmq's `send_multipart` and `recv_multipart`, whose enum handling costs more than
+transferring the message.
 """
 
 import select
@@ -23,15 +18,15 @@ Part = TypeVar("Part", bytes, zmq.Frame)
 Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
 
-CAPACITY = 10_000  # messages in a channel: along the flow the sender then waits, against it the message is dropped
-SLOTS = ("views",)  # channels of one message, which the next replaces
-LINGER_MS = 200  # that messages on their way out have when the node stops
+CAPACITY = 10_000  # Messages per channel.
+SLOTS = ("views",)  # Channels that keep only the newest message.
+LINGER_MS = 200  # Time allowed for sending queued messages at shutdown.
 NOW, MORE = int(zmq.NOBLOCK), int(zmq.SNDMORE)
-BATCH_BYTES_MAX = 8 * 2**20  # taken at a time: what a turn stores fits into the least `storage.disk_free_min`
+BATCH_BYTES_MAX = 8 * 2**20  # Read per batch, so that one commit fits in the minimum `storage.disk_free_min`.
 
 
 class Channels:
-    """Makes the ends of one node's pipes by their names; several nodes may share a context."""
+    """Creates the ends of one node's named channels. Several nodes may share a context."""
 
     def __init__(self, context: Context, node: str) -> None:
         self.context = context
@@ -39,26 +34,26 @@ class Channels:
         self._ends: dict[str, list[Socket]] = {}
 
     def sink(self, name: str) -> Socket:
-        """An end to send to; a pipe may have many."""
+        """Create a sending end. A channel may have several."""
         return self._end(zmq.PUSH, name)
 
     def source(self, name: str) -> Socket:
-        """The end to read from."""
+        """Create the receiving end."""
         return self._end(zmq.PULL, name)
 
     def control(self, name: str) -> tuple[Socket, Socket]:
-        """How a pump is told to stop: its end is the second."""
+        """Create a socket pair for stopping a pump. The second socket belongs to the pump."""
         return self._end(zmq.PAIR, name), self._end(zmq.PAIR, name)
 
     def close(self) -> None:
-        """Close all ends, when no thread is left that would."""
+        """Close all ends. Call this only when no thread is running."""
         for end in chain(*self._ends.values()):
             end.close(0)
 
     def _end(self, kind: int, name: str) -> Socket:
         end = self.context.socket(kind)
         end.linger = 0
-        end.hwm = CAPACITY // 2  # a pipe holds the sum of both
+        end.hwm = CAPACITY // 2  # A pipe's capacity is the sum of both ends' limits.
         end.setsockopt(zmq.CONFLATE, int(name in SLOTS))
         known = self._ends.setdefault(name, [])
         (end.connect if known else end.bind)(f"inproc://zdynamo-{self._node}-{name}")
@@ -67,14 +62,14 @@ class Channels:
 
 
 def send_parts(sink: Socket, parts: Sequence[bytes], flags: int = 0) -> None:
-    """One message, as soon as there is room. `flags`: with `NOW` it raises Again instead of waiting."""
+    """Send a multipart message, blocking while the queue is full. With the `NOW` flag, raise zmq.Again instead."""
     for part in parts[:-1]:
         sink.send(part, flags | MORE)
     sink.send(parts[-1], flags)
 
 
 def offer(sink: Socket, parts: Sequence[bytes]) -> bool:
-    """Send if there is room now."""
+    """Send a message without blocking. Return False if it could not be queued."""
     try:
         send_parts(sink, parts, NOW)
     except zmq.Again:
@@ -83,7 +78,7 @@ def offer(sink: Socket, parts: Sequence[bytes]) -> bool:
 
 
 def frames_of(source: Socket) -> list[zmq.Frame]:
-    """One message as ZeroMQ holds it, to be sent on without a copy. Raises: Again."""
+    """Receive a message as frames that can be forwarded without copying. Raises zmq.Again if none is queued."""
     parts = [source.recv(NOW, copy=False)]
     while parts[-1].more:
         parts.append(source.recv(NOW, copy=False))
@@ -91,7 +86,7 @@ def frames_of(source: Socket) -> list[zmq.Frame]:
 
 
 def bytes_of(source: Socket) -> list[bytes]:
-    """One message to be read. Raises: Again."""
+    """Receive a message as byte strings. Raises zmq.Again if none is queued."""
     return [part.bytes for part in frames_of(source)]
 
 
@@ -100,7 +95,7 @@ def waiting(
     at_most: int,
     receive: Callable[[Socket], list[Part]] = bytes_of,  # type: ignore[assignment]  # mypy 3737
 ) -> Generator[list[Part], None, bool]:
-    """What is there already, without waiting: so many messages, or so many bytes. Returns whether that was all."""
+    """Yield queued messages, up to `at_most` or `BATCH_BYTES_MAX` bytes. Return True if the socket was drained."""
     size = 0
     for _ in range(at_most):
         try:
@@ -115,10 +110,14 @@ def waiting(
 
 
 class Readiness:
-    """Looks at the sockets of one thread, and at plain descriptors."""
+    """Polls a thread's sockets and descriptors with one system call, where `zmq.Poller` makes three per socket.
+
+    A ZeroMQ descriptor is edge-triggered: it signals again only after the reader has found the socket empty. `take`
+    therefore drains the socket or records it in `unread`.
+    """
 
     def __init__(self, *sockets: Socket, talks: Socket | None = None) -> None:
-        """`talks`: one that the thread sends on, too, which swallows signals."""
+        """Watch `sockets`. `talks` is a socket that the thread also sends on, which can consume its signal."""
         self._poll = select.poll()
         self._by_descriptor: dict[int, Socket | int] = {}
         self.unread: set[Socket | int] = set()
@@ -134,14 +133,14 @@ class Readiness:
             self.unread.add(source)  # it may have been signalled before
 
     def forget(self, socket: Socket) -> None:
-        """Before it is closed."""
+        """Stop watching a socket. Call this before closing it."""
         descriptor = int(socket.getsockopt(zmq.FD))
         self._poll.unregister(descriptor)
         del self._by_descriptor[descriptor]
         self.unread.discard(socket)
 
     def wait(self, for_ms: int | None) -> set[Socket | int]:
-        """Those that may have something, as soon as one does; None: however long that takes."""
+        """Wait up to `for_ms` (indefinitely if None), and return the sources that may be readable."""
         ready, self.unread = self.unread, set()
         talks = self._talks
         if talks is not None and int(talks.getsockopt(zmq.EVENTS)) & zmq.POLLIN:
@@ -156,7 +155,7 @@ class Readiness:
         at_most: int,
         receive: Callable[[Socket], list[Part]] = bytes_of,  # type: ignore[assignment]
     ) -> Iterator[list[Part]]:
-        """What is there already, as `waiting` has it."""
+        """Yield queued messages like `waiting`, and keep the socket in `unread` unless it was drained."""
         self.unread.add(source)
         if (yield from waiting(source, at_most, receive)):
             self.unread.discard(source)

@@ -1,7 +1,8 @@
-"""The process thread: owns the node, its store and the clients' ROUTER. It takes turns: drain, step, commit, send.
+"""The process thread, which owns the node, its store and the client socket.
 
-Nothing is acknowledged before it is as durable as configured; one commit serves a whole batch; all messages to one peer
-of one turn travel as one ZeroMQ message. The thread sleeps until the next message or the next deadline.
+Each event-loop iteration reads a batch, steps the node, commits once, and then sends. No write is acknowledged before
+it is as durable as configured. An iteration's messages to a peer are batched into frames. The thread sleeps until the
+next message or deadline.
 """
 
 import contextlib
@@ -45,11 +46,11 @@ from zdynamo.system.backlog import Backlog
 if TYPE_CHECKING:
     from zdynamo.server.tracing import Tracer
 
-FRAMES_MAX = 512  # of one batch from peers, or from clients: they share a commit, and a ping need not wait long
-REQUESTS_MAX = 4096  # of clients, in one turn: another frame is not taken then
-DRAIN_MS = 800  # that requests in progress have when the node stops
-LOOK_MS = 100  # between two looks at the sockets at most: a process that was stopped meanwhile notices it
-LATE_MS = 20  # that a look may be late without meaning that
+FRAMES_MAX = 512  # Frames per batch from one socket. They share a commit, and the limit bounds the delay of pings.
+REQUESTS_MAX = 4096  # An iteration reads no further frame once it has this many client requests.
+DRAIN_MS = 800  # Time allowed for requests in progress at shutdown.
+LOOK_MS = 100  # Maximum interval between polls, so that the process can detect that it was paused.
+LATE_MS = 20  # A poll may be this late without indicating a pause.
 STOP, END = b"stop", b"end"
 
 
@@ -68,7 +69,7 @@ class Processor:
         tracer: "Tracer | None" = None,
         short_topology: bool = True,
     ) -> None:
-        """`gate`: None if whoever connects may do anything."""
+        """Create the thread's channel ends. If `authorizer` is None, every request is permitted."""
         self._node = node
         self._turn = Turn(node)
         self._clients = clients
@@ -89,8 +90,8 @@ class Processor:
         self._tracer = tracer
         self._flush_due_ms = now().monotonic_ms + flush_interval_ms
         self._backlog = Backlog()
-        self._looked_at_ms = now().monotonic_ms  # at the sockets
-        self._woken_us = 0  # when this turn began
+        self._looked_at_ms = now().monotonic_ms  # When the sockets were last polled.
+        self._woken_us = 0  # When the current iteration began.
         self._stop_at_ms: int | None = None
         self._ended = False
         self._readiness = Readiness(
@@ -98,10 +99,7 @@ class Processor:
         )
 
     def run(self) -> None:
-        """Ordered to stop, says when nothing is in progress or `DRAIN_MS` have passed; ordered to end, ends.
-
-        Raises: StoreFailed.
-        """
+        """Run the event loop until the `END` order arrives. Raises StoreFailed."""
         try:
             while not self._ended:
                 self._take_turn()
@@ -121,7 +119,10 @@ class Processor:
                 self._stop_at_ms = now().monotonic_ms + DRAIN_MS
 
     def _tell_if_drained(self) -> None:
-        """Nothing is in progress any more. What still arrives is read and refused, so that the pump never blocks."""
+        """After a `STOP` order, notify the server once the node is idle or `DRAIN_MS` has passed.
+
+        The thread continues to read and refuse new requests, so that the receive thread never blocks.
+        """
         if self._stop_at_ms is not None and (self._node.idle or now().monotonic_ms >= self._stop_at_ms):
             self._stop_at_ms = None
             offer(self._drained, [b""])
@@ -134,12 +135,12 @@ class Processor:
         )
         ready = self._readiness.wait(wait_ms)
         woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
-        fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # nothing was there: what is now has just come
+        fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
         arrived = Incoming(self._backlog.waited_ms(self._looked_at_ms, woken_ms, fresh=fresh))
         self._looked_at_ms = woken_ms
         if self._orders in ready:
             self._take_orders()
-        if self._views in ready or self._mail in ready:  # the view is there before the letters to those it brings
+        if self._views in ready or self._mail in ready:  # A view must precede messages to the members that it adds.
             self._take_view(arrived)
             self._take_mail(arrived)
         if self._evidence in ready:
@@ -170,7 +171,7 @@ class Processor:
 
     def _take_mail(self, arrived: Incoming) -> None:
         for parts in self._readiness.take(self._mail, FRAMES_MAX):
-            if len(parts) > 1:  # not a letter but something that the router has counted
+            if len(parts) > 1:  # A counter increment from the router thread.
                 self._node.counters[parts[0].decode()] += int(parts[1])
                 continue
             letter = router.decode_mail(parts[0])
@@ -320,7 +321,7 @@ class Processor:
         return codec.encode(frame)
 
     def _flush(self, now_ms: int) -> None:
-        """What is done once in an interval."""
+        """Sync the store and run the other periodic maintenance."""
         self._flush_due_ms = now_ms + self._flush_interval_ms
         self._node.store.sync()
         self._log.catch_up()
@@ -330,13 +331,13 @@ class Processor:
             self._tracer.look(now_ms)
 
     def _close(self) -> None:
-        """Close what this thread reads from, then tell the next ones that nothing more comes."""
+        """Close this thread's inputs, then signal the send and router threads to stop."""
         if self._tracer is not None:
             self._tracer.close()
         for socket in (self._inbox, self._views, self._mail, self._evidence, self._orders, self._drained):
             socket.close(0)
         for sink, last_words in ((self._outbox, b""), (self._news, router.STOP)):
-            sink.sndtimeo = LINGER_MS  # for room: without them the reader would never end
+            sink.sndtimeo = LINGER_MS  # Wait for capacity: the reader exits only on this message.
             with contextlib.suppress(zmq.Again):
                 sink.send(last_words)
         for socket in (self._clients, self._outbox, self._news):

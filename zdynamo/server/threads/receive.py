@@ -1,4 +1,4 @@
-"""The receive thread: what peers send goes into a channel in C, without Python and without the GIL."""
+"""The receive thread, which forwards peer messages to a channel in C, without holding the GIL."""
 
 import zmq
 
@@ -6,7 +6,7 @@ from zdynamo.server.threads.channels import LINGER_MS, Socket, offer
 
 
 def pump(border: Socket, channel: Socket, control: Socket) -> None:
-    """Own the border socket: move messages until the control socket says TERMINATE."""
+    """Forward messages from `border` to `channel` until `control` receives TERMINATE, then close all three."""
     try:
         zmq.proxy_steerable(border, channel, None, control)
     except zmq.ContextTerminated:
@@ -18,8 +18,8 @@ def pump(border: Socket, channel: Socket, control: Socket) -> None:
 
 
 def stop(control: Socket) -> None:
-    """Tell a pump to end; from the thread that owns the other end of its control channel.
+    """Signal a pump to exit. Call this from the thread that owns the other end of its control channel.
 
-    Close that end only when the pump has ended: one that loses its control channel may sleep for ever.
+    Close that end only after the pump has exited. A pump that loses its control channel may block indefinitely.
     """
-    offer(control, [b"TERMINATE"])  # nobody is there if it has ended by itself
+    offer(control, [b"TERMINATE"])  # There is no reader if the pump has already exited.

@@ -1,4 +1,4 @@
-"""The router thread: owns the membership, and brings it gossip, the answers of seeds, and what members send."""
+"""The router thread, which owns the membership and feeds it gossip, seed responses and messages from members."""
 
 from collections.abc import Callable, Sequence
 
@@ -29,28 +29,28 @@ from zdynamo.server.net.sockets import connect, disconnect
 from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
 from zdynamo.system.resolver import NameResolver
 
-MESSAGES_MAX = 512  # taken from one socket in a row
-LOOK_MS = 1_000  # between two looks at where names lead
-SAVE_AGAIN_MS = 1_000  # what could not be saved
+MESSAGES_MAX = 512  # Consecutive messages read from one socket.
+LOOK_MS = 1_000  # Interval between checks for DNS changes.
+SAVE_AGAIN_MS = 1_000  # Delay before retrying a failed save.
 
 STOP, NEWS = b"stop", b"news"
 
-encode_letter = msgspec.msgpack.Encoder().encode  # of a News on its way in, a Send on its way out
+encode_letter = msgspec.msgpack.Encoder().encode  # Encodes an incoming ToRouter or an outgoing Send.
 decode_news = msgspec.msgpack.Decoder(ToRouter).decode
 decode_mail = msgspec.msgpack.Decoder(Send).decode
 
 
 class NodeFailed(Exception):
-    """The node has to stop; the message is the one line for the operator."""
+    """The node must stop. The message is a single line for the operator."""
 
     def __init__(self, reason: str, *, has_left: bool = False) -> None:
-        """`has_left`: it is no member any more, as somebody has wished."""
+        """Record the reason. `has_left` means that the node has left the cluster at an operator's request."""
         super().__init__(reason)
         self.has_left = has_left
 
 
 class Router:
-    """Owns PUB and the SUBs, too. `news` comes from the process thread; `views`, and `mail` for members, go there."""
+    """Owns the gossip sockets. Receives `news` from the process thread, and sends it `views` and `mail`."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Router:
         resolver: NameResolver,
         credentials: tuple[Credential, ...] = (OPEN,),
     ) -> None:
-        """`subs`: one for each key that members may have; `credentials`: for seeds."""
+        """Set up polling. `subs` has one socket per key that members may use, and `credentials` are for seeds."""
         self._membership = membership
         self._pub = pub
         self._subs = subs
@@ -72,22 +72,22 @@ class Router:
         self._views = channels.sink("views")
         self._mail = channels.sink("mail")
         self._save = save
-        self._saved: SavedMembership | None = None  # last
-        self._unsaved: SavedMembership | None = None  # for want of room
+        self._saved: SavedMembership | None = None  # The state last saved successfully.
+        self._unsaved: SavedMembership | None = None  # A state whose save failed and will be retried.
         self._save_again_ms = 0
         self._log = log
         self._resolver = resolver
-        self._look_at_ms = 0  # when to look again at where names lead
-        self._mail_dropped = 0  # that is still to be told
-        self._view: View | None = None  # last
-        self._subscribed: dict[str, int] = {}  # endpoint -> generation of whoever it was connected for
+        self._look_at_ms = 0  # When to check for DNS changes next.
+        self._mail_dropped = 0  # Dropped messages not yet reported to the process thread.
+        self._view: View | None = None
+        self._subscribed: dict[str, int] = {}  # The member generation for which each endpoint was connected.
         self._poller = zmq.Poller()
         for source in (*subs, self._news, resolver.fd):
             self._poller.register(source, zmq.POLLIN)
         self._seeds = Seeds(channels.context, resolver, self._poller, log, credentials)
 
     def run(self) -> None:
-        """Until told to stop. Raises: NodeFailed."""
+        """Run until the process thread sends `STOP`. Raises NodeFailed."""
         try:
             self._carry_out(self._membership.start(now()))
             while self._turn():
@@ -140,7 +140,7 @@ class Router:
         self._follow_names()
 
     def _follow_names(self) -> None:
-        """Members may be elsewhere by now, and the names of seeds known at last."""
+        """Apply DNS changes: resubscribe to members that moved, and query seeds whose names now resolve."""
         self._look_at_ms = now().monotonic_ms + LOOK_MS
         self._subscribe()
         self._seeds.ask_unasked()
@@ -153,7 +153,7 @@ class Router:
         for effect in effects:
             match effect:
                 case Send() | Publish() if not kept:
-                    pass  # nobody may hear of a vote that this node could forget
+                    pass  # Never announce a vote that this node could forget in a crash.
                 case Send():
                     self._send_mail([encode_letter(effect)])
                 case Publish(message):
@@ -161,7 +161,7 @@ class Router:
                 case NewView(view):
                     self._view = view
                     self._subscribe()
-                    offer(self._views, [codec.encode(view)])  # a slot takes it, unless nobody reads it any more
+                    offer(self._views, [codec.encode(view)])  # A slot accepts any message while it has a reader.
                 case Persist(saved):
                     kept = self._persist(saved)
                 case AskSeed(address, cluster):
@@ -172,9 +172,10 @@ class Router:
                     raise NodeFailed(reason, has_left=has_left)
 
     def _persist(self, state: SavedMembership) -> bool:
-        """What others will tell again may wait for room on the disk; what only this node knows may not.
+        """Save the membership. Return False if it contains an unsaved vote, which must not be announced.
 
-        False: it is a vote, and is not given.
+        A failed save is retried later if peers can supply the changes again. If only this node knows them, StoreFailed
+        is raised.
         """
         try:
             self._save(state)
@@ -188,17 +189,17 @@ class Router:
         return True
 
     def _send_mail(self, parts: list[bytes]) -> None:
-        """A letter, or what is to be counted and how many: both are dropped, and counted, if there is no room."""
+        """Send a message or counter increment to the process thread. If the channel is full, count it as dropped."""
         if not offer(self._mail, parts):
             self._mail_dropped += 1
         elif self._mail_dropped and offer(self._mail, [b"mail.dropped", b"%d" % self._mail_dropped]):
             self._mail_dropped = 0
 
     def _subscribe(self) -> None:
-        """One connection an endpoint, however many members say that it is theirs.
+        """Keep one gossip subscription per endpoint, even if several members advertise that endpoint.
 
-        For the next process at the address it is a new one: an inproc pipe does not mend, and ZeroMQ gives up where
-        only one side encrypts.
+        A new generation gets a new connection, because ZeroMQ does not reconnect an inproc pipe or a connection on
+        which only one side encrypts.
         """
         view = self._view
         if view is None:

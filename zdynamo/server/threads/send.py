@@ -17,18 +17,18 @@ from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness,
 from zdynamo.system.connections import HEARTBEATS, set_options
 from zdynamo.system.resolver import NameResolver
 
-PEERS, FRAMES, PIECES, STRANGER = b"p", b"f", b"b", b"s"  # on the outbox
-FULL, LOST = b"full", b"lost"  # as evidence: the queue to a peer has no room, its connection is gone
-TURNED_AWAY = b"away"  # as evidence: a peer has another key, or none
-STRANGERS_MAX = 8  # connections to strangers at a time; the oldest makes room
-STRANGER_MS = 2_000  # that a message to a stranger has to get through
-LOOK_MS = 1_000  # between two looks at where peers are, if they have names or there was no descriptor for one
+PEERS, FRAMES, PIECES, STRANGER = b"p", b"f", b"b", b"s"  # Message types on the outbox.
+FULL, LOST = b"full", b"lost"  # Evidence that a peer's queue is full, or that its connection is lost.
+TURNED_AWAY = b"away"  # Evidence that a peer uses another key, or none.
+STRANGERS_MAX = 8  # Concurrent connections to non-members. The oldest is evicted.
+STRANGER_MS = 2_000  # Time allowed for delivering a message to a non-member.
+LOOK_MS = 1_000  # Interval for checking DNS changes and retrying connections that lacked a descriptor.
 WATCHED = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | FAILED
-MESSAGES_MAX = 256  # taken from one socket in a row
+MESSAGES_MAX = 256  # Consecutive messages read from one socket.
 
 
 class PeerAddress(msgspec.Struct, array_like=True, frozen=True):
-    """Where to connect to for a peer; another generation or address is another connection."""
+    """A peer's connection target. A change of generation or address requires a new connection."""
 
     id: NodeId
     generation: int
@@ -41,10 +41,10 @@ encode_peers = msgspec.msgpack.Encoder().encode
 
 @dataclass(slots=True)
 class Connection:
-    """A DEALER to a peer, and the socket that tells of its connection."""
+    """A DEALER to a peer, and its monitor socket."""
 
     target: PeerAddress
-    endpoint: str  # where its address has led; "" while its name is not known
+    endpoint: str  # The resolved address. Empty until the name resolves.
     dealer: Socket
     monitor: Socket
     is_up: bool = False
@@ -57,14 +57,15 @@ class Connection:
 
 
 class Sender:
-    """Owns the DEALERs. `outbox` says whom to connect to and what to send; `evidence` tells who cannot be reached."""
+    """Owns the DEALERs. Reads peer addresses and frames from `outbox`, and reports failures on `evidence`."""
 
     def __init__(
         self, channels: Channels, *, process_id: bytes, resolver: NameResolver, port_keys: tuple[bytes, ...] = (b"",)
     ) -> None:
-        """`process_id`: of this process. Routing ids begin with it and are never used twice, or a ROUTER could take a
-        connection that is just closing for the one that has just been made. `port_keys`: to knock with, see
-        `security.curve`.
+        """Create the channel ends. `port_keys` are the public keys to try in handshakes (see `security.curve`).
+
+        Routing IDs start with `process_id` and are never reused, because a ROUTER could otherwise confuse a closing
+        connection with its replacement.
         """
         self._context = channels.context
         self._process_id = process_id
@@ -76,15 +77,15 @@ class Sender:
         self._connections: dict[bytes, Connection] = {}
         self._port_keys = port_keys
         self._choices: defaultdict[bytes, KeyChoice] = defaultdict(partial(KeyChoice, len(port_keys)))  # by peer
-        self._strangers: list[tuple[Socket, int]] = []  # with the time they are closed at
+        self._strangers: list[tuple[Socket, int]] = []  # Each socket with the time at which to close it.
         self._readiness = Readiness(self._outbox)
         self._readiness.watch(resolver.fd)
-        self._full: Counter[bytes] = Counter()  # frames that the queue to a peer had no room for in this turn
-        self._lost: set[bytes] = set()  # peers that could not be reached in this turn
-        self._look_at_ms: int | None = None  # when to look again at where peers are; None: when others are wanted
+        self._full: Counter[bytes] = Counter()  # Frames dropped in this iteration, by peer.
+        self._lost: set[bytes] = set()  # Peers found unreachable in this iteration.
+        self._look_at_ms: int | None = None  # When to recheck connections. If None, only when the peers change.
 
     def run(self) -> None:
-        """Until the outbox says that it is closed (an empty message)."""
+        """Run until an empty message closes the outbox."""
         try:
             while self.turn():
                 pass
@@ -92,7 +93,7 @@ class Sender:
             self._close()
 
     def turn(self) -> bool:
-        """Wait for something to do, and do it. False: the outbox is closed."""
+        """Run one event-loop iteration. Return False if the outbox is closed."""
         timeout_ms = STRANGER_MS if self._strangers else None
         if self._look_at_ms is not None:
             timeout_ms = max(0, self._look_at_ms - now().monotonic_ms)
@@ -115,7 +116,7 @@ class Sender:
         return True
 
     def _take(self, parts: list[zmq.Frame]) -> None:
-        """A message of the outbox."""
+        """Handle one message from the outbox."""
         kind = parts[0].bytes
         if kind == FRAMES:
             for peer, frame in zip(parts[1::2], parts[2::2], strict=True):
@@ -137,7 +138,7 @@ class Sender:
         try:
             connection.dealer.send(frame, NOW, copy=False)
         except zmq.Again:
-            if connection.target.address.startswith("inproc:"):  # its pipe goes with the peer, and nobody tells
+            if connection.target.address.startswith("inproc:"):  # An inproc pipe closes without a monitor event.
                 self._lost.add(peer)
             else:
                 self._full[peer] += 1
@@ -166,7 +167,7 @@ class Sender:
             offer(self._evidence, [LOST, self._lost.pop()])
 
     def _connect(self) -> None:
-        """One connection to each peer, where it is now as far as is known."""
+        """Ensure that there is exactly one main connection to each peer, at its latest known endpoint."""
         for peer in self._connections.keys() - self._peers.keys():
             self._disconnect(peer)
             self._choices.pop(peer, None)
@@ -180,9 +181,9 @@ class Sender:
         self._look_at_ms = None if complete and not self._resolver.in_use else now().monotonic_ms + LOOK_MS
 
     def _replace(self, peer: bytes, target: PeerAddress, endpoint: str) -> bool:
-        """False if there is no descriptor for a new connection."""
+        """Open or replace the connection to a peer. Return False if no descriptor is available."""
         if peer in self._connections:
-            self._disconnect(peer, LINGER_MS)  # the process that is there by now may have asked for what is on its way
+            self._disconnect(peer, LINGER_MS)  # Queued frames may be responses to the peer's new process.
         dealer = None
         try:
             dealer = border(self._context, zmq.DEALER)
@@ -196,7 +197,7 @@ class Sender:
             self._lost.add(peer)
             return False
         monitor.linger = 0
-        connect(dealer, endpoint)  # one that is not connected always has a full queue
+        connect(dealer, endpoint)  # If this fails, sends report a full queue.
         self._connections[peer] = Connection(target, endpoint, dealer, monitor)
         self._readiness.watch(monitor)
         return True
@@ -227,7 +228,10 @@ class Sender:
                 return
 
     def _turned_away(self, peer: bytes, target: PeerAddress, endpoint: str) -> None:
-        """Another key may fit. ZeroMQ would not try again by itself where only one side encrypts."""
+        """Handle a rejected handshake by trying the next key, or by scheduling a retry if all keys have failed.
+
+        ZeroMQ does not reconnect automatically if only one side encrypts.
+        """
         choice = self._choices[peer]
         if not choice.misses() and self._replace(peer, target, endpoint):
             return
@@ -238,7 +242,7 @@ class Sender:
             offer(self._evidence, [TURNED_AWAY, peer, target.address.encode()])
 
     def _send_stranger(self, address: str, frame: bytes) -> None:
-        """Lost if its name has to be looked up first: a stranger that is still there is told again."""
+        """Send a frame to a non-member. The frame is lost if the name is unresolved; the next contact resends it."""
         for port_key in self._port_keys:
             self._send_stranger_with(port_key, address, frame)
 
