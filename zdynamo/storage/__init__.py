@@ -1,4 +1,4 @@
-"""Where a node keeps its records: the engines behind the store protocol."""
+"""The storage engines that implement the `Store` protocol."""
 
 from pathlib import Path
 
@@ -8,13 +8,13 @@ from zdynamo.storage.memory import MemoryStore
 
 
 def open_store(settings: StorageSettings, folder: Path) -> Store:
-    """The engine that the settings name; `folder` is its own, and not needed for `memory`.
+    """Open the configured engine in `folder`, which the memory engine ignores.
 
-    Raises: ConfigError if the folder cannot be used, StoreDamaged.
+    Raises ConfigError if the directory is unusable, and StoreDamaged if the store is corrupt.
     """
     if settings.engine == "memory":
         return MemoryStore()
-    from zdynamo.storage.rocksdb import RocksStore  # loaded only where it is used: 4 MB
+    from zdynamo.storage.rocksdb import RocksStore  # Imported lazily, because it uses 4 MB of memory.
 
     return RocksStore(
         folder,

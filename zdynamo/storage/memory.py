@@ -1,4 +1,4 @@
-"""The engine that keeps records in a dictionary, as long as the process lives."""
+"""The in-memory storage engine. Its records are lost when the process exits."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,7 @@ from zdynamo.storage.staged import StagingStore
 
 
 class MemoryStore(StagingStore):
-    """For caches and tests. To the cluster, a restart is a lost disk."""
+    """A store for caches and tests. The cluster treats a restart like the loss of a disk."""
 
     engine = "memory"
     durability = "never"
@@ -31,7 +31,7 @@ class MemoryStore(StagingStore):
         self._staged.clear()
 
     def sync(self) -> None:
-        """Nothing outlives the process."""
+        """Do nothing: this engine is not durable."""
 
     def sizes(self) -> tuple[int, int]:
         return 0, -1
@@ -41,7 +41,7 @@ class MemoryStore(StagingStore):
         self.compaction.manual = "finished"
 
     def begin_checkpoint(self) -> None:
-        """There is nothing to write out."""
+        """Do nothing: there are no buffers to flush."""
 
     def make_checkpoint(self) -> tuple[CheckpointFile, ...]:
         raise CheckpointFailed("this node keeps its records in memory only: use zdynamo dump")
@@ -50,15 +50,15 @@ class MemoryStore(StagingStore):
         raise CheckpointFailed("this node has no checkpoint")
 
     def drop_checkpoint(self) -> None:
-        """There is none."""
+        """Do nothing: this engine has no checkpoints."""
 
     def close(self) -> None:
-        """Nothing is held but memory."""
+        """Do nothing: this engine has no open files."""
 
     def _get(self, key: bytes) -> bytes | None:
         return self._committed.get(key)  # type: ignore[no-any-return]
 
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Only the pairs that are asked for cost anything."""
+        """Iterate lazily, so that the cost depends only on the pairs consumed."""
         committed = self._committed
         return ((key, committed[key]) for key in committed.irange(start, end, inclusive=(True, False)))

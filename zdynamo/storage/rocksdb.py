@@ -1,7 +1,7 @@
-"""The engine that keeps records on disk: RocksDB, one write batch a commit.
+"""The RocksDB storage engine, which writes one batch per commit.
 
-RocksDB appends each batch to its write-ahead log and hands that to the operating system at once, so what is committed
-survives the process. An fsync is left to `flush_wal`, which gives up the GIL meanwhile; `write` with `sync` does not.
+RocksDB appends each batch to its write-ahead log and passes it to the operating system immediately, so a commit
+survives a process crash. Fsync uses `flush_wal`, which releases the GIL; `write` with `sync` does not.
 """
 
 import contextlib
@@ -23,15 +23,15 @@ from zdynamo.storage.staged import StagingStore
 from zdynamo.storage.watermark import Watermark
 from zdynamo.system.machine import machine_boot
 
-WRITE_FREE_MIN = 48 * 2**20  # bytes: below, RocksDB might fail to flush its write buffers, which stops it for good
+WRITE_FREE_MIN = 48 * 2**20  # With fewer free bytes a flush might fail, which stops RocksDB permanently.
 
-PART_BYTES = 2**19  # of a file, in one answer: about as long as many small requests take
+PART_BYTES = 2**19  # Checkpoint bytes per response. Reading them takes about as long as a batch of small requests.
 
 SIZES = ("total-sst-files-size", "size-all-mem-tables")
 
 
 class RocksStore(StagingStore):
-    """Reads and writes in batches. RocksDict raises bare `Exception` for everything, so that is what is caught."""
+    """A store backed by RocksDB. Methods catch `Exception` because rocksdict raises nothing narrower."""
 
     engine = "rocksdb"
     durable = True
@@ -84,7 +84,7 @@ class RocksStore(StagingStore):
             synced = synced or self.durability == "always"
         if synced and self._dirty:
             self._fsync()
-        self._look_for_room()  # also if nothing was written: others use the disk, too
+        self._look_for_room()  # Check even if nothing was written, because other processes share the disk.
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
             self._compactor.poll(now_s)
 
@@ -102,20 +102,20 @@ class RocksStore(StagingStore):
                 raise self._write_failed(error) from None
 
     def sizes(self) -> tuple[int, int]:
-        """The write-ahead log is as large as what RocksDB keeps for the tables in memory."""
+        """Return the used and free bytes. The size of the memtables approximates that of the write-ahead log."""
         tables, log = (self._database.property_int_value(f"rocksdb.{name}") or 0 for name in SIZES)
         return tables + log, max(0, self._space.left())
 
     def begin_checkpoint(self) -> None:
-        """Without this, a checkpoint would hold the thread up for as long as it takes to write the tables in memory."""
+        """Start a background flush, so that `make_checkpoint` does not block while the memtables are written."""
         if self.room != "none":
-            with contextlib.suppress(Exception):  # it will be told when the checkpoint is made
+            with contextlib.suppress(Exception):  # `make_checkpoint` reports the error.
                 self._database.flush(wait=False)
 
     def make_checkpoint(self) -> tuple[CheckpointFile, ...]:
-        """The files are links to those of the store, which RocksDB never changes."""
+        """Create a checkpoint that hard-links the immutable tables, and return its files. Raises CheckpointFailed."""
         self.drop_checkpoint()
-        if self.room == "none":  # a flush that fails stops RocksDB for good
+        if self.room == "none":  # A failed flush stops RocksDB permanently.
             raise CheckpointFailed(f"there is no room on the disk of {self._folder}: free some")
         try:
             Checkpoint(self._database).create_checkpoint(str(self._checkpoint))
@@ -147,7 +147,7 @@ class RocksStore(StagingStore):
             self._watermark.close()
 
     def _get(self, key: bytes) -> bytes | None:
-        """Raises: StoreDamaged."""
+        """Return the committed value, or None. Raises StoreDamaged."""
         try:
             value: bytes | None = self._database.get(key)
         except Exception as error:
@@ -155,7 +155,7 @@ class RocksStore(StagingStore):
         return value
 
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Raises: StoreDamaged."""
+        """Yield the committed pairs in [start, end). Raises StoreDamaged."""
         bounds = ReadOptions()
         bounds.set_iterate_upper_bound(end)
         pairs = self._database.iter(bounds)
@@ -164,12 +164,12 @@ class RocksStore(StagingStore):
             while pairs.valid():
                 yield pairs.key(), pairs.value()
                 pairs.next()
-            pairs.status()  # an iterator ends silently where it cannot read on
+            pairs.status()  # An iterator stops without raising on a read error.
         except Exception as error:
             raise self._damaged(error) from None
 
     def _write(self, batch: WriteBatch) -> None:
-        size = batch.size_in_bytes()  # it is no batch any more once it is written
+        size = batch.size_in_bytes()  # Writing consumes the batch.
         try:
             self._database.write(batch)
             self._watermark.record(self._database.latest_sequence_number(), is_synced=False)

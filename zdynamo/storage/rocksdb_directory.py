@@ -1,4 +1,4 @@
-"""Opening the folder of a RocksDB store: bounded memory, and never an empty store where there was a full one."""
+"""Open a RocksDB directory with bounded memory, without ever replacing a damaged store with an empty one."""
 
 import os
 import shutil
@@ -11,23 +11,23 @@ from zdynamo.system.machine import machine_boot
 from zdynamo.system.processes import files_max
 
 WRITE_BUFFER_BYTES = 8 * 2**20
-WRITE_BUFFERS_MAX = 3  # one being written, others being flushed: at the bound writes wait
-MEMORY_BYTES_MIN = WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES + 8 * 2**20  # the rest caches blocks, indices and filters
-OPEN_FILES_MAX = 256  # or an eighth of what the process may have
+WRITE_BUFFERS_MAX = 3  # One is active while the others are flushed. Writes stall at the limit.
+MEMORY_BYTES_MIN = WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES + 8 * 2**20  # The rest caches blocks, indexes and filters.
+OPEN_FILES_MAX = 256  # Capped at an eighth of the process's descriptor limit.
 # A compaction needs free space for its output. These two sizes keep it within the default `storage.disk_free_min`.
 BASE_LEVEL_BYTES = 64 * 2**20
 COMPACTION_BYTES_MAX = 128 * 2**20
 LOG_FILE_BYTES_MAX = 2**20
 LOG_FILES_MAX = 2
 TABLE_FORMAT = 6  # Pinned, so that a newer RocksDB cannot write tables that prevent a rollback.
-BLOOM_BITS = 10  # for each key: a get of an absent key reads no block, but for 1%
-METADATA_BLOCK_BYTES = 4096  # of indices and filters: whole, those of a large file would not stay in the cache
-BOOT_FILE = "BOOT"  # the boot of the machine in which the store was last opened
+BLOOM_BITS = 10  # Bits per key: 99% of reads of absent keys need no data block.
+METADATA_BLOCK_BYTES = 4096  # Indexes and filters are partitioned, so that those of large files can be cached.
+BOOT_FILE = "BOOT"  # Contains the machine's boot ID from when the store was last opened.
 UNUSABLE = ("/LOCK:", "Permission denied", "Read-only file system", "No space left", "Too many open files")
 
 
 def open_database(folder: Path, memory_bytes: int) -> Rdict:
-    """Make an empty store if there is nothing, else open what is there. Raises: ConfigError, StoreDamaged."""
+    """Open the store, creating it if the directory is missing or empty. Raises ConfigError or StoreDamaged."""
     try:
         if not folder.exists() or not any(folder.iterdir()):
             _create(folder, memory_bytes)
@@ -53,7 +53,7 @@ def remedy(folder: Path) -> str:
 
 
 def _create(folder: Path, memory_bytes: int) -> None:
-    """Make an empty store beside the folder and move it there, so that a folder is a whole store."""
+    """Create an empty store in a sibling directory and rename it, so that a crash leaves no partial store."""
     draft = folder.with_name(folder.name + ".new")
     if draft.exists():
         shutil.rmtree(draft)
@@ -71,7 +71,7 @@ def _create(folder: Path, memory_bytes: int) -> None:
 
 def _open(folder: Path, options: Options) -> Rdict:
     try:
-        # without `column_families` an existing store keeps the cache that it was made with, and has no bloom filters
+        # Without `column_families`, an existing store keeps its original cache size and has no Bloom filters.
         return Rdict(str(folder), options, {"default": options}, AccessType.read_write())
     except Exception as error:  # rocksdict raises nothing narrower
         reason = " ".join(str(error).split())
@@ -113,10 +113,10 @@ def table_options(memory_bytes: int = MEMORY_BYTES_MIN) -> BlockBasedOptions:
 
 
 def _recovery(*, rebooted: bool) -> DBRecoveryMode:
-    """How much of the write-ahead log may be missing.
+    """Return the recovery mode, which determines how much of the write-ahead log may be missing.
 
-    A killed process leaves at most its last entry half written. Only a crash of the machine may tear what was not yet
-    fsynced anywhere: then all up to the first tear is taken.
+    A killed process leaves at most its last entry incomplete. A machine crash can tear any entry that was not fsynced,
+    so after a reboot the log is replayed up to the first torn entry.
     """
     return DBRecoveryMode.point_in_time() if rebooted else DBRecoveryMode.tolerate_corrupted_tail_records()
 

@@ -1,4 +1,4 @@
-"""How much is free on a disk, measured at most once a second."""
+"""Free disk space, measured at most once per second."""
 
 import shutil
 import time
@@ -11,7 +11,7 @@ MEASURED_FOR_S = 1.0
 
 
 def free_bytes(folder: Path) -> int:
-    """Raises: StoreFailed if the folder was taken away."""
+    """Return the free bytes on the directory's file system. Raises StoreFailed if the directory is gone."""
     try:
         return shutil.disk_usage(folder).free
     except OSError as error:
@@ -22,7 +22,7 @@ def free_bytes(folder: Path) -> int:
 
 
 class FreeSpace:
-    """The last measure less what was written since."""
+    """Estimates free space as the last measurement minus the bytes written since."""
 
     def __init__(self, measure: Callable[[], int], clock: Callable[[], float] = time.monotonic) -> None:
         self._measure = measure

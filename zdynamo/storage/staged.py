@@ -1,4 +1,4 @@
-"""Writes that wait for the next commit, and how reads see them already."""
+"""Staging of writes until the next commit. Staged writes are already visible to reads."""
 
 from abc import ABC, abstractmethod
 from collections import defaultdict
@@ -10,23 +10,23 @@ from zdynamo.core.store import OWN_KEYS, CompactionStatus, DiskSpace
 
 
 class StagingStore(ABC):
-    """What all engines have in common. Each says itself how it commits, and what is committed."""
+    """The base class of all engines. Subclasses implement committing and reading committed data."""
 
     def __init__(self) -> None:
         self.room: DiskSpace = "enough"
         self.commits = 0
         self.garbage = defaultdict[bytes, int](int)
         self.compaction = CompactionStatus()
-        self._staged: dict[bytes, bytes | None] = {}  # None: deleted
-        self._synced = False  # a staged write asks for an fsync
+        self._staged: dict[bytes, bytes | None] = {}  # None marks a deletion.
+        self._synced = False  # True if the next commit must fsync.
 
     @abstractmethod
     def _get(self, key: bytes) -> bytes | None:
-        """What is committed under a key."""
+        """Return the committed value of a key, or None."""
 
     @abstractmethod
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The committed pairs."""
+        """Iterate over the committed pairs in [start, end), in key order."""
 
     def get(self, key: bytes) -> bytes | None:
         return self._staged[key] if key in self._staged else self._get(key)
@@ -42,7 +42,7 @@ class StagingStore(ABC):
         self._synced = True
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The committed pairs as they will be after the commit of what is staged now."""
+        """Iterate over the pairs in [start, end) in key order, including the changes staged so far."""
         committed = self._scan(start, end)
         changed = {key: self._staged[key] for key in sorted(key for key in self._staged if start <= key < end)}
         if not changed:
