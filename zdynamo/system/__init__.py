@@ -1,1 +1,1 @@
-"""What the machine gives: clocks, threads, processes, and where hosts are."""
+"""Operating system access: clocks, files, threads, processes and name resolution."""

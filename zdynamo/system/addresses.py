@@ -1,4 +1,4 @@
-"""How the address of a node is written: `HOST:PORT`, `[IPV6]:PORT`, or an endpoint of ZeroMQ with its scheme."""
+"""Parse and format node addresses: `HOST:PORT`, `[IPV6]:PORT`, or a ZeroMQ endpoint with a scheme."""
 
 import ipaddress
 import re
@@ -10,17 +10,17 @@ SCHEMES = ("tcp", "ipc", "inproc")
 CLIENT_PORT = 7400
 PORT_MAX = 65535
 HOST = re.compile(r"(?![0-9]+$)[\w.-]+|\[[^]]*:[^]]*]")  # A name or IP address without a port.
-NODES_VARIABLE = "ZDYNAMO_NODES"  # where clients find the cluster if they are not told
+NODES_VARIABLE = "ZDYNAMO_NODES"  # The addresses that clients use by default.
 
 
 def joined(host: str, port: int | str) -> str:
-    """`HOST:PORT`. An IPv6 address may come with its brackets or without."""
+    """Return `HOST:PORT`. An IPv6 host may be passed with or without brackets."""
     host = bare(host)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def split(address: str) -> tuple[str, int]:
-    """The host, without brackets, and the port. Raises: ValueError that says how to write it."""
+    """Return the host, without brackets, and the port. Raises ValueError if the address is malformed."""
     place = address.removeprefix("tcp://")
     host, _, port = place.rpartition(":")
     if not bare(host) or joined(host, port) != place or not (port.isdecimal() and 0 < int(port) <= PORT_MAX):
@@ -29,7 +29,7 @@ def split(address: str) -> tuple[str, int]:
 
 
 def check_address(address: str) -> None:
-    """Raises: ValueError that says how to write it."""
+    """Raise a ValueError that describes the expected form if the address is invalid."""
     scheme, _, place = endpoint(address).partition("://")
     if scheme in ("http", "https"):
         raise ValueError(
@@ -57,17 +57,17 @@ def _parse_address(text: str) -> str:
 
 
 def endpoint(address: str) -> str:
-    """As ZeroMQ writes it: `HOST:PORT` is TCP."""
+    """Return the address as a ZeroMQ endpoint. The default scheme is `tcp`."""
     return address if "://" in address else f"tcp://{address}"
 
 
 def bare(host: str) -> str:
-    """Without the brackets that an IPv6 address has before a port."""
+    """Remove the brackets around an IPv6 address, if any."""
     return host[1:-1] if host.startswith("[") and host.endswith("]") else host
 
 
 def has_name(address: str) -> bool:
-    """Whether its host has to be looked up: it is no IP address."""
+    """Return True if this is a TCP address whose host requires a DNS lookup."""
     scheme, _, place = endpoint(address).partition("://")
     try:
         ipaddress.ip_address(bare(place.rpartition(":")[0]))

@@ -1,23 +1,26 @@
-"""How long may what a node takes now have waited for it?
+"""An upper bound on how long a received message has waited for this node.
 
-A node that looks at its sockets all the time finds what has come since the look before. One that stood still (a process
-or a machine that was stopped, a laptop that slept) finds what was sent to it meanwhile only by and by, as the system
-hands it on, and it looks as if it had just come: a write would be carried out long after its writer has given it up.
+Normally a message has arrived since the previous poll. After a pause, such as a stopped process or a suspended machine,
+the operating system delivers the backlog gradually, and old messages look new. Without this bound, a write could be
+applied long after its client timed out.
 """
 
-STILL_MS = 1_000  # without a look
-AFTER_MS = 1_000  # by then all that was sent meanwhile has come
+STILL_MS = 1_000  # A gap of this length between polls counts as a pause.
+AFTER_MS = 1_000  # The backlog is assumed to be delivered within this time after a pause.
 
 
 class Backlog:
-    """What may have come while this node stood still."""
+    """Tracks the latest pause, to bound the age of messages sent during it."""
 
     def __init__(self) -> None:
-        self._since_ms = 0  # it stood still
-        self._until_ms = 0  # what comes may be as old
+        self._since_ms = 0  # When the pause began.
+        self._until_ms = 0  # Messages received before this time may date from the start of the pause.
 
     def waited_ms(self, since_ms: int, now_ms: int, *, fresh: bool = False) -> int:
-        """At most. `since_ms`: the look before this one; `fresh`: a moment ago there was nothing."""
+        """Record a poll, and return the maximum time that its messages may have waited.
+
+        `since_ms` is the time of the previous poll. `fresh` means that the sockets were empty a moment ago.
+        """
         if now_ms - since_ms >= STILL_MS:
             if since_ms >= self._until_ms:
                 self._since_ms = since_ms

@@ -1,15 +1,15 @@
-"""How ZeroMQ keeps connections to other machines, in nodes and in clients."""
+"""ZeroMQ reconnection and heartbeat options, shared by nodes and clients."""
 
 from typing import Any
 
 import zmq
 
-HEARTBEAT_TIMEOUT_MS = 3_000  # of silence after a heartbeat; then the connection is closed
+HEARTBEAT_TIMEOUT_MS = 3_000  # A connection is closed if nothing arrives for this long after a heartbeat.
 
 RECONNECTING = {
     zmq.RECONNECT_IVL: 50,
     zmq.RECONNECT_IVL_MAX: 500,
-    zmq.CONNECT_TIMEOUT: 1_000,  # for where packets vanish: the system would try ever more seldom for two minutes
+    zmq.CONNECT_TIMEOUT: 1_000,  # If packets are dropped, the kernel would otherwise back off for two minutes.
     zmq.TCP_KEEPALIVE: 1,
 }
 HEARTBEATS = {zmq.HEARTBEAT_IVL: 1_000, zmq.HEARTBEAT_TIMEOUT: HEARTBEAT_TIMEOUT_MS}
@@ -19,7 +19,7 @@ SOCKETS_MAX = 5_000  # Per context: four for each member of the largest cluster.
 
 
 def new_context() -> "zmq.Context[Any]":
-    """With room for connections to all members of the largest cluster."""
+    """Create a context with enough sockets to connect to all members of the largest cluster."""
     context = zmq.Context()
     context.set(zmq.MAX_SOCKETS, SOCKETS_MAX)
     return context

@@ -1,4 +1,4 @@
-"""Starts threads that end with the program, where there can be any."""
+"""Start daemon threads, allowing for interpreter shutdown and green-thread libraries."""
 
 import _thread
 import sys
@@ -8,13 +8,13 @@ from collections.abc import Callable
 GREEN = {
     "gevent": "call gevent.monkey.patch_all(thread=False)",
     "eventlet": "call eventlet.monkey_patch(thread=False, os=False)",
-}  # libraries that replace threads by their own, and what keeps them from it
+}  # Libraries that replace native threads, and how to prevent that.
 
 
 def started(run: Callable[[], None], name: str) -> threading.Thread | None:
-    """A thread that ends with the program at the latest; None: the interpreter is ending and runs no other any more.
+    """Start and return a daemon thread, or return None if the interpreter is shutting down.
 
-    Raises: RuntimeError.
+    Raises RuntimeError if threads are monkey-patched or the thread cannot start.
     """
     library = _thread.start_new_thread.__module__.partition(".")[0]
     if library in GREEN:
@@ -22,7 +22,7 @@ def started(run: Callable[[], None], name: str) -> threading.Thread | None:
             f"{library} has replaced the threads of this program, and a client needs real ones: {GREEN[library]}, "
             "or use the HTTP port of the nodes"
         )
-    if sys.is_finalizing():  # it would never run, and `start` would wait for it
+    if sys.is_finalizing():  # The thread would never run, and `start` would block.
         return None
     thread = threading.Thread(target=run, name=name, daemon=True)
     try:

@@ -1,4 +1,4 @@
-"""Which boot of the machine this is, and which folder: a node started again with the same of both has lost nothing."""
+"""Identify the machine's boot and a directory, so that a restarting node can detect a reboot or a copied store."""
 
 import platform
 import subprocess
@@ -12,7 +12,7 @@ ANSWER_S = 2.0
 
 
 def machine_boot() -> str:
-    """The same text until the machine is started again; "" where that cannot be known: then any boot may be another."""
+    """Return an ID that changes at each reboot. If it is unknown, return ""; callers must then assume a reboot."""
     try:
         return _said(*BOOT_TIME) if platform.system() == "Darwin" else BOOT_ID.read_text().strip()
     except (OSError, subprocess.SubprocessError):
@@ -20,10 +20,10 @@ def machine_boot() -> str:
 
 
 def place_of(folder: Path) -> str:
-    """The same text as long as this is the same folder, another for every copy of it; "" where that cannot be known.
+    """Return an ID that distinguishes the directory from its copies, or "" if it cannot be determined.
 
-    It is the inode, which a copy that takes the folder's place is often given again, and the second in which the folder
-    was made. A snapshot of the whole disk has the same, and a folder whose files are written over in place.
+    The ID combines the inode with the creation time in seconds, because a copy that replaces the directory often reuses
+    the inode. It does not detect a disk snapshot, or files overwritten in place.
     """
     try:
         return _said(*(DARWIN_BIRTH if platform.system() == "Darwin" else LINUX_BIRTH), str(folder))
@@ -32,5 +32,5 @@ def place_of(folder: Path) -> str:
 
 
 def _said(*command: str) -> str:
-    """Raises: OSError, SubprocessError."""
+    """Run a command and return its output. Raises OSError or SubprocessError."""
     return subprocess.run(command, capture_output=True, text=True, timeout=ANSWER_S, check=True).stdout.strip()

@@ -1,8 +1,8 @@
-"""The clock by which things wait: it never goes back, and goes on while the machine sleeps."""
+"""The clock for timeouts. It never goes backwards, and it advances while the machine is suspended."""
 
 import time
 
-CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # the latter sleeps on Linux, and not on macOS
+CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # CLOCK_MONOTONIC counts suspension on macOS only.
 
 
 def now_ms() -> int:

@@ -1,4 +1,4 @@
-"""Processes of ours: the command that starts one, the signals that tell one to end, and what it may take."""
+"""Process helpers: command lines, termination signals and resource limits."""
 
 import gc
 import os
@@ -13,46 +13,46 @@ from threading import Thread
 from types import FrameType
 from typing import NoReturn
 
-FILES = 65_536  # descriptors wanted; a connection is one
+FILES = 65_536  # The descriptor limit to request. Each connection uses one descriptor.
 MORE_FILES = "raise the limit (ulimit -n, or LimitNOFILE= of systemd)"
 
 
 def command(module: str, *arguments: str) -> list[str]:
-    """Runs a module of this package in a Python of its own.
+    """Return the command line that runs a module in a new interpreter.
 
-    Without -P a file random.py in the current folder would be imported there in place of Python's own.
+    The -P flag prevents a file such as random.py in the working directory from shadowing the standard library.
     """
-    python = sys.executable or os.path.realpath("/proc/self/exe")  # it is not told if it was started by another name
+    python = sys.executable or os.path.realpath("/proc/self/exe")  # Empty if Python was started under another name.
     return [python, "-P", "-m", module, *arguments]
 
 
 def program() -> str:
-    """How this program is called in a shell."""
+    """Return the shell command that invokes this program."""
     if which("zdynamo"):
         return "zdynamo"
     return shlex.quote(sys.argv[0]) if sys.argv[0].endswith("zdynamo") else "python -m zdynamo"
 
 
 def ending_signals() -> set[signal.Signals]:
-    """All that tell this process to end: a closed terminal (SIGHUP) does, unless nohup was to prevent it."""
+    """Return the signals that terminate this process. SIGHUP is included unless it is ignored, as under nohup."""
     outlives = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return {signal.SIGINT, signal.SIGTERM} | (set() if outlives else {signal.SIGHUP})
 
 
 def end_as_interrupted() -> None:
-    """SIGTERM and SIGHUP are to do what Ctrl-C does: what this process has started, and left behind, goes first."""
+    """Raise KeyboardInterrupt on SIGTERM and SIGHUP, so that child processes and files are cleaned up."""
     for number in ending_signals() - {signal.SIGINT}:
         signal.signal(number, _interrupt)
 
 
 def _interrupt(number: int, frame: FrameType | None) -> NoReturn:
-    if number == signal.SIGHUP:  # both the system and the shell say that a terminal is gone
+    if number == signal.SIGHUP:  # Both the kernel and the shell send SIGHUP when a terminal closes.
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
 
 
 def end_with_parent() -> None:
-    """For a process made by `multiprocessing`: however its parent ends, nobody else would tell it to."""
+    """Make a `multiprocessing` child exit when its parent exits for any reason."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the parent
     Thread(target=_follow_parent, name="parent", daemon=True).start()
 
@@ -66,9 +66,9 @@ def _follow_parent() -> None:
 
 
 def end_with_stdin(within_s: float) -> None:
-    """End this process with whoever started it and holds the other end: that closes even after kill -9.
+    """Exit when standard input closes, which happens even if the parent is killed with SIGKILL.
 
-    It is told to end as by SIGTERM, and ended hard if it has not by then.
+    The process sends itself SIGTERM, and exits forcibly if it is still running after `within_s` seconds.
     """
 
     def follow() -> None:
@@ -82,7 +82,7 @@ def end_with_stdin(within_s: float) -> None:
 
 
 def signals() -> socket.socket:
-    """A socket from which the numbers of signals can be read: what ends the process, and that a child has ended."""
+    """Install handlers for termination signals and SIGCHLD, and return a socket that receives the signal numbers."""
     wake, poke = socket.socketpair()
     wake.setblocking(False)
     poke.setblocking(False)
@@ -93,7 +93,7 @@ def signals() -> socket.socket:
 
 
 def is_ending(wake: socket.socket) -> bool:
-    """Whether what has woken this process is to end it."""
+    """Consume the pending signals on `wake`, and return True if any is a termination signal."""
     try:
         return any(number != signal.SIGCHLD for number in wake.recv(4096))
     except BlockingIOError:
@@ -101,7 +101,7 @@ def is_ending(wake: socket.socket) -> bool:
 
 
 def files_max() -> int:
-    """Descriptors that this process may have: each open file and each connection is one."""
+    """Return the process's file descriptor limit, which covers both files and connections."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return FILES if soft == resource.RLIM_INFINITY else soft
 
@@ -114,6 +114,6 @@ def raise_file_limit() -> None:
 
 
 def collect_seldom() -> None:
-    """For a process that has begun: its messages are many, short-lived, and hold no cycles."""
+    """Reduce garbage collection after startup. Messages are numerous, short-lived and free of reference cycles."""
     gc.freeze()
     gc.set_threshold(50_000)

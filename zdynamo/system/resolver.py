@@ -1,7 +1,7 @@
-"""Where the names of hosts lead: looked up by threads of their own, so that nobody waits for a silent name server.
+"""DNS resolution in background threads, so that an unresponsive DNS server blocks no caller.
 
-ZeroMQ is never given a name. It would look it up at each attempt to connect, in the one thread that carries all other
-connections as well. Of several IP addresses of a name one is chosen that answers, as other programs do.
+ZeroMQ never receives a host name, because it would resolve the name on every connection attempt, in the I/O thread that
+serves all other connections. If a name has several IP addresses, one that responds is preferred.
 """
 
 import time
@@ -16,65 +16,66 @@ from zdynamo.system.addresses import endpoint, has_name, joined, split
 from zdynamo.system.daemons import started
 from zdynamo.system.waker import Waker
 
-AGAIN_S = 1.0  # between two look-ups of a name while nobody is reached there
-FRESH_S = 60.0  # and while somebody is
-GREETING_S = 1.0  # that one of several IP addresses has to take a connection and greet
-GREETING = b"\xff"  # how everything begins that ZeroMQ says
-IP_ADDRESSES_MAX = 8  # IP addresses of one name; name servers begin with others the next time
-NAMES_MAX = 4_096  # remembered; beyond, the one that was not wanted for longest is forgotten
-LOOK_UPS_MAX = 64  # under way, each in a thread; beyond, a name is looked up when it is wanted again
+AGAIN_S = 1.0  # Interval between lookups of a name whose node is unreachable.
+FRESH_S = 60.0  # Interval between lookups of a name whose node is reachable.
+GREETING_S = 1.0  # Timeout for probing a candidate IP address.
+GREETING = b"\xff"  # The first byte of the ZeroMQ handshake.
+IP_ADDRESSES_MAX = 8  # Per name. DNS servers rotate their records, so later lookups see the others.
+NAMES_MAX = 4_096  # Cached names. The least recently used is evicted.
+LOOK_UPS_MAX = 64  # Concurrent lookups, one thread each. Further names are resolved when next requested.
 
-LookUp = Callable[[str], Iterable[str]]  # the IP addresses of a host. Waits. Raises: OSError, ValueError
+LookUp = Callable[[str], Iterable[str]]  # Resolves a host, blocking. Raises OSError or ValueError.
 
 
 class Resolution(Struct):
-    """What a look-up has brought."""
+    """The result of a lookup."""
 
     address: str
-    ip_addresses: tuple[str, ...]  # the IP addresses of its host, the best first; as last known if there is a problem
-    problem: str = ""  # why the name is not known
-    is_new: bool = False  # the look-up before has brought something else
+    ip_addresses: tuple[str, ...]  # Best first. After a failure, the last known addresses.
+    problem: str = ""  # Why the lookup failed. Empty on success.
+    is_new: bool = False  # True if the result differs from that of the previous lookup.
 
 
 class Name(Struct):
-    """What is known of an address with a name."""
+    """The cache entry for an address with a host name."""
 
-    ip_addresses: tuple[str, ...] = ()  # as last known, however long ago
-    problem: str = ""  # of the last look-up
-    looked_up_s: float = float("-inf")  # when that ended
+    ip_addresses: tuple[str, ...] = ()  # The last successful result, regardless of its age.
+    problem: str = ""  # The error of the last lookup.
+    looked_up_s: float = float("-inf")  # When the last lookup finished.
 
 
 def ask_system(host: str) -> list[str]:
-    """The IP addresses of a host. Waits. Raises: OSError; ValueError for what can be no name."""
-    name = host.encode() if host.isascii() else host  # a str needs a codec, which an ending interpreter cannot load
+    """Return a host's IP addresses, blocking. Raises OSError, or ValueError if the name is invalid."""
+    name = host.encode() if host.isascii() else host  # A str needs a codec, which cannot load during shutdown.
     return [str(found[4][0]) for found in getaddrinfo(name, None, 0, SOCK_STREAM)]
 
 
 class NameResolver:
-    """For one thread, which polls `fd` and then takes the `news`. Addresses without a name cost nothing."""
+    """A caching resolver for one thread, which polls `fd` and then calls `news`. IP addresses need no lookup."""
 
     def __init__(
         self, look_up: LookUp = ask_system, *, source: str = "", clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """`source`: the IP address that connections come from, "" for any."""
+        """Create a resolver whose endpoints connect from the IP address `source`, or from any if it is empty."""
         self._look_up = look_up
         self._source = source
         self._clock = clock
-        self._names: dict[str, Name] = {}  # by address; who was wanted last is last
+        self._names: dict[str, Name] = {}  # By address, least recently used first.
         self._under_way: set[str] = set()
-        self._ended: deque[Resolution] = deque()  # look-ups, by their threads
+        self._ended: deque[Resolution] = deque()  # Results appended by the lookup threads.
         self._waker = Waker()
         self.fd = self._waker.fd
 
     @property
     def in_use(self) -> bool:
-        """Whether anybody has asked for a name: else nothing changes by itself."""
+        """True if any host name has been requested. Otherwise no endpoint can change."""
         return bool(self._names)
 
     def endpoints(self, address: str, *, reached: bool = False) -> tuple[str, ...]:
-        """Where to connect to, the best first, as last known; none while nothing is known. Never waits.
+        """Return the last known endpoints of an address, best first, without blocking.
 
-        The name is looked up again if that was some time ago, or long ago where somebody is `reached`.
+        The result is empty until the name resolves. A new lookup starts if the last one is older than `AGAIN_S`, or
+        older than `FRESH_S` if the caller has `reached` the node.
         """
         if not has_name(address):
             return (self._from_source(endpoint(address)),)
@@ -86,7 +87,7 @@ class NameResolver:
         return tuple(self._from_source(f"tcp://{joined(ip, split(address)[1])}") for ip in name.ip_addresses)
 
     def news(self) -> list[Resolution]:
-        """Of the look-ups that have ended since. What was known of a name stays known when one fails."""
+        """Cache and return the lookups completed since the last call. A failure keeps the known IP addresses."""
         with suppress(BlockingIOError):
             self._waker.silence()
         ended = [self._ended.popleft() for _ in range(len(self._ended))]
@@ -104,7 +105,7 @@ class NameResolver:
         return f"tcp://{joined(self._source, 0)};{place}" if self._source and scheme == "tcp" else target
 
     def _begin(self, address: str, name: Name) -> None:
-        """Unless there is no room, or no thread: then it begins when the name is wanted again."""
+        """Start a lookup unless one is running. If no thread is available, the next request for the name retries."""
         if address in self._under_way or len(self._under_way) >= LOOK_UPS_MAX:
             return
         last = "".join(name.ip_addresses[:1])
@@ -116,14 +117,14 @@ class NameResolver:
         with suppress(RuntimeError):
             thread = started(run, f"look-up {address}")
             self._under_way.add(address)
-            if thread is None:  # the interpreter is ending: nothing else is held up any more
+            if thread is None:  # The interpreter is shutting down, so blocking is harmless.
                 run()
 
 
 def resolve(address: str, look_up: LookUp, last: str = "", source: str = "") -> Resolution:
-    """Look a name up, and where a node answers if there is a choice. Waits.
+    """Resolve an address, blocking. If there are several candidates, put one at which a node responds first.
 
-    The `last` IP address is left only for one where a node answers: name servers have their bad moments.
+    The `last` IP address is replaced only by one that responds, because DNS results can be temporarily wrong.
     """
     try:
         host, port = split(address)
@@ -145,7 +146,7 @@ def resolve(address: str, look_up: LookUp, last: str = "", source: str = "") -> 
 
 
 def _greets(ip: str, port: int, source: str) -> bool:
-    """Whether a process runs there that speaks ZeroMQ."""
+    """Return True if a ZeroMQ socket responds at this IP address and port."""
     with suppress(OSError), closing(socket(AF_INET6 if ":" in ip else AF_INET, SOCK_STREAM)) as connection:
         connection.settimeout(GREETING_S)
         if source:

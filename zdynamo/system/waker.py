@@ -1,4 +1,4 @@
-"""Wakes a thread that polls: a pipe. ZeroMQ sockets may not be shared, this may."""
+"""A pipe that wakes a polling thread. Unlike a ZeroMQ socket, it can be shared between threads."""
 
 import os
 
@@ -6,12 +6,12 @@ DRAIN_BYTES = 4096
 
 
 class Waker:
-    """Written to by any thread, polled and silenced by one.
+    """A pipe that any thread may write to, and that one thread polls and drains.
 
-    It closes when nobody refers to it any more, so no caller writes to a number that is another file by now.
+    It closes only when it is garbage-collected, so no caller can write to a descriptor that has been reused.
     """
 
-    _pid = 0  # that of the process that has opened it
+    _pid = 0  # The process that opened the pipe.
 
     def __init__(self) -> None:
         self.fd, self._far_end = os.pipe()
@@ -20,16 +20,16 @@ class Waker:
         self._pid = os.getpid()
 
     def wake(self) -> None:
-        try:  # noqa: SIM105 - a with block would cost as much again
+        try:  # noqa: SIM105 - `suppress` would double the cost.
             os.write(self._far_end, b"!")
-        except BlockingIOError:  # full: it wakes anyway
+        except BlockingIOError:  # The pipe is full, so the reader wakes anyway.
             pass
 
     def silence(self) -> None:
-        """Call it before looking at what it was woken for."""
+        """Drain the pipe. Call this before checking for work, so that no wake-up is lost."""
         os.read(self.fd, DRAIN_BYTES)
 
     def __del__(self) -> None:
-        if self._pid == os.getpid():  # a fork may have closed all files, and opened others
+        if self._pid == os.getpid():  # A forked child may have closed and reused the descriptors.
             os.close(self.fd)
             os.close(self._far_end)
