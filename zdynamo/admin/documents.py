@@ -1,4 +1,4 @@
-"""What scripts and the page are told of the cluster, as JSON: members, layout, and what each node does."""
+"""JSON documents that describe the members, layout and load of a cluster, for scripts and the dashboard."""
 
 from typing import Any
 
@@ -12,19 +12,19 @@ from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import Digests
 
-# counters that say how a node is
+# Counters that indicate a node's health.
 CONDITION = ("partitions.recovering", "partitions.taking_over", "compare.known", "compare.known_ms")
-UNKNOWN = dict.fromkeys(("uptime_ms", "load", "hints", "store", "counters", "notices"))  # of a node without an answer
+UNKNOWN = dict.fromkeys(("uptime_ms", "load", "hints", "store", "counters", "notices"))  # For an unresponsive node.
 
 
 def member_document(member: MemberView) -> dict[str, Any]:
-    """Who a member is, and the state in which the node that was asked sees it."""
+    """Return a member's identity, and its state as seen by the queried node."""
     record = member.record
     return {"name": record.name, "id": record.id, "address": record.addresses.client, "state": member.state}
 
 
 def layout_document(topology: Topology) -> dict[str, Any]:
-    """The layout: owners of each partition, in order of preference, as places in `ids`."""
+    """Return the layout. Each partition's owners are indices into `ids`, in order of preference."""
     layout = topology.layout
     return {
         "layout": topology.layout.number,
@@ -36,7 +36,7 @@ def layout_document(topology: Topology) -> dict[str, Any]:
 
 
 def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_ms: int) -> dict[str, Any]:
-    """The cluster and its nodes; loads are those since `before`, null where there is nothing to compare with."""
+    """Return the cluster status. Loads are measured since `before`, and are None without an earlier sample."""
     topology, nodes = after.topology, after.descriptions.values()
     loads, owned = loads_between(before, after), partitions_owned(topology.owners)
     total = total_load(loads.values())
@@ -47,7 +47,7 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
         "layout": topology.layout.number,
         "agree": agreement(after),
         "change": change_document(after),
-        "quorum": max((max(node.statistics.r, node.statistics.w) for node in nodes), default=0),  # 0: nobody answers
+        "quorum": max((max(node.statistics.r, node.statistics.w) for node in nodes), default=0),  # 0 if none responds.
         "total": total.document() if total else None,
         "nodes": [
             {
@@ -65,7 +65,7 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
 
 
 def agreement(snapshot: ClusterSnapshot) -> dict[str, bool]:
-    """Whether all nodes that have answered have the same table of members, layout and buckets."""
+    """Return, for the member table, layout and bucket settings, whether all responding nodes agree."""
     digests = [node.statistics.digests for node in snapshot.descriptions.values()]
     return {name: len({getattr(each, name) for each in digests}) < 2 for name in Digests.__struct_fields__}
 

@@ -1,4 +1,4 @@
-"""Where a key belongs, and what each of its owners holds, as a document; what may be beyond 53 bits is text."""
+"""A JSON document that describes a key's replicas. Integers that may exceed 53 bits are encoded as strings."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -12,14 +12,14 @@ from zdynamo.protocol.cluster import Dot, NodeId
 
 
 class NodeName(Struct):
-    """A node, for programs and for people."""
+    """A node's ID and human-readable name."""
 
     id: str
     name: str
 
 
 class BucketRules(Struct):
-    """How requests for the keys of a bucket are served."""
+    """The quorum, expiry and conflict settings of a bucket."""
 
     r: int
     w: int
@@ -30,7 +30,7 @@ class BucketRules(Struct):
 
 
 class SiblingSummary(Struct):
-    """A value or tombstone that some replica holds, without its bytes."""
+    """The metadata of a value or tombstone stored on at least one replica."""
 
     dot: str
     written_ms: int
@@ -42,7 +42,7 @@ class SiblingSummary(Struct):
 
 
 class ReplicaSummary(Struct):
-    """What one node holds under the key."""
+    """One node's record for the key."""
 
     id: str
     name: str
@@ -50,9 +50,9 @@ class ReplicaSummary(Struct):
     round: int
     digest: str | None
     differs_from: list[str]
-    clock: list[str]  # dots: all up to each has been seen
-    cloud: list[str]  # others that have been seen
-    siblings: list[str]  # by their dots
+    clock: list[str]  # The version vector, as the highest contiguous dots.
+    cloud: list[str]  # Dots seen beyond the version vector.
+    siblings: list[str]  # The siblings' dots.
     waits: str
     hints: list[str]
     reachable: bool  # This field and the next are the form of `state` in 0.1.
@@ -60,22 +60,22 @@ class ReplicaSummary(Struct):
 
 
 class KeyExplanation(Struct):
-    """All that `zdynamo explain` tells."""
+    """The output of `zdynamo explain`."""
 
-    key: Any  # bytes that are no text: {"base64": ...}
+    key: Any  # Text, or {"base64": ...} if the key is not UTF-8.
     bucket: str
     partition: int
     owners: list[NodeName]
     fallbacks: list[NodeName]
     rules: BucketRules
     replicas: list[ReplicaSummary]
-    siblings: list[SiblingSummary]  # each once, in the order of their dots
-    takes_over: list[NodeName]  # while the key changes hands: who is, or has just become, an owner
-    leaves: list[NodeName]  # and who is one no more soon, or since a moment ago
+    siblings: list[SiblingSummary]  # Deduplicated and sorted by dot.
+    takes_over: list[NodeName]  # Incoming owners, during a rebalance.
+    leaves: list[NodeName]  # Outgoing owners, during a rebalance.
 
 
 def explanation(key: bytes, explained: Explained, topology: Topology) -> KeyExplanation:
-    """What a node explains of a key, with names for its ids."""
+    """Convert an Explained response to a document, resolving node IDs to names."""
     names = names_of(topology)
     before, after = (
         table[explained.partition] if explained.partition < len(table) else ()
@@ -140,6 +140,6 @@ def _sibling(sibling: SiblingState) -> SiblingSummary:
 
 
 def _dot(dot: Dot) -> str:
-    """A dot as text: ACTOR.BIRTH.COUNTER."""
+    """Format a dot as ACTOR.BIRTH.COUNTER."""
     actor, birth, counter = dot
     return f"{actor:016x}.{birth}.{counter}"

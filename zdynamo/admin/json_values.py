@@ -1,4 +1,4 @@
-"""Values and contexts where only JSON or text can be shown: on the command line, and over HTTP."""
+"""JSON and text encodings of values and contexts, for the command line and HTTP."""
 
 import base64
 import json
@@ -39,10 +39,10 @@ def json_text(value: object) -> str:
 
 
 def encode_context(context: bytes) -> str:
-    """A causal context as one word without padding."""
+    """Encode a causal context as unpadded URL-safe Base64."""
     return base64.urlsafe_b64encode(context).decode().rstrip("=")
 
 
 def decode_context(word: str) -> bytes:
-    """Raises: ValueError if it is not a context."""
+    """Decode the output of `encode_context`. Raise ValueError if it is not valid Base64."""
     return base64.b64decode(word + "=" * (-len(word) % 4), altchars=b"-_", validate=True)

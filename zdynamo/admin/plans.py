@@ -1,4 +1,4 @@
-"""What a change of members would move, cost and leave, worked out as the cluster itself does it."""
+"""Estimates the effect of a membership change, using the cluster's own placement algorithm."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
@@ -14,30 +14,30 @@ from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 
 
 class Spread(Struct):
-    """How the copies lie."""
+    """The redundancy and balance of a layout."""
 
-    copies: int  # of the key that has the fewest
-    zones: int  # in which these are, of the key that has the fewest
-    fullest: float  # what the fullest node owns, against the mean; by weight
+    copies: int  # Minimum number of replicas of any partition.
+    zones: int  # Minimum number of zones that any partition spans.
+    fullest: float  # The largest share, relative to the weighted mean.
 
 
 class Share(Struct):
-    """What a node owns before and after, in partitions, and what it takes over."""
+    """A node's partition counts before and after the change, and the data that it would receive."""
 
     name: str
     before: int
     after: int
     takes: int
-    keys: int  # about so many with these, and their bytes on disk
+    keys: int  # `keys` and `bytes` (on disk) are estimates for the received partitions.
     bytes: int
     has_room: bool
 
 
 class Plan(Struct):
-    """A change of owners that may be made."""
+    """The predicted result of a membership change."""
 
-    copies: int  # of partitions, that are moved
-    keys: int  # about so many with them, and their bytes on disk; each copy counts
+    copies: int  # Partition replicas to transfer.
+    keys: int  # `keys` and `bytes` (on disk) are estimates, summed over those replicas.
     bytes: int
     before: Spread
     after: Spread
@@ -45,9 +45,9 @@ class Plan(Struct):
 
 
 def plan_of(snapshot: ClusterSnapshot, wanted: Iterable[LayoutMember] | None = None) -> Plan:
-    """What happens if these are to own the data, once the change that is under way has been made.
+    """Plan a rebalance to the owners `wanted`, starting after any rebalance in progress has completed.
 
-    `wanted`: None: that change itself, or the one that is due.
+    If `wanted` is None, describe the current or pending rebalance instead.
     """
     topology, layout = snapshot.topology, snapshot.topology.layout
     if wanted is not None or layout.step == "rest":
@@ -56,7 +56,7 @@ def plan_of(snapshot: ClusterSnapshot, wanted: Iterable[LayoutMember] | None = N
         layout = change_to(owning, _settled(layout), topology.constants, away)
     before, after = owners_before_and_after(layout)
     owned, owns, takes = partitions_owned(before), partitions_owned(after), Counter[NodeId]()
-    keys, size = defaultdict[NodeId, float](float), defaultdict[NodeId, float](float)  # that come to each node
+    keys, size = defaultdict[NodeId, float](float), defaultdict[NodeId, float](float)  # Incoming data per node.
     sizes = {node: _partition_sizes(told, owned[node]) for node, told in snapshot.descriptions.items() if owned[node]}
     for old, new in zip(before, after, strict=True):
         known = [sizes[owner] for owner in old if owner in sizes]
@@ -83,12 +83,12 @@ def plan_of(snapshot: ClusterSnapshot, wanted: Iterable[LayoutMember] | None = N
 
 
 def _settled(layout: Layout) -> Layout:
-    """As it is when the change that is under way has been made."""
+    """Return the layout that results when the current rebalance completes."""
     return at_rest(with_reads_moved(layout) if layout.step == "taking" else layout)
 
 
 def _partition_sizes(told: NodeDescription, partitions: int) -> tuple[float, float]:
-    """About how many keys and bytes a partition has there."""
+    """Return the mean number of keys and bytes per partition on a node."""
     store = told.statistics.store
     return store.keys / partitions, store.disk_bytes / partitions
 

@@ -1,4 +1,4 @@
-"""What nodes do in a second, from two descriptions of each: requests, latencies, repairs, and how busy they are."""
+"""Request rates, latencies, repair rates and utilization, computed from two samples of a node's counters."""
 
 import math
 from collections import Counter
@@ -10,8 +10,8 @@ from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import NodeId
 
-FAILED = ("quorum_not_met", "outcome_unknown", "overloaded", "refused")  # outcomes of requests
-REPAIRS = {  # by name of a counter: the way in which records are brought to replicas that lacked them
+FAILED = ("quorum_not_met", "outcome_unknown", "overloaded", "refused")  # Request outcomes.
+REPAIRS = {  # Maps each counter of repaired records to its repair mechanism.
     "repairs.sent": "read_repair",
     "compare.stored_here": "anti_entropy",
     "compare.stored_there": "anti_entropy",
@@ -22,27 +22,27 @@ K = TypeVar("K", bound=Hashable)
 
 
 class Latency(NamedTuple):
-    """Median and 99th percentile in milliseconds; None: nothing was measured."""
+    """Median and 99th percentile in milliseconds, or None without samples."""
 
     p50: float | None
     p99: float | None
 
 
 class Load(NamedTuple):
-    """What one node does in a second, or several together."""
+    """The per-second rates of one node or a group of nodes."""
 
-    requests: dict[str, float]  # by kind
-    failed: float  # requests
-    repaired: dict[str, float]  # records that replicas lacked, by the way in which they were brought
-    durations: dict[tuple[str, float], float]  # requests by kind and by the upper bound of their time, in ms
-    busy: float  # the share of the time in which the process loop is at work; of several nodes the mean
+    requests: dict[str, float]  # By request kind.
+    failed: float  # Failed requests.
+    repaired: dict[str, float]  # Repaired records, by mechanism.
+    durations: dict[tuple[str, float], float]  # Requests, by kind and upper latency bound in milliseconds.
+    busy: float  # Event-loop utilization from 0 to 1, averaged over the nodes.
 
     def latency(self, kind: str) -> Latency:
         histogram = {bound_ms: count for (of, bound_ms), count in sorted(self.durations.items()) if of == kind}
         return Latency(percentile(0.5, histogram), percentile(0.99, histogram))
 
     def document(self) -> dict[str, Any]:
-        """The load as scripts and the page are told it."""
+        """Return the load as a JSON document."""
         return {
             "requests_per_s": self.requests,
             "latency_ms": {kind: self.latency(kind)._asdict() for kind in self.requests},
@@ -53,7 +53,7 @@ class Load(NamedTuple):
 
 
 def load_between(before: NodeDescription | None, after: NodeDescription) -> Load:
-    """The load since the earlier description; without one, since the node was started."""
+    """Return the load between two samples, or since the node started if `before` is None."""
     seconds = max(1, after.uptime_ms - (before.uptime_ms if before else 0)) / 1000
 
     def per_second(count: Callable[[NodeDescription], Mapping[K, int]]) -> dict[K, float]:
@@ -72,14 +72,14 @@ def load_between(before: NodeDescription | None, after: NodeDescription) -> Load
 
 
 def loads_between(before: ClusterSnapshot | None, after: ClusterSnapshot) -> dict[NodeId, Load]:
-    """The load of each node that has answered both times; of none that was started meanwhile."""
+    """Return the load of each node in both snapshots, except nodes whose uptime indicates a restart."""
     known = before.descriptions if before else {}
     pairs = {id: (known[id], now) for id, now in after.descriptions.items() if id in known}
     return {id: load_between(*pair) for id, pair in pairs.items() if pair[0].uptime_ms < pair[1].uptime_ms}
 
 
 def total_load(loads: Iterable[Load]) -> Load | None:
-    """The load of several nodes together; None if there are none."""
+    """Return the combined load of several nodes, or None if `loads` is empty."""
     nodes = list(loads)
     if not nodes:
         return None
@@ -93,9 +93,9 @@ def total_load(loads: Iterable[Load]) -> Load | None:
 
 
 def percentile(share: float, histogram: Mapping[float, float]) -> float | None:
-    """What so large a share took at most, as if evenly spread within each bucket; None: there is nothing.
+    """Return the quantile `share` (0 to 1) by linear interpolation, or None if the histogram is empty.
 
-    `histogram`: how often, by upper bound, in order. What took longer than every bound is told as the last one.
+    `histogram` maps ascending upper bounds to counts. A quantile in the infinite bucket yields the last finite bound.
     """
     rank, below, low = share * sum(histogram.values()), 0.0, 0.0
     for bound, count in histogram.items():

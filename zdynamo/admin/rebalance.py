@@ -1,7 +1,4 @@
-"""What is under way when members come and go: how many partitions change hands, who takes over, who leaves.
-
-Finds the members that delay a layout change, because they are unavailable or report an obstacle.
-"""
+"""The progress of a rebalance, and the members that delay it by being unavailable or reporting an obstacle."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -22,11 +19,11 @@ OBSTACLES = {
 
 
 class Blocker(Struct):
-    """Somebody who is waited for."""
+    """A member that delays the rebalance."""
 
     name: str
     state: str  # The member's state, "silent" if it is alive but did not respond, or a value of `OBSTACLES`.
-    for_ms: int | None  # for about so long; None: not known
+    for_ms: int | None  # Approximate downtime, or None if unknown.
 
 
 def absentees(snapshot: ClusterSnapshot, busy: set[NodeId]) -> Iterator[Blocker]:
@@ -47,13 +44,16 @@ def _obstacle(node: NodeId, snapshot: ClusterSnapshot) -> str:
 
 
 def _voters(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """The owners, if too few are there to decide on the next layout."""
+    """Return all owners if too few are alive to agree on the next layout, and an empty set otherwise."""
     layout = snapshot.topology.layout
     return set() if layout.may_change(_alive(snapshot), snapshot.topology.removed) else layout.voters
 
 
 def _takers_to_be(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """Who stays when somebody goes, if all are needed for N copies; else who is away takes nothing over."""
+    """Return the target owners if an owner is about to depart and too few of them are alive to keep N replicas.
+
+    Otherwise unavailable members receive no partitions, so they delay nothing.
+    """
     topology = snapshot.topology
     wanted = {member.id for member in wanted_owners(topology)}
     if topology.layout.step != "rest" or topology.layout.voters <= wanted:
@@ -62,7 +62,10 @@ def _takers_to_be(snapshot: ClusterSnapshot) -> set[NodeId]:
 
 
 def _former_owners(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """Of partitions where too few of them are there to give what they hold, or to know who answers reads now."""
+    """Return the previous owners of moving partitions that have too few of them alive to complete this step.
+
+    They are needed first as transfer sources, and then to acknowledge that reads have moved.
+    """
     layout, told = snapshot.topology.layout, [node.statistics for node in snapshot.descriptions.values()]
     if not told or layout.step == "rest":
         return set()
@@ -76,7 +79,7 @@ def _former_owners(snapshot: ClusterSnapshot) -> set[NodeId]:
 
 
 def _targets_of_leavers(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """For whom somebody holds something who leaves."""
+    """Return the nodes for which a leaving member stores hints."""
     told = [snapshot.descriptions[node] for node in leavers(snapshot.topology) if node in snapshot.descriptions]
     return {hints.target for node in told for hints in node.hints}
 
@@ -86,30 +89,30 @@ def _alive(snapshot: ClusterSnapshot) -> set[NodeId]:
 
 
 def _away_ms(node: NodeId, snapshot: ClusterSnapshot) -> int | None:
-    """Since when others hold what it misses; that begins soon after it has gone, if there is anything."""
+    """Estimate a node's downtime from how long hints have been stored for it. Return None if unknown."""
     hints = (hints for each in snapshot.descriptions.values() for hints in each.hints if hints.target == node)
     return max((each.held_ms for each in hints if each.held_ms >= 0), default=None)
 
 
-# due: about to begin. taking, leaving: as the steps of a layout. clearing: who leaves brings home what it still holds.
+# "due" precedes the layout steps "taking" and "leaving". In "clearing", leaving nodes hand off their remaining data.
 Stage = Literal["due", "taking", "leaving", "clearing"]
 
 
 class Change(Struct):
-    """A change of owners, from the wish of somebody until nobody who leaves holds anything any more."""
+    """A rebalance, which lasts from the membership request until no leaving node stores any data."""
 
     stage: Stage
-    copies: int  # of partitions, that change hands
-    moved: int  # of those, taken over whole
+    copies: int  # Partition replicas to transfer.
+    moved: int  # Completed transfers.
     takers: list[str]
     leavers: list[str]
-    left_over: int  # partitions of which who leaves still holds something
-    hints: int  # records that who leaves still holds for others
+    left_over: int  # Partitions that still have data on leaving nodes.
+    hints: int  # Hints that remain on leaving nodes.
     waits_for: list[Blocker]
 
 
 def change_of(snapshot: ClusterSnapshot) -> Change | None:
-    """What is under way; None: everybody owns what it should."""
+    """Return the current or pending rebalance, or None if there is none."""
     topology = snapshot.topology
     stage = _stage(topology)
     if stage is None:
@@ -130,7 +133,7 @@ def change_of(snapshot: ClusterSnapshot) -> Change | None:
 
 
 def in_words(change: Change, *, counted: bool = True) -> str:
-    """What is under way, how far it is, and who is waited for, in a line; `counted`: with what is taken over."""
+    """Summarize a rebalance and its blockers in one line. If `counted`, include the transfer counts."""
     said = []
     if change.stage == "due":
         said.append("the owners are about to change")
@@ -148,7 +151,7 @@ def in_words(change: Change, *, counted: bool = True) -> str:
 
 
 def change_document(snapshot: ClusterSnapshot) -> dict[str, Any] | None:
-    """The same for scripts, with the words for people; None: nothing is under way."""
+    """Return the rebalance and its one-line summary as a JSON document, or None if there is none."""
     change = change_of(snapshot)
     return {**to_builtins(change), "says": in_words(change)} if change else None
 
@@ -161,7 +164,7 @@ def _stage(topology: Topology) -> Stage | None:
 
 
 def _takers(topology: Topology) -> set[NodeId]:
-    """Who gets partitions, or is about to, and owns none yet."""
+    """Return the nodes that are receiving partitions or, before transfers start, the target owners that have none."""
     before, after = owners_before_and_after(topology.layout)
     if before == after:
         return {member.id for member in wanted_owners(topology)}.difference(*before)
@@ -169,7 +172,7 @@ def _takers(topology: Topology) -> set[NodeId]:
 
 
 def _tasks(topology: Topology) -> Counter[NodeId]:
-    """How many partitions each node takes over, or brings to those that stay since nobody comes in its place."""
+    """Count the partitions that each node must receive, or must send to the remaining owners if none replaces it."""
     members = {member.record.id for member in topology.members}
     tasks: Counter[NodeId] = Counter()
     for old, new in zip(*owners_before_and_after(topology.layout), strict=True):
@@ -180,7 +183,7 @@ def _tasks(topology: Topology) -> Counter[NodeId]:
 
 
 def _lacking(node: NodeId, copies: int, snapshot: ClusterSnapshot) -> int:
-    """Of the partitions that are this node's task, those that are not done yet, as far as it has told."""
+    """Return how many of a node's `copies` transfers it has not yet reported as complete."""
     layout, told = snapshot.topology.layout, snapshot.descriptions.get(node)
     if layout.step != "taking":
         return 0

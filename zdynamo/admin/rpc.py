@@ -1,4 +1,4 @@
-"""One question to exactly one node: what a client that may go to any node cannot be asked."""
+"""Blocking requests to one specific node, without the client's routing and failover."""
 
 import os
 import select
@@ -21,12 +21,17 @@ Answer = TypeVar("Answer", bound=ClientAnswer)
 
 
 def topology_of(address: str, deadline_ms: int) -> Topology:
-    """The cluster as the node at that address sees it. Raises: Unreachable, Refused."""
+    """Fetch the topology from the node at `address`, or raise Unreachable or Refused."""
     return ask(address, lambda request: DescribeCluster(request, ""), Topology, deadline_ms)
 
 
 def ask(address: str, question: Callable[[bytes], ClientRequest], kind: type[Answer], deadline_ms: int) -> Answer:
-    """Raises: Unreachable without an answer in time, Refused for another answer than that kind."""
+    """Send the request that `question` builds from a request ID, and return the response.
+
+    Raises:
+        Unreachable: No response arrives before the deadline.
+        Refused: The response is not of type `kind`.
+    """
     answer = answer_of(address, question, deadline_ms)
     if isinstance(answer, kind):
         return answer
@@ -34,12 +39,12 @@ def ask(address: str, question: Callable[[bytes], ClientRequest], kind: type[Ans
 
 
 def answer_of(address: str, question: Callable[[bytes], ClientRequest], deadline_ms: int) -> ClientAnswer:
-    """Whatever it is. Raises: Unreachable if there is none in time."""
+    """Send a request and return the response, whatever its type. Raise Unreachable on timeout."""
     return _answered(address, question, deadline_ms)[0]
 
 
 def credential_for(address: str, deadline_ms: int) -> Credential:
-    """The one of ours that lets us in at that node. Raises: Unreachable."""
+    """Return this process's credential for a node. If there are several, probe the node, or raise Unreachable."""
     ours = own_credentials()
     return (
         ours[0] if len(ours) == 1 else _answered(address, lambda request: DescribeCluster(request, ""), deadline_ms)[1]
@@ -55,7 +60,7 @@ def _answered(
     with ExitStack() as stack:
         context = stack.enter_context(zmq.Context())
         used: dict[zmq.Socket[bytes], Credential] = {}
-        for credential in own_credentials():  # one of them lets us in
+        for credential in own_credentials():  # Try all credentials concurrently.
             dealer = stack.enter_context(context.socket(zmq.DEALER))
             used[dealer] = credential
             connect(dealer, address, deadline_ms, credential)
@@ -73,7 +78,7 @@ def _answered(
 
 
 def connect(dealer: "zmq.Socket[bytes]", address: str, deadline_ms: int, credential: Credential) -> None:
-    """Raises: Unreachable if its host is not known by then."""
+    """Connect a socket to a node. Raise Unreachable if the host is not resolved before the deadline."""
     endpoint = leads_to(address, deadline_ms)
     dealer.linger = 0
     set_curve_client(dealer, credential.port_key)
@@ -82,13 +87,13 @@ def connect(dealer: "zmq.Socket[bytes]", address: str, deadline_ms: int, credent
 
 
 def tell(dealer: "zmq.Socket[bytes]", requests: Sequence[ClientRequest]) -> None:
-    """Send requests without waiting. They are dropped if ZeroMQ has given the connection up: only one side encrypts."""
+    """Send requests without blocking. Drop them if ZeroMQ abandoned the connection because only one side encrypts."""
     with suppress(zmq.Again):
         dealer.send(encode(requests), zmq.NOBLOCK)
 
 
 def leads_to(address: str, deadline_ms: int) -> str:
-    """The endpoint that an address leads to, as numbers. Raises: Unreachable."""
+    """Resolve an address to a numeric endpoint, or raise Unreachable."""
     give_up = time.monotonic() + deadline_ms / 1000
     names = NameResolver()
     while not (endpoints := names.endpoints(address)):

@@ -1,4 +1,4 @@
-"""Whether a node may be stopped, or given up, while clients go on: which partitions would be short of owners."""
+"""Checks whether every partition keeps enough owners if a node is stopped or removed."""
 
 from collections.abc import Iterable
 from typing import Literal
@@ -12,14 +12,14 @@ Loss = Literal["stop", "remove"]
 
 
 class SafetyViolation(Struct):
-    """What would not go on without the node."""
+    """A requirement that the cluster would not meet without the node."""
 
     reason: str
-    partitions: list[int]  # all if it is none of them alone
+    partitions: list[int]  # Every partition, if the requirement is cluster-wide.
 
 
 def dangers(loss: Loss, node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
-    """Why the node is needed; []: it is not."""
+    """Return the requirements that stopping or removing the node would violate. An empty list means it is safe."""
     topology = snapshot.topology
     readers, others = topology.owners, topology.layout.other_owners
     up = _up_without(node, snapshot)
@@ -34,7 +34,7 @@ def dangers(loss: Loss, node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyV
 
 
 def bars_to_removal(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
-    """Why it must not be given up for ever: data would be lost, or nobody could take its place."""
+    """Return the violations that block removal: possible data loss, or no majority to reassign partitions."""
     layout, up = snapshot.topology.layout, _up_without(node, snapshot)
     readers, found = layout.owners, []
     if last := [at for at in _short(readers, up - _behind(snapshot), 1) if node in readers[at]]:
@@ -55,27 +55,27 @@ def surviving_replicas(node: NodeId, snapshot: ClusterSnapshot) -> list[int]:
 
 
 def _up_without(node: NodeId, snapshot: ClusterSnapshot) -> set[NodeId]:
-    """The others that answer."""
+    """Return the members other than `node` that are alive and responded."""
     alive = {each.record.id for each in snapshot.topology.members if each.state == "alive"}
     return (alive & snapshot.descriptions.keys()) - {node}
 
 
 def _short(table: Owners, there: set[NodeId], needed: int) -> Iterable[int]:
-    """Partitions that have too few of these among their owners."""
+    """Yield the partitions with fewer than `needed` owners in `there`. `needed` is capped at the owner count."""
     for partition, owners in enumerate(table):
         if len(there.intersection(owners)) < min(needed, len(owners)):
             yield partition
 
 
 def _behind(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """Who lacks something that it is getting back: it recovers, or others still hold what it has missed."""
+    """Return the nodes that may lack writes, because they are recovering or have undelivered hints."""
     told = snapshot.descriptions
     recovering = {node for node, each in told.items() if each.counters.get("partitions.recovering", 0)}
     return recovering | {hints.target for each in told.values() for hints in each.hints if hints.count}
 
 
 def _quorums(snapshot: ClusterSnapshot) -> tuple[tuple[int, str], tuple[int, str]]:
-    """The greatest R and W that requests need, each with the bucket that asks for so much."""
+    """Return the highest read and write quorums, each with a message fragment that names its bucket, if any."""
     told, buckets = [each.statistics for each in snapshot.descriptions.values()], snapshot.topology.buckets
     reads = [(1, ""), *((each.r, "") for each in told)]
     writes = [(1, ""), *((each.w, "") for each in told)]

@@ -1,4 +1,4 @@
-"""The cluster at one moment: who is a member, and what each member tells of itself."""
+"""A snapshot of the topology and of the status that each member reports."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -6,22 +6,22 @@ from typing import NamedTuple
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
 
-DOWN = "down"  # the error of such a member, which is not even asked
+DOWN = "down"  # The error recorded for a down member, which is not queried.
 
 
 class ClusterSnapshot(NamedTuple):
-    """What there is to know of the cluster. Each member has either a description or an error."""
+    """The state of the cluster. Each member has either a description or an error."""
 
     topology: Topology
     descriptions: dict[NodeId, NodeDescription]
-    errors: dict[NodeId, str]  # why there is no description
+    errors: dict[NodeId, str]  # The reason why a member has no description.
 
     @property
     def members(self) -> list[MemberView]:
         return by_name(self.topology)
 
     def notices(self, members: Iterable[MemberView]) -> list[str]:
-        """What an operator should know of these members; why one that is not down does not answer, too."""
+        """Return the members' operator notices, and the errors of unresponsive members that are not marked down."""
         found = []
         for member in members:
             id, name = member.record.id, member.record.name
@@ -32,12 +32,12 @@ class ClusterSnapshot(NamedTuple):
 
 
 def by_name(topology: Topology) -> list[MemberView]:
-    """The members in the order in which people are shown them."""
+    """Return the members sorted by name, then by ID."""
     return sorted(topology.members, key=lambda member: (member.record.name, member.record.id))
 
 
 def snapshot_of(topology: Topology, answers: Iterable[NodeDescription | str]) -> ClusterSnapshot:
-    """A snapshot made of answers: descriptions or errors, of the members in the order of `by_name`."""
+    """Build a snapshot from one description or error message per member, in `by_name` order."""
     descriptions, errors = {}, {}
     for member, answer in zip(by_name(topology), answers, strict=True):
         if isinstance(answer, str):
@@ -48,10 +48,10 @@ def snapshot_of(topology: Topology, answers: Iterable[NodeDescription | str]) ->
 
 
 def keep_descriptions(before: ClusterSnapshot | None, after: ClusterSnapshot) -> ClusterSnapshot:
-    """The later one, with the earlier descriptions of nodes that have none now: their next load bridges the gap."""
+    """Return `after` with missing descriptions filled in from `before`, so that the next rates span the gap."""
     return after._replace(descriptions=(before.descriptions if before else {}) | after.descriptions)
 
 
 def is_called(member: MemberView, name: str) -> bool:
-    """Whether that is the name, id or address of the member."""
+    """Return True if `name` is the member's name, ID or address."""
     return name in (member.record.name, member.record.id, member.record.addresses.client)
