@@ -1,1 +1,1 @@
-"""Backups: checkpoints of all nodes that belong together, copied to a folder, and clusters that begin from one."""
+"""Cluster backup and restore from consistent checkpoints, and export and import as JSON Lines."""

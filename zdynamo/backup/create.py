@@ -1,6 +1,6 @@
-"""Making a backup: all nodes hold on to what they have, each makes a checkpoint, and the files of all are copied.
+"""Creates a backup by placing a hold on all nodes, creating a checkpoint on each and copying the files.
 
-What the last backup has already, or one that was cut off, is not copied again: RocksDB never changes a file of records.
+RocksDB's data files are immutable, so files from the previous backup or an interrupted one are reused.
 """
 
 import asyncio
@@ -45,21 +45,21 @@ from zdynamo.storage.verify import verify_checkpoint
 from zdynamo.system.durable import create_directory, rename_durably, sync_tree
 
 UNSENT = bytes(16)
-FLUSH_SECONDS = 0.3  # that nodes have to write out what is in memory, so that a checkpoint takes no time
-PROGRESS = ".copied.json"  # behind the id of a node: the files that a backup has so far
-RESTS = 10  # times as long as a part has taken: other clients are to notice little
-TRIES = 3  # if the owners of the data change meanwhile, or a node is started again
+FLUSH_SECONDS = 0.3  # Time for nodes to flush their memtables, so that creating the checkpoints is fast.
+PROGRESS = ".copied.json"  # Suffix of the per-node list of files copied so far.
+RESTS = 10  # Pause after each chunk, as a multiple of its transfer time, to protect other clients.
+TRIES = 3  # An attempt fails if the layout changes or a node restarts.
 
 Files = tuple[CheckpointFile, ...]
-Copied = dict[str, BackedUpFile]  # by the name of a file
+Copied = dict[str, BackedUpFile]  # By file name.
 
 
 class BackupResult(Struct):
-    """A backup."""
+    """A published backup."""
 
     path: Path
     manifest: Manifest
-    copied: int  # bytes; the others were there already
+    copied: int  # Bytes transferred, excluding reused files.
 
 
 async def create_backup(
@@ -129,7 +129,7 @@ class _BackupWriter:
         self._progress = progress
         self._id = os.urandom(8).hex()
         self._earlier = list(_earlier(folder))
-        self._done = 0  # bytes
+        self._done = 0  # Bytes transferred or reused.
         self._copied = 0
 
     async def make(self, now: datetime, allow_partial: bool) -> BackupResult:
@@ -139,7 +139,7 @@ class _BackupWriter:
         self._progress(total=sum(file.size for files in made for file in files))
         _clear(self._folder, {(node.id, *_identity(file)) for node, of in zip(nodes, made, strict=True) for file in of})
         copying = [asyncio.ensure_future(self._copy_all(*each, draft)) for each in zip(nodes, made, strict=True)]
-        try:  # all at a time: a node drops a checkpoint that nobody reads
+        try:  # Copy concurrently, because a node deletes an idle checkpoint.
             copied = await asyncio.gather(*copying)
         finally:
             for each in copying:
@@ -212,7 +212,7 @@ class _BackupWriter:
         raise BackupError(f"no checkpoints of all nodes could be made at the same time: {reason}")
 
     async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> Files:
-        """Raises: RequestError."""
+        """Run one checkpoint step on a node and return the files that it lists, or raise RequestError."""
         outcome = await self._client.ask(Checkpoint(UNSENT, "", self._id, step), at=node.addresses.client)
         return answer_of(outcome, CheckpointStepped).files
 
@@ -231,7 +231,7 @@ class _BackupWriter:
         return copied
 
     async def _linked(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile | None:
-        """The same file of an earlier backup, if there is one and it is whole. Raises: OSError."""
+        """Link an identical, intact file from an earlier backup to `target`. Return None if there is none."""
         for folder, known in self._earlier:
             same, as_was = folder / node.id / file.name, known.get(node.id, {}).get(file.name)
             if as_was is None or not same.exists():
@@ -242,7 +242,7 @@ class _BackupWriter:
                 continue
             try:
                 target.hardlink_to(same)
-            except OSError:  # there are disks without links
+            except OSError:  # The file system may not support hard links.
                 shutil.copy2(same, target)
             self._done += file.size
             self._progress(completed=self._done)
@@ -250,7 +250,7 @@ class _BackupWriter:
         return None
 
     async def _fetched(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile:
-        """Raises: BackupError, RequestError, OSError."""
+        """Download a checkpoint file to `target` and sync it. Raise BackupError, RequestError or OSError on failure."""
         draft, read, digest = target.with_name(f"{target.name}.part"), 0, new_digest()
         with draft.open("wb") as opened:
             while read < file.size:
@@ -275,7 +275,7 @@ class _BackupWriter:
 
 
 def _identity(file: CheckpointFile) -> tuple[str, int, int]:
-    """What is alike here is the same file."""
+    """Return the attributes that identify a file across backups."""
     return file.name, file.size, file.modified_ns
 
 
@@ -284,7 +284,7 @@ def _identity_of(path: Path) -> tuple[str, int, int]:
 
 
 def _clear(folder: Path, wanted: Set[tuple[NodeId, str, int, int]]) -> None:
-    """Delete what is of no use any more of backups that were cut off."""
+    """Delete the files of interrupted backups that are not in `wanted`."""
     for file in folder.glob(f"*{UNFINISHED}/*/*"):
         if (file.parent.name, *_identity_of(file)) not in wanted:
             file.unlink()

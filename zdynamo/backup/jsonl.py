@@ -1,4 +1,4 @@
-"""A key as a line of JSON, for `dump` and `load`: exact, and readable wherever JSON can hold the value."""
+"""The JSON Lines format of `dump` and `load`. It is lossless, and readable wherever JSON can represent the value."""
 
 import base64
 import json
@@ -21,11 +21,11 @@ from zdynamo.protocol.client import Found, SiblingValue
 # A line of `keys --json`, `dump` or an HTTP listing. If `jq -S` has sorted the fields of a dump, the key is not first.
 JSON_LINE = re.compile(rb'\s*\{\s*(?:"(?:bucket|context)"\s*:\s*"(?:[^"\\]|\\.)*+"\s*,\s*)*+"(key|cursor)"\s*:')
 KEY_BYTES_MAX = 2**16  # The highest setting of limits.key_bytes_max.
-BYTES = "base64"  # the one name in what stands for bytes that are no text
+BYTES = "base64"  # The only field of an object that encodes binary data.
 
 
 class LineSibling(Struct, forbid_unknown_fields=True):
-    """One value. `expires_ms`: wall clock; 0: never, -1: as its bucket says."""
+    """One value. `expires_ms` is a Unix time in milliseconds, 0 for no expiry, or -1 for the bucket's default."""
 
     value: Any
     type: str = ""
@@ -34,7 +34,7 @@ class LineSibling(Struct, forbid_unknown_fields=True):
 
 
 class KeyLine(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """A key with its siblings; other programs may write just `value` in place of these."""
+    """A key with its siblings. Input from other programs may contain a single `value` instead."""
 
     key: Any
     bucket: str = DEFAULT_BUCKET
@@ -44,11 +44,11 @@ class KeyLine(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Stored(Struct):
-    """What a line stands for."""
+    """A parsed line, with its values encoded for storage."""
 
     bucket: str
     key: bytes
-    siblings: list[tuple[str, bytes, int]]  # content type, value, when it expires
+    siblings: list[tuple[str, bytes, int]]  # (content type, value, expires_ms)
 
 
 def line_of(bucket: str, key: bytes, found: Found) -> bytes:
@@ -64,7 +64,7 @@ def escape_for_terminal(line: bytes) -> bytes:
 
 
 def parse_line(line: bytes) -> Stored:
-    """Raises: ValueError that says what is wrong."""
+    """Parse and validate one line. Raise ValueError with the reason if it is invalid."""
     try:
         given = msgspec.json.decode(line, type=KeyLine)
         if given.value is not UNSET and given.siblings:
@@ -108,12 +108,12 @@ def key_in(line: bytes) -> bytes:
 
 
 def key_of(coded: Any) -> bytes:
-    """The key that text, or what stands for bytes, is in JSON. Raises: ValueError."""
+    """Decode a key from a JSON string or Base64 object, or raise ValueError."""
     return coded.encode() if isinstance(coded, str) else _bytes(coded)
 
 
 def _shown(sibling: SiblingValue) -> Any:
-    """As text or data if exactly the same comes back from that."""
+    """Return the value as text or JSON data if that round-trips exactly, and as a Base64 object otherwise."""
     stored = sibling.value
     try:
         shown = decode_value(MSGPACK, stored) if sibling.content_type == MSGPACK else stored.decode()
@@ -126,7 +126,7 @@ def _shown(sibling: SiblingValue) -> Any:
 
 
 def _stored(content_type: str, value: Any) -> bytes:
-    """The bytes that this stands for. Raises: ValueError, TypeError."""
+    """Encode a JSON value as the stored bytes of its content type, or raise ValueError or TypeError."""
     if isinstance(value, dict) and value.keys() == {BYTES}:
         return _bytes(value)
     if content_type == MSGPACK:
@@ -137,7 +137,7 @@ def _stored(content_type: str, value: Any) -> bytes:
 
 
 def _bytes(coded: Any) -> bytes:
-    """Raises: ValueError."""
+    """Decode a `{"base64": ...}` object, or raise ValueError."""
     if not isinstance(coded, dict) or coded.keys() != {BYTES} or not isinstance(coded[BYTES], str):
         raise ValueError(f'a key is text, or {{"{BYTES}": ...}}')
     return base64.b64decode(coded[BYTES], validate=True)

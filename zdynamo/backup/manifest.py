@@ -1,10 +1,10 @@
-"""What a backup consists of.
+"""The directory structure and manifest of a backup.
 
-FOLDER/2026-12-23T21-30-05-123456/manifest.json    written last: without it, the backup was cut off
-FOLDER/2026-12-23T21-30-05-123456/NODE-ID/...      the files of the store of that node
+FOLDER/2026-12-23T21-30-05-123456/manifest.json    written last; absent from an interrupted backup
+FOLDER/2026-12-23T21-30-05-123456/NODE-ID/...      the files of that node's store
 
-Each backup is whole by itself. A file that the one before has as well is a link to it and takes no room, and any backup
-may be deleted like any folder.
+Each backup is self-contained and can be deleted like any directory. Files shared with the previous backup are hard
+links, which use no additional space.
 """
 
 import hashlib
@@ -26,37 +26,37 @@ from zdynamo.protocol.cluster import MemberRecord, NodeId
 from zdynamo.storage.verify import verify_checkpoint
 
 NAME = "manifest.json"
-UNFINISHED = ".unfinished"  # behind the name of one that is being made
+UNFINISHED = ".unfinished"  # Suffix of a backup directory that is being written or deleted.
 NAME_FORMAT = "%Y-%m-%dT%H-%M-%S-%f"  # The directory of a backup is named after its start time, in UTC.
 READ_BYTES = 2**20
 
 
 class BackedUpFile(Struct, frozen=True):
-    """As it has to be."""
+    """The expected size and digest of a file."""
 
     size: int
     digest: str  # BLAKE2b, 128 bits
 
 
 class Manifest(Struct, frozen=True, kw_only=True, dict=True):
-    """All but the records themselves."""
+    """The metadata of a backup."""
 
     format: int = 1
-    version: str  # of zdynamo
+    version: str  # The zdynamo release that created the backup.
     made_at: str  # ISO 8601, UTC, to the microsecond
     cluster: BackedUpCluster
-    files: dict[NodeId, dict[str, BackedUpFile]]  # of the members that were there
+    files: dict[NodeId, dict[str, BackedUpFile]]  # Only members that were backed up.
     partial: bool = False  # True if acknowledged writes may be missing, because too many members were unavailable.
 
     @cached_property
     def there(self) -> list[MemberRecord]:
-        """The members whose data it has, by name."""
+        """The members that were backed up, sorted by name."""
         return sorted(
             (each for each in self.cluster.members if each.id in self.files), key=lambda each: (each.name, each.id)
         )
 
     def member(self, called: str) -> MemberRecord:
-        """The one of these with that name, id or address. Raises: BackupError."""
+        """Return the one backed-up member with this name, ID or address, or raise BackupError."""
         named = [each for each in self.there if called in (each.name, each.id, each.addresses.client)]
         if len(named) != 1:
             problem = "several nodes are called" if named else "it has no node"
@@ -66,12 +66,12 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
         return named[0]
 
     def new_cluster(self, name: str = "") -> str:
-        """The id of a cluster that begins from this. With a name, all who give the same one get the same id."""
+        """Return an ID for a restored cluster. It is derived from the backup and `name`, or random without a name."""
         seed = (self.cluster.backup + name).encode() if name else os.urandom(8)
         return hashlib.blake2b(seed, digest_size=8).hexdigest()
 
     def size_of(self, nodes: Iterable[MemberRecord]) -> int:
-        """Bytes."""
+        """Return the total size of the nodes' files in bytes."""
         return sum(file.size for node in nodes for file in self.files[node.id].values())
 
 
@@ -170,12 +170,12 @@ def check_node(backup: Path, manifest: Manifest, node: MemberRecord, scratch: Pa
 
 
 def is_name(text: str) -> bool:
-    """Whether it names something in a folder, and leads nowhere else."""
+    """Return True if the text is a single path component that cannot escape its directory."""
     return text not in ("", "..") and Path(text).name == text and "\0" not in text
 
 
 def check(path: Path, file: BackedUpFile) -> None:
-    """Read it. Raises: BackupError if it is not as it was."""
+    """Raise BackupError if the file is unreadable or does not match its digest."""
     try:
         damage = "" if digest_of(path) == file.digest else "its contents have changed"
     except OSError as error:
@@ -185,7 +185,7 @@ def check(path: Path, file: BackedUpFile) -> None:
 
 
 def digest_of(file: Path) -> str:
-    """Raises: OSError."""
+    """Return the hex digest of a file's contents, or raise OSError."""
     digest = new_digest()
     with file.open("rb") as opened:
         while data := opened.read(READ_BYTES):
@@ -194,5 +194,5 @@ def digest_of(file: Path) -> str:
 
 
 def new_digest() -> "hashlib.blake2b":
-    """To be filled."""
+    """Return a new hash object for file digests."""
     return hashlib.blake2b(digest_size=16)

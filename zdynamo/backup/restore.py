@@ -1,4 +1,4 @@
-"""Making data folders from a backup: of a cluster that begins anew, or of one node whose cluster lives on."""
+"""Restores data directories from a backup, for a new cluster or for a node that rejoins its original cluster."""
 
 import shutil
 from collections.abc import Callable, Mapping
@@ -28,7 +28,7 @@ def restore(
     """
     with ExitStack() as stack:
         for target in nodes:
-            stack.callback(DataDirectory(target).close)  # no node may start there meanwhile
+            stack.callback(DataDirectory(target).close)  # Lock the directory so that no node starts in it.
             stack.callback(shutil.rmtree, target / DRAFT, ignore_errors=True)
         for target, node in nodes.items():
             _make(target / DRAFT, backup, manifest, node, cluster)
