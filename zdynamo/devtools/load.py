@@ -1,8 +1,7 @@
-"""The load generator: a closed loop on one thread that keeps so many requests in flight, straight to the owners.
+"""A single-threaded, closed-loop load generator that sends requests directly to the owners.
 
-All requests of a turn to one node travel in one frame, as the node's answers do, unless their values are large.
-Whatever is not an answer of success is an error and is counted by its kind; a request without an answer counts when its
-deadline has passed.
+Each iteration batches its requests into one frame per node, unless the values are large. Unsuccessful responses are
+counted as errors by kind. A request without a response counts as an error after its deadline.
 """
 
 import os
@@ -22,40 +21,40 @@ from zdynamo.protocol.client import Absent, ClientAnswer, Done, Found, Get, Put,
 from zdynamo.protocol.codec import decode_answers
 
 BUCKET = "bench"
-CONTENT_TYPE = ""  # plain bytes
+CONTENT_TYPE = ""  # Raw bytes.
 DEADLINE_MS = 5000
-LATE_SECONDS = 1.0  # past the deadline: then no answer is expected any more
+LATE_SECONDS = 1.0  # Grace period after the deadline before a request is abandoned.
 POLL_MS = 100
 FRAMES_A_DRAIN = 256
 FILL_IN_FLIGHT = 64
-FRAME_BYTES = 2**20  # of values; a node closes the connection on a frame that is larger than any request may be
+FRAME_BYTES = 2**20  # Value bytes per frame. A node closes the connection if a frame exceeds its size limit.
 SUCCESS = (Done, Found, Absent)
 
 
 class WarmUpFailed(ZdynamoError):
-    """Not one of the first puts could be done."""
+    """Every put in the first batch failed."""
 
 
 class Measurement(Struct):
-    """What came of one operation with one number of requests in flight."""
+    """The results for one operation at one concurrency level."""
 
     op: str
     in_flight: int
-    ops_s: float  # successes a second
+    ops_s: float  # Successful requests per second.
     p50_ms: float
     p99_ms: float
     requests: int
-    errors: dict[str, int] = field(default_factory=dict)  # kind to count
+    errors: dict[str, int] = field(default_factory=dict)  # Counts by kind.
 
 
 class LoadGenerator(AbstractContextManager["LoadGenerator"]):
-    """Puts and gets keys with so many requests in flight; one measurement at a time."""
+    """Measures puts and gets at a fixed concurrency, one measurement at a time."""
 
     def __init__(self, topology: Topology, *, keys: int, value_bytes: int, named: str = "key") -> None:
-        """`named`: what the names of the keys begin with."""
+        """Connect to the owners and generate `keys` key names with the prefix `named`."""
         self._cluster = topology.cluster
         self._value = os.urandom(value_bytes)
-        self._a_frame = max(1, FRAME_BYTES // (value_bytes + 1))  # requests in it
+        self._a_frame = max(1, FRAME_BYTES // (value_bytes + 1))  # Requests per frame.
         self._context = zmq.Context()
         addresses = {member.record.id: member.record.addresses.client for member in topology.members}
         self.names = [f"{named}-{number:07}".encode() for number in range(keys)]
@@ -70,17 +69,18 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         self._keys = [(key, firsts[partition_of(BUCKET.encode(), key, len(firsts))]) for key in self.names]
         self._run = os.urandom(8)
         self._sequence = 0
-        self._pending: dict[bytes, float] = {}  # request to its start, oldest first
-        self.latencies: list[float] = []  # of the last measurement, seconds, as they were answered
+        self._pending: dict[bytes, float] = {}  # Start times by request ID, oldest first.
+        self.latencies: list[float] = []  # Seconds, for the last measurement, in order of completion.
         self._errors: Counter[str] = Counter()
 
     def __exit__(self, *_: object) -> None:
         self._context.destroy(linger=0)
 
     def fill(self) -> Counter[str]:
-        """Put every key once, then read every key once: the warm-up. Returns: the errors of the puts.
+        """Warm up by writing and then reading every key once. Return the put errors by kind.
 
-        Raises: WarmUpFailed when all of the first ones fail.
+        Raises:
+            WarmUpFailed: Every put in the first batch failed.
         """
         first = min(FILL_IN_FLIGHT, len(self._keys))
         errors = Counter(self.measure("put", first, requests=first).errors)
@@ -92,7 +92,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         return errors
 
     def measure(self, op: str, in_flight: int, *, seconds: float = 0.0, requests: int = 0) -> Measurement:
-        """Keep `in_flight` requests going for so many seconds, or until so many requests are answered."""
+        """Keep `in_flight` requests outstanding for `seconds`, or until `requests` requests have completed."""
         self._pending.clear()
         self.latencies, self._errors = [], Counter()
         issued = 0
@@ -120,7 +120,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         )
 
     def next_operation(self, op: str) -> tuple[str, int]:
-        """What is asked for next, "put" or "get", and the place of its key among all."""
+        """Return the next operation ("put" or "get") and the index of its key."""
         return op, self._sequence % len(self._keys)
 
     def _issue(self, op: str, count: int, now: float) -> None:
@@ -143,7 +143,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
                 tell(self._dealers[owner], batch[at : at + self._a_frame])
 
     def _collect(self) -> float:
-        """Take what has arrived; returns the time it was taken at."""
+        """Wait for responses and process them. Return the time at which the wait ended."""
         ready = self._poller.poll(POLL_MS)
         now = time.perf_counter()
         for dealer, _ in ready:
@@ -156,7 +156,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
 
     def _take(self, answer: ClientAnswer, now: float) -> None:
         began = self._pending.pop(answer.request, None)
-        if began is None:  # of an earlier measurement
+        if began is None:  # The request is no longer tracked.
             return
         if isinstance(answer, SUCCESS):
             self.latencies.append(now - began)
@@ -174,13 +174,13 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
 
     def _dealer(self, address: str) -> "zmq.Socket[bytes]":
         dealer = self._context.socket(zmq.DEALER)
-        dealer.sndhwm = dealer.rcvhwm = 0  # bounded by what is in flight
+        dealer.sndhwm = dealer.rcvhwm = 0  # The number of requests in flight bounds the queues.
         connect(dealer, address, DEADLINE_MS, self._credential)
         return dealer
 
 
 def _drain(source: "zmq.Socket[bytes]") -> Iterator[bytes]:
-    """The frames that wait there, up to a bound."""
+    """Yield up to `FRAMES_A_DRAIN` queued frames without blocking."""
     with suppress(zmq.Again):
         for _ in range(FRAMES_A_DRAIN):
             yield source.recv(zmq.NOBLOCK)

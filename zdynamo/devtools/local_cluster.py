@@ -1,6 +1,7 @@
-"""A cluster of node processes on this machine, for `local` and `bench`: start, wait, stop, and never an orphan.
+"""Runs a cluster of node processes on this machine, for `local` and `bench`.
 
-Each node reads from a pipe that this process holds open: however this process ends, the pipe closes and the node stops.
+Each node's standard input is a pipe from this process. However this process exits, the pipe closes and the node stops,
+so no orphans remain.
 """
 
 import os
@@ -25,13 +26,13 @@ from zdynamo.system.processes import command
 
 HOST = "127.0.0.1"
 DEFAULT_COUNT = 3
-PORTS_PER_NODE = 10  # a node uses the first of them; the rest keeps the numbers round
-PORTS_USED = 4  # for clients, peers, gossip and HTTP
-STARTING_SECONDS = 30.0  # in which a cluster has bound its ports
+PORTS_PER_NODE = 10  # Spacing between the nodes' client ports.
+PORTS_USED = 4  # Client, peer, gossip and HTTP.
+STARTING_SECONDS = 30.0  # How long ports stay reserved for a starting cluster.
 POLL_SECONDS = 0.05
 PING_SECONDS = 0.5
-IDENTITY = "membership.json"  # in the folder of a node that belongs to a cluster
-STOP_SECONDS = 10.0  # a node that has not stopped by then is killed
+IDENTITY = "membership.json"  # Exists in the data directory of a node that belongs to a cluster.
+STOP_SECONDS = 10.0  # Grace period before SIGKILL.
 
 
 class ClusterFailed(ZdynamoError):
@@ -48,10 +49,10 @@ class Child:
         self.http = f"http://{HOST}:{port + 3}"
         self.data = folder / name
         self.log = folder / f"{name}.log"
-        self.flags: list[str] = []  # at every start, beside those of that start
-        self.environment: dict[str, str] = {}  # beside that of this process
+        self.flags: list[str] = []  # Added to the flags of every start.
+        self.environment: dict[str, str] = {}  # Added to the inherited environment.
         self.process: subprocess.Popen[bytes] | None = None
-        self._log_begins = 0  # of this start, in bytes
+        self._log_begins = 0  # Byte offset in the log at the latest start.
 
     def start(self, flags: list[str]) -> None:
         """Start the process; its output goes to the log."""
@@ -65,16 +66,19 @@ class Child:
                 stdout=log,
                 stderr=log,
                 env=os.environ | self.environment,
-                process_group=0,  # Ctrl-C is for us; we tell the nodes
+                process_group=0,  # Only the parent receives Ctrl-C, and then stops the nodes.
             )
 
     @property
     def ended(self) -> int | None:
-        """The exit code, None while it runs."""
+        """The exit code, or None if the process has not exited."""
         return self.process.poll() if self.process else None
 
     def serves_http(self, give_up: float) -> bool:
-        """Whether its HTTP process answers by then. One that has ended is not waited for: it will end again."""
+        """Return True if the HTTP sidecar responds before the monotonic time `give_up`.
+
+        Stop waiting if the sidecar has exited, because a restart would probably fail too.
+        """
         while time.monotonic() < give_up and self.ended is None and "http.ended" not in self._said():
             if self._answers_http():
                 return True
@@ -82,14 +86,14 @@ class Child:
         return self._answers_http()
 
     def last_words(self) -> str:
-        """The line of the log that says why the node has ended, or the process beside it."""
+        """Return the log line that best explains why the node or its sidecar exited."""
         lines = [line for line in self._said().splitlines() if line.strip()]
         errors = [line.removeprefix("zdynamo: ") for line in lines if line.startswith("zdynamo: ")]
-        spoken = [line for line in lines if not line.startswith("{")]  # the others are events
+        spoken = [line for line in lines if not line.startswith("{")]  # Skip structured log events.
         return (errors or spoken or lines or ["it said nothing"])[-1]
 
     def _said(self) -> str:
-        """What the log has of this start."""
+        """Return the log output since the latest start."""
         with self.log.open("rb") as log:
             log.seek(self._log_begins)
             return log.read().decode(errors="replace")
@@ -104,7 +108,7 @@ class Child:
 
 
 class LocalCluster:
-    """Nodes on this machine, from start to stop. Use as a context manager: leaving it stops them all."""
+    """A set of local node processes. As a context manager, it stops all nodes on exit."""
 
     def __init__(
         self,
@@ -117,11 +121,12 @@ class LocalCluster:
         http: bool = False,
         names: Sequence[str] = string.ascii_lowercase,
     ) -> None:
-        """`http`: serve it as well; without, less else runs beside what is measured."""
+        """Define the nodes without starting them. HTTP is off by default, so that sidecars do not disturb
+        benchmarks."""
         self.children = [Child(name, port + PORTS_PER_NODE * at, folder) for at, name in enumerate(names[:nodes])]
         self._memory = memory
         self._flags = list(flags) if http else [*flags, "--http=off"]
-        self._min_members = nodes  # all own data from the first put on
+        self._min_members = nodes  # Every node is an owner before the first put.
 
     def __enter__(self) -> Self:
         return self
@@ -135,7 +140,7 @@ class LocalCluster:
         return [child.address for child in self.children]
 
     def start(self) -> None:
-        """Start all; the first founds the cluster if nobody has data yet, the others are seeded with it."""
+        """Start all nodes, with one as the seed of the others. It bootstraps the cluster if no node has data yet."""
         fresh = self._memory or not any((child.data / IDENTITY).exists() for child in self.children)
         first = next((child for child in self.children if (child.data / IDENTITY).exists()), self.children[0])
         for child in self.children:
@@ -144,33 +149,34 @@ class LocalCluster:
             child.start([*store, *joins, f"--min-members={self._min_members}", *self._flags])
 
     def wait_ready(self, within_seconds: float | None = None) -> None:
-        """Wait until every node lists all of them as alive, and takes data.
+        """Wait until every node sees all nodes as alive and accepts data.
 
-        Raises: ClusterFailed if one ends before, or time is up.
+        Raises:
+            ClusterFailed: A node exits, or the timeout expires.
         """
         give_up = time.monotonic() + within_seconds if within_seconds else None
         waiting = list(self.children)
         while waiting:
             waiting = [child for child in waiting if not self._is_ready(child)]
-            for child, code in self.ended():  # looked at last: who answers at the address of one that ended is not it
+            for child, code in self.ended():  # Checked last, because another process may respond at its address.
                 raise ClusterFailed(f"node {child.name} ended with {code}: {child.last_words()} (log: {child.log})")
             if give_up and waiting and time.monotonic() > give_up:
                 logs = ", ".join(str(child.log) for child in waiting)
                 raise ClusterFailed(f"not all nodes see each other after {within_seconds:.0f} s, look into {logs}")
 
     def silent_over_http(self, within_seconds: float) -> list[Child]:
-        """The nodes that do not answer over HTTP within that time."""
+        """Return the nodes that do not respond over HTTP within the timeout."""
         give_up = time.monotonic() + within_seconds
         return [child for child in self.children if not child.serves_http(give_up)]
 
     def ended(self) -> Iterator[tuple[Child, int]]:
-        """The nodes that have ended by themselves, with their exit codes."""
+        """Yield each node that has exited, with its exit code."""
         for child in self.children:
             if (code := child.ended) is not None:
                 yield child, code
 
     def stop(self) -> None:
-        """SIGTERM to all, then wait; Ctrl-C meanwhile, or too long a wait, kills."""
+        """Send SIGTERM to all nodes and wait. Kill them on Ctrl-C or after `STOP_SECONDS`."""
         running = [child.process for child in self.children if child.process and child.ended is None]
         try:
             for process in running:
@@ -183,7 +189,7 @@ class LocalCluster:
                 process.kill()
         for child in self.children:
             if child.process:
-                child.process.communicate()  # waits, and closes the pipe
+                child.process.communicate()  # Reaps the process and closes the pipe.
 
     def _is_ready(self, child: Child) -> bool:
         began = time.monotonic()
@@ -197,9 +203,9 @@ class LocalCluster:
 
 
 def check_ports(nodes: int, port: int) -> None:
-    """Raises: ClusterFailed unless a cluster from that port on finds all its ports free.
+    """Raise ClusterFailed if any port that the cluster needs is in use.
 
-    At a taken one somebody else's cluster may answer as if it were ours.
+    Otherwise the responses of another cluster could be mistaken for this one's.
     """
     for taken in (number for number in _ports(nodes, port) if not _is_free(number)):
         raise ClusterFailed(f"port {taken} on {HOST} is in use: choose other ports with --port, or stop what uses it")
@@ -232,7 +238,7 @@ def _saved_member_count(data: Path) -> int:
 
 
 def check_folders(names: Sequence[str], folder: Path) -> None:
-    """Raises: ClusterFailed if a node runs with one of them: its log is not ours to write to."""
+    """Raise ClusterFailed if a running node uses one of the data directories, to avoid writing to its log."""
     from zdynamo.server.data_directory import in_use
 
     for name in names:
@@ -240,15 +246,16 @@ def check_folders(names: Sequence[str], folder: Path) -> None:
             raise ClusterFailed(f"{folder / name} is in use by another node: stop it or choose another --data")
 
 
-_guards: deque[tuple[float, list[int]]] = deque()  # of clusters that may not have bound their ports yet
+_guards: deque[tuple[float, list[int]]] = deque()  # Port reservations of clusters that may still be starting.
 
 
 def free_ports(nodes: int) -> int:
-    """A port from which on a cluster of that size finds all its ports free, and nobody else is given them meanwhile."""
+    """Find free ports for a cluster, reserve them against other callers for `STARTING_SECONDS`, and return the
+    first."""
     while _guards and time.monotonic() - _guards[0][0] > STARTING_SECONDS:
         _let_go(_guards.popleft()[1])
     for _ in range(100):
-        base = random.randrange(20_000, 32_000, PORTS_PER_NODE)  # below what systems hand out to outgoing connections
+        base = random.randrange(20_000, 32_000, PORTS_PER_NODE)  # Below the ephemeral port range.
         guards = _guarded(nodes, base)
         if len(guards) == nodes and all(_is_free(port) for port in _ports(nodes, base)):
             _guards.append((time.monotonic(), guards))
@@ -258,7 +265,10 @@ def free_ports(nodes: int) -> int:
 
 
 def _guarded(nodes: int, base: int) -> list[int]:
-    """Listen at the last port of each node, which it does not use. Returns the descriptors, fewer if one is taken."""
+    """Reserve each node's port range by listening on its unused last port.
+
+    Return the descriptors. There are fewer than `nodes` if a port is in use.
+    """
     guards: list[int] = []
     with suppress(OSError):
         for node in range(1, nodes + 1):
@@ -276,7 +286,7 @@ def _ports(nodes: int, base: int) -> Iterator[int]:
 
 
 def _is_free(port: int) -> bool:
-    """Connections that a cluster just stopped has left behind do not count, as for its nodes."""
+    """Return True if a node could bind the port. Connections in TIME_WAIT do not prevent that."""
     try:
         socket.create_server((HOST, port)).close()
     except OSError:
