@@ -1,1 +1,1 @@
-"""Who gets in, and what they may do there: the cluster key, tokens of clients, encrypted links."""
+"""Cluster keys, client tokens and transport encryption."""

@@ -1,6 +1,6 @@
-"""Encrypted links: CURVE on a socket, as who is knocked at and as who knocks.
+"""CURVE encryption for server and client sockets.
 
-ZeroMQ goes on trying where the key is another one, but gives up for good where only one side encrypts.
+ZeroMQ keeps reconnecting after a key mismatch, but abandons the connection permanently if only one side encrypts.
 """
 
 from typing import Any
@@ -11,50 +11,53 @@ from zdynamo.security.keys import CurvePair
 
 Socket = zmq.Socket[Any]
 
-TURNED_AWAY = (  # events of a monitor
+TURNED_AWAY = (  # Socket monitor events for a failed handshake.
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL | zmq.EVENT_HANDSHAKE_FAILED_AUTH
 )
 
 
 def is_for_the_key(event: int, port_key: bytes) -> bool:
-    """Whether a connection has failed for the key that it was tried with. In the clear it may just have broken."""
+    """Return True if a monitor event indicates that `port_key` was rejected.
+
+    On an unencrypted connection, a failure without detail may be an ordinary disconnect and does not count.
+    """
     return bool(event & TURNED_AWAY) and (bool(port_key) or event != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
 
 
 def serve(socket: Socket, pair: CurvePair | None) -> None:
-    """Let in who knows the public half. None: everybody, in the clear. Before the socket is bound."""
+    """Accept only clients that know the public key. If `pair` is None, do not encrypt. Call this before binding."""
     if pair is not None:
         socket.curve_server = True
         socket.curve_secretkey = pair.secret
 
 
 def set_curve_client(socket: Socket, port_key: bytes) -> None:
-    """Connect to who is served with that pair, as nobody in particular; b"": in the clear."""
+    """Enable encryption to the server key `port_key` with an anonymous key pair. Do nothing if it is empty."""
     if port_key:
         socket.curve_publickey, socket.curve_secretkey = zmq.curve_keypair()
         socket.curve_serverkey = port_key
 
 
 class KeyChoice:
-    """Which of several keys to try next, at one address."""
+    """Cycles through the candidate keys for one address."""
 
     __slots__ = ("_count", "_missed", "place")
 
     def __init__(self, count: int) -> None:
         self._count = count
-        self.place = 0  # of the one to try
-        self._missed = 0  # in a row
+        self.place = 0  # Index of the current key.
+        self._missed = 0  # Consecutive failures.
 
     def fits(self) -> None:
         self._missed = 0
 
     def misses(self) -> bool:
-        """The next one is tried now. Returns: whether none of them fits, so that it can wait."""
+        """Record a failure and select the next key. Return True after each full cycle, so the caller can back off."""
         self.place = (self.place + 1) % self._count
         self._missed += 1
         return self._missed % self._count == 0
 
     @property
     def is_news(self) -> bool:
-        """Whether all have just been tried for the first time since one has fitted."""
+        """True if every key has failed exactly once since the last success."""
         return self._missed == self._count

@@ -1,7 +1,8 @@
-"""The cluster key: 32 secret bytes in a file that every node has. All else follows from them.
+"""The cluster key, a 32-byte secret that every node reads from a file.
 
-That is a CURVE pair for the ports of peers, another for the port of clients, and what signs tokens. No handshake begins
-without the public half of a port's pair, which is never sent: to know it is the right to knock. So it is secret, too.
+Three keys are derived from it: a CURVE pair for the peer ports, a pair for the client port, and a token signing key. A
+handshake requires the port's public key, which is never transmitted. Knowing that key permits a connection, so it must
+also be kept secret.
 """
 
 import os
@@ -18,23 +19,23 @@ from zdynamo.parsing.text import read_settings_file
 from zdynamo.parsing.values import parse_path
 from zdynamo.system.durable import sync_path
 
-PREFIX = "zdynamo-key-"  # for people, and for tools that look for secrets where none should be
+PREFIX = "zdynamo-key-"  # Makes keys recognizable to operators and secret scanners.
 TOKEN_PREFIX = "zdynamo-token-"
 KEY_BYTES = 32
 SIGNATURE_BYTES = 16
-PLAIN = "none"  # in a list of keys: links without encryption
+PLAIN = "none"  # The entry in a key list that stands for unencrypted connections.
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class CurvePair:
-    """The halves of a key pair, 32 bytes each."""
+    """A CURVE key pair. Each key has 32 bytes."""
 
     public: bytes
     secret: bytes
 
 
 class ClusterKey:
-    """One cluster key. Nothing of it is ever shown."""
+    """The keys derived from one cluster key. They never appear in a repr."""
 
     __slots__ = ("_signing", "clients", "peers")
 
@@ -45,17 +46,18 @@ class ClusterKey:
         self._signing = _derived(secret, b"zdynamo tokens")
 
     def signature_of(self, body: bytes) -> bytes:
-        """`SIGNATURE_BYTES`, which only a holder of the key can make."""
+        """Return the keyed BLAKE2b authentication code of `body`, which has `SIGNATURE_BYTES` bytes."""
         return _hashed(body, key=self._signing, digest_size=SIGNATURE_BYTES)
 
     def has_signed(self, body: bytes, signature: bytes) -> bool:
-        """In constant time."""
+        """Verify a signature in constant time."""
         from hmac import compare_digest
 
         return compare_digest(signature, self.signature_of(body))
 
 
-Keyring = tuple[ClusterKey | None, ...]  # what a node takes, the first is served with; None: without encryption
+# The keys that a node accepts. It serves with the first. None stands for no encryption.
+Keyring = tuple[ClusterKey | None, ...]
 
 
 def write_key(path: Path) -> None:
@@ -69,7 +71,7 @@ def write_key(path: Path) -> None:
 
 
 def read_keys(paths: Iterable[str], option: str) -> Keyring:
-    """`PLAIN` stands for none. Raises: ConfigError that names the option."""
+    """Read key files. `PLAIN` or an empty list yields None. On failure, raise a ConfigError that names `option`."""
     keys = tuple(None if path == PLAIN else _read(Path(parse_path(path)), option) for path in paths)
     if any(keys) and not zmq.has("curve"):
         raise ConfigError(f"{option} needs ZeroMQ with CURVE, this is {zmq.zmq_version()}: pip install --upgrade pyzmq")
@@ -77,7 +79,7 @@ def read_keys(paths: Iterable[str], option: str) -> Keyring:
 
 
 def readable_by_all(path: str) -> bool:
-    """Whether any user of this machine can read the file. One for a group may be how a secret is mounted."""
+    """Return True if the file is world-readable. Group access is ignored, because mounted secrets often need it."""
     return path != PLAIN and bool(os.stat(path).st_mode & 0o004)
 
 
@@ -105,7 +107,7 @@ def _derived(secret: bytes, purpose: bytes) -> bytes:
 
 
 def _hashed(data: bytes, **parameters: Any) -> bytes:
-    from hashlib import blake2b  # only where there is a key: all of OpenSSL comes with it
+    from hashlib import blake2b  # Imported lazily, because hashlib loads OpenSSL.
 
     return blake2b(data, **parameters).digest()
 

@@ -1,6 +1,6 @@
-"""Tokens: who a client is and what it may do, signed with the cluster key. No node has to be told of one.
+"""Client tokens, which carry a name and permissions signed with the cluster key. Nodes keep no token registry.
 
-A token begins with the public half of the clients' port, which lets its holder knock; the rest goes with each request.
+A token starts with the client port's public key, which is needed to connect. The rest is sent with each request.
 """
 
 import os
@@ -13,17 +13,17 @@ from msgspec import Struct
 from zdynamo.errors import ConfigError
 from zdynamo.security.keys import KEY_BYTES, PLAIN, SIGNATURE_BYTES, TOKEN_PREFIX, ClusterKey, Keyring
 
-ALL = "*"  # every bucket
-VARIABLE = "ZDYNAMO_TOKEN"  # in the environment of clients: what they use if they are told of no token
+ALL = "*"  # Matches every bucket.
+VARIABLE = "ZDYNAMO_TOKEN"  # The environment variable with a client's default token.
 
 
 class Grant(Struct, array_like=True, frozen=True):
-    """What a token says."""
+    """The identity and permissions in a token."""
 
-    name: str  # of whoever has it: for logs, and to revoke it; "": a node
-    reads: tuple[str, ...] = ()  # buckets
-    writes: tuple[str, ...] = ()  # which may be read, too
-    until_s: int = 0  # seconds since 1970; 0: it never expires
+    name: str  # Used in logs and for revocation. Empty for a node's own token.
+    reads: tuple[str, ...] = ()  # Readable buckets.
+    writes: tuple[str, ...] = ()  # Readable and writable buckets.
+    until_s: int = 0  # Expiry as a Unix time, or 0 for no expiry.
 
     def may_write(self, bucket: str) -> bool:
         return bucket in self.writes or ALL in self.writes
@@ -34,10 +34,10 @@ class Grant(Struct, array_like=True, frozen=True):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Credential:
-    """How a client gets in at nodes with one key. Both empty: without encryption."""
+    """A client's credential for one cluster key. Both fields are empty for unencrypted connections."""
 
-    port_key: bytes = b""  # the public half of the port's pair, to knock with
-    token: bytes = b""  # to show with each request
+    port_key: bytes = b""  # The client port's public CURVE key.
+    token: bytes = b""  # Sent with each request.
 
 
 OPEN = Credential()
@@ -47,14 +47,14 @@ _decode = msgspec.msgpack.Decoder(Grant).decode
 
 
 def token_for(key: ClusterKey, grant: Grant) -> str:
-    """The text to give to a client."""
+    """Sign a grant and return the token as text."""
     body = _encode(grant)
     whole = key.clients.public + body + key.signature_of(body)
     return TOKEN_PREFIX + urlsafe_b64encode(whole).decode().rstrip("=")
 
 
 def grant_of(key: ClusterKey, token: bytes) -> Grant | None:
-    """What a request may do that shows this; None: it was not made with this key."""
+    """Verify a request's token and return its grant, or None if `key` did not sign it."""
     body, signature = token[:-SIGNATURE_BYTES], token[-SIGNATURE_BYTES:]
     return _decode(body) if key.has_signed(body, signature) else None
 
@@ -68,12 +68,12 @@ def claimed_grant(token: bytes) -> Grant | None:
 
 
 def visitor_token(keys: Keyring) -> str:
-    """With it a process of the node itself reaches all nodes. It sees the cluster and no data, and is never revoked."""
+    """Return one token per key for the node's own processes. They grant no data access and cannot be revoked."""
     return " ".join(PLAIN if key is None else token_for(key, Grant("")) for key in keys)
 
 
 def own_credentials() -> tuple[Credential, ...]:
-    """What the environment of this process says. Raises: ConfigError."""
+    """Return the credentials in ZDYNAMO_TOKEN. Raise ConfigError if they are malformed."""
     try:
         return credentials_of(os.environ.get(VARIABLE, ""))
     except ValueError as error:
@@ -81,7 +81,7 @@ def own_credentials() -> tuple[Credential, ...]:
 
 
 def credentials_of(text: str) -> tuple[Credential, ...]:
-    """Of tokens with spaces between, to be tried in their order; none: without encryption. Raises: ValueError."""
+    """Parse space-separated tokens in the order to try them, or raise ValueError. Empty text means no encryption."""
     words = text.replace("\ufeff", "").split()  # A token that was read from a file may begin with a byte order mark.
     return tuple(OPEN if word == PLAIN else _credential(word) for word in words) or (OPEN,)
 
