@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from zdynamo.client import DELETE, AsyncClient, Client, Value
     from zdynamo.merge.marking import merge_function
 
-_HOMES = {  # looked up on first use: a node needs no client
+_HOMES = {  # Imported on first use, because a node does not need the client.
     "AsyncClient": "zdynamo.client",
     "Client": "zdynamo.client",
     "DELETE": "zdynamo.client",

@@ -1,12 +1,12 @@
-"""`python -m zdynamo` is `zdynamo`."""
+"""The entry point of `python -m zdynamo`."""
 
 import os
 import sys
 
 HOME = os.path.dirname(os.path.dirname(__file__))
 
-if not sys.flags.safe_path:  # then Python looks for modules in the current folder first
-    if sys.path[0] == HOME:  # a clone that may not be installed: what it starts is to find it, too
+if not sys.flags.safe_path:  # Python has put the working directory first in sys.path.
+    if sys.path[0] == HOME:  # A source checkout may not be installed, and child processes must also import it.
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [HOME, os.environ.get("PYTHONPATH")]))
     else:
         del sys.path[0]

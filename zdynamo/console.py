@@ -1,7 +1,4 @@
-"""How verbs speak: exit codes, values raw or as JSON, tables, notes, and how far they are.
-
-Formats tables, numbers and untrusted text for a terminal.
-"""
+"""Command-line output: exit codes, tables, JSON, progress bars, and formatting of numbers and untrusted text."""
 
 import json
 import re
@@ -66,7 +63,7 @@ def _split_columns(widths: list[int], width: int | None) -> list[list[int]]:
 
 
 def short_count(count: float) -> str:
-    """A number such as `0`, `0.3`, `17`, `9,999`, `12.3k`, `4.5M`: six characters at most."""
+    """Format a number compactly, such as `0.3`, `17`, `9,999`, `12.3k` or `4.5M`."""
     if count < 10 and count != int(count):
         return f"{count:.1f}"
     if count < 10_000:
@@ -75,7 +72,7 @@ def short_count(count: float) -> str:
 
 
 def short_bytes(count: int) -> str:
-    """A size such as `17 B`, `4.0 KiB`, `1.5 GiB`."""
+    """Format a size, such as `17 B`, `4.0 KiB` or `1.5 GiB`."""
     size, units = float(count), ["B", "KiB", "MiB", "GiB"]
     while size >= 1024 and len(units) > 1:
         size /= 1024
@@ -84,12 +81,12 @@ def short_bytes(count: int) -> str:
 
 
 def short_latency(p50_ms: float | None, p99_ms: float | None) -> str:
-    """Latencies such as `1.2/15`: the median and the 99th percentile, in milliseconds."""
+    """Format the median and 99th percentile in milliseconds, such as `1.2/15`, or `-` if unknown."""
     return "-" if p50_ms is None or p99_ms is None else f"{_short_ms(p50_ms)}/{_short_ms(p99_ms)}"
 
 
 def short_span(span_ms: int) -> str:
-    """A span such as `17 s`, `3 min 5 s`, `2 h 40 min`, `12 d 3 h`."""
+    """Format a duration, such as `17 s`, `3 min 5 s`, `2 h 40 min` or `12 d 3 h`."""
     seconds = span_ms // 1000
     if seconds < 60:
         return f"{seconds} s"
@@ -105,7 +102,7 @@ def _short_ms(ms: float) -> str:
 
 
 DONE = 0
-FAILED = 1  # refused or failed
+FAILED = 1  # Includes refused requests.
 USAGE = 2
 NOT_FOUND = 3
 QUORUM_NOT_MET = 4
@@ -113,12 +110,12 @@ INTERRUPTED = 130
 
 
 class WrongUsage(ZdynamoError):
-    """The command line, or a setting given with it, is wrong in itself; exit code 2."""
+    """The command line or a setting is invalid. The exit code is 2."""
 
 
 @contextmanager
 def as_usage(kind: type[ZdynamoError]) -> Iterator[None]:
-    """Turns errors of that kind into wrong usage, with exit code 2. Raises: WrongUsage."""
+    """Re-raise errors of type `kind` as WrongUsage."""
     try:
         yield
     except kind as error:
@@ -131,12 +128,12 @@ def one_line(text: object) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """A number with its noun: `1 key`, `2 keys`."""
+    """Format a count with its noun, such as `1 key` or `2 keys`."""
     return f"{count} {noun}{'s' * (count != 1)}"
 
 
 def note(text: str) -> None:
-    """One line for people, beside the output. What has been begun goes on if it cannot be written."""
+    """Print one line to standard error. Ignore write errors, so that they do not abort the command."""
     with suppress(OSError):
         print(f"zdynamo: {one_line(text)}", file=sys.stderr, flush=True)
 
@@ -147,7 +144,7 @@ def show_line(text: str) -> None:
 
 
 def show_json(document: object) -> None:
-    """Print one JSON document; over several lines only on a terminal."""
+    """Print one JSON document, indented on a terminal and on one line otherwise."""
     print(json.dumps(document, indent=2 if sys.stdout.isatty() else None), flush=True)
 
 
@@ -175,7 +172,10 @@ def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]], right: 
 
 @contextmanager
 def progress_bar(description: str, total: int | None = None, *, is_shown: bool = True) -> Iterator[Callable[..., None]]:
-    """A progress bar on a terminal, moved as `rich.progress.Progress.update` has it; elsewhere nothing is shown."""
+    """Show a progress bar if standard error is a terminal.
+
+    Yield an update function that accepts the keywords of `rich.progress.Progress.update`.
+    """
     if not is_shown or not sys.stderr.isatty():
         yield lambda **_: None
         return

@@ -1,16 +1,16 @@
-"""Every error that users of zdynamo can meet, by whose fault it is."""
+"""The public exception hierarchy."""
 
 
 class ZdynamoError(Exception):
-    """The root of them all."""
+    """The base class of all zdynamo errors."""
 
 
 class ConfigError(ZdynamoError):
-    """A setting is wrong; the message names it and says what to do."""
+    """A setting is invalid. The message names the setting and the remedy."""
 
 
 class StoreError(ZdynamoError):
-    """The storage engine cannot do what was asked."""
+    """A storage engine operation failed."""
 
 
 class StoreFull(StoreError):
@@ -18,35 +18,35 @@ class StoreFull(StoreError):
 
 
 class StoreFailed(StoreError):
-    """The disk did not take a commit, or part of it alone: the node has to stop."""
+    """A commit failed or was only partly written. The node must stop."""
 
 
 class StoreDamaged(StoreError):
-    """The data folder cannot be opened as it is; the message says what is damaged and how to rebuild it."""
+    """The data directory is damaged. The message describes the damage and how to rebuild the store."""
 
 
 class CheckpointFailed(StoreError):
-    """There is no checkpoint, or a file of it cannot be read; the store goes on."""
+    """A checkpoint could not be created or read. The store remains usable."""
 
 
 class Malformed(ZdynamoError):
-    """Bytes that are not what they should be."""
+    """Data could not be decoded or failed validation."""
 
 
 class MergeFunctionError(ZdynamoError):
-    """A merge function cannot be found, may not be called, or failed; the message names it and says what to do."""
+    """A merge function cannot be imported, is not marked, or failed. The message names the function."""
 
 
 class BackupError(ZdynamoError):
-    """A backup could not be made, or is none that can be restored; the message says what to do."""
+    """A backup could not be created or restored. The message states the remedy."""
 
 
 class RequestError(ZdynamoError):
-    """A request to the cluster did not end well."""
+    """The base class of errors from requests to the cluster."""
 
 
 class QuorumNotMet(RequestError):
-    """Too few replicas answered; a write surely left nothing behind."""
+    """Too few replicas responded (`got` of `needed`). If the request was a write, nothing was stored."""
 
     def __init__(self, needed: int, got: int, reason: str = "") -> None:
         super().__init__(f"quorum not met: needed {needed}, got {got}" + (f" ({reason})" if reason else ""))
@@ -56,7 +56,10 @@ class QuorumNotMet(RequestError):
 
 
 class ConditionFailed(RequestError):
-    """R replicas hold what the condition of a put ruled out; nothing was written. `context` covers what is there."""
+    """A conditional put failed its check against R replicas, and nothing was written.
+
+    `context` is the causal context of the versions that were found.
+    """
 
     def __init__(self, context: bytes) -> None:
         super().__init__("the condition does not hold: read the key and decide anew; nothing was written")
@@ -64,7 +67,7 @@ class ConditionFailed(RequestError):
 
 
 class OutcomeUnknown(RequestError):
-    """A write may or may not have been kept: fewer than W replicas confirmed it (`got` of `needed`) in time."""
+    """A write may or may not be stored. Only `got` of the `needed` replicas acknowledged it in time."""
 
     def __init__(self, needed: int, got: int) -> None:
         known = f"{got} of {needed} replicas confirmed the write in time"
@@ -75,14 +78,14 @@ class OutcomeUnknown(RequestError):
 
 
 class DeadlineExceeded(RequestError):
-    """No node answered before the deadline; a write may or may not have been kept, unless the message rules it out."""
+    """No node responded before the deadline. A write may have been stored, unless the message states otherwise."""
 
 
 class Overloaded(RequestError):
-    """The cluster, or the client itself, has as much to do as it may; nothing was done."""
+    """The cluster or the client is at its load limit. The request had no effect; retry after `retry_after_ms`."""
 
     def __init__(self, retry_after_ms: int, reason: str = "") -> None:
-        """`reason`: whose limit it is, and what to do, if it is not that of the nodes."""
+        """Build the message. `reason` replaces the default text, which describes the nodes' request limit."""
         of_nodes = (
             f"the nodes work on as much as they may (limits.requests_max): try again in {retry_after_ms} ms, and send "
             "fewer at a time (put_many and get_many see to that)"
@@ -92,7 +95,7 @@ class Overloaded(RequestError):
 
 
 class Refused(RequestError):
-    """The request cannot be served as it is; nothing was done. `retry`: it may be served later as it is."""
+    """The request was rejected and had no effect. If `retry` is true, the same request may succeed later."""
 
     def __init__(self, reason: str, *, retry: bool = False) -> None:
         super().__init__(reason)
@@ -100,7 +103,7 @@ class Refused(RequestError):
 
 
 class NotAllowed(Refused):
-    """The token does not allow this. `unknown`: it is not a token of this cluster any more, or there is none."""
+    """The token does not permit the request. `unknown` is true if the token is missing or no longer valid."""
 
     def __init__(self, reason: str, *, unknown: bool) -> None:
         super().__init__(reason)
@@ -108,8 +111,8 @@ class NotAllowed(Refused):
 
 
 class Unreachable(RequestError):
-    """None of the nodes given could be reached."""
+    """None of the specified nodes could be reached."""
 
 
 class SiblingsFound(ZdynamoError):
-    """`.value` was asked for, but concurrent writes left several: look at `.siblings`."""
+    """`.value` was accessed, but concurrent writes left several values. Use `.siblings` instead."""

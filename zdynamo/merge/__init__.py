@@ -1,4 +1,4 @@
-"""Merge functions: how siblings become one value."""
+"""Merge functions, which resolve siblings to a single value."""
 
 from zdynamo.merge.functions import counts, longest, maximum, union
 

@@ -1,6 +1,6 @@
-"""Merge functions for what is stored most, for instance `conflict = "merge:zdynamo.merge:union"`.
+"""Built-in merge functions, for settings such as `conflict = "merge:zdynamo.merge:union"`.
 
-They go by an order of all plain data, so that the outcome is the same whatever the order of the siblings.
+They use a total order on plain data, so that results do not depend on the order of the siblings.
 """
 
 from datetime import datetime
@@ -11,7 +11,7 @@ from zdynamo.merge.marking import merge_function
 
 @merge_function
 def union(one: list[Any], other: list[Any]) -> list[Any]:
-    """Lists as sets: what is in either, once, in order. What was taken out of one of them comes back."""
+    """Return the sorted set union of two lists. An element that was removed from only one list reappears."""
     for value in (one, other):
         if not isinstance(value, list):
             raise TypeError(f"union merges lists, not {type(value).__name__}")
@@ -21,19 +21,22 @@ def union(one: list[Any], other: list[Any]) -> list[Any]:
 
 @merge_function
 def maximum(one: Any, other: Any) -> Any:
-    """The greater one: of numbers, text, moments, and of lists of them."""
+    """Return the greater of two values, such as numbers, strings, datetimes or lists of them."""
     return max(one, other, key=_order)
 
 
 @merge_function
 def longest(one: str | bytes | list[Any], other: str | bytes | list[Any]) -> str | bytes | list[Any]:
-    """The longer text, bytes or list; of equally long ones the greater."""
+    """Return the longer string, bytes or list. If the lengths are equal, return the greater value."""
     return max(one, other, key=lambda value: (len(value), _order(value)))
 
 
 @merge_function
 def counts(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
-    """A counter in parts: each writer raises the number under its own name, and the sum counts. The greater stays."""
+    """Merge two grow-only counters by keeping the greater count for each name.
+
+    Each writer increments only the entry under its own name. The counter's value is the sum of the entries.
+    """
     for value in (one, other):
         if not isinstance(value, dict):
             raise TypeError(f"counts merges dicts, not {type(value).__name__}")
@@ -42,13 +45,13 @@ def counts(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
 
 
 def _order(value: Any) -> tuple[Any, ...]:
-    """The value's place among all plain data; of two values with one place either may stand for both."""
+    """Return a sort key that totally orders plain data. Values with equal keys are interchangeable."""
     if value is None:
         return (0,)
     if isinstance(value, bool):
         return (1, value)
     if isinstance(value, int | float):
-        return (2, 0.0 if value != value else value, repr(value))  # nan, and 1 beside 1.0
+        return (2, 0.0 if value != value else value, repr(value))  # Orders NaN, and distinguishes 1 from 1.0.
     if isinstance(value, str):
         return (3, value)
     if isinstance(value, bytes):

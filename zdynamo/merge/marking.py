@@ -1,7 +1,7 @@
-"""Merge functions: how siblings become one value, and which functions may be called for it.
+"""Marking and loading of merge functions.
 
-A bucket names its function as `merge:MODULE:FUNCTION`. Clients import it and call it, so only functions that their
-author has marked for it are ever called: a cluster's configuration must not make a client call anything else.
+A bucket names its function as `merge:MODULE:FUNCTION`, which clients import and call. Clients call only functions
+marked with `merge_function`, so that a cluster's configuration cannot make them call arbitrary functions.
 """
 
 import importlib
@@ -19,12 +19,13 @@ F = TypeVar("F", bound=MergeFunction)
 
 
 def merge_function(function: F) -> F:
-    """Mark a function of two values as one that clients may call to merge siblings.
+    """Mark a two-argument function so that clients may call it to merge siblings.
 
-    It has to give the same whatever the order and however often (commutative, associative, idempotent); `zdynamo
-    check-merge` looks for examples that break this. It must not change its arguments.
+    The function must be commutative, associative and idempotent, and must not modify its arguments. `zdynamo
+    check-merge` searches for counterexamples.
 
-    Raises: TypeError for what cannot be marked, and for a coroutine function, which nobody would await.
+    Raises:
+        TypeError: The object is not callable, is a coroutine function or does not accept attributes.
     """
     check_plain("the merge function", function)
     try:
@@ -35,7 +36,7 @@ def merge_function(function: F) -> F:
 
 
 def check_plain(what: str, function: Callable[..., Any]) -> None:
-    """Raises: TypeError for what cannot be called, and for a coroutine function."""
+    """Raise TypeError unless `function` is a synchronous callable. `what` names it in the message."""
     if not callable(function):
         raise TypeError(f"{what} is something to call, not {type(function).__name__}")
     if iscoroutinefunction(function) or iscoroutinefunction(type(function).__call__):
@@ -43,12 +44,12 @@ def check_plain(what: str, function: Callable[..., Any]) -> None:
 
 
 def is_merge_function(function: object) -> bool:
-    """Whether the author of a function has marked it."""
+    """Return True if the object is marked with `merge_function`."""
     return callable(function) and getattr(function, MARK, False) is True
 
 
 def load_merge_function(reference: str) -> MergeFunction:
-    """The marked function that `MODULE:FUNCTION` names. Raises: MergeFunctionError, one line that says what to do."""
+    """Import `MODULE:FUNCTION`. Raise MergeFunctionError if that fails or the function is not marked."""
     function = load_function(reference)
     if not is_merge_function(function):
         raise MergeFunctionError(
@@ -58,11 +59,11 @@ def load_merge_function(reference: str) -> MergeFunction:
 
 
 def load_function(reference: str) -> MergeFunction:
-    """The function that `MODULE:FUNCTION` names, marked or not. Raises: MergeFunctionError."""
+    """Import `MODULE:FUNCTION` without checking its mark, or raise MergeFunctionError."""
     module_name, path = parse_reference(reference)
     try:
         found: Any = importlib.import_module(module_name)
-    except (Exception, SystemExit) as error:  # whatever the module's own code raises
+    except (Exception, SystemExit) as error:  # Importing runs the module's code, which may raise anything.
         why = f"{type(error).__name__}: {error}"
         raise MergeFunctionError(f"{reference}: the module {module_name} cannot be imported ({why})") from error
     for name in path.split("."):
@@ -73,7 +74,7 @@ def load_function(reference: str) -> MergeFunction:
 
 
 def parse_reference(reference: str) -> tuple[str, str]:
-    """The module and the function that a reference names. Raises: MergeFunctionError unless it has that form."""
+    """Split `MODULE:FUNCTION` into its two names. Raise MergeFunctionError if it is malformed."""
     module_name, _, path = reference.partition(":")
     if not all(name.isidentifier() for name in (*module_name.split("."), *path.split("."))):
         raise MergeFunctionError(f"{reference!r} names no function: write it as {FORM}")
