@@ -1,7 +1,8 @@
-"""Replicas refuse what was sent under an older layout than theirs, and let wait what comes under a newer one.
+"""Layout fencing: a replica refuses requests sent under an older layout and defers those sent under a newer one.
 
-So nothing that W old owners have acknowledged is missed by the new ones, and no reader asks the old ones in vain. It
-concerns only partitions that change hands; repairs and hints need no fence, for merging harms nobody.
+New owners therefore miss no write that W old owners acknowledged, and readers do not rely on former owners. An older
+layout is refused only for partitions that have moved. Anti-entropy and hint replay need no fence, because merging is
+always safe.
 """
 
 from typing import NamedTuple
@@ -12,29 +13,29 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import LayoutOutdated
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaRefused, StoreHint, StoreReplica
 
-EARLY_MAX = 256  # messages that wait for a layout; beyond, the oldest are dropped
-EARLY_BYTES_MAX = 8 * 2**20  # of a record in one; larger ones are sent again by whoever misses the answer
+EARLY_MAX = 256  # Maximum number of deferred messages. The oldest are dropped first.
+EARLY_BYTES_MAX = 8 * 2**20  # Divided evenly among the messages. A larger record is dropped and must be resent.
 
 Fenced = StoreReplica | StoreHint | FetchReplica | ListReplica
 FENCED = frozenset({StoreReplica, StoreHint, FetchReplica, ListReplica})
 
 
 class EarlyMessage(NamedTuple):
-    """It was sent under a layout that this node has not adopted yet."""
+    """A message sent under a layout that this node has not adopted yet."""
 
     sender: NodeId
     message: Fenced
-    due_ms: int  # nobody waits for an answer afterwards
+    due_ms: int  # The time at which the sender stops waiting for a response.
 
 
 class Fence:
-    """What is sent under another layout than that of this node."""
+    """Refuses or defers messages whose layout differs from this node's."""
 
     def __init__(self) -> None:
         self._early: list[EarlyMessage] = []
 
     def stops(self, sender: NodeId, message: Fenced, placement: Placement, now: Now) -> list[Effect] | None:
-        """What follows instead of doing what is asked; None: that may be done."""
+        """Return the effects of refusing or deferring a message, or None if it may be processed."""
         if message.layout > placement.layout:
             self._early = [each for each in self._early[1 - EARLY_MAX :] if each.due_ms > now.monotonic_ms]
             if isinstance(message, FetchReplica | ListReplica) or len(message.record) <= EARLY_BYTES_MAX // EARLY_MAX:
@@ -47,11 +48,11 @@ class Fence:
         return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
 
     def adopted(self, now: Now) -> list[EarlyMessage]:
-        """There is another layout: what may be done by now, or waits again."""
+        """Remove and return the unexpired deferred messages, to be dispatched again after a view change."""
         early, self._early = self._early, []
         return [each for each in early if each.due_ms > now.monotonic_ms]
 
 
 def outdated(newer: NodeId, placement: Placement) -> Effect:
-    """Tell the router that this member has adopted a newer layout."""
+    """Return the effect that notifies the router that a member has adopted a newer layout."""
     return ToRouter(placement.view.cluster, placement.me, LayoutOutdated(newer))

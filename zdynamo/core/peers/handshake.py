@@ -1,7 +1,8 @@
-"""Who may talk to this node: each pair of processes begins with a handshake.
+"""The handshake that each pair of node processes completes before exchanging other messages.
 
-A frame says which start of which member it is from and for. Who is not the addressee, or has had no Hello from that
-process, drops it and says Hello; who is of another cluster, or speaks no common version, is told so.
+A frame carries the ID and generation of its sender and its recipient. A node that is not the recipient, or has no Hello
+from the sending process, drops the frame and sends a Hello. A sender from another cluster, or without a common feature
+level, receives a Refusal.
 """
 
 from dataclasses import dataclass
@@ -24,42 +25,42 @@ from zdynamo.protocol.peer import (
     Table,
 )
 
-HELLO_EVERY_MS = 100  # to one peer that does not know us
-REFUSAL_EVERY_MS = 5_000  # to one stranger, and in the log
+HELLO_EVERY_MS = 100  # Minimum interval between repeated Hellos to one peer.
+REFUSAL_EVERY_MS = 5_000  # Minimum interval between refusals, and their log events, for one sender.
 FENCED = "the node was removed from the cluster or replaced"
 CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
-HANDSHAKES_MAX = 4096  # remembered; beyond, the Hello of one who is no member yet is forgotten
-REFUSED_MAX = 256  # strangers remembered; beyond, the oldest may be told again
+HANDSHAKES_MAX = 4096  # Beyond this many peers, Hellos from non-members are ignored.
+REFUSED_MAX = 256  # Refused senders remembered for rate limiting. The oldest are forgotten first.
 
 
 @dataclass(slots=True)
 class Handshake:
-    """The generations of a peer that have taken part, 0 for none."""
+    """The generation of a peer that has reached each stage of the handshake, or 0 if none has."""
 
-    latest: int = 0  # as far as this node has heard
-    heard: int = 0  # whose Hello has come
-    greeted: int = 0  # to which ours went
+    latest: int = 0  # The newest known generation.
+    heard: int = 0  # The generation whose Hello was received.
+    greeted: int = 0  # The generation to which a Hello was sent.
     greeted_at_ms: int = -HELLO_EVERY_MS
-    connected: int = 0  # for which the connection was made
+    connected: int = 0  # The generation for which the connection was opened.
     highest_level: int = 0  # The highest feature level that the peer's current process supports.
 
 
 class Handshakes:
-    """One for each peer. Frames dropped are counted in `counters`."""
+    """The handshake state of every peer. Dropped frames are counted in `counters`."""
 
     def __init__(self, counters: dict[str, int]) -> None:
         self._by_peer: dict[NodeId, Handshake] = {}
-        self._refused: dict[str, int] = {}  # strangers: when each was last told
+        self._refused: dict[str, int] = {}  # The time of the last refusal, by sender.
         self._counters = counters
-        self._generation = 0  # under which this node has greeted
+        self._generation = 0  # This node's generation in the Hellos that it has sent.
 
     def generation_of(self, peer: NodeId) -> int:
-        """Of the peer's present process; 0 if it is not known."""
+        """Return the generation of the peer's current process, or 0 if it is unknown."""
         handshake = self._by_peer.get(peer)
         return handshake.latest if handshake else 0
 
     def has_greeted(self, peer: NodeId) -> bool:
-        """Whether the peer's present process has said Hello."""
+        """Return True if the peer's current process has sent a Hello."""
         handshake = self._by_peer.get(peer)
         return handshake is not None and handshake.heard == handshake.latest
 
@@ -68,7 +69,7 @@ class Handshakes:
         return self._by_peer[peer].highest_level
 
     def view_changed(self, placement: Placement, now_ms: int) -> list[Effect]:
-        """Greet whoever is new, or has restarted; and everybody when this node has a new generation itself."""
+        """Send a Hello to new and restarted members, or to all members if this node's generation has changed."""
         for peer in self._by_peer.keys() - placement.members.keys():
             del self._by_peer[peer]
         if placement.view.me.generation != self._generation:
@@ -99,9 +100,10 @@ class Handshakes:
     def accept(
         self, frame: Frame, placement: Placement | None, now_ms: int
     ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
-        """The messages that count, and what to say to the sender. A Hello among them goes to `hello`.
+        """Return a frame's accepted messages and any handshake effects. The caller passes a Hello on to `hello`.
 
-        Of other clusters nothing counts, but the router is told who says Hello: this node may be about to join one.
+        No message from another cluster is accepted, but its Hellos go to the router, because this node may be about to
+        join that cluster.
         """
         if placement is None or frame.cluster != placement.view.cluster:
             hellos = [message for message in frame.messages if isinstance(message, Hello)]
@@ -145,13 +147,13 @@ class Handshakes:
         return (), [self.greet(frame.sender, placement, now_ms)]
 
     def hello(self, sender: NodeId, hello: Hello, placement: Placement, now_ms: int) -> list[Effect]:
-        """Remember it; answer it if the sender has no Hello from this process."""
+        """Record a valid Hello, and respond if the sender has no Hello from this process."""
         member, view = hello.member, placement.members.get(sender)
         known = view.record if view else None
         if member.id != sender or not is_valid_record(member, known):
             return []
         if known and member.generation > known.generation and member.version < known.version:
-            return []  # a start raises both: who says this is not there, and would keep out who is
+            return []  # A real restart raises both. Accepting this Hello would lock out the live process.
         if sender not in self._by_peer and len(self._by_peer) >= HANDSHAKES_MAX:
             return []
         handshake = self._by_peer.setdefault(sender, Handshake())
@@ -159,13 +161,13 @@ class Handshakes:
         if member.generation == handshake.latest:
             handshake.highest_level = hello.highest
         if hello.heard_generation == placement.view.me.generation or handshake.connected < handshake.latest:
-            return []  # a process that is new to us is greeted when the connection to it is made
+            return []  # A new process is greeted when the connection to it is opened.
         if handshake.greeted == handshake.latest and now_ms - handshake.greeted_at_ms < HELLO_EVERY_MS:
             return []
         return [self.greet(sender, placement, now_ms)]
 
     def refused(self, sender: NodeId, message: Refusal, placement: Placement, now: Now) -> list[Effect]:
-        """The peer will not talk to this node."""
+        """Log that a peer has refused this node."""
         return [_refused_us(sender, message)]
 
     def _refuse(self, frame: Frame, hello: Hello | None, reason: str, now_ms: int) -> list[Effect]:
@@ -186,7 +188,7 @@ class Handshakes:
 
 
 def _mismatch(hello: Hello, placement: Placement) -> str:
-    """Why the two cannot work together, "" if they can."""
+    """Return the reason why the sender is incompatible with this node, or "" if it is compatible."""
     lowest = placement.view.level.prepared
     if hello.lowest > NEWEST_LEVEL or hello.highest < lowest:
         return (
@@ -205,5 +207,5 @@ def _refused_us(sender: NodeId, message: Refusal) -> LogEvent:
 
 
 def comes_later(frame: Frame) -> bool:
-    """A sort key: what keeps handshakes and members alive is taken before the data that waits with it."""
+    """Return a sort key that puts handshake and membership frames before data frames."""
     return not (frame.messages and type(frame.messages[0]) in CONTROL)
