@@ -1,1 +1,1 @@
-"""How owners find out where they differ, and come to hold the same."""
+"""Anti-entropy: finds and repairs differences between the replicas of a partition."""

@@ -1,8 +1,7 @@
-"""One partition compared with one other owner: leaves, then the keys of those that differ, then their records.
+"""Compares one partition with one other owner: first Merkle leaves, then keys, then records.
 
-A leaf that differs may be but a write that is under way, so the leaves are compared once more after a while, and only
-those that differ both times are looked into. One question is on its way at a time; this node's own keys are looked
-through in slices.
+A write in flight can make a leaf differ briefly. The leaves are therefore compared twice, and only those that differ
+both times are examined. One request is in flight at a time, and local keys are scanned in bounded slices.
 """
 
 from collections import deque
@@ -19,8 +18,8 @@ from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, Leaf
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import PeerMessage
 
-ANSWER_MS = 3_000  # that the other owner has for each question; then it is left to a later look
-AGAIN_MS = 250  # between the two looks at the leaves: writes that were under way have arrived by then
+ANSWER_MS = 3_000  # Timeout of each request. A later comparison retries a failed exchange.
+AGAIN_MS = 250  # Delay between the two leaf comparisons, which lets in-flight writes arrive.
 RECOVERING = "is recovering"
 NOT_BUILT = "is still building its trees"
 DOWN = "is down"
@@ -31,12 +30,16 @@ Step = Literal["leaves", "rest", "keys", "look", "swap", "end"]
 
 
 class Exchange:
-    """A step is `leaves`, `keys`, `swap` while an answer is waited for, `rest` before the second look at the leaves."""
+    """The state machine of one exchange.
+
+    The steps `leaves`, `keys` and `swap` wait for a response, `rest` waits for the second leaf comparison, and `look`
+    scans local keys. Handlers return the next request to send, if any.
+    """
 
     def __init__(
         self, records: RecordExchange, peer: NodeId, partition: int, *, numbers: Iterator[int], now_ms: int
     ) -> None:
-        """`numbers`: for the questions."""
+        """Create an exchange that takes its request numbers from `numbers`."""
         self._own = records.replica.partitions[partition]
         self._records = records
         self._numbers = numbers
@@ -44,20 +47,20 @@ class Exchange:
         self.partition = partition
         self.began_ms = now_ms
         self.step: Step = "leaves"
-        self.asked = 0  # the number of the question that is on its way
-        self.due_ms = 0  # when `act` has something to do
+        self.asked = 0  # The number of the request in flight.
+        self.due_ms = 0  # When to call `act` next.
         self._extended_ms = 0  # The transfer delay that the current step has already waited for.
-        self.failed = ""  # why, as what one of the two owners is or did
-        self.failed_here = False  # it is this node
-        self.differs = False  # both times
-        self.stored_here = self.stored_there = 0  # keys
-        self.refused = 0  # keys that one of the two does not take
-        self._suspects: frozenset[int] | None = None  # leaves that have differed at the first look
-        self._places: frozenset[int] = frozenset()  # leaves that are looked into; all if it is empty
-        self._page: LeafKeys | None = None  # the other owner's
-        self._after = b""  # this node's keys have been looked through up to here
-        self._looked_through = False  # all keys of both
-        self._to_swap: deque[bytes] = deque()  # keys that differ, at most twice as many as a page has
+        self.failed = ""  # The reason for a failure, phrased to follow a node's name.
+        self.failed_here = False  # True if that reason concerns this node.
+        self.differs = False  # True if a leaf differed in both comparisons.
+        self.stored_here = self.stored_there = 0  # Keys repaired on each side.
+        self.refused = 0  # Keys that either side rejected.
+        self._suspects: frozenset[int] | None = None  # Leaves that differed in the first comparison.
+        self._places: frozenset[int] = frozenset()  # Leaves to examine. If empty, all leaves.
+        self._page: LeafKeys | None = None  # The peer's current page of keys.
+        self._after = b""  # The last storage key compared.
+        self._looked_through = False  # True once both sides' keys are exhausted.
+        self._to_swap: deque[bytes] = deque()  # Differing keys, at most two pages' worth.
 
     def extend(self, delay_ms: int, now: Now) -> None:
         """Prolong a wait while the transfer delay grows: the response, or the differing write, may be in transit."""
@@ -65,7 +68,7 @@ class Exchange:
             self.due_ms, self._extended_ms = now.monotonic_ms + delay_ms, delay_ms
 
     def act(self, placement: Placement, now: Now) -> PeerMessage | None:
-        """Its time has come: go on, or stop waiting."""
+        """Run the step that is due, or fail the exchange if its request timed out."""
         if self.ended:
             return None
         if self.step == "rest":
@@ -75,7 +78,7 @@ class Exchange:
         return self._fail(SILENT)
 
     def hashes(self, message: Hashes, now: Now) -> PeerMessage | None:
-        """The other owner's leaves."""
+        """Compare the peer's leaf hashes with the local tree."""
         if self.step != "leaves":
             return None
         root = root_of(self._own)
@@ -102,7 +105,7 @@ class Exchange:
         return self._go_on(now)
 
     def keys(self, message: LeafKeys, now: Now) -> PeerMessage | None:
-        """A stretch of the other owner's keys."""
+        """Validate and process a page of the peer's keys."""
         if self.step != "keys":
             return None
         if not self._is_next(message):
@@ -111,14 +114,14 @@ class Exchange:
         return self._go_on(now)
 
     def swapped(self, message: RecordsSwapped, placement: Placement, now: Now) -> PeerMessage | None:
-        """What the other owner holds more of."""
+        """Merge the records that the peer returned, and continue the exchange."""
         if self.step != "swap":
             return None
         done = [self._to_swap.popleft() for _ in range(min(message.done, len(self._to_swap)))]
         if not done or not {key for key, _ in message.records} <= set(done):
             return self._fail(GARBLED)
         taken, _ = self._records.take(self.partition, message.round, message.records, placement)
-        too_many = {key for key, _ in message.records[taken.done :]}  # for one step: merged records may be larger
+        too_many = {key for key, _ in message.records[taken.done :]}  # Merged records may exceed one step's limit.
         self._to_swap.extendleft(key for key in reversed(done) if key in too_many)
         self.stored_here += taken.stored
         self.stored_there += max(0, min(message.stored, len(done)))
@@ -126,7 +129,7 @@ class Exchange:
         return self._go_on(now)
 
     def give_up(self) -> None:
-        """The other owner is down, or no owner any more."""
+        """Fail the exchange because the peer is down or no longer shares the partition."""
         if not self.ended:
             self.due_ms = 0
             self._fail(DOWN)
@@ -140,7 +143,7 @@ class Exchange:
         return self.stored_here + self.stored_there
 
     def _go_on(self, now: Now) -> PeerMessage | None:
-        """Swap what differs, else look further, else ask for more."""
+        """Swap pending records, scan more local keys or request the next page, in that order of priority."""
         partition, round = self.partition, self._own.round
         if not self._own.is_settled:
             return self._fail(RECOVERING, here=True)
@@ -159,7 +162,7 @@ class Exchange:
         return self._look_at(now.monotonic_ms)
 
     def _look(self, page: LeafKeys) -> None:
-        """Compare a stretch of this node's keys with the page."""
+        """Compare a slice of local keys with the peer's page, and queue the keys that differ."""
         upto = b"" if page.last else page.reached
         looked = self._records.look(self.partition, self._places, self._after, upto)
         mine = dict(looked.entries)
@@ -173,12 +176,12 @@ class Exchange:
             self._page, self._looked_through = None, page.last
 
     def _is_dead(self, key: bytes) -> bool:
-        """Whether nothing is shown of what is held here: then it is not brought to who holds nothing."""
+        """Return True if the local record is absent or dead. It is then not sent to a peer that has no record."""
         encoded = self._records.replica.fetch(key)
         return not encoded or self._records.is_dead(key, encoded)
 
     def _is_next(self, message: LeafKeys) -> bool:
-        """Whether that is a stretch behind what has been looked through."""
+        """Return True if the page is valid: bounded, sorted, within the partition and after the compared keys."""
         before = max(self._after, stretch(self.partition)[0])
         if len(message.entries) > KEYS_MAX or not (message.last or message.reached > before):
             return False

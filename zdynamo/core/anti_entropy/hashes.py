@@ -1,4 +1,4 @@
-"""What two owners compare first: the roots of all that both own, and the leaves of one partition (paper 4.7)."""
+"""The Merkle hashes that two owners compare: the roots of shared partitions, and one partition's leaves (paper 4.7)."""
 
 from collections.abc import Iterable
 
@@ -10,22 +10,22 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.cluster import NodeId
 
-ALL = -1  # in place of a partition
+ALL = -1  # The partition number that selects all partitions.
 
 
 def shared(placement: Placement, peer: NodeId) -> tuple[int, ...]:
-    """The partitions that this node and another own, in order."""
+    """Return the partitions that both this node and `peer` own, in order."""
     me = placement.me
     return tuple(at for at, owners in enumerate(placement.writers) if me in owners and peer in owners)
 
 
 def root_of(partition: Partition) -> int:
-    """Of what this node is sure of; or UNKNOWN, or BUILDING."""
+    """Return the Merkle root, `BUILDING` if the tree is incomplete, or `UNKNOWN` if it is absent or recovering."""
     return partition.tree.root if partition.is_settled and partition.tree is not None else UNKNOWN
 
 
 def roots_of(partitions: Partitions, numbers: Iterable[int]) -> bytes:
-    """8 bytes each, the least significant first."""
+    """Encode the roots of the given partitions as little-endian 64-bit integers."""
     return b"".join(root_of(partitions[number]).to_bytes(8, "little") for number in numbers)
 
 
@@ -40,7 +40,7 @@ def digest_of(roots: bytes) -> int:
 
 
 def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, partitions: Partitions) -> Hashes | None:
-    """What another owner wants to know; None: it is none, or sees another layout."""
+    """Return the requested hashes, or None if the sender has another layout or does not share the partition."""
     number = message.partition
     if message.layout != placement.layout:
         return None
@@ -59,7 +59,7 @@ def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, par
 
 
 def both_own(peer: NodeId, partition: int, placement: Placement) -> bool:
-    """Whether this node and another own a partition."""
+    """Return True if both this node and `peer` own the partition."""
     if not 0 <= partition < len(placement.writers) or peer == placement.me:
         return False
     return peer in placement.writers[partition] and placement.me in placement.writers[partition]

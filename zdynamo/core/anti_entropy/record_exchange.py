@@ -1,7 +1,7 @@
-"""Where two owners differ: the keys of some leaves, by stretches, and the records of keys that are not alike.
+"""Lists the keys of differing Merkle leaves, and merges the records of differing keys.
 
-What is dead is not brought to who holds nothing: it may have removed it. Each answer is bounded, and says how far it
-has come.
+A dead (deleted or expired) record is not sent to an owner that has no record, because that owner may have reaped it.
+Every response is bounded and reports the position that it reached.
 """
 
 from collections.abc import Collection
@@ -20,29 +20,29 @@ from zdynamo.keyspace import is_storage_key, partition_of_storage_key, stretch
 from zdynamo.protocol.background import CompareKeys, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.peer import ReplicaRefused
 
-LOOK_RECORDS = 400  # looked at in one step: one or two milliseconds
+LOOK_RECORDS = 400  # Records scanned per step, which takes one or two milliseconds.
 LOOK_BYTES = 2**20
-KEYS_MAX = 256  # of one stretch
-SWAP_KEYS = 64  # of one message
-SWAP_BYTES = 256 * 2**10  # of records in one message; one may be larger
+KEYS_MAX = 256  # Keys per page.
+SWAP_KEYS = 64  # Records per message.
+SWAP_BYTES = 256 * 2**10  # Record bytes per message. A single record may exceed it.
 
 Entries = tuple[tuple[bytes, int], ...]
 Records = tuple[tuple[bytes, bytes], ...]
 
 
 class KeySlice(NamedTuple):
-    """A stretch of this node's keys."""
+    """The result of one bounded scan of local keys."""
 
     entries: Entries
-    reached: bytes  # all up to this storage key have been looked at
-    last: bool  # and there is nothing behind
+    reached: bytes  # The last storage key scanned.
+    last: bool  # True if the scan reached the end of its range.
 
 
 class MergeCounts(Struct):
-    """What has become of records that came."""
+    """The outcome of merging a batch of received records."""
 
     done: int = 0
-    stored: int = 0  # this node had less
+    stored: int = 0  # Records that changed the local replica.
     refused: int = 0
 
 
@@ -55,9 +55,9 @@ class RecordExchange:
         self._counters = counters
 
     def look(self, number: int, places: Collection[int], after: bytes, upto: bytes = b"") -> KeySlice:
-        """A range of the keys in some leaves of a partition ((): in all), from behind a storage key on.
+        """Scan a slice of a partition, and return the keys and digests in the leaves `places` (all leaves if empty).
 
-        `upto`: the last storage key that is wanted; b"": all of the partition.
+        The range excludes `after` and includes `upto`. If `upto` is empty, it extends to the end of the partition.
         """
         start, end = stretch(number, after)
         tree = self.replica.partitions[number].tree
@@ -81,7 +81,7 @@ class RecordExchange:
         return KeySlice(tuple(found), reached, last)
 
     def keys_for(self, message: CompareKeys) -> LeafKeys | None:
-        """The keys that another owner wants; None: that was no sensible question."""
+        """Return the requested page of keys, or None if the cursor is outside the partition."""
         number, after = message.partition, message.after
         if after and partition_of_storage_key(after) != number:
             return None
@@ -89,7 +89,7 @@ class RecordExchange:
         return LeafKeys(message.request, number, self.replica.partitions[number].round, *looked)
 
     def records_of(self, keys: Collection[bytes]) -> Records:
-        """What this node holds under the first of these keys, as many as go into one message."""
+        """Return the local records for the longest prefix of `keys` that fits in one message."""
         records: list[tuple[bytes, bytes]] = []
         size = 0
         for key in keys:
@@ -102,7 +102,7 @@ class RecordExchange:
         return tuple(records)
 
     def take(self, number: int, round: int, records: Records, placement: Placement) -> tuple[MergeCounts, Records]:
-        """Stage the merge of what another owner holds. Returns how that went, and what this node then holds more."""
+        """Merge a peer's records. Return the counts, and the merged records that the peer lacks."""
         taken, more = MergeCounts(), []
         size = 0
         for key, encoded in records[:SWAP_KEYS]:
@@ -124,7 +124,7 @@ class RecordExchange:
         return taken, tuple(more)
 
     def swapped(self, message: SwapRecords, placement: Placement) -> RecordsSwapped:
-        """The answer to what another owner holds."""
+        """Merge the records of a request, and return the response."""
         number = message.partition
         taken, more = self.take(number, message.round, message.records, placement)
         self._counters["compare.stored_here"] += taken.stored
@@ -132,14 +132,14 @@ class RecordExchange:
         return RecordsSwapped(message.request, number, round, taken.done, taken.stored, taken.refused, more)
 
     def is_dead(self, key: bytes, encoded: bytes) -> bool:
-        """Whether nothing is shown of a record any more; false also for what is none."""
+        """Return True if the record is well formed and has no live value."""
         try:
             return self.replica.is_dead(key, decode_record(encoded))
         except Malformed:
             return False
 
     def _take_one(self, key: bytes, held: bytes, encoded: bytes, round: int, taken: MergeCounts) -> bool:
-        """Whether it was stored, or held already."""
+        """Merge one record. Return False if it was skipped or rejected."""
         if not held and self.is_dead(key, encoded):
             return False
         if isinstance(self.replica.merge(0, key, encoded, round), ReplicaRefused):

@@ -1,6 +1,6 @@
-"""Repairs that somebody has asked for: each waits until all that this node owns, or one partition, has been compared.
+"""Tracks operator-requested repairs of one partition or of all partitions that this node owns.
 
-The exchanges are those that go on anyway. A session makes them begin at once, and with every other owner.
+A session uses the ordinary anti-entropy exchanges, but starts them immediately and with every other owner.
 """
 
 from collections import Counter
@@ -15,22 +15,22 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import Overloaded, Refused, Repair, RepairProgress
 from zdynamo.protocol.cluster import NodeId
 
-SESSIONS_MAX = 4  # in progress; beyond, overloaded
-SESSIONS_KEPT = 16  # those that are over are forgotten first, the oldest first
+SESSIONS_MAX = 4  # Concurrent sessions. Further requests receive `Overloaded`.
+SESSIONS_KEPT = 16  # Finished sessions to retain. The oldest are evicted first.
 RETRY_AFTER_MS = 1_000
 FORGOTTEN = "this node knows nothing of that repair, it may have been restarted: begin again"
 RECORDS_REFUSED = "a replica refused records: check its disk space and clock (zdynamo status), then repair again"
 NOT_AN_OWNER = "this node does not own the partition: ask one that does (zdynamo ring --json)"
 
-Place = tuple[NodeId, int]  # a partition, compared with this owner
+Place = tuple[NodeId, int]  # A peer and a partition to compare with it.
 
 
 class RepairSession(Struct, kw_only=True):
-    """A repair. Each partition counts once for each other owner."""
+    """The progress of one repair. Each partition counts once per other owner."""
 
     number: int
-    partition: int  # ALL: of all
-    began_ms: int  # what was compared before does not count
+    partition: int  # A partition number, or `ALL`.
+    began_ms: int  # Comparisons that began earlier do not count.
     waiting: set[Place]
     total: int
     compared: int = 0
@@ -40,7 +40,7 @@ class RepairSession(Struct, kw_only=True):
     failed: Counter[str] = field(default_factory=Counter)
 
     def compared_with(self, place: Place, began_ms: int, *, why: str = "") -> bool:
-        """A partition has been compared, or cannot be: `why`. Whether that counts here."""
+        """Record a comparison, which failed if `why` is set. Return True if it counts toward this session."""
         if place not in self.waiting or began_ms < self.began_ms:
             return False
         self.waiting.remove(place)
@@ -58,7 +58,7 @@ class RepairSession(Struct, kw_only=True):
 
 
 class RepairSessions:
-    """Those in progress, and the last of those that are over."""
+    """The running and the most recently finished repair sessions."""
 
     def __init__(self, first_number: int) -> None:
         self._number = first_number
@@ -71,7 +71,10 @@ class RepairSessions:
     def asked(
         self, client: bytes, request: Repair, placement: Placement, places: Iterable[Place], waits: str, now_ms: int
     ) -> Effect:
-        """Begin one, or tell of it. `places`: what there is to compare; `waits`: for what that has to wait."""
+        """Start, join or poll a session, and return the reply.
+
+        `places` lists all possible comparisons, and `waits` is the reason for any delay.
+        """
         if request.run:
             known = self._sessions.get(request.run)
             if known is None:
@@ -92,7 +95,7 @@ class RepairSessions:
             session.compared_with(place, began_ms, why=why)
 
     def missed(self, peer: NodeId, began_ms: int, why: str) -> None:
-        """An owner does not say what it holds."""
+        """Fail all pending comparisons with a peer whose roots are unavailable."""
         for session in self.in_progress:
             for place in [place for place in session.waiting if place[0] == peer]:
                 session.compared_with(place, began_ms, why=why)

@@ -1,4 +1,4 @@
-"""An owner's part in the exchanges that other owners begin: it gives hashes and keys, and takes and gives records."""
+"""Serves the anti-entropy requests of other owners."""
 
 from zdynamo.core.anti_entropy.hashes import both_own, hashes_for
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
@@ -11,7 +11,7 @@ from zdynamo.protocol.cluster import NodeId
 
 
 class Responder:
-    """Nothing is remembered of them. Where this node recovers, it gives no keys and takes no records."""
+    """Stateless request handlers. A recovering partition neither lists keys nor accepts records."""
 
     def __init__(self, partitions: Partitions, records: RecordExchange, *, heard_round: HeardRound) -> None:
         self._partitions = partitions

@@ -1,4 +1,4 @@
-"""Which partitions are being compared with whom, and what is known of their differences."""
+"""Runs anti-entropy exchanges, and tracks the differences that they find."""
 
 from collections.abc import Iterator
 
@@ -14,12 +14,12 @@ from zdynamo.protocol.background import Hashes, LeafKeys, RecordsSwapped
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import PeerMessage
 
-EXCHANGES_MAX = 8  # partitions compared at a time; the others wait for their turn
-QUIET_MS = 10_000  # until a partition is compared again where nothing that differs could be brought together
+EXCHANGES_MAX = 8  # Maximum number of concurrent exchanges.
+QUIET_MS = 10_000  # Backoff after an exchange that found differences but repaired none.
 
 
 class Exchanges:
-    """Those in progress, one of a partition with each other owner."""
+    """The running exchanges, at most one per partition and peer."""
 
     def __init__(
         self,
@@ -30,26 +30,26 @@ class Exchanges:
         *,
         numbers: Iterator[int],
     ) -> None:
-        """`numbers`: for the questions."""
+        """Create a runner that takes its request numbers from `numbers`."""
         self._records = records
         self._sessions = sessions
         self._counters = counters
         self._delays = delays
         self._numbers = numbers
-        self._in_progress: dict[Place, Exchange] = {}  # whoever has looked through keys comes last
-        self._known: dict[Place, int] = {}  # where a difference is known, and since when
-        self._quiet: dict[Place, int] = {}  # not compared until then
+        self._in_progress: dict[Place, Exchange] = {}  # An exchange moves to the end when it scans keys.
+        self._known: dict[Place, int] = {}  # When each unresolved difference was found.
+        self._quiet: dict[Place, int] = {}  # When each backoff ends.
 
     @property
     def has_room(self) -> bool:
         return len(self._in_progress) < EXCHANGES_MAX
 
     def includes(self, place: Place) -> bool:
-        """Whether this partition is being compared with that owner."""
+        """Return True if an exchange for this peer and partition is running."""
         return place in self._in_progress
 
     def is_quiet(self, place: Place, now_ms: int) -> bool:
-        """Whether it has no use to compare it again so soon."""
+        """Return True if this peer and partition are still in backoff."""
         return now_ms < self._quiet.get(place, 0)
 
     @property
@@ -87,7 +87,7 @@ class Exchanges:
     def answered(
         self, sender: NodeId, message: Hashes | LeafKeys | RecordsSwapped, placement: Placement, now: Now
     ) -> list[Effect]:
-        """What another owner answers; nothing follows from what was not asked."""
+        """Pass a response to its exchange. Ignore a response that matches no request in flight."""
         exchange = self._in_progress.get((sender, message.partition))
         if exchange is None or exchange.asked != message.request:
             return []
@@ -98,7 +98,7 @@ class Exchanges:
         return self._went_on(exchange, exchange.swapped(message, placement, now), placement, now)
 
     def view_changed(self, placement: Placement) -> None:
-        """Who is down will not answer, and who is no owner any more need not."""
+        """Abort the exchanges with peers that are down or no longer share the partition."""
         for (peer, partition), exchange in self._in_progress.items():
             if placement.is_down(peer) or not both_own(peer, partition, placement):
                 exchange.give_up()
@@ -108,12 +108,12 @@ class Exchanges:
         self._quiet.clear()
 
     def alike(self, place: Place) -> None:
-        """The roots are the same."""
+        """Clear the known difference and the backoff, because the roots match."""
         self._known.pop(place, None)
         self._quiet.pop(place, None)
 
     def statistics(self, now: Now) -> dict[str, int]:
-        """What is known of differences; nothing before the first exchange."""
+        """Return the gauges of unresolved differences, once at least one exchange has completed."""
         if not self._counters.get("compare.partitions"):
             return {}
         first_ms = min(self._known.values(), default=now.monotonic_ms)

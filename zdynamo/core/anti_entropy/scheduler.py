@@ -1,9 +1,9 @@
-"""Anti-entropy: all owners of a partition come to hold the same, also of what nobody reads (paper 4.7).
+"""Schedules anti-entropy, which synchronizes replicas even for keys that are never read (paper 4.7).
 
-Of each two owners one asks, in intervals, for the roots of all that both own; mostly one digest says that they are
-alike. Where they differ, the partitions are compared one after the other, a few at a time. Partitions that recover are
-left to the transfers, those without a finished tree to a later look. While somebody waits for a repair, this node asks
-every other owner, whoever of the two begins otherwise.
+In each pair of owners, the one with the lower ID periodically requests the Merkle roots of their shared partitions.
+Usually a single digest shows that they are in sync. Differing partitions are compared a few at a time. Recovering
+partitions are left to partition transfers, and those with an incomplete tree to a later comparison. During a repair
+session, this node queries every other owner regardless of ID.
 """
 
 from collections import deque
@@ -30,24 +30,24 @@ from zdynamo.protocol.background import CompareHashes, Hashes, LeafKeys, Records
 from zdynamo.protocol.client import Repair
 from zdynamo.protocol.cluster import NodeId
 
-BUILD_REST_MS = 1  # between two slices of building trees, at least
-SESSION_INTERVAL_MS = 1_000  # between two looks at an owner while somebody waits, where there are none otherwise
+BUILD_REST_MS = 1  # Minimum pause between slices of tree building.
+SESSION_INTERVAL_MS = 1_000  # Maximum interval between root comparisons during a repair session.
 
 
 class Pair(Struct):
-    """This node and another owner."""
+    """The anti-entropy state for one peer."""
 
     shared: tuple[int, ...]  # the partitions that both own
-    leads: bool  # this node asks
-    due_ms: int  # the next time
-    queue: deque[int]  # partitions that differed at the last look, and are still to be compared
-    alike_ms: int = -1  # when the last look began that has found everything alike; -1: none has
-    asked: int | None = None  # the number of the question for the other's roots that is on its way
+    leads: bool  # True if this node initiates the periodic comparisons.
+    due_ms: int  # The time of the next root comparison.
+    queue: deque[int]  # Partitions whose roots differed and that await an exchange.
+    alike_ms: int = -1  # When the last comparison that found no difference began, or -1.
+    asked: int | None = None  # The number of the root request in flight.
     asked_ms: int = 0
 
 
 class AntiEntropy:
-    """What this node compares with the other owners."""
+    """Builds Merkle trees, compares roots with the other owners and starts exchanges."""
 
     def __init__(
         self,
@@ -62,9 +62,9 @@ class AntiEntropy:
         first_number: int,
         delays: TransferDelays,
     ) -> None:
-        """`interval_ms`: between two looks at an owner; 0: only for who asks for a repair.
+        """Compare roots with each peer every `interval_ms`, or only during repairs if it is zero.
 
-        `linked`: whether the present process of a peer has said Hello; before, it would not hear a question.
+        `linked` reports whether a peer's current process has completed the handshake and so accepts requests.
         """
         self._replica = replica
         self._trees = replica.trees
@@ -75,18 +75,18 @@ class AntiEntropy:
         self._interval_ms = interval_ms
         self._linked = linked
         self._heard_round = heard_round
-        self._numbers = count(first_number)  # of questions
+        self._numbers = count(first_number)  # Request numbers.
         records = RecordExchange(replica, throttle, counters)
         self.responder = Responder(replica.partitions, records, heard_round=heard_round)
         self._sessions = RepairSessions(first_number)
         self._exchanges = Exchanges(records, self._sessions, counters, delays, numbers=self._numbers)
-        self._layout = 0  # by which the pairs were found
+        self._layout = 0  # The layout number that `_pairs` was computed from.
         self._owned = 0  # partitions
-        self._pairs: dict[NodeId, Pair] = {}  # whoever was served comes last
+        self._pairs: dict[NodeId, Pair] = {}  # The most recently served peer is last.
         self._build_due_ms = 0
 
     def view_changed(self, placement: Placement, now: Now) -> None:
-        """Who owns what together with this node follows from the view."""
+        """Recompute the pairs after a layout change, and abort exchanges that cannot complete."""
         if placement.layout != self._layout:
             self._layout = placement.layout
             me, due_ms = placement.me, now.monotonic_ms + self._interval_ms
@@ -102,7 +102,7 @@ class AntiEntropy:
         self._plan(now)
 
     def tick(self, placement: Placement, now: Now) -> list[Effect]:
-        """A little work."""
+        """Build a slice of the trees, expire requests, and advance the comparisons that are due."""
         now_ms = now.monotonic_ms
         if self._trees.waiting and now_ms >= self._build_due_ms:
             self._throttle.spend(self._trees.build() // LOOKS)
@@ -125,13 +125,13 @@ class AntiEntropy:
     def answered(
         self, sender: NodeId, message: Hashes | LeafKeys | RecordsSwapped, placement: Placement, now: Now
     ) -> list[Effect]:
-        """What another owner says of a partition."""
+        """Handle a peer's response within an exchange."""
         effects = self._heard_round(sender, message.partition, message.round, placement)
         effects += self._exchanges.answered(sender, message, placement, now)
         return self._go_on(effects, placement, now)
 
     def repair(self, client: bytes, request: Repair, placement: Placement, now: Now) -> list[Effect]:
-        """Somebody wants a repair, or wants to know how far it is."""
+        """Start a repair session or report its progress."""
         places = [(peer, number) for peer, pair in self._pairs.items() for number in pair.shared]
         waits = self._trees_notice() if self._trees.waiting else ""
         told = self._sessions.asked(client, request, placement, places, waits, now.monotonic_ms)
@@ -142,7 +142,7 @@ class AntiEntropy:
         return [told]
 
     def statistics(self, now: Now) -> dict[str, int]:
-        """How things are, beside what is counted."""
+        """Return the gauges of tree building and comparisons."""
         trees = {"trees.built": self._owned - self._trees.waiting, "trees.owned": self._owned}
         alike = [pair.alike_ms for pair in self._pairs.values() if pair.leads]
         if alike:
@@ -150,7 +150,7 @@ class AntiEntropy:
         return trees | self._exchanges.statistics(now)
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        """What an operator should know."""
+        """Yield operator notices about incomplete trees and known differences."""
         if self._trees.waiting:
             yield self._trees_notice()
         yield from self._exchanges.notices(placement, now)
@@ -160,7 +160,7 @@ class AntiEntropy:
         return f"the hash trees are being built: {built} of {self._owned} partitions"
 
     def _ask_roots(self, placement: Placement, now: Now) -> list[Effect]:
-        """Of every owner whose last look is through."""
+        """Request roots from each peer that is due and has no pending root request or queued partitions."""
         effects: list[Effect] = []
         wanted = bool(self._sessions.in_progress) and not self._trees.waiting
         interval_ms = self._interval_ms or SESSION_INTERVAL_MS
@@ -182,13 +182,13 @@ class AntiEntropy:
         return effects
 
     def _missed(self, peer: NodeId, pair: Pair, why: str, placement: Placement) -> None:
-        """There are no roots to be had from an owner."""
+        """Record a failed root request."""
         pair.asked = None
         self._counters["compare.failed"] += 1
         self._sessions.missed(peer, pair.asked_ms, f"{placement.name_of(peer)} {why}")
 
     def _compare_roots(self, peer: NodeId, pair: Pair, message: Hashes, placement: Placement, now: Now) -> None:
-        """Find out which partitions differ."""
+        """Compare the peer's roots with the local ones, and queue the partitions that differ."""
         mine = [root_of(self._replica.partitions[number]) for number in pair.shared]
         theirs = mine if message.same else decode_roots(message.hashes)
         if len(theirs) != len(mine):
@@ -213,19 +213,19 @@ class AntiEntropy:
             pair.alike_ms = pair.asked_ms
 
     def _go_on(self, effects: list[Effect], placement: Placement, now: Now) -> list[Effect]:
-        """Begin to compare partitions that differ, as many as may be compared at a time."""
+        """Start exchanges for queued partitions, as far as the concurrency limit and the throttle allow."""
         pause_ms = 0
         while self._exchanges.has_room and any(pair.queue for pair in self._pairs.values()):
             pause_ms = self._throttle.pause_ms(now.monotonic_ms)
             place = None if pause_ms else self._next_place()
-            if place is None:  # it is to rest, or they are all being compared already
+            if place is None:  # Throttled, or every queued partition already has an exchange.
                 break
             effects += self._exchanges.begin(place, placement, now)
         self._plan(now, pause_ms)
         return effects
 
     def _next_place(self) -> Place | None:
-        """One of each pair in turn."""
+        """Dequeue the next partition to compare, visiting the peers in round-robin order."""
         for peer, pair in list(self._pairs.items()):
             while pair.queue:
                 place = peer, pair.queue.popleft()
@@ -235,7 +235,7 @@ class AntiEntropy:
         return None
 
     def _plan(self, now: Now, pause_ms: int = 0) -> None:
-        """When there is something to do. `pause_ms`: that a partition waits for the throttle."""
+        """Set the timer to the earliest pending work. `pause_ms` is the throttle's delay for queued partitions."""
         wanted = bool(self._sessions.in_progress) and not self._trees.waiting
         dues = [pair.asked_ms + ANSWER_MS for pair in self._pairs.values() if pair.asked is not None]
         dues += [pair.due_ms for pair in self._pairs.values() if pair.leads or wanted]
@@ -248,7 +248,7 @@ class AntiEntropy:
 
 
 def _lacking(here: int, there: int, peer: NodeId, placement: Placement) -> str:
-    """Which of two owners cannot be compared, and why; "": both can."""
+    """Return the reason why either root is unavailable, or an empty string."""
     root, node = (here, placement.me) if here in (UNKNOWN, BUILDING) else (there, peer)
     if root not in (UNKNOWN, BUILDING):
         return ""

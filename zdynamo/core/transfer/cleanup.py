@@ -1,10 +1,11 @@
-"""What this node holds of partitions that it owns no more is brought home, and dropped (see `ring/layout.py`).
+"""Hands off and drops the leftover records of partitions that this node no longer owns (see `ring/layout.py`).
 
-A record may be here and nowhere else: a hint can have come after the new owner had taken the partition over. So a page
-of them at a time is compared with the owners; who holds another record is sent this one, to merge. It goes when as many
-owners have shown to hold it on their disks as had to acknowledge it, or all if some were removed.
+A leftover may be the only copy, because a hint can arrive after the new owner has copied the partition. Each page of
+records is therefore compared with the owners, and an owner with a different record receives this one to merge. A record
+is dropped once W owners have stored it durably, or all owners if fewer than W remain.
 
-An owner in whose place nobody comes does the same before the others answer reads without it; what it holds stays then.
+An owner that leaves a partition without a successor performs the same handoff before reads move away from it, but keeps
+its records at that stage.
 """
 
 from collections.abc import Callable, Iterator
@@ -27,26 +28,26 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplayHint, ReplicaStored
 
 PAGE_RECORDS = 256
-PAGE_BYTES = 2**20  # of records; one may be larger
-ANSWER_MS = 5_000  # that owners have to compare a page, and to store what they lack
-SOON_MS = 50  # after which an owner that sees another layout is asked again
-AGAIN_MS = 1_000  # after which a page is tried again that too few owners hold
+PAGE_BYTES = 2**20  # Record bytes per page. The last record may exceed it.
+ANSWER_MS = 5_000  # Time for the owners to compare a page and store the missing records.
+SOON_MS = 50  # Retry delay if an owner has a different layout.
+AGAIN_MS = 1_000  # Retry delay if too few owners confirmed a page.
 
 
 class Page(Struct):
-    """Records that are being brought home, by storage key."""
+    """A page of records being handed off, indexed by storage key."""
 
     number: int
     partition: Partition
     due_ms: int
     digests: dict[bytes, int]
-    shown: dict[bytes, set[NodeId]]  # which owners hold it
-    taken: int  # `Hints.taken` of the partition when it was read: if that has changed, so may have a record
-    waiting: set[NodeId]  # who has still to compare it
+    shown: dict[bytes, set[NodeId]]  # The owners that confirmed each record.
+    taken: int  # The partition's `Hints.taken` when the page was read. If it changes, a record may have changed.
+    waiting: set[NodeId]  # The owners that have not responded yet.
 
 
 class Return(Operation):
-    """A record on its way to an owner that holds another, or none."""
+    """A record in flight to an owner whose copy differs or is missing."""
 
     answer_type = ReplicaStored
 
@@ -58,7 +59,7 @@ class Return(Operation):
 
 
 class Leftovers:
-    """One page at a time, of one partition after the other."""
+    """Hands off leftover records, one page of one partition at a time."""
 
     def __init__(
         self,
@@ -71,7 +72,7 @@ class Leftovers:
         *,
         linked: Callable[[NodeId], bool],
     ) -> None:
-        """`linked`: whether the present process of a peer has said Hello; before, it would not hear a question."""
+        """Send requests only to peers for which `linked` reports a completed handshake."""
         self._replica = replica
         self._pending = pending
         self._throttle = throttle
@@ -83,14 +84,14 @@ class Leftovers:
         self.pages_completed = 0
         self._numbers = 0
         self._page: Page | None = None
-        self._returning = 0  # records of that page that are on their way
-        self._after: dict[int, bytes] = {}  # by partition: all up to this storage key has been looked at
-        self._rests_until_ms: dict[int, int] = {}  # partitions of which too few owners have a page
-        self._brought: set[int] = set()  # partitions that are given up, with all of it at the owners that stay
+        self._returning = 0  # Records of the current page that are in flight.
+        self._after: dict[int, bytes] = {}  # The last confirmed storage key of each partition.
+        self._rests_until_ms: dict[int, int] = {}  # Retry times of partitions with an unconfirmed page.
+        self._brought: set[int] = set()  # Partitions without a successor whose handoff is complete.
         self._layout = 0
 
     def view_changed(self, placement: Placement, now: Now) -> None:
-        """What was shown under another layout counts no more."""
+        """Discard all progress if the layout has changed, and schedule any pending handoff."""
         if placement.layout != self._layout:
             self._layout, self._page = placement.layout, None
             self._after.clear()
@@ -99,15 +100,15 @@ class Leftovers:
         self._timer.set(now.monotonic_ms if self.left() or self.to_bring(placement) else NEVER)
 
     def left(self) -> list[int]:
-        """Partitions that this node does not own, and may hold something of."""
+        """Return the partitions that this node does not own but may still have records of."""
         return [number for number, partition in self._replica.partitions.items() if partition.left_over]
 
     def to_bring(self, placement: Placement) -> list[int]:
-        """Partitions that this node gives up without a successor, and has not brought to those who stay."""
+        """Return the partitions that this node leaves without a successor and has not yet handed off."""
         return [number for number in placement.given_up if number not in self._brought]
 
     def tick(self, placement: Placement, now: Now) -> list[Effect]:
-        """The next page, or the end of one that is not answered."""
+        """Start the next page, or finish the current one if it has timed out."""
         now_ms = now.monotonic_ms
         if self._page is not None:
             if now_ms < self._page.due_ms:
@@ -128,7 +129,7 @@ class Leftovers:
         return []
 
     def compare(self, sender: NodeId, message: CompareRecords, placement: Placement, now: Now) -> list[Effect]:
-        """As an owner: which of these does this node not hold like that? The others are on its disk when it answers."""
+        """As an owner, report which records differ here. Matching records are fsynced before the response."""
         number = message.partition
         if message.layout != placement.layout:
             return [Send(sender, RecordsCompared(message.request, placement.layout, ()))]
@@ -138,7 +139,7 @@ class Leftovers:
             return []
         self._replica.store.want_sync()
         held = self._replica.copies([key for key, _ in message.items])
-        is_sure = self._replica.partitions[number].is_settled  # else an old copy may be on its way out of sight
+        is_sure = self._replica.partitions[number].is_settled  # Otherwise the copy may be quarantined later.
         differs = tuple(
             at
             for at, (key, digest) in enumerate(message.items)
@@ -148,11 +149,11 @@ class Leftovers:
         return [Send(sender, RecordsCompared(message.request, placement.layout, differs))]
 
     def compared(self, sender: NodeId, message: RecordsCompared, placement: Placement, now: Now) -> list[Effect]:
-        """An owner has told: what it does not hold like that is sent to it."""
+        """Record an owner's confirmations, and send it the records that differ."""
         page = self._page
         if page is None or page.number != message.request or sender not in page.waiting:
             return []
-        if message.layout != placement.layout:  # one of the two will adopt that of the other in a moment
+        if message.layout != placement.layout:  # The two layouts will converge shortly.
             self._page = None
             self._timer.by(now.monotonic_ms + SOON_MS)
             return []
@@ -175,7 +176,7 @@ class Leftovers:
     def on_failure(
         self, replica: NodeId, operation: Return, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The owner has it, or does not take it now."""
+        """Finish the delivery of one record, whether or not the owner stored it."""
         self._pending.drop(operation)
         if operation.page is not self._page:
             return []
@@ -183,11 +184,11 @@ class Leftovers:
         return self._go_on(operation.page, placement, now)
 
     def on_timeout(self, operation: Return, placement: Placement, now: Now) -> list[Effect]:
-        """The owner is silent."""
+        """Treat a timeout as a failed delivery."""
         return self.on_failure("", operation, placement, now)
 
     def _begin(self, partition: Partition, placement: Placement, now: Now) -> list[Effect]:
-        """Ask the owners about the next page; []: there is none, or nobody to ask."""
+        """Send the next page's digests to the owners, unless no records remain or no owner is reachable."""
         number = partition.number
         digests: dict[bytes, int] = {}
         size, held = 0, False
@@ -195,7 +196,7 @@ class Leftovers:
             if len(digests) >= PAGE_RECORDS or size >= PAGE_BYTES:
                 break
             if not partition.owned and self._replica.hints.targets_of(key):
-                held = True  # it is on its way as a hint first
+                held = True  # Hinted handoff delivers this record first.
                 continue
             digests[key] = _digest(stored[BIRTH_BYTES:])
             size += len(key) + len(stored)
@@ -223,7 +224,7 @@ class Leftovers:
         return [Send(owner, message) for owner in sorted(asked)]
 
     def _ends_with(self, partition: Partition, *, held: bool) -> None:
-        """All pages of a partition have been looked at."""
+        """Finish the scan of a partition. `held` is true if records were skipped because they have hints."""
         self._after.pop(partition.number, None)
         if partition.owned:
             self._brought.add(partition.number)
@@ -266,11 +267,11 @@ class Leftovers:
         return []
 
     def _is_as_before(self, key: bytes, digest: int) -> bool:
-        """Whether nothing has come meanwhile that is to be held for an owner."""
+        """Return True if the record is unchanged and has no hints."""
         return _digest(self._replica.fetch(key)) == digest and not self._replica.hints.targets_of(key)
 
     def statistics(self, placement: Placement) -> dict[str, int]:
-        """Partitions that are still to be brought home; nothing if there are none."""
+        """Return the nonzero gauges of partitions that await handoff."""
         found = {
             "partitions.left_over": len(self.left()),
             "partitions.given_up": len(self.to_bring(placement)),
@@ -278,13 +279,13 @@ class Leftovers:
         return {name: count for name, count in found.items() if count}
 
     def notices(self, placement: Placement) -> Iterator[str]:
-        """What an operator should know."""
+        """Yield an operator notice while leftover partitions remain."""
         if count := len(self.left()):
             yield f"brings home what is left here of {count} partitions that this node does not own"
 
 
 def _home(partition: int, placement: Placement) -> tuple[NodeId, ...]:
-    """Who is to have it: the owners that answer reads, or are about to."""
+    """Return the handoff targets: the owners that serve the partition's reads, or are about to."""
     if partition in placement.given_up:
         return placement.changing[partition]
     return placement.readers[partition]

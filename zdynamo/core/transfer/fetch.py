@@ -1,16 +1,16 @@
-"""Partition transfers: how a node that may have lost something gets it back from other owners (paper 4.7).
+"""Partition transfers, which restore data that a node may have lost from the other owners (paper 4.7).
 
-A partition that recovers is fetched from its other owners, one after the other, a page at a time, and merged with what
-is here. It is settled again when N-W+1 of them that were settled themselves have given all: every write that W replicas
-have acknowledged is among that. Where there are not so many it is settled when all have given, and the node says so.
+A recovering partition is fetched from one owner at a time, page by page, and merged with the local records. It becomes
+*settled* (recovered) after complete transfers from N-W+1 settled owners, which together have every write that W
+replicas acknowledged. If too few owners are settled, it settles after transfers from all of them, with a warning.
 
-Who takes a partition over begins with nothing, and gets it in the same way; the owner in whose place it comes is
-enough. Only what was given since the layout by which it does so counts: all that is written since then goes to the new
-owners, too.
+A new owner starts empty and fetches the partition in the same way, but a transfer from its predecessor is sufficient.
+Only pages sent under the layout that assigns the partition, or a later one, count: from then on, all writes also go to
+the new owners.
 
-An owner whose reaping round is more than one behind a peer's was given an old copy of the partition. What it holds
-goes into quarantine first, and in the end away or, where too few others are sure of theirs, back. How many are enough
-depends on the bucket's W, so that some of it may go away and some back.
+An owner whose reaping round is more than one behind a peer's has a stale replica. Its records are quarantined, and then
+dropped after the transfers, or restored if too few other owners are settled. The threshold depends on each bucket's W,
+so a partition may be partly dropped and partly restored.
 """
 
 from collections import deque
@@ -34,16 +34,16 @@ from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
 PAGE_BYTES = 256 * 2**10
-ANSWER_MS = 5_000  # that a peer has for a page
-LINK_MS = 100  # after which it is looked again whether a peer has said Hello
-SOON_MS = 50  # after which a peer that sees another layout is asked again
-AGAIN_MS = 1_000  # after which a peer that did not give what it was asked for is asked again
-ROUND_MAX = 2**53  # of reaping rounds: nobody gets that far
+ANSWER_MS = 5_000  # Timeout of a page request.
+LINK_MS = 100  # Polling interval while a peer's handshake is incomplete.
+SOON_MS = 50  # Retry delay if a peer has a different layout.
+AGAIN_MS = 1_000  # Retry delay after a failed request.
+ROUND_MAX = 2**53  # Higher reaping rounds cannot occur in practice and are ignored.
 OLD_PARTITION = "an old copy of it was restored"
 
 
 class Request(NamedTuple):
-    """The one page that is on its way."""
+    """The page request in flight."""
 
     number: int
     peer: NodeId
@@ -52,7 +52,7 @@ class Request(NamedTuple):
 
 
 class PartitionTransfers:
-    """What this node fetches, and what it gives. One page is on its way at a time."""
+    """Fetches recovering partitions, with one request in flight at a time, and serves pages to peers."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class PartitionTransfers:
         linked: Callable[[NodeId], bool],
         delays: TransferDelays,
     ) -> None:
-        """`linked`: whether the present process of a peer has said Hello; before, it would not hear a question."""
+        """Send requests only to peers for which `linked` reports a completed handshake."""
         self._replica = replica
         self._partitions = replica.partitions
         self._session = session
@@ -78,27 +78,27 @@ class PartitionTransfers:
         self._linked = linked
         self._delays = delays
         self._owned = 0  # partitions
-        self._queue: deque[Partition] = deque()  # that recover; the first is being worked at
-        self.taking_over = 0  # of those: partitions that are new here, while others answer their reads
+        self._queue: deque[Partition] = deque()  # Recovering partitions. The first is in progress.
+        self.taking_over = 0  # Queued partitions that are new to this node, whose reads other nodes still serve.
         self._request: Request | None = None
         self._requests = 0
         self._layout = 0
-        self._quiet: dict[NodeId, int] = {}  # peers that are not asked until then
-        self._rests_until_ms = 0  # for the sake of a peer's clients
+        self._quiet: dict[NodeId, int] = {}  # When each peer's backoff ends.
+        self._rests_until_ms = 0  # The end of the pause that a peer requested.
         self._merger = PageMerger(replica, throttle, counters)
-        self._settled = 0  # since the last time that nothing recovered
-        self._unproven = 0  # settled without proof, by this process
-        self._told = 0  # of those
-        self._lacking: set[str] = set()  # buckets without proof in any of them; "": all that have no rules of their own
+        self._settled = 0  # Partitions settled since the queue was last empty.
+        self._unproven = 0  # Partitions that this process settled without enough settled sources.
+        self._told = 0  # The value of `_unproven` at the last warning.
+        self._lacking: set[str] = set()  # The affected buckets. An empty name stands for all unconfigured ones.
 
     def view_changed(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
-        """Whose turn it is follows from the view, and whether something may have been lost."""
+        """Adopt a new layout, start recovery if data may have been lost, and rebuild the queue."""
         view = placement.view
         self._session.generation_seen(view.me.generation)
         reason = ""
         if before is None or before.layout != placement.layout:
             self._owned = sum(placement.me in owners for owners in placement.writers)
-            self._layout, self._request = placement.layout, None  # what is given under another layout counts no more
+            self._layout, self._request = placement.layout, None  # A page of the previous layout is invalid.
             reason = self._replica.adopt(placement, before)
         if self._session.old_copy_seen(view.old_copy):
             reason = OLD_FOLDER
@@ -112,7 +112,7 @@ class PartitionTransfers:
         return [LogEvent("partitions.recovering", {"count": self._owned, "reason": reason}, "warning")]
 
     def heard_round(self, sender: NodeId, number: int, round: int, placement: Placement) -> list[Effect]:
-        """A peer has told its reaping round of a partition: if it is two ahead, an old copy is held here."""
+        """Quarantine the partition as stale if a peer's reaping round is at least two ahead of the local one."""
         if not 0 <= number < len(placement.writers):
             return []
         partition = self._partitions[number]
@@ -121,15 +121,15 @@ class PartitionTransfers:
         if placement.me not in placement.layout_members or sender not in placement.layout_members:
             return []
         partition.begin_round(round)
-        if next(self._replica.store.scan(*stretch(number)), None) is None:  # there is nothing to hide
+        if next(self._replica.store.scan(*stretch(number)), None) is None:  # There is nothing to quarantine.
             if partition.state == "comparing":
-                partition.doubt(partition.reason)  # but what was given may be out of date
+                partition.doubt(partition.reason)  # Earlier transfers may be outdated.
             if partition.state == "comparing" or not partition.owned:
                 return []
         known = not partition.is_settled
         partition.quarantine(round, OLD_PARTITION)
         if self._request is not None and self._request.partition == number:
-            self._request = None  # whatever comes, it will be asked again
+            self._request = None  # Ignore the response, and request the page again.
         self._look(0)
         self._counters["partitions.quarantined"] += 1
         if known:
@@ -138,7 +138,7 @@ class PartitionTransfers:
         return [LogEvent("partition.quarantined", fields, "warning")]
 
     def page_wanted(self, sender: NodeId, message: FetchPartition, placement: Placement, now: Now) -> list[Effect]:
-        """Give a page."""
+        """Respond to a peer's page request."""
         if not 0 <= message.partition < len(placement.readers):
             return []
         effects = self.heard_round(sender, message.partition, message.round, placement)
@@ -156,7 +156,7 @@ class PartitionTransfers:
         if asked is None or (asked.peer, asked.number, asked.partition) != (sender, message.request, number):
             return []
         if message.round > ROUND_MAX:
-            return []  # it will be asked again, as if nothing had come
+            return []  # The request times out and is retried.
         self._request = None
         self._rests_until_ms = now.monotonic_ms + min(message.rest_ms, REST_MS_MAX)
         if message.layout != placement.layout:
@@ -175,7 +175,7 @@ class PartitionTransfers:
         return effects + self._go_on(placement, now)
 
     def notices(self, placement: Placement) -> Iterator[str]:
-        """What an operator should know."""
+        """Yield operator notices about recovering partitions and possibly incomplete recoveries."""
         if self._queue:
             reasons = ", ".join(sorted({partition.reason for partition in self._queue}))
             waits = sorted({owner for partition in self._queue for owner in _missing(partition, placement)})
@@ -189,7 +189,7 @@ class PartitionTransfers:
             )
 
     def _look(self, due_ms: int) -> None:
-        """Find out what there is to do, from then on. Whoever was next still is."""
+        """Rebuild the queue, keeping the current partition first, and set the timer to `due_ms`."""
         first = self._queue[0].number if self._queue else 0
         in_turn = sorted(self._partitions.recovering, key=lambda number: (number < first, number))
         self._queue = deque(self._partitions[number] for number in in_turn)
@@ -198,7 +198,7 @@ class PartitionTransfers:
         self._timer.set(due_ms if self._queue else NEVER)
 
     def _go_on(self, placement: Placement, now: Now) -> list[Effect]:
-        """Settle what may be settled, until there is something to wait for."""
+        """Advance the queued partitions until a request, the throttle or the disk requires a wait."""
         now_ms = now.monotonic_ms
         if self._request is not None:
             if now_ms < (due_ms := self._request.due_ms + self._delays.round_trip_ms([self._request.peer], now_ms)):
@@ -221,7 +221,7 @@ class PartitionTransfers:
             if partition.state == "quarantined" and proven is not None:
                 held = proven or self._is_enough(partition, placement, self._buckets.w_min, old_copy=True)
                 partition.go_on("dropping" if held else "restoring")
-            if partition.state in ("quarantining", "restoring") and room == "little":  # all of it is written anew
+            if partition.state in ("quarantining", "restoring") and room == "little":  # Both rewrite every record.
                 later.append(now_ms + AGAIN_MS)
                 self._queue.rotate(-1)
                 continue
@@ -236,12 +236,12 @@ class PartitionTransfers:
                 return [*effects, self._ask(peer, partition, now)]
             self._queue.rotate(-1)
         later += [due_ms for due_ms in self._quiet.values() if due_ms > now_ms]
-        # all that is left waits for peers that are down, or that have just not answered
+        # Every remaining partition waits for disk space, or for peers that are down or in backoff.
         self._timer.set(min(later, default=NEVER) if self._queue else NEVER)
         return effects
 
     def _source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
-        """Who is to be asked next: who leaves, one that has begun, then one that is not known to recover itself."""
+        """Choose the next source. Prefer the predecessor, then a transfer in progress, then a settled owner."""
         candidates = []
         before = placement.predecessor(partition.number) if partition.taken_under else None
         for peer in placement.readers[partition.number]:
@@ -266,20 +266,21 @@ class PartitionTransfers:
         )
 
     def _proven(self, partition: Partition, placement: Placement) -> bool | None:
-        """Whether enough owners that were sure have given all, for every bucket; None: others may still.
+        """Return True if the completed transfers include every bucket's acknowledged writes.
 
-        An old copy of what a fallback held for others needs no proof: it goes, as with a disk that is lost.
+        Otherwise return None while transfers are outstanding, and False once all are complete. A fallback's stale
+        replica needs no proof: it is discarded as if the disk were lost.
         """
         if not partition.owned or self._is_enough(partition, placement, self._buckets.w_min):
             return True
-        there = [each for each in placement.readers[partition.number] if each in placement.members]  # not the removed
+        there = [each for each in placement.readers[partition.number] if each in placement.members]  # Skip removed.
         return False if all(partition.transfer_from(each).whole for each in there if each != placement.me) else None
 
     def _is_enough(self, partition: Partition, placement: Placement, w: int, *, old_copy: bool = False) -> bool:
-        """Whether all that so many replicas have acknowledged is among what owners that were sure have given.
+        """Return True if the transfers from settled owners include every write that `w` replicas acknowledged.
 
-        `old_copy`: all that is in quarantine. It is enough that they hold that, though something was left out here, and
-        though they may lack what a power cut has taken since.
+        With `old_copy`, check only that the sources have the quarantined writes. A source then counts even if this node
+        skipped some of its records, or if it lost later writes in a power failure.
         """
         if partition.taken_under and not old_copy:
             before = partition.transfer_from(placement.predecessor(partition.number) or "")
@@ -291,7 +292,7 @@ class PartitionTransfers:
         return sure > owners - min(w, owners)
 
     def _settle(self, partition: Partition, placement: Placement) -> list[Effect]:
-        """All has been given, and nothing is in quarantine any more."""
+        """Mark a partition as recovered once its transfers are complete and its quarantine is empty."""
         rules = self._buckets.rules
         lacking = {each.name for each in rules if partition.owned and not self._is_enough(partition, placement, each.w)}
         self._queue.remove(partition)
@@ -320,7 +321,7 @@ class PartitionTransfers:
         return f"all but {', '.join(others)}" if others else "all"
 
     def _move(self, partition: Partition, placement: Placement) -> None:
-        """A slice of what goes into quarantine, or away; back goes only what is in buckets without proof."""
+        """Move one batch into or out of quarantine. Restore only the records of buckets with too few sources."""
         quarantine = self._replica.quarantine
         if partition.state == "quarantining":
             quarantine.move(partition)
@@ -346,12 +347,12 @@ class PartitionTransfers:
 
 
 def _others(partition: Partition, placement: Placement) -> list[Transfer]:
-    """What the other owners have given."""
+    """Return the state of the transfer from each other owner."""
     owners = placement.readers[partition.number]
     return [partition.transfer_from(owner) for owner in owners if owner != placement.me]
 
 
 def _missing(partition: Partition, placement: Placement) -> list[NodeId]:
-    """Owners that are down and have not given all."""
+    """Return the owners that are down and whose transfer is incomplete."""
     owners = placement.readers[partition.number]
     return [owner for owner in owners if placement.is_down(owner) and not partition.transfer_from(owner).whole]

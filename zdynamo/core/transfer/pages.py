@@ -1,7 +1,4 @@
-"""Giving a partition to a peer that fetches it, a page at a time.
-
-Merges the pages of a partition transfer into the local replica.
-"""
+"""Builds the pages of a partition transfer on the source node, and merges them on the receiving node."""
 
 from msgspec.structs import replace
 
@@ -17,14 +14,14 @@ from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaRefused
 
-PAGE_BYTES_MAX = 2**20  # given at most, whatever is asked; one record may be larger
-PAGE_RECORDS_MAX = 400  # whoever asked merges them in one step
+PAGE_BYTES_MAX = 2**20  # Caps the requested page size. A single record may exceed it.
+PAGE_RECORDS_MAX = 400  # The receiver merges a whole page in one step.
 
 
 def page_for(message: FetchPartition, placement: Placement, replica: Replica) -> PartitionPage | None:
-    """What this node holds of a partition; None: it can give nothing, or that was no sensible question.
+    """Return the requested page, or None if this node does not serve the partition or the cursor is invalid.
 
-    While an old copy is on its way into quarantine there is nothing to be had: neither records nor an end.
+    While a stale replica is being quarantined, the page is empty and not marked as the last.
     """
     number, after = message.partition, message.after
     if placement.me not in placement.readers[number]:
@@ -51,7 +48,7 @@ def page_for(message: FetchPartition, placement: Placement, replica: Replica) ->
 
 
 def nothing_for(message: FetchPartition, placement: Placement) -> PartitionPage:
-    """The answer to who sees another layout."""
+    """Return the empty page with which to respond to a peer that has a different layout."""
     return PartitionPage(message.request, message.partition, False, 0, (), last=False, layout=placement.layout)
 
 
