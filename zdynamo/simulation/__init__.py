@@ -1,1 +1,1 @@
-"""Whole clusters on one thread, with seeded time, network and faults: for our tests and yours."""
+"""A deterministic simulator that runs a whole cluster on one thread, with virtual time and seeded faults."""

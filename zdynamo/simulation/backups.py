@@ -1,6 +1,6 @@
-"""A backup of a simulated cluster, made while things break, and the cluster that begins from it.
+"""Back up a simulated cluster during faults, and restore a new cluster from the backup.
 
-What `zdynamo backup` does is done here by the same messages in the same order, but the nodes take their time.
+The backup sends the same messages in the same order as `zdynamo backup`, with random delays between nodes.
 """
 
 from collections.abc import Mapping
@@ -18,48 +18,48 @@ from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 
-APART_MS = (500, 4_000)  # at most, between the checkpoints of two nodes; the longer, the more they hand on meanwhile
+APART_MS = (500, 4_000)  # Maximum gaps between two nodes' checkpoints. A longer gap lets more data move between them.
 
 
 class SimulatedBackup:
-    """Begins again and again until there is one."""
+    """A backup that is retried until it succeeds."""
 
     def __init__(self, simulation: Simulation, random: Random) -> None:
         self._simulation = simulation
         self._random = random
         self._id = ""
-        self._of = ""  # the id of the cluster: a node with a lost disk may found another one meanwhile
+        self._of = ""  # The cluster ID. A node that loses its disk may bootstrap another cluster.
         self._apart_ms = 0
         self._cluster: BackedUpCluster | None = None
         self._there: list[str] = []
-        self._waiting: set[str] = set()  # of these, who has not done the present step
+        self._waiting: set[str] = set()  # Participants that have not completed the current step.
         self._stores: dict[str, SimulatedStore] = {}
-        self.began_ms = self.ended_ms = 0  # the first checkpoint was made no sooner, the last no later
+        self.began_ms = self.ended_ms = 0  # All checkpoints were created within this interval.
         self.made = False
 
     def begin_after(self, ms: int) -> None:
-        """Of the cluster that there is now."""
+        """Schedule a backup of the current cluster to start in `ms` milliseconds."""
         view = next(iter(self._simulation.nodes.values())).view
         assert view is not None
         self._of = view.cluster
         self._simulation.at(self._simulation.time_ms + ms, self._begin)
 
     def _begin(self) -> None:
-        """Ask any node who is there."""
+        """Start an attempt by requesting the topology from a random node."""
         simulation = self._simulation
         if self.made:
             return
-        for name in self._there:  # of what has come to nothing
+        for name in self._there:  # Drop the checkpoints of the failed attempt.
             simulation.request(name, self._request("drop"), lambda told: None)
         self._id = f"{self._random.getrandbits(64):016x}"
         self._stores = {}
         self._apart_ms = self._random.choice(APART_MS)
-        simulation.at(simulation.time_ms + 3 * self._apart_ms, self._begin)  # by then it is made, or a node was away
+        simulation.at(simulation.time_ms + 3 * self._apart_ms, self._begin)  # Retry unless this attempt succeeds.
         if simulation.nodes:
             self._describe(self._random.choice(sorted(simulation.nodes)), partial(self._hold, self._id))
 
     def restore(self) -> None:
-        """Put the cluster that begins from it in the place of the one that there is."""
+        """Replace the running cluster with one restored from this backup."""
         assert self._cluster is not None and self.made, "there is no backup"
         begin_anew(self._simulation, self._cluster, self._stores)
 
@@ -114,7 +114,7 @@ class SimulatedBackup:
 
 
 def _is_whole(node: SimulatedNode) -> bool:
-    """As it would tell."""
+    """Return True if the node reports no recovering partitions."""
     return not node.node.counters.get("partitions.recovering", 0)
 
 
@@ -123,7 +123,7 @@ def _rules(simulation: Simulation) -> tuple[Bucket, ...]:
 
 
 def as_rejoining(disk: Disk, view: View) -> Disk:
-    """An old copy of the disk of a node as `zdynamo restore --rejoin` makes it, at the time of that view."""
+    """Prepare a copy of a node's disk as `zdynamo restore --rejoin` would for a backup taken under `view`."""
     members = tuple(member.record for member in view.members)
     known = BackedUpCluster("", view.cluster, view.constants, members, view.layout, view.level)
     checkpoints.rejoin(disk.store)
@@ -132,9 +132,9 @@ def as_rejoining(disk: Disk, view: View) -> Disk:
 
 
 def begin_anew(simulation: Simulation, cluster: BackedUpCluster, stores: Mapping[str, SimulatedStore]) -> None:
-    """Put a cluster that begins from these checkpoints, by the names of its nodes, in the place of the one there is.
+    """Replace the running cluster with a new one restored from `stores`, the checkpoints by node name.
 
-    A node without one begins with nothing, at its old address.
+    A node without a checkpoint starts empty at its previous address.
     """
     for name in list(simulation.nodes):
         simulation.kill(name)

@@ -1,8 +1,7 @@
-"""Simulated clients: the core of the real client decides what is tried and told; only where requests go is up to them.
+"""Simulated clients: the production client core with randomized routing.
 
-A request goes to any owner of its key, often to a node that is no owner or that others have given up, so that writes of
-a key meet at many coordinators. And now and then a connection breaks, so that one is tried again that has been carried
-out.
+A request goes to any owner of its key, and often to a non-owner or a node that is marked down, so that the writes of
+one key use many coordinators. Connections occasionally break, so that clients retry requests that were already applied.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -17,18 +16,18 @@ from zdynamo.simulation.checks.history import Operation, OperationOutcome
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver, name_of
 
-ANYWHERE = 0.25  # of the requests go to any node
-USUAL = 0.1  # go where `Routes` would send them
-BREAKS = 0.01  # of the requests break the connection while they are under way
+ANYWHERE = 0.25  # The share of requests sent to any node.
+USUAL = 0.1  # The share of requests routed as in production.
+BREAKS = 0.01  # The share of requests whose connection breaks while they are in flight.
 
 RecordedCall = tuple[Operation, DataRequest]
 
 
 class RandomRoutes(Routes):
-    """Routes to any node that has not been tried and is not silent, mostly to an owner."""
+    """Picks a random node, usually an owner. Prefers responsive nodes that have not been tried."""
 
     def __init__(self, bootstrap: Iterable[str], *, random: Random, anywhere: float = ANYWHERE) -> None:
-        """`anywhere`: how often it may be no owner."""
+        """Create routes that ignore ownership with probability `anywhere`."""
         super().__init__(bootstrap)
         self._random = random
         self._anywhere = anywhere
@@ -47,18 +46,18 @@ class RandomRoutes(Routes):
 
 
 class SimulatedClient(VirtualDriver):
-    """A client with any number of calls at a time; each is one operation of the history."""
+    """A client that makes concurrent calls and records each as an operation of the history."""
 
     def __init__(self, simulation: Simulation, name: str, names: tuple[str, ...], random: Random) -> None:
-        """`names`: of the nodes known at first."""
+        """Create a client that initially knows the nodes in `names`."""
         super().__init__(simulation, names, random=random, routes=partial(RandomRoutes, random=random))
         self.name = name
         self._random = random
         self._under_way: dict[bytes, Operation] = {}
-        self._sent: set[bytes] = set()  # of what is under way
+        self._sent: set[bytes] = set()  # Requests in progress that have been sent at least once.
 
     def call(self, calls: list[RecordedCall], then: Callable[[Operation, Outcome], None]) -> None:
-        """Make calls at a time. Fills in the operations' request ids, and their ends when they have come."""
+        """Submit concurrent calls and assign their request IDs. Record each outcome, then pass it to `then`."""
         number = int.from_bytes(self._core.next_request, "big")
         made = []
         for place, (operation, request) in enumerate(calls):
@@ -85,7 +84,7 @@ class SimulatedClient(VirtualDriver):
             operation = self._under_way.get(message.request)
             if operation is not None:
                 if message.request in self._sent or network.duplication:
-                    operation.doubled = True  # what is handed on between nodes may be doubled too
+                    operation.doubled = True  # The network may also duplicate a forwarded request.
                 self._sent.add(message.request)
             if self._random.random() < BREAKS:
                 self.simulation.at(network.delayed_ms(), self._break, name_of(address))
@@ -93,9 +92,9 @@ class SimulatedClient(VirtualDriver):
 
 
 def outcome_of(operation: Operation, told: Outcome) -> OperationOutcome:
-    """What the user may conclude from an answer. Of all other errors the docs say that nothing was written."""
+    """Classify an outcome as a user would. Errors not listed here are documented to have written nothing."""
     if operation.kind == "touch" and isinstance(told, Done) and not told.changed:
-        return "unknown"  # it may have met another write, and have been stored all the same
+        return "unknown"  # The touch may have raced with another write and still been stored.
     if isinstance(told, Found | Absent | Done):
         return "ok"
     unsure = isinstance(told, OutcomeUnknown) or (isinstance(told, DeadlinePassed) and told.attempts > 0)

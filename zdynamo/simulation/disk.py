@@ -1,4 +1,4 @@
-"""What of a simulated node outlives its process, and what can happen to it."""
+"""The persistent state of a simulated node, with disk failures and power cuts."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -11,13 +11,13 @@ from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.memory import MemoryStore
 
 DISK_FAILED = "the simulated disk has failed"
-BEHIND_ALL = b"\xff" * 64  # no key is
+BEHIND_ALL = b"\xff" * 64  # Sorts after every key.
 
-Watch = Callable[[dict[bytes, bytes | None]], None]  # is shown what is being committed; None: deleted
+Watch = Callable[[dict[bytes, bytes | None]], None]  # Receives the changes of each commit. None marks a deletion.
 
 
 class SimulatedStore(MemoryStore):
-    """A store that outlives its process; what was committed since the last fsync does not outlive a power cut."""
+    """A store that survives a process crash. A power cut can lose the commits since the last fsync."""
 
     durability = "interval"
     durable = True
@@ -25,11 +25,11 @@ class SimulatedStore(MemoryStore):
     def __init__(self, place: str = "first place") -> None:
         super().__init__()
         self.place = place
-        self.breaks: Random | None = None  # the next commit fails, and chance says whether anything of it is kept
+        self.breaks: Random | None = None  # If set, the next commit fails and is randomly kept or discarded.
         self.watch: Watch | None = None
         self.on_replaced: Callable[[bytes, bytes], None] | None = None  # Receives entries replaced before their commit.
         self.checkpoint: SimulatedStore | None = None
-        self._unsynced: list[dict[bytes, bytes | None]] = []  # what each commit since the last fsync has replaced
+        self._unsynced: list[dict[bytes, bytes | None]] = []  # The undo log of each commit since the last fsync.
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         assert self.room != "none" or key >= OWN_KEYS, "a record is stored where there is no room"
@@ -38,7 +38,7 @@ class SimulatedStore(MemoryStore):
         super().put(key, value, synced=synced)
 
     def commit(self) -> None:
-        """Raises: StoreFailed."""
+        """Commit the staged changes. Raises StoreFailed if a disk failure was injected."""
         breaks = self.breaks if self._staged else None
         if breaks is not None:
             self.breaks = None
@@ -64,7 +64,7 @@ class SimulatedStore(MemoryStore):
         return bool(self._staged)
 
     def forget_staged(self) -> None:
-        """Drop what was staged: the process has ended before it could commit."""
+        """Discard the staged changes, as a crash before the commit does."""
         self._staged.clear()
         self._synced = False
 
@@ -74,7 +74,7 @@ class SimulatedStore(MemoryStore):
         return len(self._unsynced)
 
     def cut_power(self, kept: int = 0) -> None:
-        """Go back to the last fsync, but for so many commits since then that had reached the disk all the same."""
+        """Undo the commits since the last fsync, except for the first `kept`, which reached the disk anyway."""
         self.forget_staged()
         lost, self._unsynced = self._unsynced[kept:], []
         for replaced in reversed(lost):
@@ -86,14 +86,14 @@ class SimulatedStore(MemoryStore):
         return ()
 
     def read_checkpoint(self, file: str, offset: int) -> bytes:
-        """It has no files: who restores it takes the copy."""
+        """Return no data: a simulated restore uses `checkpoint` directly. Raises CheckpointFailed without one."""
         return b"" if self.checkpoint else super().read_checkpoint(file, offset)
 
     def drop_checkpoint(self) -> None:
         self.checkpoint = None
 
     def copy(self, place: str = "") -> "SimulatedStore":
-        """A copy of all that is committed, at the same place if no other is given."""
+        """Return a copy of the contents, including staged changes. It keeps this store's `place` by default."""
         copied = SimulatedStore(place or self.place)
         copied.durability = self.durability
         copied.watch, copied.on_replaced = self.watch, self.on_replaced
@@ -104,14 +104,14 @@ class SimulatedStore(MemoryStore):
 
 @dataclass
 class Disk:
-    """What a machine keeps for a node: the store, the file of the membership, and which boot it is in."""
+    """A node's store, its saved membership and its machine's boot ID."""
 
     store: SimulatedStore = field(default_factory=SimulatedStore)
     kept: SavedMembership = field(default_factory=SavedMembership)
     machine_boot: str = "first boot"
-    slow_ms: tuple[int, int] = (0, 0)  # that a commit takes, from and to
+    slow_ms: tuple[int, int] = (0, 0)  # Minimum and maximum duration of a commit.
 
     def copy(self, *, snapshot: bool = False) -> "Disk":
-        """A backup of the whole data folder; of a snapshot nothing tells that it is one."""
+        """Copy the data directory. A `snapshot` keeps the directory's identity, so the node cannot detect it."""
         place = "" if snapshot else f"copy of {self.store.place}"
         return Disk(self.store.copy(place), self.kept, self.machine_boot)

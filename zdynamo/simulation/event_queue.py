@@ -1,4 +1,4 @@
-"""Virtual time: what is due, in order."""
+"""The event queue that drives virtual time."""
 
 import heapq
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from typing import Any
 
 
 class EventQueue:
-    """Actions by the time at which they are due; of one time, in the order in which they were entered."""
+    """Runs actions in order of their due time. Simultaneous actions run in the order in which they were scheduled."""
 
     def __init__(self) -> None:
         self.time_ms = 0
@@ -18,7 +18,7 @@ class EventQueue:
         heapq.heappush(self._entries, (time_ms, self._entered, action, arguments))
 
     def run_to(self, end_ms: int) -> None:
-        """Do all that is due by then, and what that makes due."""
+        """Advance to `end_ms`, running every action due by then, including newly scheduled ones."""
         entries, pop = self._entries, heapq.heappop
         while entries and entries[0][0] <= end_ms:
             self.time_ms, _, action, arguments = pop(entries)

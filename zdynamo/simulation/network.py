@@ -1,8 +1,7 @@
-"""What happens to messages between simulated machines: delayed, lost, doubled, held up, cut off.
+"""The simulated network, which delays, reorders, drops and duplicates messages.
 
-A connection is TCP: one that stands still keeps what is sent, and delivers it late, or loses it if the silence was so
-long that the other end has closed it; one that is cut loses it at once. Each message has a delay of its own, so that
-messages overtake each other.
+Links model TCP connections. A stalled link buffers messages and delivers them late, or loses them if the stall outlasts
+the heartbeat timeout. A cut link loses them immediately. Each message has its own delay, which causes reordering.
 
 On a link with limited bandwidth, each connection transmits its messages one after the other. Pieces use a separate
 connection, which delivers in order unless the link is stalled.
@@ -14,21 +13,21 @@ from typing import Any
 
 from zdynamo.simulation.event_queue import EventQueue
 
-QUEUE_MAX = 1_000  # messages that a connection that stands still keeps; beyond, its sender is told that it is full
-KEPT_MS = 4_000  # and for so long: nodes close a connection whose heartbeats (each second) are missing for three
+QUEUE_MAX = 1_000  # Messages buffered on a stalled link. Beyond this, the sender sees a full queue.
+KEPT_MS = 4_000  # How long they stay buffered: the heartbeat interval of 1 s plus its timeout of 3 s.
 
-OneWayLink = tuple[str, str]  # from, to: one way
-Span = tuple[int, int]  # milliseconds, from and to
-USUAL_MS: Span = (1, 5)  # that a message takes
+OneWayLink = tuple[str, str]  # Sender and target.
+Span = tuple[int, int]  # Minimum and maximum, in milliseconds.
+USUAL_MS: Span = (1, 5)  # The default message delay.
 
 
 def between(some: Iterable[str], others: Iterable[str]) -> set[OneWayLink]:
-    """The links between two groups of machines, both ways."""
+    """Return the links between two groups of machines, in both directions."""
     return {link for one in some for other in others for link in ((one, other), (other, one))}
 
 
 class Network:
-    """All links between machines. Chances are of each message."""
+    """All links between machines. `loss` and `duplication` are probabilities per message."""
 
     def __init__(self, events: EventQueue, random: Random) -> None:
         self._events = events
@@ -37,13 +36,14 @@ class Network:
         self.loss = 0.0
         self.duplication = 0.0
         self.cut: set[OneWayLink] = set()
-        self.slow: dict[OneWayLink, Span] = {}  # links with a delay of their own
+        self.slow: dict[OneWayLink, Span] = {}  # Per-link overrides of `delay_ms`.
         self.bytes_per_ms: dict[OneWayLink, int] = {}  # Bandwidth of each connection on these links.
         self._busy_until_ms: dict[tuple[OneWayLink, bool], float] = {}  # By link, for the bulk and main connections.
-        self._held: dict[OneWayLink, list[tuple[int, Callable[..., None], tuple[Any, ...]]]] = {}  # when sent
+        # The messages buffered on stalled links, with their send times.
+        self._held: dict[OneWayLink, list[tuple[int, Callable[..., None], tuple[Any, ...]]]] = {}
 
     def carry(self, sender: str, target: str, deliver: Callable[..., None], *arguments: Any) -> bool:
-        """Put a message on its way; false: the queue of the connection is full."""
+        """Send a message, subject to the link's faults. Return False if the link's queue is full."""
         link = (sender, target)
         held = self._held.get(link)
         if held is not None:
@@ -84,20 +84,20 @@ class Network:
         self.cut |= between([name], others)
 
     def stall(self, links: Iterable[OneWayLink]) -> None:
-        """Let messages wait on these links until `resume`."""
+        """Buffer the messages on these links until `resume`."""
         for link in links:
             self._held.setdefault(link, [])
 
     def resume(self, links: Iterable[OneWayLink]) -> None:
-        """Deliver what has waited on these links, unless it is too late for that."""
+        """End the stall of these links, and deliver the buffered messages that are at most `KEPT_MS` old."""
         oldest_ms = self._events.time_ms - KEPT_MS
-        for link in sorted(links):  # a set has another order in every process
+        for link in sorted(links):  # Set order differs between processes.
             for sent_ms, deliver, arguments in self._held.pop(link, ()):
                 if sent_ms >= oldest_ms:
                     self._events.at(self._arrival_ms(link), deliver, *arguments)
 
     def heal(self) -> None:
-        """Make all links as fast and as safe as by default."""
+        """Remove all network faults."""
         self.cut.clear()
         self.slow.clear()
         self.bytes_per_ms.clear()
@@ -106,7 +106,7 @@ class Network:
         self.delay_ms = USUAL_MS
 
     def delayed_ms(self) -> int:
-        """When what is sent now to or by a client arrives."""
+        """Return a random arrival time for a message sent now to or from a client."""
         return self._events.time_ms + self._drawn(self.delay_ms)
 
     def _arrival_ms(self, link: OneWayLink) -> int:

@@ -1,7 +1,8 @@
-"""One simulated node: the two pure cores, and what the threads do around them in production.
+"""A simulated node: the `Node` and `Membership` state machines, with a model of the threads that drive them.
 
-What has arrived while the node was at work is a batch: each is stepped, then one commit, then all effects, with all
-messages to one peer in one frame. A slow disk keeps the node at work; a paused node does nothing, and all waits for it.
+Messages that arrive while the node is busy form a batch. The node steps through the batch, commits once, and then
+executes the effects, batching the messages for each peer. A slow disk keeps the node busy. A paused node queues all
+input.
 """
 
 from collections import deque
@@ -39,16 +40,16 @@ from zdynamo.protocol.pieces import MARKER
 from zdynamo.simulation.disk import Disk
 from zdynamo.system.backlog import Backlog
 
-SYNC_MS = 1_000  # between fsyncs
-BUFFERED_MS = 50  # within which a node that goes on is handed what was sent to it meanwhile
-QUEUE_MAX = 10_000  # messages of a kind that wait for a node that does not look; beyond, they are lost
+SYNC_MS = 1_000  # Interval between fsyncs.
+BUFFERED_MS = 50  # A resumed node receives its backlog within this time.
+QUEUE_MAX = 10_000  # Capacity of each input queue. Further messages are lost.
 
 T = TypeVar("T")
 PausePoint = Literal["commit", "send", "reply"]  # The stages of a turn that follow the step, in order.
 
 
 class World(Protocol):
-    """What is around a node: time, chance, settings, the other machines, and those who watch."""
+    """A node's environment: time, randomness, settings, the network and observers."""
 
     random: Random
     limits: NodeLimits
@@ -86,20 +87,20 @@ def _open_node(world: World, name: str, disk: Disk, random: Random) -> Node:
 
 
 class SimulatedNode:
-    """A process. It lives until it is killed or stops itself; the disk outlives it."""
+    """A node process, which runs until it is killed or stops itself. Its disk outlives it."""
 
     def __init__(self, world: World, name: str, disk: Disk, profile: Profile) -> None:
         self._world = world
         self.name = name
         self.disk = disk
-        self.failed = ""  # why it has stopped itself
+        self.failed = ""  # The reason, if the node stopped itself.
         self.alive = True
         self.paused = False
         self.pause_before: PausePoint | None = None  # Pause at this stage of the next turn with a client write.
         self._is_writing = False  # The current turn has read a request and staged a change.
         self._rest_of_turn: Callable[[], None] | None = None  # The stages that a pause has interrupted.
         self.view: View | None = None
-        self.members: dict[NodeId, str] = {}  # names by id, of the view
+        self.members: dict[NodeId, str] = {}  # Names by ID, from the current view.
         random = Random(world.random.getrandbits(64))
         now = world.now(name)
         self.node = _open_node(world, name, disk, random)
@@ -108,17 +109,17 @@ class SimulatedNode:
         self.membership = Membership(saved=disk.kept, profile=profile, timing=world.timing, random=random, now=now)
         self._new_view: View | None = None
         self._mail: deque[FromRouter] = deque()
-        self._lost: dict[NodeId, bool] = {}  # peers whose connection is gone; true: whose queue is full
+        self._lost: dict[NodeId, bool] = {}  # Unreachable peers: True for a full queue, False for a lost connection.
         self._frames: deque[bytes] = deque()
         self._requests: deque[tuple[bytes, bytes]] = deque()
         self._gossip: deque[MembershipEvent] = deque()
-        self._committing = False  # a slow disk is at it; what follows from the turn waits for that
-        self._turn_due_ms = -1  # -1: no turn is on the agenda
+        self._committing = False  # A slow commit is in progress, and its effects wait for it.
+        self._turn_due_ms = -1  # -1 if no iteration is scheduled.
         self._tick_due_ms = -1
         self._router_due_ms = -1
-        self._buffered: list[Callable[[], None]] = []  # messages, by the system, while it is paused
+        self._buffered: list[Callable[[], None]] = []  # Messages that the kernel buffers during a pause.
         self._backlog = Backlog()
-        self._held_up_since_ms: int | None = None  # since then it has not looked at what arrived
+        self._held_up_since_ms: int | None = None  # When a pause or slow commit stopped the node from polling.
         self._sync_due_ms = now.monotonic_ms + SYNC_MS
 
     def start(self) -> None:
@@ -141,14 +142,14 @@ class SimulatedNode:
             self._wake()
 
     def lose_peer(self, name: str, *, full: bool = False) -> None:
-        """The connection to the peer is gone, or its queue is full, as that of one who does not listen is."""
+        """Report a lost connection to a peer or, if `full`, a full queue, as when the peer is not listening."""
         peer = next((id for id, known in self.members.items() if known == name), None)
         if self.alive and peer is not None:
             self._lost[peer] = full and self._lost.get(peer, True)
             self._wake()
 
     def take_gossip(self, sender: str, message: Gossip) -> None:
-        """A node hears whom it has subscribed to: the members of its view."""
+        """Deliver gossip if the sender is in the node's view. A node subscribes only to those members."""
         if sender in self.members.values():
             self._router_takes(message)
 
@@ -157,13 +158,13 @@ class SimulatedNode:
         self._router_takes(SeedAnswered(address, answer))
 
     def pause(self) -> None:
-        """As by SIGSTOP."""
+        """Pause the node, like SIGSTOP."""
         self.paused = True
         if self._held_up_since_ms is None:
             self._held_up_since_ms = self._world.time_ms
 
     def resume(self) -> None:
-        """As by SIGCONT: what was sent to it meanwhile comes by and by, and looks as if it were new."""
+        """Resume the node, like SIGCONT. Buffered messages arrive gradually and appear to be new."""
         self.paused = False
         rest, self._rest_of_turn = self._rest_of_turn, None
         if rest is not None:
@@ -177,7 +178,7 @@ class SimulatedNode:
         self._wake()
 
     def die(self) -> None:
-        """What was staged is gone, unless the commit that was going on has just been done and nobody knows of it."""
+        """Crash and discard staged changes. A commit in progress may complete without being acknowledged."""
         self.alive = False
         store = self.disk.store
         if self._committing and self._world.random.random() < 0.5:
@@ -186,7 +187,7 @@ class SimulatedNode:
         store.forget_staged()
 
     def _wake(self) -> None:
-        """Take a turn at this time, unless one is due anyhow, or the node is at work."""
+        """Schedule an immediate iteration, unless one is already scheduled or the node is committing or paused."""
         now_ms = self._world.time_ms
         if self._turn_due_ms < 0 and not self._committing and not self.paused:
             self._turn_due_ms = now_ms
@@ -266,7 +267,7 @@ class SimulatedNode:
         self._plan_tick(now_ms)
 
     def _plan_tick(self, now_ms: int) -> None:
-        """Put the next tick on the agenda; one that is due earlier than is wanted finds nothing to do."""
+        """Schedule the next tick. An earlier tick that is already scheduled is harmless and stays."""
         due_ms = self.node.timers.next_due_ms
         if self.disk.store.unsynced:
             due_ms = min(due_ms, self._sync_due_ms)
@@ -323,7 +324,7 @@ class SimulatedNode:
             self._gossip.append(event)
 
     def _router_tick(self, due_ms: int) -> None:
-        """Tick the membership as it comes due."""
+        """Tick the membership if it is due, unless this timer has been superseded."""
         if not self.alive or self.paused or due_ms != self._router_due_ms:
             return
         now = self._world.now(self.name)
@@ -333,7 +334,7 @@ class SimulatedNode:
         self._plan_router_tick()
 
     def _plan_router_tick(self) -> None:
-        """Put the next tick on the agenda. What an event brings may be due earlier than what was planned."""
+        """Schedule the next membership tick, or move it forward if an event has made it due earlier."""
         due_ms = max(self.membership.next_due_ms, self._world.time_ms + 1)
         if self._router_due_ms < 0 or due_ms < self._router_due_ms:
             self._router_due_ms = due_ms
@@ -349,7 +350,7 @@ class SimulatedNode:
                     if not waits:
                         self.disk.kept = saved
                 case Send() | Publish() if not kept:
-                    pass  # nobody may hear of a vote that this node could forget
+                    pass  # Never announce a vote that this node could forget in a crash.
                 case NewView(view):
                     self.view = self._new_view = view
                     self.members = {member.record.id: member.record.name for member in view.members}

@@ -1,4 +1,4 @@
-"""One run from one seed: a cluster, clients that work while things break, healing, rest, and every promise checked."""
+"""A seeded run: form a cluster, apply a workload under faults, heal the faults, and check every invariant."""
 
 import math
 import traceback
@@ -33,28 +33,28 @@ from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan,
 
 NODES = (3, 9)
 QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
-TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4}  # limits so low that they are reached
-TIGHTENED = 0.3  # how often each of them is
-FOUNDED_MS = 60  # by then the first node has founded its cluster
+TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4}  # Low enough for a run to reach them.
+TIGHTENED = 0.3  # The probability that each `TIGHT` limit applies.
+FOUNDED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000
-REST_MS = 240_000  # that a healed cluster has to come to rest: a clock that was put back is doubted for a minute
-REAPED_MS = 900_000  # an owner whose clock was put back may look at what is dead only ten minutes later
+REST_MS = 240_000  # Time allowed for convergence after healing. A clock that stepped back is distrusted for a minute.
+REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
 LOOK_MS = 500
 QUIET_MS = 10_000
-IDLE_TALK = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # what nodes say to each other at rest
+IDLE_TALK = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # The messages of an idle cluster.
 
 
 class RunPlan(Struct, frozen=True, kw_only=True):
-    """The seed of a run, and what does not follow from it."""
+    """The seed of a run, and the parameters that are not derived from it."""
 
     seed: int
-    nodes: int = 0  # 0: by the seed
+    nodes: int = 0  # If zero, the seed determines the cluster size.
     faults: tuple[str, ...] = tuple(KINDS)
-    seconds: float = 20.0  # of load and faults
+    seconds: float = 20.0  # Duration of the workload and faults.
 
 
 class RunResult(Struct, kw_only=True):
-    """What a run has found, and what happened in it."""
+    """The violations, operation counts and faults of a run."""
 
     plan: RunPlan
     violations: list[Violation]
@@ -64,10 +64,10 @@ class RunResult(Struct, kw_only=True):
 
 
 class RandomRun:
-    """A run from a seed, step by step, so that tests can look into it."""
+    """A seeded run, divided into phases so that tests can inspect it between them."""
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
-        """`versions_of`: the key whose story will be told."""
+        """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
         random = Random(plan.seed)
         self.plan = plan
         count = plan.nodes or random.randint(*NODES)
@@ -94,7 +94,7 @@ class RandomRun:
         self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
 
     def result(self) -> RunResult:
-        """Do all steps. A node that fails by itself, in the core, is a broken promise like any other."""
+        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
         try:
             if self.form() and self.work() and self.come_to_rest():
                 self.stay_quiet()
@@ -118,7 +118,7 @@ class RandomRun:
         )
 
     def form(self) -> bool:
-        """Start all nodes; returns whether they have found each other."""
+        """Start all nodes. Return True if they form one cluster in time."""
         first, *others = self.names
         self.simulation.start(first)
         self.simulation.at(FOUNDED_MS, self._keep_early, first)
@@ -127,7 +127,7 @@ class RandomRun:
         return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
 
     def work(self) -> bool:
-        """Let clients work while things break, then mend everything; returns whether all sessions have ended."""
+        """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
         for_ms = int(self.plan.seconds * 1_000)
         self.workload.begin(for_ms)
         self.faults.begin(for_ms)
@@ -140,20 +140,20 @@ class RandomRun:
         self.faults.end_all()
         deadline_ms = max(self.workload.plan.deadlines_ms)
         self.simulation.run(3 * deadline_ms + LOOK_MS)
-        if self.workload.running and not self.violations:  # else they have been cut short
+        if self.workload.running and not self.violations:  # A violation ends the phase before the sessions finish.
             self.violations.append(Violation("one-answer", f"{self.workload.running} sessions wait for an answer"))
         return not self.violations
 
     def come_to_rest(self) -> bool:
-        """Whether the cluster heals by itself, in time."""
+        """Wait for the cluster to converge and reap its tombstones. Return True if it does so in time."""
         mended = self._until([cluster_invariants.one_view, cluster_invariants.settled], REST_MS)
         if not mended or not self._until(RESTS, REST_MS):
             return False
-        self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)  # nothing expires any more from now on
+        self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)  # Let all short TTLs expire.
         return self._until([cluster_invariants.reaped], REAPED_MS)
 
     def stay_quiet(self) -> bool:
-        """Whether nothing goes on any more but what goes on for ever."""
+        """Run the idle cluster. Return True if it sends only the expected periodic messages."""
         simulation = self.simulation
         simulation.run(2 * LOOK_MS)
         before = Counter(simulation.messages)
@@ -168,7 +168,7 @@ class RandomRun:
         return not said
 
     def begin_from_backup(self) -> None:
-        """Whether a cluster that begins from the backup has all that was acknowledged before, and nothing older."""
+        """Restore the backup, and check that writes acknowledged before it are neither lost nor undone."""
         self.backup.restore()
         if self._until(RESTS, REST_MS):
             history = self.history()
@@ -176,7 +176,7 @@ class RandomRun:
             self.violations += check(history)
 
     def history(self) -> History:
-        """The history as it is now."""
+        """Return the history so far, with the values that the replicas store now."""
         owners, untold = cluster_invariants.owners_by_partition(self.simulation), self._untold()
         for operation in self.workload.operations:
             operation.vouched = not any(
@@ -202,7 +202,7 @@ class RandomRun:
             lww=frozenset({LATEST}),
             clock_skew_ms=self.simulation.limits.clock_skew_ms,
             clock_errors=undetectable_errors(self.faults),
-            answers_late_ms=0,  # clients have timers that are never late
+            answers_late_ms=0,  # Simulated client timers are exact.
         )
 
     def _check_history(self) -> Iterator[Violation]:
@@ -213,9 +213,9 @@ class RandomRun:
             yield from puts_overwrite(history, self.faults.log)
 
     def _untold(self) -> list[tuple[str, int, float]]:
-        """Nodes that were put back to a snapshot, since when, and until when they had not been told of it.
+        """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it.
 
-        One of before it had joined takes over the place that it finds itself to have had, and needs no telling.
+        A node reverted to before it joined takes over its former identity instead, which also counts as learning of it.
         """
         told = [
             (ms, node)
@@ -234,7 +234,7 @@ class RandomRun:
                 yield Violation("regular-reads", what)
 
     def _until(self, wanted: list[Audit], at_most_ms: int) -> bool:
-        """Whether these audits find nothing any more, in time; else that is what the run has found."""
+        """Run until all `wanted` checks pass and return True. On timeout, record the violations and return False."""
         simulation = self.simulation
         end_ms = simulation.time_ms + at_most_ms
         while simulation.time_ms < end_ms:
@@ -277,12 +277,11 @@ RESTS: list[Audit] = [
 
 
 def run(plan: RunPlan) -> RunResult:
-    """Do one run."""
     return RandomRun(plan).result()
 
 
 def story(plan: RunPlan, key: Key | None) -> list[str]:
-    """The run once more, told from the side of one key; None: only what went wrong."""
+    """Repeat a run and return the event trace of `key`. If `key` is None, the trace contains only faults."""
     again = RandomRun(plan, versions_of=key)
     again.result()
     operations = [operation for operation in again.workload.operations if operation.place == key]
@@ -290,7 +289,7 @@ def story(plan: RunPlan, key: Key | None) -> list[str]:
 
 
 def _where(error: Exception) -> str:
-    """One line: what, and where."""
+    """Format an exception and its source location as one line."""
     place = traceback.extract_tb(error.__traceback__)[-1]
     return (
         f"{type(error).__name__} in {place.name} ({place.filename.rpartition('zdynamo/')[2]}:{place.lineno}): {error}"

@@ -1,6 +1,7 @@
-"""A cluster on one thread: the same `Node.step` and `Membership.step` as in production, with virtual time.
+"""A cluster on one thread, which runs the production `Node.step` and `Membership.step` in virtual time.
 
-Everything follows from the seed: delays, losses, duplicates, and what the nodes draw. The wire codec is in the loop.
+The seed determines all delays, losses and duplicates, and the nodes' random choices. Messages pass through the wire
+codec.
 """
 
 from collections import Counter
@@ -25,7 +26,7 @@ from zdynamo.simulation.network import Network
 from zdynamo.simulation.node import SimulatedNode
 
 START_WALL_MS = 1_800_000_000_000
-ASKING = b"\x00asking:"  # client identities of nodes that ask a seed start with this
+ASKING = b"\x00asking:"  # Prefix of the client identity of a node that queries a seed.
 
 
 class Simulation:
@@ -44,26 +45,26 @@ class Simulation:
         self.bootstrap_level = NEWEST
         self.on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
         self.on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
-        self.tick_ms = 10  # between two looks of `run_until`
+        self.tick_ms = 10  # Polling interval of `run_until`.
         self.clock_skew_ms: dict[str, int] = {}
         self.shared_clock_offset_ms = 0  # Added to the clock of every node.
-        self._replaces: dict[str, str] = {}  # as in the configuration of each node
-        self.weights: dict[str, int] = {}  # of nodes that are started from now on, if not 1
-        self.buckets: tuple[Bucket, ...] = ()  # the table of every node that is started from now on
-        self.other_buckets: dict[str, tuple[Bucket, ...]] = {}  # of nodes that have another table, by name
+        self._replaces: dict[str, str] = {}  # The `cluster.replace` setting of each node.
+        self.weights: dict[str, int] = {}  # Applied when a node starts. The default is 1.
+        self.buckets: tuple[Bucket, ...] = ()  # Bucket settings, applied when a node starts.
+        self.other_buckets: dict[str, tuple[Bucket, ...]] = {}  # Overrides of `buckets`, by node name.
         self.nodes: dict[str, SimulatedNode] = {}
         self.disks: dict[str, Disk] = {}
         self.make_disk: Callable[[str], Disk] = lambda name: Disk()
         self.notes: list[tuple[int, str, LogEvent]] = []
-        self.ended: list[tuple[int, str, str]] = []  # when which node has ended by itself, and why
+        self.ended: list[tuple[int, str, str]] = []  # Time, name and reason for each node that stopped itself.
         self.messages: Counter[type[PeerMessage]] = Counter()  # between peers
-        self.handed_on: Counter[bytes] = Counter()  # how often one node has handed a client's request to another
+        self.handed_on: Counter[bytes] = Counter()  # How often each client request was forwarded.
         self.bulk_bytes = 0  # Sent in pieces.
-        self.spare_answers = 0  # to requests that had been answered before
+        self.spare_answers = 0  # Duplicate responses to client requests.
         self._events = EventQueue()
         self.network = Network(self._events, self.random)
         self.at = self._events.at
-        self.without_power: set[str] = set()  # machines without power: nobody is told that a connection has broken
+        self.without_power: set[str] = set()  # The peers of these machines see no connection reset.
         self._waiting: dict[tuple[bytes, bytes], Callable[[ClientAnswer], None]] = {}  # by client and request
         self._asked = 0
 
@@ -72,10 +73,10 @@ class Simulation:
         return self._events.time_ms
 
     def start(self, name: str, *seeds: str, listen: bool = False, replaces: str = "") -> SimulatedNode:
-        """Start a node, or start it again with what is on its disk. Its public address is `NAME:client`.
+        """Start a node with the client address `NAME:client`, from its existing disk if it has one.
 
-        `listen`: a node without seeds looks whether a cluster knows it before it founds one. `replaces`: the member
-        whose place it takes.
+        If `listen` is True, a node without seeds waits for an existing cluster to contact it before bootstrapping one.
+        `replaces` identifies the member that the node replaces.
         """
         replaces = self._replaces[name] = replaces or self._replaces.get(name, "")
         disk = self.disks.get(name)
@@ -92,7 +93,7 @@ class Simulation:
         return self.other_buckets.get(name, self.buckets)
 
     def kill(self, name: str) -> None:
-        """As by kill -9: what was committed stays, and whoever is connected is told that the connection has broken."""
+        """Kill a node, like SIGKILL. Committed data survives, and peers see their connections break."""
         node = self.nodes.pop(name, None)
         if node is None:
             return
@@ -101,7 +102,7 @@ class Simulation:
             self.network.carry(name, other, self._hand, other, SimulatedNode.lose_peer, name)
 
     def end(self, name: str, reason: str, *, has_left: bool) -> None:
-        """A node has ended by itself. If it has left the cluster, its disk is thrown away."""
+        """Handle a node that stopped itself. Discard its disk if it has left the cluster."""
         self.kill(name)
         if has_left:
             self.lose_disk(name)
@@ -109,7 +110,7 @@ class Simulation:
             self.ended.append((self.time_ms, name, reason))
 
     def stop(self, name: str) -> None:
-        """In order: all is on disk, and says so."""
+        """Stop a node gracefully: record the clean shutdown and sync its store."""
         node = self.nodes[name]
         node.node.leaving()
         node.disk.store.commit()
@@ -117,10 +118,7 @@ class Simulation:
         self.kill(name)
 
     def cut_power(self, name: str, *, kept: int = 0) -> None:
-        """What was not fsynced is gone, and the node's next process is in another boot of the machine.
-
-        `kept`: commits since the last fsync that had reached the disk all the same.
-        """
+        """Cut a machine's power, which changes its boot ID. Only the first `kept` unsynced commits survive."""
         node = self.nodes.pop(name, None)
         if node is not None:
             node.die()
@@ -129,16 +127,16 @@ class Simulation:
         self.disks[name].machine_boot = f"boot at {self.time_ms}"
 
     def reboot(self, name: str) -> None:
-        """Kill the node; its next process is in another boot of the machine. The machine has written all to disk."""
+        """Kill a node and change its machine's boot ID, without losing any commit."""
         self.kill(name)
         self.disks[name].machine_boot = f"boot at {self.time_ms}"
 
     def pause(self, name: str) -> None:
-        """As by SIGSTOP: what arrives waits."""
+        """Pause a node, like SIGSTOP. Incoming messages are buffered."""
         self.nodes[name].pause()
 
     def resume(self, name: str) -> None:
-        """As by SIGCONT; nothing if the node has ended meanwhile."""
+        """Resume a paused node, like SIGCONT. Do nothing if it has exited."""
         if name in self.nodes and self.nodes[name].paused:
             self.nodes[name].resume()
 
@@ -146,11 +144,11 @@ class Simulation:
         self.disks.pop(name, None)
 
     def run(self, for_ms: int) -> None:
-        """Let virtual time pass."""
+        """Advance virtual time."""
         self._events.run_to(self.time_ms + for_ms)
 
     def run_until(self, condition: Callable[[], bool], at_most_ms: int = 60_000) -> None:
-        """Raises: AssertionError if it does not come about in time."""
+        """Advance virtual time until the condition is true. Raises AssertionError after `at_most_ms`."""
         end_ms = self.time_ms + at_most_ms
         while not condition():
             assert self.time_ms < end_ms, f"did not happen in {at_most_ms} ms (seed {self.seed})"
@@ -161,11 +159,11 @@ class Simulation:
         return Now(time_ms, START_WALL_MS + time_ms + self.shared_clock_offset_ms + self.clock_skew_ms.get(name, 0))
 
     def request(self, node: str, request: ClientRequest, then: Callable[[ClientAnswer], None]) -> None:
-        """Send a client's request to a node; `then` gets the answer if one comes."""
+        """Send a client request to a node, and pass its response, if any, to `then`."""
         self.request_all(node, [request], then)
 
     def request_all(self, node: str, requests: list[ClientRequest], then: Callable[[ClientAnswer], None]) -> None:
-        """The same with several in one frame; each is answered by itself."""
+        """Send several requests in one frame, and pass each response to `then`."""
         self._asked += 1
         client = self._asked.to_bytes(8, "big")
         self._waiting |= {(client, request.request): then for request in requests}
@@ -185,7 +183,7 @@ class Simulation:
         if not frame:
             return
         silent = target in self.without_power or (sender, target) in self.network.cut
-        refused = target not in self.nodes and not silent  # nobody listens there
+        refused = target not in self.nodes and not silent  # The machine is up, but its port is closed.
         if not refused and (sender, target) in self.network.bytes_per_ms:
             self.transmit(sender, target, frame, is_bulk=False)
         elif refused or not self.network.carry(sender, target, self._hand, target, SimulatedNode.take_frame, frame):
@@ -207,14 +205,14 @@ class Simulation:
                 self.network.carry(sender, target, self._hand, target, SimulatedNode.take_gossip, sender, received)
 
     def ask(self, sender: str, address: str, cluster: str) -> None:
-        """A node asks a seed for its topology."""
+        """Send a node's topology request to the seed at `address`."""
         target = address.removesuffix(":client")
         request = DescribeCluster(self.random.getrandbits(128).to_bytes(16, "big"), cluster)
         client, frame = ASKING + sender.encode(), codec.encode([request])
         self.network.carry(sender, target, self._hand, target, SimulatedNode.take_request, client, frame)
 
     def answered(self, node: str, client: bytes, frame: bytes) -> None:
-        """A node has answered whoever asked it."""
+        """Route a node's responses to the client or node that sent the requests."""
         for answer in codec.decode_answers(frame):
             if self.on_answer:
                 self.on_answer(answer)
@@ -230,7 +228,7 @@ class Simulation:
         self.notes.append((self.time_ms, name, noted))
 
     def all_see(self, names: Iterable[str], state: str = "alive") -> bool:
-        """Whether every running node lists exactly these as being in that state."""
+        """Return True if every running node sees exactly the named members in `state`."""
         wanted = set(names)
         return all(
             node.view is not None
@@ -239,7 +237,7 @@ class Simulation:
         )
 
     def _hand(self, name: str, take: Callable[..., None], *arguments: object) -> None:
-        """Let a node take what has arrived, if it still runs."""
+        """Call the method `take` on the named node, if that node is running."""
         if name in self.nodes:
             take(self.nodes[name], *arguments)
 

@@ -1,8 +1,7 @@
-"""A client of a simulated cluster in virtual time: the same `ClientCore` as in production, on simulated connections.
+"""Run the production `ClientCore` in virtual time, over simulated connections.
 
-It stands beside a node, and reaches what that node reaches: who is cut off together with a node sees what a program
-sees that runs on its side. A connection breaks when the process at its other end does. A cut only makes it silent, and
-so does a power cut, until heartbeats have been missed.
+A client may be colocated with a node, and is then on that node's side of a network partition. A connection breaks when
+the remote process exits. A cut link only makes it unresponsive, as does a power cut until heartbeats time out.
 """
 
 from collections import Counter
@@ -23,14 +22,14 @@ from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.system.addresses import endpoint
 
-LOOK_MS = 10  # between looks at the connections, while there are calls in flight
-HEDGE_AFTER_MS = 50  # more than a simulated get takes, unless something is in its way
-CONNECTING_MS = 1_000  # that an attempt to connect waits for who does not answer
-VANISHED_MS = 4_000  # that a connection to a machine that has vanished seems to stand
+LOOK_MS = 10  # Interval between connection checks while calls are in flight.
+HEDGE_AFTER_MS = 50  # Longer than a simulated get takes without faults.
+CONNECTING_MS = 1_000  # Timeout of a connection attempt.
+VANISHED_MS = 4_000  # How long a connection to a machine without power appears to stay open.
 
 
 class VirtualDriver(Driver):
-    """Drives a core in virtual time: every call ends there, and its completion is called then."""
+    """Drives a client core. Calls complete, and their callbacks run, as virtual time advances."""
 
     def __init__(
         self,
@@ -41,7 +40,7 @@ class VirtualDriver(Driver):
         beside: str = "",
         routes: Callable[[Iterable[str]], Routes] = Routes,
     ) -> None:
-        """`names`: of the nodes known at first; `beside`: the node that it stands beside, "" to reach everybody."""
+        """Start with the nodes in `names`. The client shares the links of node `beside`, or reaches all nodes."""
         id = random.getrandbits(64).to_bytes(8, "big")
         super().__init__(
             ClientCore(
@@ -55,14 +54,14 @@ class VirtualDriver(Driver):
         self.simulation = simulation
         self.may_send_pieces = False  # Ignored: simulated client connections have unlimited bandwidth.
         self._beside = beside
-        self._up: dict[str, SimulatedNode | None] = {}  # by name: the process connected to, None: not connected
-        self._nobody_since_ms: dict[str, int] = {}  # at the other end of connections, and of attempts to connect
-        self._broken: Counter[str] = Counter()  # connections to processes that live on
+        self._up: dict[str, SimulatedNode | None] = {}  # The connected process by name, or None.
+        self._nobody_since_ms: dict[str, int] = {}  # Since when each node has been unreachable.
+        self._broken: Counter[str] = Counter()  # Injected connection resets, by node.
         self._closed = False
         self._wakes_at_ms = -1
 
     def ask(self, request: ClientRequest, deadline_ms: int, then: Callable[[Outcome], None], only_at: str = "") -> None:
-        """Calls `then` with the outcome, in virtual time."""
+        """Submit a request, and pass its outcome to `then`."""
         self.tell(Call(request, only_at=only_at, read=raw_outcome, deadline_ms=deadline_ms, completion=then))
 
     def tell(self, *events: Submission[Any] | Cancelled) -> None:
@@ -97,7 +96,7 @@ class VirtualDriver(Driver):
         self._plan()
 
     def _plan(self) -> None:
-        """Wake up when the core has something to do, and now and then as long as there are calls."""
+        """Schedule a wake-up for the core's next timer, and at least every `LOOK_MS` while calls are pending."""
         now_ms = self.simulation.time_ms
         dues_ms = [self._due_ms] if self._due_ms is not None else []
         dues_ms += [now_ms + LOOK_MS] if self.pending else []
@@ -106,13 +105,13 @@ class VirtualDriver(Driver):
             self.simulation.at(self._wakes_at_ms, self._wake, self._wakes_at_ms)
 
     def _wake(self, at_ms: int) -> None:
-        if at_ms == self._wakes_at_ms:  # else it was planned anew, for earlier
+        if at_ms == self._wakes_at_ms:  # Otherwise an earlier wake-up has superseded this one.
             self._wakes_at_ms = -1
             self._look()
             self._step()
 
     def _look(self) -> None:
-        """See whose process has ended, who can be connected to, and who cannot."""
+        """Update each connection from the state of its node and link, and report changes to the core."""
         for name in list(self._up):
             connected, process = self._up[name], self.simulation.nodes.get(name)
             if process is None:
@@ -126,7 +125,7 @@ class VirtualDriver(Driver):
                 self._lose(name, CONNECTING_MS if connected is None else 0)
 
     def _lose(self, name: str, after_ms: int) -> None:
-        """Nobody is at the other end; tell when it has been so for so long."""
+        """Report a disconnection once the node has been unreachable for `after_ms`."""
         now_ms = self.simulation.time_ms
         if now_ms - self._nobody_since_ms.setdefault(name, now_ms) >= after_ms:
             self._up[name], self._nobody_since_ms[name] = None, now_ms
@@ -137,7 +136,7 @@ class VirtualDriver(Driver):
             self._step(Answered(address_of(name), answer))
 
     def _break(self, name: str) -> None:
-        """A connection breaks while both ends live: what is under way to here is lost."""
+        """Reset the connection to a running node. Responses in flight are lost."""
         if self._up.get(name) is not None:
             self._broken[name] += 1
             self._lose(name, 0)

@@ -1,7 +1,6 @@
-"""What clients do in a run: registers, sets, deletes, conditions, values that expire or are kept from it, in buckets of
-all kinds.
+"""The client workload: registers, sets, deletes, conditional puts, TTLs and touches, in all kinds of bucket.
 
-Each session does one thing after the other. No two puts have the same value.
+Each session performs its actions sequentially. Every put has a unique value.
 """
 
 from collections.abc import Callable, Generator
@@ -21,20 +20,20 @@ from zdynamo.simulation.simulator import Simulation
 
 STRICT, LATEST, SHORT, OPEN = "strict", "latest", "short", "default"
 SHORT_TTL_MS = 4_000
-MANY = 6  # registers, and as many other keys, that are written or read at a time
-TTLS_MS = (1_000, 5_000, 20_000)  # of single puts
+MANY = 6  # A batch has up to this many registers, plus this many other keys.
+TTLS_MS = (1_000, 5_000, 20_000)  # For individual puts and touches.
 LONG_TTL_MS = 3_000_000  # Longer than a run, and shorter than the largest clock step.
 
 
 class Observation(NamedTuple):
-    """What a session has read or written last under a key."""
+    """The result of a session's read or write of a key."""
 
     context: bytes
-    values: tuple[bytes, ...]  # whose writes the context covers
-    since_ms: int  # when they began to be looked for
+    values: tuple[bytes, ...]  # The values that the context supersedes.
+    since_ms: int  # When the read began, or when the write completed.
 
 
-Steps = Generator[list[RecordedCall], list[Outcome], None]  # calls made at a time; goes on with their outcomes
+Steps = Generator[list[RecordedCall], list[Outcome], None]  # Yields concurrent calls and receives their outcomes.
 Reading = Generator[list[RecordedCall], list[Outcome], Observation | None]
 
 
@@ -47,29 +46,29 @@ def bucket_table(limits: NodeLimits) -> tuple[Bucket, ...]:
 
 
 class WorkloadPlan(Struct, kw_only=True):
-    """How many clients there are, and how much they do."""
+    """The number of clients and the intensity of their load."""
 
     clients: int = 3
     sessions: int = 2  # of each client
     think_ms: int = 600  # twice the mean pause between two operations of a session
     keys: int = 3  # of each kind
     deadlines_ms: tuple[int, ...] = (500, 1_000, 2_000, 5_000)
-    known: int = 2  # nodes that a client knows at first
+    known: int = 2  # Nodes that a client knows initially.
 
 
 class Workload:
-    """The sessions, and the history that they make."""
+    """The client sessions and their recorded operations."""
 
     def __init__(self, simulation: Simulation, random: Random, plan: WorkloadPlan) -> None:
         self.simulation = simulation
         self.plan = plan
         self.operations: list[Operation] = []
-        self.running = 0  # sessions
+        self.running = 0  # Sessions that have not finished.
         self.until_ms = 0
         self._random = random
 
     def begin(self, for_ms: int) -> None:
-        """Start the sessions; each ends after so long, with the operation that it is at."""
+        """Start the sessions. After `for_ms`, each stops when its current action completes."""
         simulation, random = self.simulation, self._random
         self.until_ms = simulation.time_ms + for_ms
         names = sorted(simulation.nodes)
@@ -82,7 +81,7 @@ class Workload:
 
 
 class Session:
-    """A user who does one thing after the other."""
+    """A simulated user that performs one action at a time."""
 
     def __init__(self, workload: Workload, client: SimulatedClient, random: Random) -> None:
         self._workload = workload
@@ -90,10 +89,10 @@ class Session:
         self._client = client
         self._random = random
         limits = self._simulation.limits
-        self._strict = random.random() < 0.5  # in buckets that are not strict themselves
-        self._meets = limits.r + limits.w > self._simulation.n  # R and W answers have a replica in common
-        self._written: dict[Key, Observation] = {}  # by its own last write of a key
-        self._things: dict[Callable[[], Steps], int] = {  # with the weight of each
+        self._strict = random.random() < 0.5  # Use strict quorums even if the bucket does not require them.
+        self._meets = limits.r + limits.w > self._simulation.n  # Read and write quorums intersect.
+        self._written: dict[Key, Observation] = {}  # The session's last successful put of each key.
+        self._things: dict[Callable[[], Steps], int] = {  # Actions and their weights.
             self._put_new: 15,
             self._read: 20,
             self._write_over: 20,
@@ -109,10 +108,10 @@ class Session:
             self._put_many: 6,
             self._read_many: 6,
         }
-        self._kept: Key | None = None  # put once, and touched ever since
+        self._kept: Key | None = None  # The key that `_keep_alive` maintains.
 
     def pause(self) -> None:
-        """Think, then do the next thing."""
+        """Schedule the next action after a random think time."""
         think_ms = 1 + int(self._random.random() * self._workload.plan.think_ms)
         self._simulation.at(self._simulation.time_ms + think_ms, self._begin)
 
@@ -125,7 +124,7 @@ class Session:
         self._make(steps, next(steps))
 
     def _make(self, steps: Steps, calls: list[RecordedCall]) -> None:
-        """Make these calls; when all have ended, go on."""
+        """Submit the calls, and resume `steps` when all have completed."""
         outcomes: list[Outcome] = []
 
         def ended(operation: Operation, outcome: Outcome) -> None:
@@ -145,13 +144,13 @@ class Session:
         self._client.call(calls, ended)
 
     def _put_new(self) -> Steps:
-        """Put a key that nobody touches again."""
+        """Put a new key that no other operation uses."""
         bucket = self._random.choice((OPEN, OPEN, STRICT, SHORT))
         ttl_ms = self._random.choice((None, LONG_TTL_MS))
         yield [self._put((bucket, b"new-%d" % len(self._workload.operations)), None, ttl_ms=ttl_ms)]
 
     def _put_many(self) -> Steps:
-        """As `Client.put_many`: new keys and registers at a time, some of them with what was seen last."""
+        """Put a batch like `Client.put_many`. Some puts carry the context of the session's previous write."""
         keys = {self._register() for _ in range(MANY)} | {(OPEN, b"many-%d" % number) for number in range(MANY)}
         yield [self._put(key, self._written.get(key) if self._random.random() < 0.5 else None) for key in sorted(keys)]
 
@@ -171,7 +170,7 @@ class Session:
         yield [self._put(self._register(), None)]
 
     def _write_after_own(self) -> Steps:
-        """Put with the context that the session's own last write gave, if it has written."""
+        """Put with the context returned by the session's last put of the key, if any."""
         key = self._register()
         yield [self._put(key, self._written.get(key))]
 
@@ -198,7 +197,7 @@ class Session:
                 yield [self._put(key, over, condition="unchanged")]
 
     def _put_and_delete(self) -> Steps:
-        """Put and delete at a time, with the same context: where the last write wins, one may hide the other."""
+        """Put and delete concurrently with the same context. Under last-write-wins, either may hide the other."""
         key = LATEST, b"both-%d" % len(self._workload.operations)
         yield [self._put(key, None)]
         if over := self._written.get(key):
@@ -209,7 +208,7 @@ class Session:
         yield [self._touched(self._register())]
 
     def _keep_alive(self) -> Steps:
-        """As the session of a web site is: put once, then read and touched as long as it is there."""
+        """Model a web session: put a key once, then read and touch it until it expires."""
         if self._kept is None:
             self._kept = STRICT, b"kept-%d" % len(self._workload.operations)
             yield [self._put(self._kept, None, ttl_ms=self._random.choice(TTLS_MS))]
@@ -220,7 +219,7 @@ class Session:
                 self._kept = None
 
     def _get(self, key: Key) -> Reading:
-        """Read a key; returns what is there, None if the read has failed."""
+        """Read a key and return the observation, or None if the read failed."""
         call = operation, _ = self._read_call(key)
         (outcome,) = yield [call]
         if not isinstance(outcome, Found | Absent):

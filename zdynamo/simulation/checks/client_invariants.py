@@ -1,7 +1,7 @@
-"""The promises of zdynamo, checked on a history: what clients were told, and what each replica holds in the end.
+"""Invariants of a history: the outcomes that clients received, and the final values on each replica.
 
-Each function returns what it finds broken. They need no node and no simulator, so that histories of real clients are
-checked by the same code. What only an observer of all nodes can see is checked by `audits`.
+Each check yields its violations. The checks need neither nodes nor the simulator, so they also apply to the histories
+of real clients. `cluster_invariants` has the checks that need the nodes' internal state.
 """
 
 from collections import deque
@@ -15,7 +15,7 @@ from zdynamo.simulation.checks.key_history import KeyHistory
 
 
 class Violation(Struct, frozen=True):
-    """A promise that does not hold, and where."""
+    """A violated invariant: its name, a description, and the affected key, if any."""
 
     promise: str
     what: str
@@ -26,7 +26,7 @@ class Violation(Struct, frozen=True):
 
 
 def check(history: History) -> list[Violation]:
-    """Check all promises that clients can check."""
+    """Return the violations of all client-visible invariants."""
     found = list(one_answer(history))
     for key, operations in history.by_key().items():
         of_key = KeyHistory(key, operations, history)
@@ -36,7 +36,7 @@ def check(history: History) -> list[Violation]:
 
 
 def one_answer(history: History) -> Iterator[Violation]:
-    """Each operation ends once, by its deadline; what was told to have left nothing, or was never put, never shows."""
+    """Check that each operation has a unique request ID and completes exactly once, by its deadline."""
     requests: set[bytes] = set()
     for operation in history.operations:
         if operation.request in requests:
@@ -51,7 +51,7 @@ def one_answer(history: History) -> Iterator[Violation]:
 
 
 def only_what_was_put(history: KeyHistory) -> Iterator[Violation]:
-    """An answer that nothing was written is true."""
+    """Check that every visible value comes from a put that was not reported to have written nothing."""
     for shower, values in _shown(history):
         for value in values:
             put = history.put_of(value)
@@ -63,7 +63,7 @@ def only_what_was_put(history: KeyHistory) -> Iterator[Violation]:
 
 
 def no_lost_write(history: KeyHistory) -> Iterator[Violation]:
-    """At the end, every replica stores each acknowledged value that was not replaced and has not truly expired."""
+    """Check that every replica finally stores each acknowledged value that was not replaced and has not expired."""
     acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok")
     for replica, values in history.final.items():
         there = history.bits(values) | history.expired(history.ended_ms)
@@ -73,7 +73,10 @@ def no_lost_write(history: KeyHistory) -> Iterator[Violation]:
 
 
 def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
-    """What an acknowledged write or delete had seen or met shows in no later strict read, nor in the end."""
+    """Check that a value superseded by an acknowledged write or delete is absent from the final state.
+
+    If that write was strict, the value must also be absent from every later strict read.
+    """
     writes = (write for write in history.operations if write.is_write and write.outcome == "ok")
     over = sorted(filter(history.surely_covered, writes), key=lambda write: write.end_ms)
     strict = deque(write for write in over if write.strict)
@@ -90,7 +93,7 @@ def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
 
 
 def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
-    """No read returns a value after its expiry, and no replica would return it at the end."""
+    """Check that no read returns a value after its expiry, and that no replica would return it at the end."""
     reads = [(name(read), read.siblings, (read.begin_ms, read.end_ms)) for read in history.reads]
     final = [(f"{replica} in the end", values, (history.ended_ms,) * 2) for replica, values in history.final.items()]
     for reader, values, (begin_ms, end_ms) in reads + final:
@@ -100,7 +103,7 @@ def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
 
 
 def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
-    """What is shown together is concurrent, as far as clients can know, and no write is shown twice."""
+    """Check that siblings are concurrent, as far as clients can determine, and that no value appears twice."""
     for shower, values in _shown(history):
         if len(values) < 2:
             continue
@@ -115,9 +118,9 @@ def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
 
 
 def regular_reads(history: KeyHistory) -> Iterator[Violation]:
-    """A strict read returns each strict write acknowledged before it, until that is replaced or truly expires.
+    """Check that a strict read returns each earlier acknowledged strict write, unless that was replaced or expired.
 
-    The same applies to any read that finds nothing, because *absent* requires R settled owners. Other reads may be
+    The same applies to any read that finds nothing, because *absent* requires R recovered owners. Other reads may be
     stale, as may a read served by a node that has not yet learned that it was reverted to a snapshot.
     """
     acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok" and put.strict)
@@ -137,18 +140,18 @@ OF_A_KEY: tuple[Callable[[KeyHistory], Iterator[Violation]], ...] = (
 
 
 def name(operation: Operation) -> str:
-    """An operation in words."""
+    """Describe an operation for a violation message."""
     value = f" {text(operation.value)}" if operation.kind == "put" else ""
     return f"{operation.kind}{value} by {operation.client} at {operation.begin_ms} ms"
 
 
 def text(value: bytes) -> str:
-    """A value as text, or its beginning."""
+    """Return the first 40 bytes of a value as text."""
     return value[:40].decode("utf-8", "backslashreplace")
 
 
 def _back(shower: str, values: tuple[bytes, ...], over: list[Operation], history: KeyHistory) -> Iterator[Violation]:
-    """What is shown though it was written over; a copy of its request that is still at work may bring it back."""
+    """Yield a violation for each of `values` that a write in `over` has certainly superseded."""
     shown = history.bits(values)
     for write in over:
         for put in history.named(shown & history.surely_covered(write)):
@@ -157,7 +160,7 @@ def _back(shower: str, values: tuple[bytes, ...], over: list[Operation], history
 
 
 def _shown(history: KeyHistory) -> Iterator[tuple[str, tuple[bytes, ...]]]:
-    """Who shows which values: every read, and every replica in the end."""
+    """Iterate over a label and the visible values of every read and of every replica's final state."""
     reads = ((name(read), read.siblings) for read in history.reads)
     final = ((f"{replica} in the end", values) for replica, values in history.final.items())
     return chain(reads, final)

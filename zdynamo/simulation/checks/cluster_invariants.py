@@ -1,7 +1,7 @@
-"""The promises that only an observer of all nodes and disks can check.
+"""Invariants that require access to all nodes and disks.
 
-Each function returns what it finds broken; those of a cluster at rest are looked at again and again until nothing is,
-or the time that it has for coming to rest is over.
+Each check yields its violations. Checks of a quiescent cluster are repeated until they pass or the time allowed for
+convergence has passed.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -26,8 +26,8 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.disk import DISK_FAILED
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
-RECORDS_END = b"\x80\x00"  # storage keys are below
-LINGERING_AT_ONCE = 512  # frames of a batch, each of which may add one before the next looks
+RECORDS_END = b"\x80\x00"  # All record keys sort below this.
+LINGERING_AT_ONCE = 512  # A limit may be exceeded by one for each frame of a batch.
 Audit = Callable[[Simulation], Iterator[Violation]]
 
 
@@ -37,7 +37,7 @@ class DotRegistry:
     def __init__(self) -> None:
         self.violations: list[Violation] = []
         self._known: dict[tuple[int, int, int], tuple[bytes, Sibling]] = {}
-        self._seen: set[bytes] = set()  # records, as they are stored
+        self._seen: set[bytes] = set()  # Encoded records that have already been checked.
         self._of: dict[bytes, set[tuple[int, int, int]]] = {}  # by request, the dots under which it was written
 
     def watch(self, staged: dict[bytes, bytes | None]) -> None:
@@ -61,12 +61,12 @@ class DotRegistry:
                     self.violations.append(Violation("dots-are-unique", what, place_of(key)))
 
     def has_twins(self, request: bytes) -> bool:
-        """Whether a request was written more than once: by several coordinators, or by one over what it met."""
+        """Return True if a request was written under several dots, by several coordinators or by a rewrite."""
         return len(self._of.get(request, ())) > 1
 
 
 def one_view(simulation: Simulation) -> Iterator[Violation]:
-    """All nodes know the same members, all alive, the same layout, and have the same table."""
+    """Check that all nodes run, see each other alive, and have the same member table and layout."""
     nodes, names = simulation.nodes, sorted(simulation.disks)
     for name in names:
         if name not in nodes:
@@ -102,7 +102,7 @@ def all_own(simulation: Simulation) -> Iterator[Violation]:
 
 
 def settled(simulation: Simulation) -> Iterator[Violation]:
-    """Every node has got back what it may have lost."""
+    """Check that every node has finished recovering from possible data loss."""
     for name, node in sorted(simulation.nodes.items()):
         partitions = node.node.replica.partitions
         if recovering := partitions.recovering:
@@ -116,7 +116,7 @@ def settled(simulation: Simulation) -> Iterator[Violation]:
 
 
 def convergence(simulation: Simulation) -> Iterator[Violation]:
-    """All owners of a partition hold the same bytes, but for what is dead: each removes that in its own time."""
+    """Check that a partition's owners store identical records, except dead ones, which each reaps separately."""
     owning, has_ended = owners_by_partition(simulation), _ended(simulation)
     held = {
         name: {key: found for key, found in records(simulation, name) if not has_ended(key, found)}
@@ -131,7 +131,7 @@ def convergence(simulation: Simulation) -> Iterator[Violation]:
 
 
 def reaped(simulation: Simulation) -> Iterator[Violation]:
-    """Nothing dead is left, nor an entry for it."""
+    """Check that no dead record and no overdue entry of the tombstone index remains."""
     wall_ms, has_ended = _surely_past_ms(simulation), _ended(simulation)
     for name, disk in sorted(simulation.disks.items()):
         for key, encoded in records(simulation, name):
@@ -143,7 +143,7 @@ def reaped(simulation: Simulation) -> Iterator[Violation]:
 
 
 def hints_drained(simulation: Simulation) -> Iterator[Violation]:
-    """Nobody holds anything for somebody else, nor a copy that it does not own."""
+    """Check that no node stores a hint, or a record that it does not own."""
     for name, node in sorted(simulation.nodes.items()):
         for target, held in sorted(node.node.replica.hints.held.items()):
             yield Violation("hints-drain", f"{name} holds {held.count} records for {node.members.get(target, target)}")
@@ -155,20 +155,20 @@ def hints_drained(simulation: Simulation) -> Iterator[Violation]:
 
 
 def answered_once(simulation: Simulation) -> Iterator[Violation]:
-    """No node answers an attempt of a client twice."""
+    """Check that no node responded twice to one attempt of a request."""
     if simulation.spare_answers:
         yield Violation("one-answer", f"{simulation.spare_answers} answers came to what had been answered before")
 
 
 def goes_on(simulation: Simulation) -> Iterator[Violation]:
-    """No node ends by itself, but for a disk that has failed."""
+    """Check that no node stopped itself, except after an injected disk failure."""
     for at_ms, name, reason in simulation.ended:
         if reason != DISK_FAILED:
             yield Violation("no-crash", f"{name} has ended by itself at {at_ms} ms: {reason}")
 
 
 def at_rest(simulation: Simulation) -> Iterator[Violation]:
-    """Nothing is in progress any more, and all that was counted up has been counted down."""
+    """Check that every count of work in progress has returned to zero."""
     for name, node in sorted(simulation.nodes.items()):
         for what, number in node.node.in_progress().items():
             if number:
@@ -176,7 +176,7 @@ def at_rest(simulation: Simulation) -> Iterator[Violation]:
 
 
 def bounded(simulation: Simulation) -> Iterator[Violation]:
-    """Every number has its limit, at any time."""
+    """Check that every count of work in progress is within its limit. This must hold at all times."""
     most = _most(simulation.limits)
     for name, node in sorted(simulation.nodes.items()):
         for what, number in node.node.in_progress().items():
@@ -185,9 +185,9 @@ def bounded(simulation: Simulation) -> Iterator[Violation]:
 
 
 def _most(limits: NodeLimits) -> dict[str, int]:
-    """How much there may be of each thing that `Node.in_progress` names."""
+    """Return the upper bound of each count that `Node.in_progress` reports."""
     answered = LINGERING_MAX + LINGERING_AT_ONCE + REPAIRS_MAX + HEALS_MAX
-    frame_bytes = limits.record_bytes_max + limits.value_bytes_max  # that one request may add before the limit is seen
+    frame_bytes = limits.record_bytes_max + limits.value_bytes_max  # One request may overshoot the limit by this much.
     return {
         "requests without an answer": limits.requests_max + LINGERING_AT_ONCE,
         "operations": 2 * limits.requests_max + answered,
@@ -203,7 +203,7 @@ def _most(limits: NodeLimits) -> dict[str, int]:
 
 
 def owners_by_partition(simulation: Simulation) -> tuple[tuple[str, ...], ...]:
-    """The names of the owners of each partition, as the newest layout says."""
+    """Return the names of each partition's owners under the newest layout."""
     views = [node.view for node in simulation.nodes.values() if node.view is not None]
     layouts = [(view.layout, view.members) for view in views]
     if not layouts:
@@ -214,13 +214,13 @@ def owners_by_partition(simulation: Simulation) -> tuple[tuple[str, ...], ...]:
 
 
 def records(simulation: Simulation, name: str) -> Iterator[tuple[bytes, bytes]]:
-    """What a disk holds, as others would be given it: storage key and record."""
+    """Yield the storage key and encoded record of each record on a node's disk, as they are sent to peers."""
     for key, stored in simulation.disks[name].store.scan(b"", RECORDS_END):
         yield key, stored[BIRTH_BYTES:]
 
 
 def final_values(simulation: Simulation, places: Iterable[Key]) -> dict[Key, dict[str, tuple[bytes, ...]]]:
-    """What each owner would show of each of these keys, () if nothing: also of one that nobody holds any more."""
+    """Return the visible values of each key on each of its owners. A missing key has an empty tuple."""
     owning = owners_by_partition(simulation)
     held = {name: dict(records(simulation, name)) for name in simulation.disks}
     wall_ms = START_WALL_MS + simulation.time_ms
@@ -242,12 +242,12 @@ def place_of(storage_key: bytes) -> Key:
 
 
 def _surely_past_ms(simulation: Simulation) -> int:
-    """A time that has passed by the clock of every node, if that is as right as it has to be."""
+    """Return a wall time that has passed on every node whose clock is within the allowed skew."""
     return START_WALL_MS + simulation.time_ms - 2 * simulation.limits.clock_skew_ms
 
 
 def _ended(simulation: Simulation) -> Callable[[bytes, bytes], bool]:
-    """Makes the test whether nothing is shown any more of a record under a storage key, by the rule of its bucket."""
+    """Return a predicate that tests if a (storage key, record) pair has no visible value under its bucket settings."""
     wall_ms, buckets = _surely_past_ms(simulation), Buckets(simulation.buckets, simulation.limits)
     return lambda key, encoded: is_dead(decode_record(encoded), wall_ms, lww=buckets.is_lww(key))
 

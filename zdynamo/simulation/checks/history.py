@@ -1,7 +1,6 @@
-"""What clients did and what they were told: plain data, from the simulator or from clients of real nodes.
+"""The recorded operations and outcomes of simulated or real clients, which `client_invariants` checks.
 
-Whoever writes a history sees to it that no two puts of one key have the same value, and that all times are of one
-clock. The promises are checked on it by `promises`.
+The recorder must ensure that the puts of a key have distinct values, and that all times come from one clock.
 """
 
 import math
@@ -12,10 +11,10 @@ from msgspec.structs import replace
 
 Key = tuple[str, bytes]  # bucket and key
 OperationKind = Literal["get", "put", "delete", "touch"]
-# nothing: surely nothing was written, or the read failed; unknown: it may have been written
+# "nothing" means that nothing was written or the read failed. "unknown" means that the write may have been applied.
 OperationOutcome = Literal["", "ok", "nothing", "unknown"]
 
-LATE_MS = 5_000  # by which a copy of a request may be at work after its deadline: a link that stood still has kept it
+LATE_MS = 5_000  # A stalled link may deliver a copy of a request this long after its deadline.
 
 
 class Operation(Struct, kw_only=True):
@@ -25,22 +24,22 @@ class Operation(Struct, kw_only=True):
     kind: OperationKind
     bucket: str
     key: bytes
-    request: bytes = b""  # id of all attempts, and of no other operation; given to it when it is sent
-    value: bytes = b""  # of a put
-    context_values: tuple[bytes, ...] | None = None  # whose writes its context covers; None: it has no context
-    context_ms: int = -1  # when whoever gave the context began to look for them; -1: when this began
-    ttl_ms: int = 0  # after which the value expires, put or touched; 0: never
-    strict: bool = False  # so many owners have to answer that reads and writes meet: pr=R and pw=W, with R + W > N
+    request: bytes = b""  # The unique ID shared by all attempts, assigned on submission.
+    value: bytes = b""  # Set only for a put.
+    context_values: tuple[bytes, ...] | None = None  # The values that its context supersedes. None without a context.
+    context_ms: int = -1  # When the observation that produced the context began. If -1, `begin_ms` applies.
+    ttl_ms: int = 0  # The TTL of a put or touch. If zero, the value never expires.
+    strict: bool = False  # Read and write quorums intersect: pr=R and pw=W, with R + W > N.
     begin_ms: int
-    deadline_ms: int  # a span
-    doubled: bool = False  # several copies of it may have been under way: attempts, or what the network has doubled
+    deadline_ms: int  # Relative to `begin_ms`.
+    doubled: bool = False  # Retries or network duplication may have put several copies in flight.
     vouched: bool = True  # False if a reverted or replaced node may have taken part before its peers informed it.
-    twins: bool = False  # it was written more than once: where that is known, one of them may come to light late
-    end_ms: int = -1  # -1: not yet
+    twins: bool = False  # It is known to have been written under several dots, one of which may surface late.
+    end_ms: int = -1  # -1 while in progress.
     outcome: OperationOutcome = ""
-    answer: str = ""  # as the client was told, for people
-    answers: int = 0  # how often it was told
-    siblings: tuple[bytes, ...] = ()  # what a get showed
+    answer: str = ""  # The human-readable name of the response.
+    answers: int = 0  # How many times the call completed.
+    siblings: tuple[bytes, ...] = ()  # The values that a get returned.
 
     @property
     def place(self) -> Key:
@@ -52,17 +51,17 @@ class Operation(Struct, kw_only=True):
 
     @property
     def has_written(self) -> bool:
-        """Whether the operation may have written: all but those that were told that they have not."""
+        """True for a put or delete, unless its outcome guarantees that nothing was written."""
         return self.is_write and self.outcome != "nothing"
 
     @property
     def looked_ms(self) -> int:
-        """When the values that its context covers began to be looked for."""
+        """When the observation that produced the context began."""
         return self.begin_ms if self.context_ms < 0 else self.context_ms
 
     @property
     def at_work_until_ms(self) -> int:
-        """When the last copy of the request can have done anything."""
+        """The latest time at which any copy of the request can take effect."""
         if self.outcome == "ok" and not self.doubled:
             return self.end_ms
         return self.begin_ms + self.deadline_ms + LATE_MS
@@ -78,15 +77,15 @@ class ClockError(Struct):
 
 
 class History(Struct, kw_only=True):
-    """What was done, and what was there in the end."""
+    """The operations of a run and the final state of the replicas."""
 
     operations: list[Operation]
     ended_ms: int  # when `final` was read
-    final: dict[Key, dict[str, tuple[bytes, ...]]] = {}  # by replica, the values of all siblings; () if there are none
-    lww: frozenset[str] = frozenset()  # buckets that keep only the last write, by design
+    final: dict[Key, dict[str, tuple[bytes, ...]]] = {}  # The sibling values of each key, by replica.
+    lww: frozenset[str] = frozenset()  # Last-write-wins buckets.
     clock_skew_ms: int = 500  # A value may always expire this much early or late.
     clock_errors: list[ClockError] = []  # Errors that the nodes could not detect. They add to the skew.
-    answers_late_ms: int = 200  # by which an answer may come after its deadline
+    answers_late_ms: int = 200  # How long after its deadline a response may arrive.
 
     def as_of_backup(self, began_ms: float, ended_ms: float) -> list[Operation]:
         """Return the writes and touches that a cluster restored from a backup is checked against.
@@ -100,7 +99,7 @@ class History(Struct, kw_only=True):
         ]
 
     def by_key(self) -> dict[Key, list[Operation]]:
-        """The operations on each key, in the order in which they began."""
+        """Return the operations on each key, ordered by start time."""
         found: dict[Key, list[Operation]] = {}
         for operation in sorted(self.operations, key=lambda operation: operation.begin_ms):
             found.setdefault(operation.place, []).append(operation)

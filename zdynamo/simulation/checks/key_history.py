@@ -1,6 +1,6 @@
-"""Which write of a key may have replaced which, as far as its clients can know.
+"""Determine which writes of a key may have superseded which, using only information available to clients.
 
-Sets of puts are the bits of an integer, so that histories of thousands of writes are checked in moments.
+Sets of puts are integer bitmasks, so that histories of thousands of writes are checked quickly.
 """
 
 from collections.abc import Iterable, Iterator
@@ -9,13 +9,13 @@ from zdynamo.simulation.checks.history import History, Key, Operation
 
 
 class KeyHistory:
-    """What was done with one key. Its puts are numbered in the order in which they began."""
+    """The operations on one key. Puts are numbered by start time."""
 
     def __init__(self, key: Key, operations: list[Operation], history: History) -> None:
-        """`operations`: all of the key, in the order in which they began."""
+        """Index `operations`, which must be all operations on the key, ordered by start time."""
         self.key = key
         self.operations = operations
-        self.final = history.final.get(key, {})  # by replica, the values in the end
+        self.final = history.final.get(key, {})  # Final values by replica.
         self.lww = key[0] in history.lww
         self.ended_ms = history.ended_ms
         self._skew_ms = history.clock_skew_ms
@@ -35,7 +35,7 @@ class KeyHistory:
         self._deleted = [(delete.begin_ms, self._may_cover(delete)) for delete in self.deletes]
 
     def bits(self, values: Iterable[bytes]) -> int:
-        """The puts that wrote these values; what nobody has put is left out."""
+        """Return the bitmask of the puts that wrote these values. Unknown values are ignored."""
         found = 0
         for value in values:
             number = self._number.get(value)
@@ -44,7 +44,7 @@ class KeyHistory:
         return found
 
     def named(self, bits: int) -> list[Operation]:
-        """The puts that the bits stand for."""
+        """Return the puts in a bitmask."""
         found = []
         while bits:
             lowest = bits & -bits
@@ -57,10 +57,10 @@ class KeyHistory:
         return None if number is None else self.puts[number]
 
     def surely_covered(self, write: Operation) -> int:
-        """The puts that the write has seen or must have met, that those have seen, and so on.
+        """Return the puts that the write has certainly superseded, directly or transitively.
 
-        A put that was still under way when it was seen may be written once more, over what has replaced it meanwhile;
-        one that several coordinators have written may come to light late.
+        A put that was still in progress when it was observed is excluded, because it may be applied again. So is a put
+        that several coordinators wrote, because one of its copies may surface late.
         """
         return self._surely[write.request]
 
@@ -84,9 +84,9 @@ class KeyHistory:
         return expires_ms < begin_ms - self._behind_ms(end_ms) - self._skew_ms
 
     def accounted(self, there: int, until_ms: int) -> int:
-        """The puts that are there, or may have been replaced by one that is, or by a delete begun by then, and so on.
+        """Return the puts in `there`, plus those that they or a delete begun by `until_ms` may have superseded.
 
-        The least such set: two writes that have replaced each other, and are both gone, are not in it.
+        The result is the least fixed point, so two missing writes cannot account for each other.
         """
         found = there
         for begin_ms, covered in self._deleted:
@@ -97,7 +97,7 @@ class KeyHistory:
             highest = ahead.bit_length() - 1
             done |= 1 << highest
             found |= self._possibly[highest]
-            # what was seen has been followed to its end; what was met without being seen has not
+            # Contexts are already transitively closed, so only blind writes need to be followed further.
             ahead = (ahead | self._possibly[highest] & self._blind) & ~done
         return found
 
@@ -116,7 +116,7 @@ class KeyHistory:
         return sum(max(0, -error.offset_ms) for error in self._clock_errors if error.begin_ms <= by_ms)
 
     def _met_by(self, write: Operation) -> Iterator[bytes]:
-        """The values that a write without a context has met: a strict delete reads first, a put does not."""
+        """Yield the values that a write without a context must have read. Only a strict delete reads first."""
         if write.kind == "delete" and write.strict and write.vouched:
             for put in self.puts:
                 if put.begin_ms >= write.begin_ms:
@@ -125,7 +125,7 @@ class KeyHistory:
                     yield put.value
 
     def _see(self, write: Operation) -> None:
-        """Note what a write has seen. That has begun earlier, so that what it has seen itself is known."""
+        """Record the puts that a write has observed. They began earlier, so their own observations are known."""
         seen = surely = 0
         known = self._met_by(write) if write.context_values is None else write.context_values
         for put in self.named(self.bits(known)):

@@ -1,4 +1,4 @@
-"""The story of a key, for people: every operation, every version that a node stored, and what went wrong meanwhile."""
+"""The human-readable event trace of a key: its operations, its stored versions and the concurrent faults."""
 
 from collections.abc import Iterator
 
@@ -10,11 +10,11 @@ from zdynamo.simulation.checks.client_invariants import text
 from zdynamo.simulation.checks.history import Key, Operation
 from zdynamo.simulation.faults.schedule import FaultRecord
 
-Line = tuple[int, str]  # when, and what
+Line = tuple[int, str]  # Time in milliseconds, and text.
 
 
 class Versions:
-    """Every version of one key that any node has stored, as it happens."""
+    """Records every version of one key that any node commits."""
 
     def __init__(self, place: Key, partitions: int) -> None:
         bucket, key = place
@@ -22,7 +22,7 @@ class Versions:
         self._key = storage_key(bucket.encode(), key, partitions)
 
     def stored(self, name: str, time_ms: int, staged: dict[bytes, bytes | None]) -> None:
-        """Note what a node commits, if it is of this key."""
+        """Record the changes of a commit that affect this key."""
         if self._key in staged:
             stored = staged[self._key]
             version = "nothing any more" if stored is None else told(decode_record(stored[BIRTH_BYTES:]))
@@ -32,7 +32,7 @@ class Versions:
 
 
 def tell(operations: list[Operation], faults: list[FaultRecord], versions: list[Line]) -> Iterator[str]:
-    """Tell operations, faults and versions in the order of time, a line each."""
+    """Yield one line for each operation, fault and version event, in chronological order."""
     lines = list(versions)
     for operation in operations:
         lines.append((operation.begin_ms, _begun(operation)))
@@ -47,7 +47,7 @@ def tell(operations: list[Operation], faults: list[FaultRecord], versions: list[
 
 
 def told(record: Record) -> str:
-    """A record as text, short enough to be read."""
+    """Format a record's siblings and version vector compactly."""
     siblings = ", ".join(map(_sibling, record.siblings)) or "no sibling"
     clock = " ".join(f"{actor % 997}/{birth}..{counter}" for actor, birth, counter in record.clock.entries)
     cloud = "".join(f" +{actor % 997}/{birth}.{counter}" for actor, birth, counter in record.clock.cloud)

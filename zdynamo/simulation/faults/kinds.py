@@ -1,4 +1,4 @@
-"""Every kind of fault by its name: what it breaks, what no other may touch meanwhile, and how it ends."""
+"""The fault types by name. Each claims the resources that it affects, injects the fault, and defines how it ends."""
 
 from collections.abc import Callable
 from functools import partial
@@ -15,13 +15,13 @@ from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, Fault
 from zdynamo.simulation.faults.truncated_log import truncate_log
 from zdynamo.simulation.network import OneWayLink, between
 
-REJOINS = 0.5  # how often an old copy is restored as by `zdynamo restore --rejoin`, and not as a folder
-MEMBERS_MAX = 10  # nodes that have joined, at most
+REJOINS = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin` instead of as a plain directory.
+MEMBERS_MAX = 10  # No node joins a cluster of this size.
 JOINING = "joining"
 REMOVE_AGAIN_MS = 1_000
 ALL_PAUSED = "all paused"
-DISTURBANCES = ("links", "loss", "delay_ms", "slow links", ALL_PAUSED)  # may keep a node from being told of its past
-TOLD_WITHIN_MS = 1_000  # while all of these work; it takes some milliseconds
+DISTURBANCES = ("links", "loss", "delay_ms", "slow links", ALL_PAUSED)  # These can delay detecting a reverted node.
+TOLD_WITHIN_MS = 1_000  # The detection limit without those disturbances. It normally takes milliseconds.
 
 
 def _kill(faults: FaultSchedule) -> ActiveFault:
@@ -38,7 +38,7 @@ def _pause(faults: FaultSchedule) -> ActiveFault:
 
 
 def _pause_all(faults: FaultSchedule) -> ActiveFault:
-    """All nodes stand still, as the processes of one machine that sleeps."""
+    """Pause all nodes, as when the machine that hosts them is suspended."""
     names = sorted(faults.simulation.nodes)
     faults.claim(ALL_PAUSED, *names)
     for name in names:
@@ -52,9 +52,9 @@ def _pause_all(faults: FaultSchedule) -> ActiveFault:
 
 
 def _outage(faults: FaultSchedule) -> ActiveFault:
-    """All nodes are down at a time, and some of them lose their disk.
+    """Stop all nodes at the same time, and erase some of their disks.
 
-    Where that is one, it may be up long before the others, and be the first of its own seeds: it founds a rival.
+    If exactly one disk is erased, its node may restart early as its own first seed and bootstrap a second cluster.
     """
     simulation, names = faults.simulation, sorted(faults.simulation.disks)
     faults.claim(JOINING, *names)
@@ -98,7 +98,7 @@ def _join(faults: FaultSchedule) -> ActiveFault:
 
 
 def _leave(faults: FaultSchedule) -> ActiveFault:
-    """A node is told to leave; it ends when nobody needs it any more."""
+    """Decommission a node. It exits once the cluster no longer needs it."""
     simulation = faults.simulation
     staying = sorted(set(simulation.disks) - faults.leaving)
     if len(staying) <= simulation.n or simulation.limits.w > simulation.n:
@@ -111,10 +111,10 @@ def _leave(faults: FaultSchedule) -> ActiveFault:
 
 
 def _remove(faults: FaultSchedule) -> ActiveFault:
-    """A node dies for ever, and is taken out once the others know that it is down."""
+    """Kill a node permanently, and remove it once the other nodes mark it down."""
     simulation = faults.simulation
     staying = sorted(set(simulation.disks) - faults.leaving)
-    if len(staying) <= simulation.n or faults.gone:  # more than half of the owners have to be there to go on
+    if len(staying) <= simulation.n or faults.gone:  # A layout change needs a majority of the owners.
         raise FaultSkipped
     name = faults.victim(losing=True)
     node = _id_of(faults, name)
@@ -131,7 +131,7 @@ def _remove(faults: FaultSchedule) -> ActiveFault:
 
 
 def _replace(faults: FaultSchedule) -> ActiveFault:
-    """A node dies for ever, and another machine takes its place."""
+    """Kill a node permanently, and replace it with a new machine."""
     simulation = faults.simulation
     name = faults.victim(losing=True)
     if name in faults.leaving:
@@ -151,7 +151,7 @@ def _replace(faults: FaultSchedule) -> ActiveFault:
 
 
 def _reweigh(faults: FaultSchedule) -> ActiveFault:
-    """A node is started again with another weight."""
+    """Restart a node with a random weight."""
     name = faults.victim()
     simulation = faults.simulation
     weight = simulation.weights[name] = faults.random.randint(1, 3)
@@ -168,7 +168,7 @@ def _id_of(faults: FaultSchedule, name: str) -> NodeId:
 
 
 def _tell(faults: FaultSchedule, name: str, wish: Literal["leave", "remove"], node: NodeId = "") -> bool:
-    """Ask any node that runs to have it so. Whether there is one."""
+    """Send a membership change request to a random running node. Return False if no node is running."""
     simulation = faults.simulation
     asked = sorted(simulation.nodes)
     if not asked:
@@ -180,7 +180,7 @@ def _tell(faults: FaultSchedule, name: str, wish: Literal["leave", "remove"], no
 
 
 def _until_removed(faults: FaultSchedule, name: str, node: NodeId) -> None:
-    """Again and again: it is refused while the node asked does not know that the other is down."""
+    """Request the removal repeatedly, because a node refuses it until it has marked the member down."""
     views = [each.view for each in faults.simulation.nodes.values()]
     if any(view is None or any(member.record.id == node for member in view.members) for view in views) or not views:
         _tell(faults, name, "remove", node)
@@ -188,7 +188,7 @@ def _until_removed(faults: FaultSchedule, name: str, node: NodeId) -> None:
 
 
 def _disturb(faults: FaultSchedule, setting: str, values: tuple[Any, ...], what: str) -> ActiveFault:
-    """The whole network has another setting for a while: one of these values."""
+    """Temporarily set an attribute of the network to one of `values`."""
     faults.claim(setting)
     network, value = faults.simulation.network, faults.random.choice(values)
     end = partial(setattr, network, setting, getattr(network, setting))
@@ -233,7 +233,7 @@ def _isolate(faults: FaultSchedule) -> ActiveFault:
 
 
 def _halves(faults: FaultSchedule, bridges: int = 0) -> ActiveFault:
-    """Links between two halves of the nodes are bad. `bridges`: nodes that can reach both."""
+    """Partition the network into two halves, except for `bridges` nodes that reach both."""
     names = sorted(faults.simulation.disks)
     faults.random.shuffle(names)
     others = names[bridges:]
@@ -244,7 +244,7 @@ def _halves(faults: FaultSchedule, bridges: int = 0) -> ActiveFault:
 
 
 def _bad_links(faults: FaultSchedule, what: str, links: set[OneWayLink]) -> ActiveFault:
-    """These links lose what is sent, or keep it and deliver it late."""
+    """Cut or stall the links, chosen at random."""
     faults.claim("links")
     network, keeps = faults.simulation.network, faults.random.random() < 0.5
     if keeps:
@@ -278,7 +278,7 @@ def _full_disk(faults: FaultSchedule) -> ActiveFault:
 
 
 def _broken_disk(faults: FaultSchedule) -> ActiveFault:
-    """The next commit fails, and the node stops."""
+    """Make a node's next commit fail, which stops the node."""
     name = faults.victim()
     store = faults.simulation.disks[name].store
     store.breaks = faults.random
@@ -309,7 +309,7 @@ def _lost_disk(faults: FaultSchedule) -> ActiveFault:
 
     def end() -> None:
         faults.up(name)
-        if full:  # no sooner than it runs
+        if full:  # Fill the disk only after the node has started.
             store = simulation.disks[name].store
             store.room = "none"
             faults.later(faults.span(500, 3_000), partial(setattr, store, "room", "enough"))
@@ -318,7 +318,7 @@ def _lost_disk(faults: FaultSchedule) -> ActiveFault:
 
 
 def _old_copy(faults: FaultSchedule) -> ActiveFault:
-    """A backup is made, and restored some seconds later, if no more than may be lost is being lost by then."""
+    """Copy a node's disk and restore it some seconds later, if the loss budget then allows it."""
     name = faults.victim()
     simulation = faults.simulation
     at_ms, backup = faults.backup(name)
@@ -337,9 +337,10 @@ def _old_copy(faults: FaultSchedule) -> ActiveFault:
 
 
 def _snapshot(faults: FaultSchedule) -> ActiveFault:
-    """A machine is put back to before the last start of its node, often with its clock: only the others can tell.
+    """Revert a machine, and often its clock, to before its node's last start.
 
-    Until they do, it vouches for what it does not have, and for what has been replaced. So links work meanwhile.
+    Only peers can detect this. Until they do, the node treats its missing and stale records as authoritative, so this
+    fault excludes network disturbances.
     """
     name = faults.victim()
     faults.claim(f"clock of {name}", *DISTURBANCES)

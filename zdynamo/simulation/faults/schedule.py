@@ -1,7 +1,7 @@
-"""What goes wrong, and when: a seeded schedule of named faults, two at a time, each with a beginning and an end.
+"""A seeded schedule that starts and ends faults, up to two at a time.
 
-Copies are lost only as the promises allow: W-1 of them at most. So a disk is lost, an old copy is restored or power is
-cut only while fewer than W-1 nodes are away, are being lost, or have not yet got back what they lost before.
+The durability guarantee tolerates the loss of W-1 replicas. A fault that loses data, such as a lost disk, a stale copy
+or a power cut, therefore starts only while fewer than W-1 nodes are down, losing data or still recovering.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,25 +16,25 @@ from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 
-LANES = 2  # faults at a time
-LOOK_MS = 500  # between looks for processes that have stopped by themselves
-EARLY = 0.3  # how often a backup of the founder is one that knows only the first layout
-AGAIN_MS = 200  # after which a lane that found nothing to break looks again
+LANES = 2  # Concurrent faults.
+LOOK_MS = 500  # Interval between checks for nodes that stopped themselves.
+EARLY = 0.3  # The share of the bootstrap node's backups that date from the first layout.
+AGAIN_MS = 200  # Delay before a lane retries after a skipped fault.
 
 End = Callable[[], None]
 
 
 class FaultRecord(Struct):
-    """A fault that has happened, or goes on."""
+    """The log entry of a past or active fault."""
 
     name: str
     what: str
     begin_ms: int
-    end_ms: int = -1  # -1: it goes on
+    end_ms: int = -1  # -1 while the fault is active.
 
 
 class ActiveFault(Struct):
-    """A fault that has just begun."""
+    """An injected fault: its description, its duration and the callback that ends it."""
 
     what: str
     for_ms: int
@@ -45,42 +45,42 @@ class FaultSkipped(Exception):
     """No fault of this kind can begin now."""
 
 
-FaultKind = Callable[["FaultSchedule"], ActiveFault]  # begins one, or raises FaultSkipped
+FaultKind = Callable[["FaultSchedule"], ActiveFault]  # Injects a fault, or raises FaultSkipped.
 
 
 class FaultSchedule:
-    """Begins and ends faults by chance, and knows what is broken now."""
+    """Starts and ends random faults, and tracks the resources that they affect."""
 
     def __init__(self, simulation: Simulation, random: Random, kinds: Mapping[str, FaultKind], *, losses: int) -> None:
-        """`kinds`: those that may happen, by name; `losses`: copies that may be lost at a time."""
+        """Choose faults from `kinds`, with at most `losses` replicas lost at a time."""
         self.simulation = simulation
         self.random = random
         self.log: list[FaultRecord] = []
         self.clock_errors: list[ClockError] = []
         self.down: set[str] = set()  # kept down by a fault
-        self.put_back: list[tuple[str, int]] = []  # nodes whose machine was put back to a snapshot, and when
+        self.put_back: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.
         self.replaced_awake: list[tuple[int, int]] = []  # The intervals in which a replaced node was running.
-        self.early: dict[str, tuple[int, Disk]] = {}  # as they were under the first layout, and when that was
+        self.early: dict[str, tuple[int, Disk]] = {}  # Disk snapshots taken under the first layout, with their times.
         self._kinds = kinds
         self._losses = losses
-        self.losing: set[str] = set()  # nodes of which a copy is being lost
-        self.joined = 0  # nodes, one after the other
-        self.leaving: set[str] = set()  # nodes that have been told to leave
-        self.gone: dict[str, NodeId] = {}  # nodes that were removed, and whose copies may not be replaced yet
-        self._taken: set[str] = set()  # what faults touch that go on
-        self._beginning: list[str] = []  # what of it belongs to the fault that begins now
-        self._pending: list[End] = []  # how faults end, and what follows after that
+        self.losing: set[str] = set()  # Nodes that an active fault causes to lose data.
+        self.joined = 0  # The number of nodes added so far.
+        self.leaving: set[str] = set()  # Nodes that are being decommissioned.
+        self.gone: dict[str, NodeId] = {}  # Removed nodes whose replicas may not have been rebuilt yet.
+        self._taken: set[str] = set()  # Resources claimed by active faults.
+        self._beginning: list[str] = []  # The claims of the fault that is starting.
+        self._pending: list[End] = []  # Scheduled callbacks that continue or end faults.
         self._until_ms = 0
 
     def begin(self, for_ms: int) -> None:
-        """Let faults happen for so long."""
+        """Inject faults for the next `for_ms` milliseconds."""
         self._until_ms = self.simulation.time_ms + for_ms
         for _ in range(LANES if self._kinds else 0):
             self.simulation.at(self.simulation.time_ms + self.random.randrange(1_000), self._next)
         self._look()
 
     def end_all(self) -> None:
-        """End all faults, and start whoever is down."""
+        """End all faults, and restart the nodes that are down."""
         self._until_ms = 0
         while self._pending:
             self._pending[0]()
@@ -90,7 +90,7 @@ class FaultSchedule:
         self.revive()
 
     def revive(self) -> None:
-        """Start whoever has stopped and is not kept down."""
+        """Restart every stopped node that no fault keeps down."""
         for name in sorted(self.simulation.disks):
             if name not in self.simulation.nodes and name not in self.down:
                 self.up(name)
@@ -101,7 +101,7 @@ class FaultSchedule:
         self.losing.discard(name)
         if name in self.simulation.nodes:
             return
-        if name in self.leaving and self._has_left(name):  # and its disk broke with its last words
+        if name in self.leaving and self._has_left(name):  # The node left, but its final commit failed.
             self.simulation.lose_disk(name)
             return
         others = (other for other in sorted(self.simulation.disks) if other != name)
@@ -112,12 +112,12 @@ class FaultSchedule:
         return bool(views) and not any(member.record.name == name for view in views for member in view.members)
 
     def lose(self, name: str) -> None:
-        """Note that a copy is lost with this node, which is down as of now."""
+        """Mark a node as down and as losing its data."""
         self.down.add(name)
         self.losing.add(name)
 
     def later(self, after_ms: int, do: End) -> None:
-        """Do it then, or at once when all faults end."""
+        """Run `do` once: after `after_ms`, or earlier if `end_all` is called."""
 
         def once() -> None:
             if once in self._pending:
@@ -128,14 +128,14 @@ class FaultSchedule:
         self.simulation.at(self.simulation.time_ms + after_ms, once)
 
     def backup(self, name: str, *, snapshot: bool = False) -> tuple[int, Disk]:
-        """Copy a disk as it is, or as it was under the first layout; returns of which time it is, and the copy."""
+        """Copy a node's disk, either current or from the first layout. Return the copy's time and the copy."""
         at_ms, disk = self.simulation.time_ms, self.simulation.disks[name]
         if name in self.early and self.random.random() < EARLY:
             at_ms, disk = self.early[name]
         return at_ms, disk.copy(snapshot=snapshot)
 
     def is_known(self, name: str) -> bool:
-        """Whether another node that is there has heard of the present start of this one."""
+        """Return True if another running node knows the named node's current generation."""
         views = {node.name: node.view for node in self.simulation.nodes.values() if node.view is not None}
         if name not in views:
             return False
@@ -144,14 +144,14 @@ class FaultSchedule:
         return any((record.id, record.generation) == (me.id, me.generation) for record in known)
 
     def claim(self, *names: str) -> None:
-        """Let no other fault touch these as long as the one goes on that begins now. Raises: FaultSkipped."""
+        """Reserve resources for the duration of the starting fault. Raises FaultSkipped if any is already claimed."""
         if not self._taken.isdisjoint(names):
             raise FaultSkipped
         self._taken.update(names)
         self._beginning += names
 
     def victim(self, *, losing: bool = False) -> str:
-        """Draw a node that is up and that no other fault has. Raises: FaultSkipped."""
+        """Claim and return a random running node. Raises FaultSkipped if none is free or `losing` is not allowed."""
         free = sorted(name for name in self.simulation.nodes if name not in self._taken)
         if not free or (losing and not self.may_lose()):
             raise FaultSkipped
@@ -160,13 +160,13 @@ class FaultSchedule:
         return victim
 
     def may_lose(self) -> int:
-        """How many more copies may go of all that W replicas have acknowledged."""
+        """Return how many more replicas may be lost without losing a write that W replicas acknowledged."""
         nodes, names = self.simulation.nodes, self.simulation.disks
         if not any(all_own(self.simulation)):
             known = {member.id for node in nodes.values() if node.view for member in node.view.layout.members}
             self.gone = {name: node for name, node in self.gone.items() if node in known}
         if len({node.view.cluster for node in nodes.values() if node.view}) > 1:
-            return 0  # a rival cluster is whole, and has nothing of it
+            return 0  # A node in a second cluster appears intact, but has none of the data.
         lost = {name for name in names if name not in nodes or name in self.losing or not _is_whole(nodes[name])}
         return max(0, self._losses - len(lost | self.gone.keys()))
 
@@ -174,7 +174,7 @@ class FaultSchedule:
         return self.random.randint(low_ms, high_ms)
 
     def _next(self) -> None:
-        """Begin a fault of some kind, if there is any that can begin."""
+        """Start a random fault, or retry later if that fault is skipped."""
         simulation = self.simulation
         if simulation.time_ms >= self._until_ms:
             return
@@ -205,9 +205,9 @@ class FaultSchedule:
 
 
 def _is_whole(node: SimulatedNode) -> bool:
-    """Whether the node has got back all that it may have lost."""
+    """Return True if the node has recovered all data that it may have lost."""
     partitions, placement = node.node.replica.partitions, node.node.placement
-    if placement is None:  # it has not looked yet what it may have lost
+    if placement is None:  # The node has not checked for data loss yet.
         return False
     lost = any(not partitions[number].taken_under for number in partitions.recovering)
     return not lost and not partitions.rounds_lost
