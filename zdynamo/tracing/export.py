@@ -1,6 +1,6 @@
-"""Spans on their way out: OpenTelemetry's provider with a thread that exports batches, and a bounded end.
+"""Batched span export on a background thread, with a time limit at shutdown.
 
-Nobody waits for a collector: what it does not take in time is dropped, and that is said now and then.
+Requests never wait for the collector. Spans that it does not accept in time are dropped, with a rate-limited warning.
 """
 
 import logging
@@ -19,21 +19,22 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from zdynamo import __version__
 from zdynamo.config.options import TracingSettings
 
-SAID_EVERY_S = 60.0  # that spans cannot be exported
-FLUSH_S = 0.3  # that the last spans have to leave when the process is to end
-GIVE_UP_S = 0.2  # after that, for an export that waits to be tried again
+SAID_EVERY_S = 60.0  # Minimum interval between export warnings.
+FLUSH_S = 0.3  # Time allowed for flushing spans at shutdown.
+GIVE_UP_S = 0.2  # Additional time allowed for aborting an export that is waiting to retry.
 PATH = "/v1/traces"
 LOGGER = logging.getLogger("opentelemetry")
 
 
 class Export:
-    """Exports the spans of one process. `provider` makes tracers."""
+    """Exports the spans of one process. Get tracers from `provider`."""
 
     def __init__(self, settings: TracingSettings, *, instance: str, say: Callable[[str], None]) -> None:
-        """`instance`: the name of this process. `say`: told now and then why spans are lost, from any thread.
+        """Start the exporter.
 
-        All spans are kept: whoever opens one has decided that. What variables OTEL_... say of resource, batches and the
-        collector is taken, unless a setting says it.
+        `instance` names this process. `say` receives rate-limited export errors, on any thread. Every span is exported,
+        because callers sample before opening a span. The `OTEL_*` environment variables configure the resource,
+        batching and collector unless `settings` overrides them.
         """
         own = {"service.name": "zdynamo", "service.instance.id": instance, "service.version": __version__}
         self._listener = _Listener(say)
@@ -48,7 +49,7 @@ class Export:
         self.provider.add_span_processor(BatchSpanProcessor(self._exporter))
 
     def close(self) -> None:
-        """Export what is left, if that can be done at once."""
+        """Flush the remaining spans, waiting at most `FLUSH_S + GIVE_UP_S`."""
         self._listener.muted = True
         ending = threading.Thread(target=self.provider.shutdown, name="spans", daemon=True)
         ending.start()
@@ -60,7 +61,7 @@ class Export:
 
 
 class _Listener(logging.Handler):
-    """Takes what OpenTelemetry logs, which would go to standard error as it stands."""
+    """Captures and rate-limits OpenTelemetry's warnings, which would otherwise go to standard error."""
 
     def __init__(self, say: Callable[[str], None]) -> None:
         super().__init__(logging.WARNING)

@@ -1,4 +1,4 @@
-"""Whether traces can be made here, and making what exports them. Imports OpenTelemetry only if they are switched on."""
+"""Tracing setup. OpenTelemetry is imported only if tracing is enabled."""
 
 from collections.abc import Callable
 from importlib.util import find_spec
@@ -12,19 +12,19 @@ if TYPE_CHECKING:
 
 
 def open_export(settings: TracingSettings, *, instance: str, say: Callable[[str], None]) -> "Export | None":
-    """The export of spans, with the arguments of `Export`; None if it is off. Raises: ConfigError."""
+    """Return an `Export` with these arguments, or None if tracing is disabled. Raises: ConfigError."""
     if settings.exporter == "off":
         return None
     try:
         from zdynamo.tracing.export import Export
 
         return Export(settings, instance=instance, say=say)
-    except Exception as problem:  # of a variable OTEL_..., say, which OpenTelemetry reads itself
+    except Exception as problem:  # For example, an invalid OTEL_* variable.
         raise ConfigError(f"tracing: OpenTelemetry cannot be set up ({problem}): correct it, or turn it off") from None
 
 
 def check_installed(settings: TracingSettings) -> None:
-    """Raises: ConfigError if what is switched on is not there."""
+    """Raise ConfigError if tracing is enabled but OpenTelemetry is not installed."""
     if settings.exporter != "off" and find_spec("opentelemetry") is None:
         needs = f"tracing.exporter is {settings.exporter}, and that needs OpenTelemetry"
         raise ConfigError(f"{needs}: pip install 'zdynamo[otel]', or set it to off")

@@ -1,4 +1,4 @@
-"""Contexts to OpenTelemetry's and back. Imports OpenTelemetry: to be imported only where traces are switched on."""
+"""Span attributes and trace context conversion. This imports OpenTelemetry, so import it only when tracing."""
 
 from collections.abc import Mapping
 
@@ -27,7 +27,7 @@ NEEDED, GOT = "zdynamo.needed", "zdynamo.got"
 SIBLINGS = "zdynamo.siblings"
 REASON = "zdynamo.reason"
 REQUESTS = "zdynamo.requests"
-NO_PARENT = Context()  # not whatever is current in this thread
+NO_PARENT = Context()  # Empty, so that the thread's current span is not inherited.
 FAILED = frozenset(
     {
         "quorum_not_met", "outcome_unknown", "overloaded", "refused", "deadline_exceeded", "unreachable", "unanswered",
@@ -37,7 +37,7 @@ FAILED = frozenset(
 
 
 def parent_of(trace: bytes) -> Context:
-    """The parent of spans below a trace context that came with a message."""
+    """Convert a message's trace context to an OpenTelemetry parent context."""
     if not is_context(trace):
         return NO_PARENT
     trace_id, span_id, flags = unpacked(trace)
@@ -46,13 +46,13 @@ def parent_of(trace: bytes) -> Context:
 
 
 def trace_of(span: Span) -> bytes:
-    """The trace context with which messages make others' spans children of this one."""
+    """Encode a span's trace context for a message, so that remote spans become its children."""
     context = span.get_span_context()
     return packed(context.trace_id, context.span_id, context.trace_flags) if context.is_valid else NOT_TRACED
 
 
 def of_key(bucket: str, key: bytes) -> dict[str, str | int]:
-    """The attributes by which spans tell of a key: never the key itself."""
+    """Return the span attributes for a key: its bucket and hash, never the key itself."""
     return {BUCKET: bucket, KEY_HASH: f"{hash_of(bucket.encode(), key):016x}"}
 
 
