@@ -1,4 +1,4 @@
-"""The HTTP application without a server: requests exactly as they would come from one, bad ones too."""
+"""Call the HTTP application directly through ASGI, without a server. Requests may be malformed."""
 
 import asyncio
 import json
@@ -14,7 +14,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 
 T = TypeVar("T")
 SERVED_BY = "127.0.0.1:7400"
-VALUE_BYTES_MAX = 100_000  # of the cluster that the tests share
+VALUE_BYTES_MAX = 100_000  # The limit of the cluster that the tests share.
 
 
 class Answer(NamedTuple):
@@ -32,7 +32,7 @@ class Answer(NamedTuple):
 
     @property
     def error(self) -> dict[str, Any]:
-        """Asserts the one shape that errors have."""
+        """The error object, after asserting that it has the standard shape."""
         assert self.headers["content-type"] == "application/json"
         error = self.json["error"]
         assert set(self.json) == {"error"} and error["code"] and "\n" not in error["message"]
@@ -40,12 +40,12 @@ class Answer(NamedTuple):
 
     @property
     def said(self) -> tuple[int, str]:
-        """Of an error: status and code."""
+        """The status and code of an error response."""
         return self.status, self.error["code"]
 
 
 class Http:
-    """An application over one client of a cluster, in an event loop of its own."""
+    """The HTTP application with one cluster client and a dedicated event loop."""
 
     def __init__(
         self, runner: asyncio.Runner, client: LoopClient, node: str, spans: RequestSpans | None = None
@@ -65,7 +65,7 @@ class Http:
         body: bytes | list[bytes] | dict[str, Any] = b"",
         headers: dict[str, str] | None = None,
     ) -> Answer:
-        """`path` with its query, as it stands on the request line; a list is a body that comes in pieces."""
+        """Send a request. `path` is the raw request target, including the query. A list body is sent in chunks."""
         return self.run(ask(self.app, method, path, body, headers or {}))
 
     def get(self, path: str, **headers: str) -> Answer:
@@ -95,7 +95,7 @@ async def ask(app: Any, method: str, path: str | bytes, body: Any, headers: dict
 
     async def receive() -> dict[str, Any]:
         if not left:
-            await asyncio.Event().wait()  # the connection stays
+            await asyncio.Event().wait()  # The connection stays open.
         return {"type": "http.request", "body": left.pop(0), "more_body": bool(left)}
 
     async def send(message: dict[str, Any]) -> None:
@@ -108,7 +108,7 @@ async def ask(app: Any, method: str, path: str | bytes, body: Any, headers: dict
 
 @contextmanager
 def over_http(cluster: InProcessCluster, *names: str, gateway: bool = False) -> Iterator[Http]:
-    """By way of the nodes of these names, or all; it belongs to the first, if it is no gateway."""
+    """Yield an application connected to the named nodes, or to all. It is the first node's sidecar, or a gateway."""
     addresses = [cluster.address(name) for name in names] or list(cluster.addresses)
     with asyncio.Runner() as runner:
         client = LoopClient(*addresses, deadline_ms=3_000, context=cluster.context)

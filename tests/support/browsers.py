@@ -1,4 +1,4 @@
-"""Debian's Chromium without a window, and pages in it that remember what went wrong."""
+"""Headless Chromium, with pages that record their errors."""
 
 import os
 import shutil
@@ -11,11 +11,11 @@ from playwright.sync_api import Browser, ConsoleMessage, Page, Request, sync_pla
 
 WITHIN_MS = 20_000
 MISSING = "needs Chromium: apt-get install chromium, or CHROMIUM=/path/to/it"
-NOT_LOADED = "Failed to load resource"  # an answer of 4xx or 5xx, which is what was asked for, or none
+NOT_LOADED = "Failed to load resource"  # Logged for the failed requests that tests cause deliberately.
 
 
 class Opened:
-    """A page that has been opened; `problems`: what its scripts or the browser complained about."""
+    """An open page. `problems` collects script errors and console errors and warnings."""
 
     def __init__(self, page: Page, url: str, clock: bool = False) -> None:
         self.page = page
@@ -38,7 +38,7 @@ class Opened:
 
 
 def executable() -> str:
-    """Skips where there is none, and fails in CI."""
+    """Return the path of Chromium. If it is missing, skip the test, or fail in CI."""
     found = os.environ.get("CHROMIUM") or shutil.which("chromium")
     if not found:
         (pytest.fail if os.environ.get("CI") else pytest.skip)(MISSING)
@@ -48,7 +48,8 @@ def executable() -> str:
 @contextmanager
 def chromium() -> Iterator[Browser]:
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=executable(), args=["--no-sandbox"])  # root has no other
+        # Chromium cannot run as root with its sandbox.
+        browser = playwright.chromium.launch(executable_path=executable(), args=["--no-sandbox"])
         try:
             yield browser
         finally:
@@ -66,8 +67,10 @@ def opened(
     clock: bool = False,
     token: str = "",
 ) -> Iterator[Opened]:
-    """`events`: what the page is told in the place of what the cluster says; `clock`: the test may turn it; `token`:
-    what the user gives as a password.
+    """Open a page in a new browser context.
+
+    `events` replaces the cluster's event stream. `clock` installs a clock that the test controls. `token` is sent as
+    the HTTP password.
     """
     settings: dict[str, Any] = {"viewport": {"width": width, "height": 800}, "color_scheme": scheme}
     if token:

@@ -1,4 +1,4 @@
-"""Records that are dead, and lone nodes that hold some."""
+"""Tombstones, expiring records, and single nodes that store them."""
 
 import xxhash
 
@@ -28,7 +28,7 @@ def digest(record: bytes) -> int:
 
 
 def keys_of(count: int, first: str = "a", layout: str = "abc") -> list[bytes]:
-    """Storage keys of one partition, whose first owner is that node."""
+    """Return `count` sorted storage keys of one partition whose first owner is `first`."""
     placement = Placement(view(layout=layout))
     partition = next(number for number, owners in enumerate(placement.readers) if owners[0] == first)
     keys: list[bytes] = []
@@ -51,7 +51,7 @@ def holding(
     store: MemoryStore | None = None,
     buckets: tuple[Bucket, ...] = (),
 ) -> LoneNode:
-    """A node that has been sent these records, by storage key."""
+    """Return a node that stores these (storage key, record) pairs."""
     node = LoneNode(limits=limits, store=store, buckets=buckets)
     for key, record in records:
         node.hears("b", StoreReplica(0, 1000, 1, node_round(node, key), key, record))
@@ -59,7 +59,7 @@ def holding(
 
 
 def node_round(node: LoneNode, key: bytes = KEY) -> int:
-    """The partition's reaping round at that node."""
+    """Return the node's reaping round for the key's partition."""
     return node.node.replica.partitions.of(key).round
 
 
@@ -69,7 +69,7 @@ def pass_time(node: LoneNode, ms: int) -> None:
 
 
 def until_next_pass(node: LoneNode, at_most_ms: int = 60_000) -> list[Effect]:
-    """Let time pass until a tick has effects. What they are; [] if there are none in that time."""
+    """Advance time until a tick has effects, and return them. Return an empty list after `at_most_ms`."""
     end_ms = node.monotonic_ms + at_most_ms
     while True:
         due_ms = node.next_due_ms

@@ -1,4 +1,4 @@
-"""A lone node of a cluster of five: each key has three owners and two others that may stand in."""
+"""A single node of a five-node cluster, in which each key has three owners and two fallbacks."""
 
 from msgspec.structs import replace
 
@@ -18,7 +18,7 @@ LIMITS = NodeLimits(replica_timeout_ms=100)
 
 
 class Five(LoneNode):
-    """Node `a`, and a key that it owns or may hold for others: `name` for clients, `key` in the store."""
+    """Node `a` and a key for which it is an owner or a fallback. `name` is the client key, `key` the storage key."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class Five(LoneNode):
         buckets: tuple[Bucket, ...] = (),
         took_over: bool = False,
     ) -> None:
-        """`down`: so many of the other owners are, from the last one on. `took_over`: the place of a lost member."""
+        """Mark the last `down` other owners as down. `took_over` means that the node has replaced a lost member."""
         super().__init__(
             view(others="bcde", layout="abcde", took_over=took_over), limits=limits, store=store, buckets=buckets
         )
@@ -51,29 +51,29 @@ class Five(LoneNode):
         return LoneNode.key(self, name)
 
     def more_keys(self, count: int) -> list[bytes]:
-        """Storage keys of the same partition, in order."""
+        """Return `count` sorted storage keys from the partition of `key`."""
         names = (self.key_of(b"more-%d" % number) for number in range(100_000))
         inside = (key for key in names if partition_of_storage_key(key) == self.partition)
         return sorted(next(inside) for _ in range(count))
 
     def sees_down(self, *members: str) -> list[Effect]:
-        """A view in which these are down, and the others are not."""
+        """Deliver a view in which exactly these members are down, and return the effects."""
         self.seen = view(others="bcde", layout="abcde", number=self.seen.number + 1, down="".join(members))
         return self.step(ViewChanged(self.seen))
 
     def after(self, ms: int) -> list[Effect]:
-        """What follows when so much time has passed."""
+        """Advance both clocks by `ms`, tick, and return the effects."""
         self.monotonic_ms += ms
         self.wall_ms += ms
         return self.step(Tick())
 
     @property
     def held(self) -> dict[str, HintBacklog]:
-        """What is held, by target."""
+        """A copy of the hint backlog of each target."""
         return {target: replace(held) for target, held in self.node.replica.hints.held.items()}
 
     def holds(self, *targets: str, key: bytes | None = None, record: bytes | None = None, round: int = 0) -> None:
-        """A peer has it hold a record for these."""
+        """Make the node store a hint for `targets`, as requested by a peer."""
         key, record = key or self.key, record or RECORD
         self.hears(self.fallbacks[-1], StoreHint(0, 1000, 1, round, key, record, targets))
 
@@ -82,12 +82,12 @@ RECORD = record()
 
 
 def to_store(effects: list[Effect]) -> list[str]:
-    """Who is sent a record as an owner."""
+    """Return the recipients of `StoreReplica` messages."""
     return [to for to, _ in sent(effects, StoreReplica)]
 
 
 def to_hold(effects: list[Effect]) -> dict[str, tuple[str, ...]]:
-    """Who is sent a record to hold, and for whom."""
+    """Return the hint targets of each `StoreHint` message, by recipient."""
     return {to: message.targets for to, message in sent(effects, StoreHint)}  # type: ignore[attr-defined]
 
 
@@ -96,11 +96,11 @@ def handed_over(effects: list[Effect]) -> list[ReplayHint]:
 
 
 def number_of(effects: list[Effect]) -> int:
-    """Of the write that is sent."""
+    """Return the request number of the write that the effects replicate."""
     return (sent(effects, StoreReplica) + sent(effects, StoreHint))[0][1].request  # type: ignore[attr-defined]
 
 
 def evidence(effects: list[Effect]) -> list[PathLost]:
-    """What the router is told of paths that data does not get through."""
+    """Return the `PathLost` reports sent to the router."""
     news = [effect.message for effect in effects if isinstance(effect, ToRouter)]
     return [message for message in news if isinstance(message, PathLost)]

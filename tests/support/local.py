@@ -1,4 +1,4 @@
-"""A `zdynamo local` in a process of its own, and its verbs."""
+"""Run `zdynamo local` as a subprocess, and run commands against its nodes."""
 
 import json
 import subprocess
@@ -15,7 +15,7 @@ WITHIN_SECONDS = 20.0
 
 
 class Local:
-    """A `zdynamo local --json` that has said it is ready."""
+    """A `zdynamo local --json` process that has reported readiness."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
@@ -27,11 +27,11 @@ class Local:
         self.nodes: list[dict[str, Any]] = ready["nodes"]
 
     def run(self, *arguments: str, stdin: bytes = b"", node: int = 0) -> subprocess.CompletedProcess[bytes]:
-        """A verb against one of the nodes, in this process."""
+        """Run a command against one node, in this process."""
         return zdynamo(*arguments, stdin=stdin, ZDYNAMO_NODES=self.addresses[node])
 
     def run_apart(self, *arguments: str, stdin: bytes = b"", node: int = 0) -> subprocess.CompletedProcess[bytes]:
-        """A verb against one of the nodes, in a process of its own."""
+        """Run a command against one node, in a subprocess."""
         return subprocess.run(
             [sys.executable, "-m", "zdynamo", *arguments],
             env={**ENVIRONMENT, "ZDYNAMO_NODES": self.addresses[node]},
@@ -42,14 +42,14 @@ class Local:
         )
 
     def json(self, *arguments: str, node: int = 0) -> Any:
-        """What a verb that must succeed prints with `--json`."""
+        """Run a command with `--json`, assert that it succeeds, and return its parsed output."""
         done = self.run(*arguments, "--json", node=node)
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)
 
     @contextmanager
     def started(self, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
-        """One more node, beside those that it has started itself."""
+        """Run an additional node with `zdynamo start` until the context exits."""
         command = [sys.executable, "-m", "zdynamo", "start", *flags]
         silent = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
         with subprocess.Popen(command, env=ENVIRONMENT, **silent) as process:
@@ -65,7 +65,7 @@ def local(
 ) -> Iterator[Local]:
     command = [sys.executable, "-m", "zdynamo", "local", "--json", f"--nodes={nodes}", *arguments]
     environment = ENVIRONMENT | environment | ({} if http else {"ZDYNAMO_NODE_HTTP": "off"})
-    with tempfile.TemporaryDirectory() as folder:  # for logs, which a cluster that ends badly leaves behind
+    with tempfile.TemporaryDirectory() as folder:  # Removes the logs that a failed cluster leaves behind.
         process = subprocess.Popen(
             command, env=environment | {"TMPDIR": folder}, cwd=cwd,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,

@@ -1,4 +1,4 @@
-"""The membership of one node alone, for tests that compare effects."""
+"""The membership state machine of a single node, for tests that compare effects."""
 
 from random import Random
 
@@ -21,7 +21,7 @@ WALL_MS = 1_800_000_000_000
 
 
 class LoneMembership:
-    """Node `a`, whose members say what the test says. It founds a cluster if it has none. `effects`: all so far."""
+    """The membership of node `a`, whose peers the test scripts. `effects` accumulates all effects."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class LoneMembership:
         partitions: int = 16,
         n: int = 3,
     ) -> None:
-        """`seeds`: it asks them, and does not found. `lots`: the seed of what it draws."""
+        """Start from `saved`, join through `seeds`, or else bootstrap a cluster. `lots` is the random seed."""
         self.ms = 1_000
         profile = Profile(
             name="a", addresses=Addresses("a:1", "a:2", "a:3", ""), zone="", weight=1, seeds=seeds, found=not seeds,
@@ -83,14 +83,14 @@ class LoneMembership:
         return next(member.state for member in self.view.members if member.record.id == node)
 
     def step(self, event: MembershipEvent) -> list[MembershipEffect]:
-        """Step; whatever comes out can be encoded."""
+        """Step the membership, check that the effects can be encoded, and return them."""
         effects = self.membership.step(event, self.now)
         codec.encode([effect for effect in effects if not isinstance(effect, LogEvent)])
         self.effects += effects
         return effects
 
     def hears(self, sender: str, message: object) -> list[MembershipEffect]:
-        """Over the streams; of `a` itself, from its process thread."""
+        """Deliver a direct message from a peer, or from the process thread if the sender is the node itself."""
         return self.step(ToRouter(self.cluster, sender, message))  # type: ignore[arg-type]
 
     def rumor(self, *records: MemberRecord, layout: Layout | None = None) -> list[MembershipEffect]:
@@ -99,7 +99,7 @@ class LoneMembership:
     def heartbeat(
         self, node: NodeId, *, generation: int = 1, table_digest: int | None = None, **fields: object
     ) -> list[MembershipEffect]:
-        """Of a member that sees the same as `a`, unless the test says otherwise."""
+        """Deliver a member's heartbeat. By default its digests match this node's."""
         table = self.view.table_digest if table_digest is None else table_digest
         layout = self.view.layout.digest
         process_id = f"process-{node}-{generation}"
@@ -108,5 +108,5 @@ class LoneMembership:
 
 
 def noted(effects: list[MembershipEffect]) -> list[str]:
-    """The names of what is logged."""
+    """Return the names of the logged events."""
     return [effect.name for effect in effects if isinstance(effect, LogEvent)]

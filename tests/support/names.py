@@ -1,4 +1,4 @@
-"""A name server for tests: it knows what the test says, and is silent when the test wants it to be."""
+"""A fake DNS server whose records and stalls the test controls."""
 
 import socket
 import threading
@@ -6,12 +6,12 @@ from types import TracebackType
 
 
 class NameServer:
-    """Given in place of the system's look-up. At the end everybody who still waits is answered."""
+    """Replaces the system resolver. Exiting the context releases all blocked lookups."""
 
     def __init__(self, table: dict[str, list[str]]) -> None:
-        """`table`: the IP addresses of each host; may change at any time."""
+        """Serve `table`, the IP addresses of each host. The test may modify it at any time."""
         self.table = table
-        self.silent: set[str] = set()  # hosts about which nobody is told anything
+        self.silent: set[str] = set()  # Hosts whose lookups block.
         self.asked: list[str] = []
         self._ended = threading.Event()
 

@@ -1,4 +1,4 @@
-"""One pure node in a cluster of silent others, for tests that compare effects."""
+"""A single node state machine with scripted peers, for tests that compare effects."""
 
 from collections.abc import Container, Iterable, Sequence
 from random import Random
@@ -85,12 +85,12 @@ def member(node: str, generation: int = 1, version: int = 1, **fields: object) -
 
 
 def layout_of(nodes: Iterable[str], partitions: int = PARTITIONS, n: int = 3) -> Layout:
-    """The first one, of members without zones."""
+    """Return the first layout of these nodes, without zones."""
     return first_layout([LayoutMember(node, "", 1) for node in nodes], Constants(partitions, n, HASH_VERSION, 1))
 
 
 def layout_owned_by(*partitions: Sequence[NodeId], number: int = 1) -> Layout:
-    """With these owners; only a test would make it."""
+    """Return an artificial layout with the given owners for each partition."""
     ids = sorted({owner for owners in partitions for owner in owners})
     places = tuple(tuple(map(ids.index, owners)) for owners in partitions)
     return signed_layout(number, "rest", tuple(LayoutMember(id, "", 1) for id in ids), places)
@@ -122,19 +122,19 @@ def view(
 
 
 def layout_changing(before: str, after: str, *, n: int = 3) -> Layout:
-    """The second one: these members begin to take partitions over from those."""
+    """Return the second layout, which starts rebalancing from the members `before` to the members `after`."""
     wanted = [LayoutMember(node, "", 1) for node in after]
     return change_to(wanted, layout_of(before, n=n), Constants(PARTITIONS, n, HASH_VERSION, 1))
 
 
 def placement_owning(owned: Container[int], *, number: int = 1, took_over: bool = False) -> Placement:
-    """Of node `a`: it owns these partitions together with `b` and `c`, who have the others alone."""
+    """Return the placement of node `a`, which owns only `owned`. Nodes `b` and `c` own every partition."""
     owners = ["abc" if partition in owned else "bc" for partition in range(PARTITIONS)]
     return Placement(view(layout=layout_owned_by(*owners, number=number), took_over=took_over))
 
 
 class LoneNode:
-    """A node whose peers say only what the test says for them."""
+    """A node that receives only the peer messages that the test delivers."""
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class LoneNode:
         buckets: tuple[Bucket, ...] = (),
         compares: bool = False,
     ):
-        """`compares`: it asks others for their hashes of its own accord."""
+        """Create the node and complete its handshakes. `compares` enables periodic anti-entropy."""
         self.store = store or MemoryStore()
         self.monotonic_ms = 1_000
         self.wall_ms = WALL_MS
@@ -153,7 +153,7 @@ class LoneNode:
         if not compares:
             self.limits = replace(self.limits, repair_interval_ms=0)
         self.seen = seen or view()
-        random = Random(self.seen.me.id)  # another node draws other numbers
+        random = Random(self.seen.me.id)  # Each node gets a different random sequence.
         self.node = Node(store=self.store, limits=self.limits, random=random, now=self.now, buckets=buckets)
         self.store.commit()
         self.step(ViewChanged(self.seen))
@@ -175,7 +175,7 @@ class LoneNode:
         return effects
 
     def hears(self, peer: str, *messages: PeerMessage) -> list[Effect]:
-        """What follows when a peer says this."""
+        """Deliver a frame from a peer, and return the effects."""
         return self.step(FromPeer(Frame(CLUSTER, peer, 1, self.seen.me.id, 1, messages)))
 
     def measures(self, peer: str, wall_ms: int, *, round_trip_ms: int = 0, is_confirmed: bool = False) -> list[Effect]:
@@ -189,14 +189,14 @@ class LoneNode:
                 self.measures(other.record.id, self.wall_ms)
 
     def asked(self, *requests: ClientRequest, waited_ms: int = 0) -> list[Effect]:
-        """What follows when a client asks this, all in one frame."""
+        """Deliver client requests in one frame, and return the effects."""
         return self.step(FromClients([(b"client", [*requests])], waited_ms))
 
     def key(self, name: bytes, bucket: str = "default") -> bytes:
         return storage_key(bucket.encode(), name, PARTITIONS)
 
     def record(self, key: bytes) -> bytes:
-        """What it holds under a storage key; b"": nothing."""
+        """Return the encoded record under a storage key, or empty bytes if there is none."""
         return self.node.replica.fetch(key)
 
     def counted(self, name: str) -> int:
@@ -204,23 +204,23 @@ class LoneNode:
 
     @property
     def next_due_ms(self) -> int | None:
-        """When the next Tick is wanted; None: not before another event."""
+        """When the next tick is due, or None if no timer is set."""
         due_ms = self.node.timers.next_due_ms
         return None if due_ms == NEVER else due_ms
 
     @property
     def busy(self) -> dict[str, int]:
-        """What it is at, and what it keeps of that; {}: nothing."""
+        """The nonzero counts of work in progress."""
         return {what: number for what, number in self.node.in_progress().items() if number}
 
     def describes(self) -> NodeDescription:
-        """What it tells of itself."""
+        """Return the node's response to `DescribeNode`."""
         (described,) = answers(self.asked(DescribeNode(request_id(0), "")))
         assert isinstance(described, NodeDescription)
         return described
 
     def inspected(self, key: bytes) -> ReplicaState:
-        """What it tells of a storage key to a peer that explains it."""
+        """Return the replica state that the node reports when a peer inspects a storage key."""
         ((_, told),) = sent(self.hears("b", Inspect(0, 1000, key)), Inspected)
         assert isinstance(told, Inspected)
         return told.state

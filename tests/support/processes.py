@@ -1,4 +1,4 @@
-"""Node processes over TCP on free ports, one by one and with whatever flags a test wants."""
+"""Start individual node processes on free TCP ports, with arbitrary flags."""
 
 import signal
 import time
@@ -12,7 +12,7 @@ WITHIN_SECONDS = 20.0
 
 
 class Nodes:
-    """Starts nodes; `stop` ends whatever still runs."""
+    """Starts node processes. `stop` kills those that are still running."""
 
     def __init__(self, folder: Path, at_most: int = 8) -> None:
         self._folder = folder
@@ -23,7 +23,7 @@ class Nodes:
         return self._first_port + PORTS_PER_NODE * place
 
     def start(self, name: str, place: int, *flags: str, data: Path | str | None = None, memory: bool = False) -> Child:
-        """At a place of its own among the ports; the log of a name goes on over its starts."""
+        """Start a node on the port block numbered `place`. Restarts under one name append to the same log."""
         child = Child(name, self.port(place), self._folder)
         store = ["--memory"] if memory else ["--data", str(data or child.data)]
         child.start(["--http=off", *store, *flags])
@@ -31,14 +31,14 @@ class Nodes:
         return child
 
     def trio(self) -> list[Child]:
-        """Three nodes that have found each other, and own the data."""
+        """Start three nodes, and wait until they form a cluster in which all are owners."""
         first = self.start("a", 0, "--found", "--min-members=3")
         rest = [self.start(name, at, f"--seed={first.address}", "--min-members=3") for at, name in ((1, "b"), (2, "c"))]
         wait_until(lambda: all_own([first, *rest]))
         return [first, *rest]
 
     def again(self, child: Child, *flags: str, data: Path | None = None, memory: bool = False) -> Child:
-        """The same name and address, and the same folder unless it is another one or none."""
+        """Restart a node with the same name and address. `data` or `memory` overrides its default data directory."""
         place = (child.port - self._first_port) // PORTS_PER_NODE
         return self.start(child.name, place, *flags, data=data, memory=memory)
 
@@ -62,7 +62,7 @@ class Trio:
 
 
 def terminate(child: Child, number: signal.Signals = signal.SIGTERM) -> tuple[int, float]:
-    """The exit code, and the seconds that it took."""
+    """Signal a node, and return its exit code and the seconds that it took to exit."""
     assert child.process and child.process.stdin
     began = time.monotonic()
     child.process.send_signal(number)
@@ -72,16 +72,16 @@ def terminate(child: Child, number: signal.Signals = signal.SIGTERM) -> tuple[in
 
 
 def ended(child: Child) -> tuple[int, list[str]]:
-    """Of a node that ends by itself: its exit code, and all that it said."""
+    """Wait for a node to exit, and return its exit code and log lines."""
     assert child.process
     return child.process.wait(WITHIN_SECONDS), child.log.read_text().splitlines()
 
 
 def is_whole(child: Child, nodes: list[Child]) -> bool:
-    """Whether it lists exactly these, all alive."""
+    """Return True if `child` lists exactly `nodes` as members, all alive."""
     return states_at(child) == {node.name: "alive" for node in nodes}
 
 
 def all_own(nodes: list[Child]) -> bool:
-    """Whether these are all that there are, own the data, and know it."""
+    """Return True if every node reports exactly these nodes as live members and as owners."""
     return all(is_whole(node, nodes) and owners_at(node) == {each.name for each in nodes} for node in nodes)

@@ -1,4 +1,4 @@
-"""The program `zdynamo` in this process: a verb is done before an interpreter of its own would have started."""
+"""Run `zdynamo` commands in this process, which avoids the cost of starting an interpreter."""
 
 import os
 import sys
@@ -13,7 +13,7 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.sta
 
 
 def zdynamo(*arguments: str, stdin: bytes = b"", **environment: str) -> CompletedProcess[bytes]:
-    """What a verb that ends by itself says and how it ends. Verbs that run nodes need a process of their own."""
+    """Run a command, and return its exit code and output. Commands that run nodes need a subprocess instead."""
     output = TextIOWrapper(BytesIO(), "utf-8", "surrogateescape")
     errors = TextIOWrapper(BytesIO(), "utf-8", "backslashreplace")
     with redirect_stdout(output), redirect_stderr(errors), _given(stdin, {"COLUMNS": "80", **environment}):

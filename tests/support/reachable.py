@@ -1,4 +1,4 @@
-"""A cluster in this process that the command line reaches: over sockets in a folder, not inproc."""
+"""An in-process cluster that listens on Unix sockets instead of inproc, so that CLI commands can reach it."""
 
 import tempfile
 from collections.abc import Iterator
@@ -13,22 +13,22 @@ from zdynamo.config.options import Config
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
-LOOK_S = 0.01  # between two looks at whether a node has left
+LOOK_S = 0.01  # Interval between checks for nodes that have left.
 
 
 class ReachableCluster(InProcessCluster):
-    """Nodes that are added wait to be told to join if `auto_join` is false by then."""
+    """A cluster on Unix sockets. A node added while `auto_join` is False waits for an explicit join."""
 
     def __init__(self, folder: str, shape: Shape) -> None:
         self.auto_join = True
-        self._folder = folder  # short: the path of a socket has 107 characters at most
+        self._folder = folder  # Must be short: a socket path is limited to 107 characters.
         super().__init__(shape)
 
     def address(self, name: str) -> str:
         return f"ipc://{self._folder}/{name}-client"
 
     def run(self, *arguments: str, node: str = "a") -> CompletedProcess[str]:
-        """A verb against one of the nodes. Who leaves meanwhile ends, as its process would."""
+        """Run a command against one node. A node that leaves meanwhile is stopped, as its process would be."""
         self._leaving |= self._servers.keys()
         with ThreadPoolExecutor(1) as pool:
             done = pool.submit(zdynamo, *arguments, ZDYNAMO_NODES=self.address(node))

@@ -1,4 +1,4 @@
-"""Records as nodes store and send them, without a node that writes them."""
+"""Build records in their stored and wire form, without a node."""
 
 from support.nodes import WALL_MS, request_id
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Clock, Record, Sibling, encode_record, merge, write
@@ -13,7 +13,7 @@ def sibling(
     expires_ms: int = 0,
     tombstone: bool = False,
 ) -> Sibling:
-    """Of a request of its own, written at WALL_MS or so long after it."""
+    """Return a sibling written `ahead_ms` after `WALL_MS`, with a request ID derived from its dot."""
     dot, request = (actor, 1, counter), request_id(actor << 64 | counter)
     at = (WALL_MS + ahead_ms) << 16
     return Sibling(dot, at, expires_ms, tombstone, "", b"" if tombstone else value, request)
@@ -24,12 +24,12 @@ def record_of(*siblings: Sibling) -> bytes:
 
 
 def record(value: bytes = b"v", counter: int = 1, **fields: object) -> bytes:
-    """Of one sibling."""
+    """Return an encoded record with one sibling."""
     return record_of(sibling(counter, value, **fields))  # type: ignore[arg-type]
 
 
 def merged(*siblings: Sibling) -> Record:
-    """Each written by a coordinator that knew of none of the others."""
+    """Return the record that results from writing the siblings concurrently."""
     together = EMPTY
     for one in siblings:
         together = merge(together, write(EMPTY, NOTHING_SEEN, one))

@@ -1,4 +1,4 @@
-"""A verb on a terminal of 80 by 24."""
+"""Run commands on a pseudo-terminal."""
 
 import fcntl
 import os
@@ -16,18 +16,18 @@ from support.local import WITHIN_SECONDS
 from support.programs import ENVIRONMENT
 
 ROWS, COLUMNS = 24, 80
-LEAVE_SCREEN = b"\x1b[?1049l"  # back to what the terminal has shown before
+LEAVE_SCREEN = b"\x1b[?1049l"  # Leaves the alternate screen.
 
 
 class Screen:
-    """What a process on a terminal shows."""
+    """The terminal output of a process."""
 
     def __init__(self, process: subprocess.Popen[bytes], terminal: int) -> None:
         self.process = process
         self._terminal = terminal
 
     def read_until(self, wanted: bytes) -> bytes:
-        """All that is shown up to then."""
+        """Read until `wanted` appears, and return all output read."""
         shown, end = b"", time.monotonic() + WITHIN_SECONDS
         while wanted not in shown:
             assert time.monotonic() < end, shown
@@ -38,7 +38,7 @@ class Screen:
 
 @contextmanager
 def terminal(address: str, *arguments: str) -> Iterator[Screen]:
-    """A verb on a terminal, against the node at that address."""
+    """Run a command on an 80x24 terminal, against the node at `address`."""
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
     environment = {**ENVIRONMENT, "ZDYNAMO_NODES": address, "TERM": "xterm-256color"}
@@ -54,7 +54,7 @@ def terminal(address: str, *arguments: str) -> Iterator[Screen]:
 
 
 def terminal_of(command: list[str]) -> str:
-    """All that a command shows on a terminal until it ends."""
+    """Run a command on a terminal until it exits, and return its output."""
     ours, theirs = pty.openpty()
     with subprocess.Popen(command, env=ENVIRONMENT, stdin=theirs, stdout=theirs, stderr=theirs) as process:
         process.wait(WITHIN_SECONDS)

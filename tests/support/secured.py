@@ -1,4 +1,4 @@
-"""A node with a cluster key, over TCP in this process: what strangers meet, and what tokens open."""
+"""An in-process node with a cluster key, listening on TCP, for authentication and authorization tests."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,12 +17,12 @@ KEY = ClusterKey(SECRET)
 
 
 def token(name: str = "shop", *, reads: tuple[str, ...] = (), writes: tuple[str, ...] = (), until_s: int = 0) -> str:
-    """Of `KEY`, as its operator would make it."""
+    """Return a token signed with `KEY`."""
     return token_for(KEY, Grant(name, reads, writes, until_s))
 
 
 def key_file(folder: Path, name: str = "cluster.key") -> tuple[str, ClusterKey]:
-    """A new key, and where it is."""
+    """Generate a key file, and return its path and the key."""
     path = folder / name
     write_key(path)
     [key] = read_keys([str(path)], "--key")
@@ -31,7 +31,7 @@ def key_file(folder: Path, name: str = "cluster.key") -> tuple[str, ClusterKey]:
 
 
 def config(port: int, *keys: str, data: Path | None = None, **security: Any) -> Config:
-    """Of a node that is alone. `data`: its folder; None: it has everything in memory."""
+    """Return the configuration of a single-node cluster. If `data` is None, it uses the memory engine."""
     return config_of(
         {
             "node": {"name": "a", "port": port, "http": "off", "data": str(data)},
@@ -45,7 +45,7 @@ def config(port: int, *keys: str, data: Path | None = None, **security: Any) -> 
 
 @contextmanager
 def running(node: Config) -> Iterator[str]:
-    """The node, until the context ends. Yields: its public address."""
+    """Run a node until the context exits, and yield its client address."""
     server = Server(node)
     server.start()
     try:
@@ -56,7 +56,7 @@ def running(node: Config) -> Iterator[str]:
 
 @contextmanager
 def secured_node(folder: Path, **security: Any) -> Iterator[str]:
-    """A cluster of one with `KEY`."""
+    """Run a single-node cluster secured with `KEY`, and yield its client address."""
     path = folder / "cluster.key"
     path.write_text(f"zdynamo-key-{SECRET.hex()}\n")
     with running(config(free_ports(1), str(path), **security)) as address:

@@ -1,4 +1,4 @@
-"""The HTTP server as it runs in its process, but in a thread of this one, over a cluster of this one."""
+"""Run the production HTTP server in a thread, backed by an in-process cluster."""
 
 import asyncio
 import queue
@@ -23,8 +23,8 @@ class Place(NamedTuple):
     loop: asyncio.AbstractEventLoop
 
     def end(self) -> None:
-        """In the server's own thread, as all that is done to it."""
-        with suppress(RuntimeError):  # it has ended already
+        """Schedule the shutdown on the server's event loop, because the server is not thread-safe."""
+        with suppress(RuntimeError):  # The loop is already closed.
             self.loop.call_soon_threadsafe(self.server.end)
 
     @property

@@ -1,4 +1,4 @@
-"""Snapshots of a cluster, as `zdynamo top`, `status` and the page see it."""
+"""Build the cluster snapshots that `zdynamo top`, `zdynamo status` and the dashboard display."""
 
 from msgspec.structs import replace
 
@@ -26,7 +26,11 @@ def description(
     free_bytes: int = -1,
     **counters: int,
 ) -> NodeDescription:
-    """`puts_us` and `gets_us`: how long each took; `missed`: puts short of W; in `counters`, `__` stands for a dot."""
+    """Return a node description with the given statistics.
+
+    `puts_us` and `gets_us` are request latencies. `missed` counts puts that missed their quorum. In the names of
+    `counters`, `__` stands for a dot.
+    """
     served = RequestStatistics()
     for took_us in puts_us:
         served.taken([Put(bytes(16), "", 1, "b", b"k", b"", "")], 0)
@@ -46,7 +50,7 @@ def description(
 
 
 def snapshot(*answers: NodeDescription | str, down: str = "") -> ClusterSnapshot:
-    """Of nodes a, b, c, as many as there are answers; a text: why one does not answer."""
+    """Return a snapshot with one node (a, b, c) per response. A string is the error of an unreachable node."""
     names = "abc"[: len(answers)]
     seen = view(others=names[1:], down=down, layout=names)
     topology = Topology(bytes(16), "c", "a", CONSTANTS, seen.members, seen.layout, 1, 0)

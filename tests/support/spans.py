@@ -1,4 +1,4 @@
-"""Spans as they are recorded, and as trees that tests compare."""
+"""Record spans, and arrange them as trees for comparison."""
 
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -11,11 +11,11 @@ Tree = tuple[str, list["Tree"]]
 
 
 class Recorder:
-    """A provider, and all spans that have ended."""
+    """A tracer provider that records all finished spans."""
 
     def __init__(self) -> None:
         self._kept = InMemorySpanExporter()
-        self.provider = TracerProvider(sampler=ALWAYS_ON, shutdown_on_exit=False)  # as nodes have it
+        self.provider = TracerProvider(sampler=ALWAYS_ON, shutdown_on_exit=False)  # Configured as on a node.
         self.provider.add_span_processor(SimpleSpanProcessor(self._kept))
 
     @property
@@ -26,7 +26,7 @@ class Recorder:
         return [span for span in self.spans if span.name == name]
 
     def trees(self) -> list[Tree]:
-        """Names below their parents; those with a parent that is not here are roots, too."""
+        """Return the span names as trees. A span whose parent was not recorded is a root."""
         known = {span.context.span_id for span in self.spans}
         return [self._tree(span) for span in self.spans if span.parent is None or span.parent.span_id not in known]
 
@@ -37,7 +37,7 @@ class Recorder:
 
 
 def told(span: ReadableSpan, name: str) -> object:
-    """An attribute, by its last part."""
+    """Return the span's attribute `zdynamo.<name>`, or None."""
     return (span.attributes or {}).get(f"zdynamo.{name}")
 
 
