@@ -1,4 +1,4 @@
-"""A cluster in this process: real nodes, threads and sockets over inproc, without a port or a file."""
+"""An in-process cluster with real nodes, threads and inproc sockets. It uses no ports or files."""
 
 import itertools
 import logging
@@ -22,18 +22,18 @@ from zdynamo.testkit.shape import NODES_MAX, Shape
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
-WITHIN_S = 10.0  # what is waited for comes about sooner, or the test fails
-LOOK_S = 0.01  # between two looks at what is waited for
-RELEASE_S = 5.0  # within which ZeroMQ has released the addresses of a socket that is closed
+WITHIN_S = 10.0  # Default timeout of the `wait_until_*` methods.
+LOOK_S = 0.01  # Polling interval.
+RELEASE_S = 5.0  # Time allowed for ZeroMQ to release a closed socket's addresses.
 NO_NODE = "this cluster has no node {}: it has {}"
 
 
 class NotReady(AssertionError):
-    """What was waited for did not come about; says what is missing."""
+    """A wait timed out. The message lists the unmet conditions."""
 
 
 class Logging(Log):
-    """A node's log as records of the logger `zdynamo`: pytest shows them beside a failure, from its `log_level` on."""
+    """Sends a node's log to the `zdynamo` logger, so that pytest shows it on failure, subject to `log_level`."""
 
     def __init__(self, node: str) -> None:
         super().__init__(node)
@@ -45,15 +45,15 @@ class Logging(Log):
 
 
 class InProcessCluster(AbstractContextManager["InProcessCluster"]):
-    """Nodes named `a`, `b`, `c`, ... What a node has stored outlives its stop, as on a disk.
+    """A cluster of nodes named `a`, `b`, `c` and so on. A node's data survives restarts.
 
-    Everything shares `context`, a ZeroMQ context of its own: inproc addresses mean nothing outside of it.
+    Nodes and clients share the ZeroMQ context `context`. The inproc addresses are valid only in that context.
     """
 
     def __init__(self, shape: Shape | None = None, *, spans: "TracerProvider | None" = None) -> None:
-        """Starts all nodes; they find each other within a fraction of a second, see `wait_until_ready`.
+        """Start all nodes. Call `wait_until_ready` before sending requests.
 
-        `spans`: takes those of traced requests.
+        `spans` receives the nodes' spans for traced requests.
         """
         self.shape = shape or Shape()
         self._spans = spans
@@ -72,46 +72,46 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Of the nodes that run."""
+        """The names of the running nodes."""
         return tuple(self._servers)
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Public addresses of the nodes that run, for `Client(*addresses, context=cluster.context)`."""
+        """The public addresses of the running nodes, for `Client(*addresses, context=cluster.context)`."""
         return tuple(self.address(name) for name in self._servers)
 
     def address(self, name: str) -> str:
         return f"inproc://{name}-client"
 
     def client(self, *names: str, deadline_ms: int = 5_000) -> Client:
-        """A client that knows the nodes of these names, or all, at first. Closed with the cluster, or before."""
+        """Return a client that bootstraps from the named nodes, or from all. It is closed with the cluster."""
         client = Client(*self._addresses_of(names), deadline_ms=deadline_ms, context=self.context)
         self._clients.append(client)
         return client
 
     def async_client(self, *names: str, deadline_ms: int = 5_000) -> AsyncClient:
-        """As `client`, for coroutines."""
+        """Return an asyncio client. See `client`."""
         client = AsyncClient(*self._addresses_of(names), deadline_ms=deadline_ms, context=self.context)
         self._clients.append(client)
         return client
 
     def stop(self, name: str) -> None:
-        """End a node in order, as SIGTERM does. The others notice by its silence, see `wait_until_down`."""
+        """Stop a node gracefully, like SIGTERM. Use `wait_until_down` to wait until its peers notice."""
         self._running(name)
         self._servers.pop(name).stop()
 
     def kill(self, name: str) -> None:
-        """End a node as kill -9 does: what it has acknowledged stays, what it was about to do is not done."""
+        """Crash a node, like `kill -9`. Committed writes survive, and uncommitted work is lost."""
         self._running(name)
         self._disks[name].store.cut_off()
         server = self._servers.pop(name)
-        with suppress(NodeFailed):  # of the commit that its thread cannot make any more
+        with suppress(NodeFailed):  # The node fails on its next commit.
             server.wait()
         with suppress(NodeFailed):
             server.stop()
 
     def start(self, name: str, *, empty: bool = False) -> None:
-        """Start a node that has ended; `empty`: it has lost its disk. Does not wait until it is ready."""
+        """Restart a stopped node without waiting for it to be ready. If `empty` is True, erase its data first."""
         if name in self._servers:
             raise ValueError(f"the node {name} is running: stop it first")
         if name not in self._disks:
@@ -121,7 +121,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._start(name)
 
     def join(self, name: str) -> None:
-        """Start one more node. It takes its share of the keys over, which `wait_until_ready` waits for."""
+        """Add a node that takes over a share of the keys. `wait_until_ready` waits for the rebalance."""
         self._free(name)
         self._start(name)
 
@@ -133,29 +133,29 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         return name
 
     def leave(self, name: str, *, fewer_copies: bool = False) -> None:
-        """Have a node hand over all that it has; then it ends by itself, which `wait_until_ready` waits for.
+        """Decommission a node. `wait_until_ready` waits until it has transferred its data and exited.
 
-        Raises: Refused, for instance where too few members stay for all copies, unless there may be fewer.
+        Raises: Refused, for example if fewer than N members would remain and `fewer_copies` is False.
         """
         self._running(name)
         change_member(self.context, self.address(name), name, "leave", force=fewer_copies)
         self._leaving.add(name)
 
     def remove(self, name: str) -> None:
-        """Give a node up that has ended, and its disk: others take over what it owned. Raises: Refused."""
+        """Remove a stopped node and discard its data. Other nodes take over its partitions. Raises: Refused."""
         asked = self._notice_end(name)
         change_member(self.context, self.address(asked), name, "remove")
         del self._disks[name]
 
     def replace(self, name: str, by: str) -> None:
-        """Start a node on another machine, in the place of one that has ended and whose disk is lost."""
+        """Replace the stopped node `name`, discarding its data, with a new node named `by`."""
         self._notice_end(name)
         self._free(by)
         del self._disks[name]
         self._start(by, replace=name)
 
     def wait_until_ready(self, within_s: float = WITHIN_S) -> None:
-        """All nodes that run see these as alive and no others, and have what they should. Raises: NotReady."""
+        """Wait until running nodes agree on the live members and finish transferring data. Raises: NotReady."""
 
         def lacking() -> list[str]:
             self._let_go()
@@ -166,7 +166,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._wait(lacking, within_s)
 
     def wait_until_down(self, name: str, within_s: float = WITHIN_S) -> None:
-        """All nodes that run see that one as down. Raises: NotReady."""
+        """Wait until every running node has marked `name` down. Raises: NotReady."""
 
         def lacking() -> list[str]:
             topologies = {other: topology_of(self.context, self.address(other)) for other in self._servers}
@@ -176,8 +176,11 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._wait(lacking, within_s)
 
     def close(self) -> None:
-        """Close all clients, stop all nodes. Raises: NodeFailed of nodes that had died; AssertionError if a socket is
-        left open by somebody else, whom the context cannot end without. Safe to repeat.
+        """Close all clients and stop all nodes. Safe to repeat.
+
+        Raises:
+            NodeFailed: A node had crashed.
+            AssertionError: The test left a socket open, so the ZeroMQ context cannot terminate.
         """
         if self._closed:
             return
@@ -188,7 +191,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
             for name in list(self._servers):
                 stack.callback(self.stop, name)
             for client in self._clients:
-                stack.callback(client._shut)  # that of an AsyncClient needs no event loop
+                stack.callback(client._shut)  # Unlike AsyncClient.close, this needs no event loop.
 
     def _start(self, name: str, *, replace: str = "", auto_join: bool = True) -> None:
         seeds = tuple(self.address(other) for other in self._servers)
@@ -204,7 +207,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         return self.shape.config(name, f"inproc://{name}", seeds, found=found, replace=replace)
 
     def _bound(self, config: Config, disk: MemoryDisk) -> Server:
-        """ZeroMQ closes sockets in the background: for a moment the addresses of the node before are still taken."""
+        """Create the server, retrying while ZeroMQ releases the previous instance's addresses."""
         end = time.monotonic() + RELEASE_S
         while True:
             try:
@@ -228,7 +231,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
             raise ValueError(f"a cluster for tests has at most {NODES_MAX} nodes")
 
     def _notice_end(self, name: str) -> str:
-        """Wait until those that run call this one down; returns one of them. Raises: NotReady."""
+        """Wait until the running nodes mark `name` down, and return one of their names. Raises: NotReady."""
         if name in self._servers:
             raise ValueError(f"the node {name} is running: let it leave, or kill it first")
         if name not in self._disks:
@@ -239,14 +242,14 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         return min(self._servers)
 
     def _let_go(self) -> None:
-        """Clear away nodes that have left. Raises: NodeFailed of one that has died."""
+        """Clean up nodes that have left the cluster. Raises: NodeFailed if a leaving node crashed."""
         for name in self._leaving & self._servers.keys():
             try:
                 self._servers[name].wait(within_s=0)
             except NodeFailed as ended:
                 if not ended.has_left:
                     raise
-                with suppress(NodeFailed):  # that has been told
+                with suppress(NodeFailed):  # Already handled above.
                     self._servers.pop(name).stop()
                 self._leaving.discard(name)
                 del self._disks[name]

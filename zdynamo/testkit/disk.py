@@ -1,4 +1,4 @@
-"""A disk in memory: it outlives the threads of its node, and a node that is killed leaves it as a process would."""
+"""An in-memory disk that survives node restarts and loses uncommitted writes in a crash."""
 
 from zdynamo.errors import StoreFailed
 from zdynamo.server.data_directory import MemoryDirectory
@@ -6,7 +6,7 @@ from zdynamo.storage.memory import MemoryStore
 
 
 class LastingStore(MemoryStore):
-    """What was committed stays; once `cut_off`, nothing is committed any more."""
+    """A memory store that keeps committed data across restarts and rejects commits after `cut_off`."""
 
     durability = "always"
     durable = True
@@ -16,23 +16,23 @@ class LastingStore(MemoryStore):
         self._is_cut_off = False
 
     def commit(self) -> None:
-        """Raises: StoreFailed once cut off."""
+        """Commit the staged writes. Raises: StoreFailed after `cut_off`."""
         if self._is_cut_off:
             raise StoreFailed("killed")
         super().commit()
 
     def cut_off(self) -> None:
-        """From any thread: a commit that has begun is still made whole."""
+        """Make later commits fail. Safe on any thread. A commit in progress still completes."""
         self._is_cut_off = True
 
     def reopen(self) -> None:
-        """For the next process: what was staged and not committed is gone."""
+        """Discard uncommitted writes and accept commits again."""
         self._is_cut_off = False
         self._staged.clear()
 
 
 class MemoryDisk:
-    """The records of a node and what it keeps beside them."""
+    """A node's record store and data directory."""
 
     def __init__(self) -> None:
         self.store = LastingStore()

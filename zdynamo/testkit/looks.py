@@ -1,4 +1,4 @@
-"""What a node says of the cluster and of itself, what of it is not as it should be yet, and how to let members go."""
+"""Readiness probes and membership requests for in-process nodes."""
 
 import os
 import time
@@ -20,12 +20,12 @@ from zdynamo.protocol.client import (
     Topology,
 )
 
-ANSWER_S = 1.0  # a node that says nothing for so long is reported as silent
-PULLING = "are being compared with other owners"  # in notices of a node that may lack something
+ANSWER_S = 1.0  # Response timeout for a probe.
+PULLING = "are being compared with other owners"  # Identifies the notice of a recovering node.
 
 
 def ask(context: "zmq.Context[Any]", address: str, *requests: ClientRequest) -> list[ClientAnswer]:
-    """The answers of the node at an inproc address; fewer if it is silent."""
+    """Send requests to an inproc address and return the responses that arrive within `ANSWER_S`."""
     with closing(context.socket(zmq.DEALER)) as dealer:
         dealer.linger = 0
         dealer.connect(address)
@@ -38,12 +38,12 @@ def ask(context: "zmq.Context[Any]", address: str, *requests: ClientRequest) -> 
 
 
 def states(topology: Topology) -> dict[str, str]:
-    """By the name of each member how the node that answered sees it."""
+    """Return each member's state by name."""
     return {member.record.name: member.state for member in topology.members}
 
 
 def topology_of(context: "zmq.Context[Any]", address: str) -> Topology | None:
-    """None while the node has not joined."""
+    """Return the node's topology, or None if the node has not joined or does not respond."""
     answers = ask(context, address, DescribeCluster(os.urandom(16), ""))
     return next((answer for answer in answers if isinstance(answer, Topology)), None)
 
@@ -51,7 +51,7 @@ def topology_of(context: "zmq.Context[Any]", address: str) -> Topology | None:
 def change_member(
     context: "zmq.Context[Any]", address: str, name: str, wish: Literal["leave", "remove"], *, force: bool = False
 ) -> None:
-    """Ask the node at that address for it. Raises: Unreachable, Refused."""
+    """Ask the node at `address` to decommission or remove the member `name`. Raises: Unreachable, Refused."""
     topology = topology_of(context, address)
     members = topology.members if topology else ()
     member = next((member.record.id for member in members if member.record.name == name), "")
@@ -63,7 +63,7 @@ def change_member(
 
 
 def missing(context: "zmq.Context[Any]", name: str, address: str, running: Set[str]) -> Iterator[str]:
-    """What this node is still waiting for, in words; nothing once it can serve all that it should."""
+    """Yield the reasons why the node is not ready."""
     requests = DescribeCluster(os.urandom(16), ""), DescribeNode(os.urandom(16), "")
     answers = ask(context, address, *requests)
     if not answers:

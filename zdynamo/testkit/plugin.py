@@ -1,6 +1,6 @@
-"""Fixtures for the tests of users: `zdynamo_cluster`, a real cluster in the process, and `zdynamo_simulation`.
+"""The pytest fixtures `zdynamo_cluster` (an in-process cluster) and `zdynamo_simulation`.
 
-pytest imports this module wherever zdynamo is installed, so it imports nothing of zdynamo before a fixture is used.
+pytest loads this module wherever zdynamo is installed, so other zdynamo modules are imported only inside fixtures.
 """
 
 from argparse import ArgumentTypeError
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 
 SHAPE = "zdynamo(nodes=3, n=3, r=2, w=2, buckets={}, limits={}): what the clusters of the fixtures look like."
 SEEDS = "zdynamo_seeds(count): run the test with the seeds 0 to count - 1, each a simulation of its own."
-SEED = "zdynamo_seed"  # the fixture that a simulation gets its seed from
+SEED = "zdynamo_seed"  # The name of the seed fixture.
 DEFAULT_SEED = 0
 
-simulations = pytest.StashKey[list["SimulatedCluster"]]()  # of a test, for the report if it fails
+simulations = pytest.StashKey[list["SimulatedCluster"]]()  # A test's simulations, for its failure report.
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("zdynamo", "clusters of zdynamo")
-    group.addoption("--zdynamo-seed", type=int, metavar="N", help="the one seed that simulations are run with")
-    group.addoption("--zdynamo-seeds", type=_positive, metavar="COUNT", help="run each simulation with so many seeds")
+    group.addoption("--zdynamo-seed", type=int, metavar="N", help="run simulations with only this seed")
+    group.addoption("--zdynamo-seeds", type=_positive, metavar="COUNT", help="run each simulation with COUNT seeds")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -49,7 +49,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """A failure says which seed it is of, how to repeat it, and what happened in the simulation."""
+    """Add the seed, a command to reproduce the run, and the event trace to a failure report."""
     report = yield
     if report.failed and report.when != "teardown":
         for simulation in item.stash.get(simulations, []):
@@ -61,14 +61,19 @@ def pytest_runtest_makereport(
 
 @pytest.fixture(scope="session")
 def zdynamo_cluster_factory() -> "Iterator[Callable[..., InProcessCluster]]":
-    """Starts clusters, for `with zdynamo_cluster_factory(nodes=5) as cluster:`. Parameters as of the marker."""
+    """Provide a cluster factory that accepts the same arguments as the `zdynamo` marker.
+
+    Example:
+        with zdynamo_cluster_factory(nodes=5) as cluster:
+            cluster.client().put("greeting", "hello")
+    """
     from zdynamo.testkit.cluster import InProcessCluster
 
     with ExitStack() as stack:
 
         def factory(**shape: Any) -> InProcessCluster:
             cluster = InProcessCluster(_shape(shape))
-            stack.callback(cluster.close)  # of one that is not used with `with`
+            stack.callback(cluster.close)  # In case the caller does not use `with`.
             try:
                 cluster.wait_until_ready()
             except BaseException:
@@ -83,14 +88,14 @@ def zdynamo_cluster_factory() -> "Iterator[Callable[..., InProcessCluster]]":
 def zdynamo_cluster(
     request: pytest.FixtureRequest, zdynamo_cluster_factory: "Callable[..., InProcessCluster]"
 ) -> "Iterator[InProcessCluster]":
-    """A cluster of three real nodes, or as `@pytest.mark.zdynamo(...)` says; ready, and nothing of it is left."""
+    """Provide a ready in-process cluster for one test. It has three nodes unless `@pytest.mark.zdynamo` is used."""
     with zdynamo_cluster_factory(**_marked(request.node)) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def zdynamo_seed(request: pytest.FixtureRequest) -> int:
-    """What decides all that is left to chance in this test's simulations."""
+    """Provide the random seed for this test's simulations."""
     chosen = request.config.getoption("zdynamo_seed")
     seed: int = getattr(request, "param", DEFAULT_SEED if chosen is None else chosen)
     return seed
@@ -100,7 +105,7 @@ def zdynamo_seed(request: pytest.FixtureRequest) -> int:
 def zdynamo_simulation_factory(
     request: pytest.FixtureRequest, zdynamo_seed: int
 ) -> "Iterator[Callable[..., SimulatedCluster]]":
-    """Makes simulated clusters, all of the seed of this test. Parameters as of the marker."""
+    """Provide a factory for simulations with this test's seed. It accepts the `zdynamo` marker's arguments."""
     from zdynamo.testkit.simulated import SimulatedCluster
 
     made = request.node.stash.setdefault(simulations, [])
@@ -119,13 +124,13 @@ def zdynamo_simulation_factory(
 def zdynamo_simulation(
     request: pytest.FixtureRequest, zdynamo_simulation_factory: "Callable[..., SimulatedCluster]"
 ) -> "SimulatedCluster":
-    """A simulated cluster of three nodes, or as `@pytest.mark.zdynamo(...)` says, in virtual time; formed."""
+    """Provide a ready simulated cluster. It has three nodes unless `@pytest.mark.zdynamo` is used."""
     simulation: SimulatedCluster = zdynamo_simulation_factory(**_marked(request.node))
     return simulation
 
 
 def _marked(item: pytest.Item) -> dict[str, Any]:
-    """What the markers of a test say together; the closer one wins."""
+    """Merge the settings of a test's `zdynamo` markers. The closest marker takes precedence."""
     settings: dict[str, Any] = {}
     for marker in item.iter_markers("zdynamo"):
         if marker.args:
@@ -144,24 +149,24 @@ def _shape(settings: dict[str, Any]) -> "Shape":
         problem = str(error)
     except TypeError as error:
         problem = f"{str(error).removeprefix('Shape.__init__() ')}; {SHAPE}"
-    pytest.fail(f"zdynamo: {problem}", pytrace=False)  # outside of the handler: the error says nothing more
+    pytest.fail(f"zdynamo: {problem}", pytrace=False)  # Outside the handler, to avoid a chained traceback.
 
 
 def _count(count: int) -> int:
-    """Of the marker, whose arguments it checks."""
+    """Validate and return the argument of the `zdynamo_seeds` marker."""
     if type(count) is not int or count < 1:
         pytest.fail(f"@pytest.mark.zdynamo_seeds takes a number of 1 or more, not {count!r}", pytrace=False)
     return count
 
 
 def _positive(text: str) -> int:
-    """Raises: ArgumentTypeError."""
+    """Parse a positive integer. Raises: ArgumentTypeError."""
     if not text.isdecimal() or not int(text):
         raise ArgumentTypeError(f"{text!r} is not a number of 1 or more")
     return int(text)
 
 
 def _by_hand(metafunc: pytest.Metafunc) -> bool:
-    """Whether the test names its seeds itself."""
+    """Return True if the test parametrizes the seed fixture explicitly."""
     marks = metafunc.definition.iter_markers("parametrize")
     return any(SEED in (mark.args[0] if mark.args else mark.kwargs["argnames"]) for mark in marks)

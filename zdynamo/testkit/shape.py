@@ -1,4 +1,4 @@
-"""What a cluster for tests looks like: how many nodes, and the settings that matter to what is tested."""
+"""The size and settings of a test cluster."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -9,16 +9,22 @@ from zdynamo.config.loading import config_of
 from zdynamo.config.options import Config
 from zdynamo.errors import ConfigError
 
-NODES_MAX = 26  # a to z; a real node has five threads, and beyond this many nothing new is learned
-PARTITIONS = 16  # enough to be spread over the nodes, few enough to be compared at once
+NODES_MAX = 26  # Nodes are named a to z. Each in-process node runs several threads.
+PARTITIONS = 16  # Enough to spread across nodes, and few enough to compare quickly.
 
 
 @dataclass(frozen=True)
 class Shape:
-    """`n`: copies of each key, 3 or as many as there are nodes; `r`, `w`: more than half of n. 0: that default.
+    """The specification of a test cluster. Invalid settings raise ConfigError.
 
-    `buckets`: by name the rules, as under `[buckets.NAME]` in the configuration file. `limits`: as under `[limits]`.
-    `sample_ratio`: the share of requests without a trace that nodes trace. Raises: ConfigError.
+    Attributes:
+        nodes: The number of nodes.
+        n: The replication factor. If zero, the smaller of 3 and `nodes`.
+        r: The read quorum. If zero, a majority of `n`.
+        w: The write quorum. If zero, a majority of `n`.
+        buckets: Settings by bucket name, as under `[buckets.NAME]` in the configuration file.
+        limits: Settings as under `[limits]`.
+        sample_ratio: The fraction of requests without a trace context that nodes trace.
     """
 
     nodes: int = 3
@@ -30,7 +36,7 @@ class Shape:
     sample_ratio: float = 0.0
 
     def __post_init__(self) -> None:
-        if type(self.nodes) is not int or not 1 <= self.nodes <= NODES_MAX:  # True is an int, too
+        if type(self.nodes) is not int or not 1 <= self.nodes <= NODES_MAX:  # isinstance would accept a bool.
             raise ConfigError(f"nodes is {self.nodes!r}: use 1 to {NODES_MAX}")
         for problem in problems_of(self.config("a", "inproc://a")):
             raise ConfigError(problem)
@@ -46,7 +52,7 @@ class Shape:
     def config(
         self, name: str, host: str, seeds: tuple[str, ...] = (), *, found: bool = False, replace: str = ""
     ) -> Config:
-        """Of one node: memory only, and no waiting for what may be there."""
+        """Return one node's configuration, with in-memory storage and no discovery delay."""
         majority = self.copies // 2 + 1
         cluster = {
             "seeds": seeds,

@@ -1,4 +1,4 @@
-"""A simulated cluster in virtual time, and all that can befall it. The same seed is the same run."""
+"""A simulated cluster with virtual time and fault injection. The same seed reproduces the same run."""
 
 import itertools
 from collections.abc import Callable, Iterable
@@ -16,18 +16,19 @@ from zdynamo.simulation.simulator import Simulation
 from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient
 
-FORMING_MS = 10_000  # of virtual time, far more than a cluster takes to form
-STORY_MAX = 200  # lines of what happened that are kept; the oldest go
+FORMING_MS = 10_000  # Virtual time allowed for the cluster to form.
+STORY_MAX = 200  # The number of most recent lines in the event trace.
 
 
 class SimulatedCluster:
-    """Nodes named `a`, `b`, `c`, ... Times are virtual milliseconds; they pass in `run` and while a client waits.
+    """A simulated cluster of nodes named `a`, `b`, `c` and so on.
 
-    `simulation` is the simulator below, for what is not offered here.
+    Times are virtual milliseconds. They advance only while a method runs the simulation or a client waits. The
+    `simulation` attribute exposes the underlying simulator.
     """
 
     def __init__(self, seed: int, shape: Shape | None = None) -> None:
-        """Formed when this returns."""
+        """Start the nodes and run until the cluster has formed."""
         self.seed = seed
         self.shape = shape or Shape()
         self._random = Random(seed)
@@ -39,11 +40,11 @@ class SimulatedCluster:
         for name in others:
             self.simulation.start(name, first)
         self.wait_until_ready(FORMING_MS)
-        self._formed = len(self.simulation.notes)  # the story begins behind these
+        self._formed = len(self.simulation.notes)  # The event trace starts at this index.
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Of all nodes, also those that do not run; not of those that have left or were removed."""
+        """The names of all nodes, including stopped nodes but not those that left or were removed."""
         return tuple(sorted(self.simulation.disks))
 
     @property
@@ -51,9 +52,10 @@ class SimulatedCluster:
         return self.simulation.time_ms
 
     def client(self, *, beside: str = "", deadline_ms: int = 5_000) -> VirtualClient:
-        """A `zdynamo.Client`. It reaches what the node `beside` it reaches, and that node; "": every node that runs.
+        """Return a `zdynamo.Client` for use on the thread that runs the simulation.
 
-        For the thread that runs the simulation.
+        If `beside` names a node, the client is on that node's side of any network partition. Otherwise it reaches every
+        running node.
         """
         if beside:
             self._known(beside)
@@ -63,17 +65,17 @@ class SimulatedCluster:
         return client
 
     def run(self, for_ms: int) -> None:
-        """Let virtual time pass. Raises: ValueError if it is to go back."""
+        """Advance virtual time. Raises: ValueError if `for_ms` is negative."""
         if for_ms < 0:
             raise ValueError(f"for_ms is {for_ms}: time does not go back")
         self.simulation.run(for_ms)
 
     def run_until(self, condition: Callable[[], bool], at_most_ms: int = 60_000) -> None:
-        """Raises: AssertionError if it does not come about in time."""
+        """Advance virtual time until `condition` returns True. Raises: AssertionError on timeout."""
         self.simulation.run_until(condition, at_most_ms)
 
     def wait_until_ready(self, at_most_ms: int = 60_000) -> None:
-        """All nodes that run see these as alive and no others, and have what they should. Raises: AssertionError."""
+        """Run until the nodes agree on the live members and finish transferring data. Raises: AssertionError."""
         nodes = self.simulation.nodes
 
         def ready() -> bool:
@@ -86,14 +88,14 @@ class SimulatedCluster:
         self.run_until(ready, at_most_ms)
 
     def wait_until_down(self, name: str, seen_by: Iterable[str] = (), at_most_ms: int = 60_000) -> None:
-        """The nodes in `seen_by`, or all others that run, see that one as down. Raises: AssertionError."""
+        """Run until the nodes in `seen_by`, or all other running nodes, mark `name` down. Raises: AssertionError."""
         self._known(name)
         observers = [self._running(other) for other in seen_by]
         observers = observers or [other for other in self.simulation.nodes if other != name]
         self.run_until(lambda: all(self._state(other, of=name) == "down" for other in observers), at_most_ms)
 
     def cut(self, one: str, other: str, *, one_way: bool = False) -> None:
-        """Nothing arrives between the two nodes any more; `one_way`: nothing from the first at the second."""
+        """Drop all messages between two nodes, or with `one_way` only those from `one` to `other`."""
         self._befell(f"cut {one} {'to' if one_way else 'and'} {other}")
         self._cut(one, other)
         if not one_way:
@@ -108,7 +110,7 @@ class SimulatedCluster:
                 self._cut(other, name)
 
     def split(self, *sides: Iterable[str]) -> None:
-        """Cut the network into sides that do not reach each other: `split("ab", "c")`. All nodes are on some side."""
+        """Partition the network, as in `split("ab", "c")`. Each node must be on exactly one side."""
         groups = [tuple(side) for side in sides]
         named = sorted(itertools.chain.from_iterable(groups))
         if named != sorted(self.names):
@@ -119,33 +121,33 @@ class SimulatedCluster:
                 self._cut(one, other)
 
     def disturb(self, *, loss: float = 0.0, duplication: float = 0.0, delay_ms: tuple[int, int] = (1, 5)) -> None:
-        """What happens to messages between nodes: the chance to be lost, to come twice, and the time they take."""
+        """Set the loss probability, duplication probability and delay range of messages between nodes."""
         self._befell(f"disturb loss={loss} duplication={duplication} delay_ms={delay_ms}")
         network = self.simulation.network
         network.loss, network.duplication, network.delay_ms = loss, duplication, delay_ms
 
     def heal(self) -> None:
-        """End all cuts, losses and duplicates; clocks stay as they are, and nodes that do not run."""
+        """Restore all links and stop loss and duplication. Clock skew and stopped nodes are unaffected."""
         self._befell("heal")
         self.simulation.network.heal()
 
     def kill(self, name: str) -> None:
-        """As by kill -9: what was committed stays."""
+        """Crash a node, like `kill -9`. Committed writes survive."""
         self._befell(f"kill {self._running(name)}")
         self.simulation.kill(name)
 
     def stop(self, name: str) -> None:
-        """As by SIGTERM."""
+        """Stop a node gracefully, like SIGTERM."""
         self._befell(f"stop {self._running(name)}")
         self.simulation.stop(name)
 
     def cut_power(self, name: str) -> None:
-        """The node ends, and what was written in the last second may be gone from its disk."""
+        """Simulate a power failure. The node may lose the writes of the last second."""
         self._befell(f"cut power of {self._running(name)}")
         self.simulation.cut_power(name)
 
     def start(self, name: str, *, empty: bool = False) -> None:
-        """Start a node that has ended; `empty`: it has lost its disk."""
+        """Restart a stopped node. If `empty` is True, erase its data first."""
         self._known(name)
         if name in self.simulation.nodes:
             raise ValueError(f"the node {name} is running: stop it first")
@@ -155,15 +157,15 @@ class SimulatedCluster:
         self.simulation.start(name, *(other for other in self.names if other != name))
 
     def join(self, name: str) -> None:
-        """Start one more node. It takes its share of the keys over, which `wait_until_ready` waits for."""
+        """Add a node that takes over a share of the keys. `wait_until_ready` waits for the rebalance."""
         self._free(name)
         self._befell(f"join {name}")
         self.simulation.start(name, *self.names)
 
     def leave(self, name: str, *, fewer_copies: bool = False) -> None:
-        """Have a node hand over all that it has; then it ends by itself, which `wait_until_ready` waits for.
+        """Decommission a node. `wait_until_ready` waits until it has transferred its data and exited.
 
-        Raises: Refused, for instance where too few members stay for all copies, unless there may be fewer.
+        Raises: Refused, for example if fewer than N members would remain and `fewer_copies` is False.
         """
         node = self.simulation.nodes[self._running(name)]
         self.run_until(lambda: node.view is not None)
@@ -171,14 +173,14 @@ class SimulatedCluster:
         self._wish(name, self._id(name, seen_by=name), "leave", force=fewer_copies)
 
     def remove(self, name: str) -> None:
-        """Give a node up that has ended, and its disk: others take over what it owned. Raises: Refused."""
+        """Remove a stopped node and discard its data. Other nodes take over its partitions. Raises: Refused."""
         asked = self._notice_end(name)
         self._befell(f"remove {name}")
         self._wish(asked, self._id(name, seen_by=asked), "remove")
         self.simulation.lose_disk(name)
 
     def replace(self, name: str, by: str) -> None:
-        """Start a node on another machine, in the place of one that has ended and whose disk is lost."""
+        """Replace the stopped node `name`, discarding its data, with a new node named `by`."""
         self._notice_end(name)
         self._free(by)
         self._befell(f"replace {name} by {by}")
@@ -194,7 +196,7 @@ class SimulatedCluster:
         self.simulation.clock_skew_ms[name] = ms
 
     def story(self) -> list[str]:
-        """What befell the cluster once it had formed, and what its nodes made of it; a line each."""
+        """Return the most recent injected faults and log events since the cluster formed, one per line."""
         notes = self.simulation.notes[self._formed :]
         noted = [(at, f"{name}: {note.name} {_fields(note.fields)}") for at, name, note in notes]
         lines = sorted([*self._faults, *noted], key=lambda entry: entry[0])
@@ -225,7 +227,7 @@ class SimulatedCluster:
             raise ValueError(f"there is a node {name} already: give the new one another name")
 
     def _notice_end(self, name: str) -> str:
-        """Wait until a node that runs calls this one down; returns which."""
+        """Run until one running node marks `name` down, and return that node's name."""
         if self._known(name) in self.simulation.nodes:
             raise ValueError(f"the node {name} is running: let it leave, or kill it first")
         if not self.simulation.nodes:
@@ -239,7 +241,7 @@ class SimulatedCluster:
         return next(member.record.id for member in view.members if member.record.name == name) if view else ""
 
     def _wish(self, asked: str, member: NodeId, wish: Literal["leave", "remove"], *, force: bool = False) -> None:
-        """Raises: Refused."""
+        """Send a membership change to the node `asked` and wait for the response. Raises: Refused."""
         request = self._random.getrandbits(128).to_bytes(16, "big")
         answers: list[ClientAnswer] = []
         self.simulation.request(asked, ChangeMember(request, "", member, wish, force), answers.append)
@@ -254,7 +256,7 @@ class SimulatedCluster:
 
 
 def _simulation(seed: int, shape: Shape) -> Simulation:
-    """With the settings that a real cluster of this shape has."""
+    """Create a simulator with the same settings as an in-process cluster of this shape."""
     config = shape.config("a", "inproc://a")
     simulation = Simulation(
         seed,

@@ -1,4 +1,4 @@
-"""`zdynamo.Client` in virtual time: the same calls, values and errors; waiting lets the simulation run."""
+"""`zdynamo.Client` in virtual time. Waiting for a call runs the simulation."""
 
 import math
 from concurrent.futures import Future
@@ -21,20 +21,20 @@ from zdynamo.protocol.client import DescribeNode, NodeDescription
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
-NOWHERE = "inproc://simulation"  # names stand for addresses in a simulation
+NOWHERE = "inproc://simulation"  # A placeholder: simulated nodes are addressed by name.
 
 T = TypeVar("T")
 
 
 class VirtualFuture(CallFuture):
-    """Waiting for it lets virtual time pass, and nothing else does: for one thread."""
+    """A single-threaded future that runs the simulation while the caller waits."""
 
     def __init__(self, simulation: Simulation) -> None:
         super().__init__(DEADLINE_MS_MAX)
         self._simulation = simulation
 
     def result(self, timeout: float | None = None) -> Any:
-        """`timeout` is not needed: every call ends at its deadline."""
+        """Run the simulation until the call completes. `timeout` is ignored, because every call has a deadline."""
         self._come_about()
         return super().result(0)
 
@@ -47,7 +47,7 @@ class VirtualFuture(CallFuture):
 
 
 class VirtualClient(Client):
-    """A `Client` of a simulated cluster. What `submit_put` and its like return is done when virtual time has passed."""
+    """A `Client` for a simulated cluster. Futures from `submit_*` complete only as virtual time advances."""
 
     def __init__(
         self, simulation: Simulation, names: tuple[str, ...], *, random: Random, beside: str, deadline_ms: int
