@@ -1,1 +1,1 @@
-"""What clients ask of this node, from admission to the answer."""
+"""Coordination of client requests, from admission to response."""

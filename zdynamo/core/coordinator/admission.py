@@ -1,4 +1,4 @@
-"""Is this request one that the cluster can serve? If not, the answer that says why and what to do."""
+"""Request validation and load shedding. Each refusal states the cause and the remedy."""
 
 from zdynamo.core.coordinator.pending import Pending
 from zdynamo.core.events import Now
@@ -19,19 +19,19 @@ from zdynamo.protocol.client import (
     WriteRequest,
 )
 
-SURELY_FITS = BUCKET_BYTES_MAX // 4  # characters of a bucket's name, whatever they are
-RETRY_AFTER_MS = 50  # told to clients whose request would not fit; about the time to work off a full budget
+SURELY_FITS = BUCKET_BYTES_MAX // 4  # A bucket name with this many characters always fits when UTF-8 encoded.
+RETRY_AFTER_MS = 50  # Retry delay for shed requests, roughly the time needed to drain a full budget.
 LATE = "the request may have waited too long while this node was paused: send it again"
 # A write that may have waited this long is refused. Its client may have completed it on another node, and the local
 # copy may be too stale to show that. A client that is still waiting retries.
 WRITE_WAIT_MS_MAX = 1_000
-ATTEMPTS_MAX = 1_000_000  # forwarding raises it, and it has to stay a number that can be sent
+ATTEMPTS_MAX = 1_000_000  # Keeps the attempt number encodable after forwarding increments it.
 PAGE_KEYS_MAX = 1000
 ANY_KEY = b"-"
 
 
 class Admission:
-    """Refuses what is wrong or too much."""
+    """Rejects requests that are invalid, too late, or beyond the node's capacity."""
 
     def __init__(self, pending: Pending, limits: NodeLimits, counters: dict[str, int]) -> None:
         self._pending = pending
@@ -41,7 +41,7 @@ class Admission:
     def due_ms(
         self, request: DataRequest | ListKeys | Explain, placement: Placement, now: Now, *, deadline_ms: int
     ) -> int | Overloaded | Refused:
-        """Until when to answer, monotonic; or the answer at once. `deadline_ms`: what is left of it here and now."""
+        """Return the request's monotonic deadline, or its rejection. `deadline_ms` is the time remaining."""
         limits = self._limits
         if self._pending.is_full(limits):
             return self.overloaded(request.request)
@@ -121,7 +121,7 @@ def _ttl_reason(ttl_ms: int) -> str:
 
 
 def _read_like(question: ListKeys | Explain) -> Get:
-    """A read with the same limits."""
+    """Return a `Get` that is subject to the same limits, for validation."""
     key = question.key if isinstance(question, Explain) else ANY_KEY
     r = question.r if isinstance(question, ListKeys) else 0
     return Get(question.request, question.cluster, question.deadline_ms, question.bucket, key, r)

@@ -1,8 +1,8 @@
-"""Plain requests of one step that concern the same owners travel together: one message to each, one answer from each.
+"""Batching of one step's requests for the same owners, with one message to each owner and one response from each.
 
-Plain is a put or a get of a key whose owners are all there. As soon as something is not as usual a request goes on
-alone, as far as it has come: when a replica has more to say than yes, when a peer is lost or silent, when owners
-change. Who has no company goes alone from the start.
+Only simple puts and gets whose owners are all up are batched. A request is *detached*, and continues as an individual
+operation with its progress so far, if a replica returns more than a plain acknowledgement, a peer is lost or times out,
+or ownership changes. A batch of one request is sent as an individual operation.
 """
 
 from abc import ABC, abstractmethod
@@ -17,20 +17,20 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import FetchReplicas, ReplicaFetched, ReplicasAgreed, ReplicaStored, StoreReplicas
 
-GROUP_MAX = 128  # requests, and
-GROUP_BYTES_MAX = 2**18  # of what is sent for them; what comes then begins another group
+GROUP_MAX = 128  # Maximum number of requests in a batch.
+GROUP_BYTES_MAX = 2**18  # Once a batch reaches this size, the next request starts a new batch.
 
-Member = TypeVar("Member")  # what is known of a request in a group
+Member = TypeVar("Member")  # The state of one request in a batch.
 
 
 class Batch(Operation, Generic[Member]):
-    """Requests that wait for the same peers. `got` counts this node, too.
+    """Requests that wait for the same peers. `got` includes this node.
 
-    One that has gone on alone has the number of the group, and its place there counted from 1 added to it.
+    A detached request has the operation number `number + 1 + index`, where `index` is its position in `members`.
     """
 
     answer_type = ReplicasAgreed
-    held = 0  # bytes of records that are kept until its end
+    held = 0  # Bytes of records retained until the batch completes.
 
     def __init__(self, peers: tuple[NodeId, ...], needed: int, due_ms: int, size_max: int) -> None:
         super().__init__(peers)
@@ -38,10 +38,10 @@ class Batch(Operation, Generic[Member]):
         self.needed = needed
         self.got = 1
         self.due_ms = due_ms
-        self.last_due_ms = due_ms  # the deadline of the last of them
+        self.last_due_ms = due_ms  # The latest deadline of any member.
         self.size_max = size_max
         self.agreed: tuple[NodeId, ...] = ()
-        self.members: list[Member | None] = []  # None: it has gone on alone
+        self.members: list[Member | None] = []  # None marks a detached request.
 
     @property
     def is_full(self) -> bool:
@@ -53,44 +53,44 @@ class Batch(Operation, Generic[Member]):
 
 
 class Batches(ABC, Generic[Member]):
-    """The groups of one kind: those that are being gathered, and those on their way."""
+    """Collects, sends and tracks the batches for one kind of request."""
 
     def __init__(self, pending: Pending, handler: Handler, *, limits: NodeLimits, peer_timeouts: PeerTimeouts) -> None:
-        """`handler`: of the operation that a member becomes when it goes on alone."""
+        """Create a batcher whose detached requests are passed to `handler`."""
         self._pending = pending
         self._handler = handler
         self._limits = limits
         self._peer_timeouts = peer_timeouts
-        self.gathering = False  # whether what is plain has company now
-        self._open: dict[tuple[NodeId, ...], Batch[Member]] = {}  # by its peers, the one to join
+        self.gathering = False  # True while this step has several requests, so batching is worthwhile.
+        self._open: dict[tuple[NodeId, ...], Batch[Member]] = {}  # The batch that accepts members, by set of peers.
         self._gathered: list[Batch[Member]] = []
 
     @abstractmethod
     def _question(self, group: Batch[Member], deadline_ms: int, placement: Placement) -> StoreReplicas | FetchReplicas:
-        """What its peers are asked."""
+        """Return the request to send to the batch's peers."""
 
     @abstractmethod
     def _begin_alone(self, member: Member, placement: Placement, now: Now) -> list[Effect]:
-        """It has no company."""
+        """Start the only member of a batch as an individual operation."""
 
     @abstractmethod
     def _alone(self, member: Member, group: Batch[Member], placement: Placement) -> DataOperation:
-        """The operation that it is by itself, as far as the group has come."""
+        """Return an individual operation for a member, with the batch's progress so far."""
 
     @abstractmethod
     def _agreement(self, operation: Any) -> ReplicaStored | ReplicaFetched:
-        """What a peer that agrees would have answered to one that has gone on alone."""
+        """Return the individual response that a peer's batch acknowledgement implies for a detached operation."""
 
     @abstractmethod
     def _answers(self, members: Iterable[Member]) -> list[Effect]:
-        """What their clients are told, now that enough replicas agree."""
+        """Return the client responses for members that have reached their quorum."""
 
     def _prepare(self, group: Batch[Member], effects: list[Effect]) -> list[Member]:
         """Return the members to send. An override may remove members, and appends their responses to `effects`."""
         return list(filter(None, group.members))
 
     def send(self, placement: Placement, now: Now) -> list[Effect]:
-        """Begin what was gathered."""
+        """Send the collected batches."""
         if not self._gathered:
             return []
         effects: list[Effect] = []
@@ -108,7 +108,7 @@ class Batches(ABC, Generic[Member]):
     def on_response(
         self, replica: NodeId, message: ReplicasAgreed, group: Batch[Member], placement: Placement, now: Now
     ) -> list[Effect]:
-        """A peer agrees; what it answers apart comes next."""
+        """Count a peer's acknowledgement, and detach the members whose individual responses will follow."""
         for place in message.apart:
             if 0 <= place < len(group.members):
                 self._part(group, place, placement)
@@ -128,7 +128,7 @@ class Batches(ABC, Generic[Member]):
     def on_failure(
         self, replica: NodeId, group: Batch[Member], placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The replica will not answer."""
+        """Detach all members and report the replica's failure to each."""
         effects: list[Effect] = []
         for operation in self._dissolve(group, placement):
             effects += self._handler.on_failure(replica, operation, placement, now, gone=gone)
@@ -138,7 +138,7 @@ class Batches(ABC, Generic[Member]):
         return effects
 
     def on_timeout(self, group: Batch[Member], placement: Placement, now: Now) -> list[Effect]:
-        """Too long without an answer. As long as somebody who has gone on alone waits, late ones are heard."""
+        """Detach and time out all members. Keep accepting late responses while a detached operation is waiting."""
         effects: list[Effect] = []
         for operation in self._dissolve(group, placement):
             effects += self._handler.on_timeout(operation, placement, now)
@@ -150,15 +150,15 @@ class Batches(ABC, Generic[Member]):
         return effects
 
     def dissolve_all(self, placement: Placement) -> None:
-        """Whoever waits for an answer goes on alone."""
+        """Detach every request that has not been answered yet."""
         for group in self._pending.of_kind(Batch):
             if group.handler is self and not group.answered:
                 self._dissolve(group, placement)
 
     def _group(self, peers: tuple[NodeId, ...], needed: int, due_ms: int) -> Batch[Member] | None:
-        """The one to join: the last one for these peers, or what is written first would arrive last.
+        """Return the batch to join, or None if a peer's backlog is full.
 
-        None: a peer has too much to work off.
+        Only the newest batch for these peers accepts members, so that writes arrive in order.
         """
         needed = min(needed, len(peers) + 1)
         group = self._open.get(peers)
@@ -176,7 +176,7 @@ class Batches(ABC, Generic[Member]):
         return group
 
     def _join(self, group: Batch[Member], member: Member, size: int) -> None:
-        """`size`: of what is sent for it. It counts as in progress from now on."""
+        """Add a member that sends `size` bytes, and count it as in progress."""
         group.members.append(member)
         group.size += size
         self._pending.expect(1, size)
@@ -190,12 +190,12 @@ class Batches(ABC, Generic[Member]):
         return effects if group.got < group.needed else effects + self._conclude(group, now)
 
     def _dissolve(self, group: Batch[Member], placement: Placement) -> list[DataOperation]:
-        """All go on alone. Returns those that have not before."""
+        """Detach all remaining members and return their operations."""
         parted = [self._part(group, place, placement) for place in range(len(group.members))]
         return [operation for operation in parted if operation is not None]
 
     def _part(self, group: Batch[Member], place: int, placement: Placement) -> DataOperation | None:
-        """One goes on alone; None: it has before."""
+        """Detach the member at index `place` and return its operation, or None if it is already detached."""
         member = group.members[place]
         if member is None:
             return None
@@ -205,7 +205,7 @@ class Batches(ABC, Generic[Member]):
         return operation
 
     def _parted(self, group: Batch[Member]) -> dict[int, Operation]:
-        """By their places, those that have gone on alone, wait, and have not begun again under another number."""
+        """Return, by index, the detached operations that are still pending under their original numbers."""
         if group.serves == len(group.members):
             return {}
         numbers = {place: group.number + 1 + place for place, member in enumerate(group.members) if member is None}
@@ -214,7 +214,7 @@ class Batches(ABC, Generic[Member]):
     def _tell_parted(
         self, replica: NodeId, message: ReplicasAgreed, group: Batch[Member], placement: Placement, now: Now
     ) -> list[Effect]:
-        """A peer has agreed to these as well, unless it answers them apart."""
+        """Pass a peer's acknowledgement to the detached operations, except those it responds to individually."""
         effects: list[Effect] = []
         for place, operation in self._parted(group).items():
             if place not in message.apart:
@@ -226,7 +226,7 @@ class Batches(ABC, Generic[Member]):
         return self._answers(group.together)
 
     def _end(self, group: Batch[Member]) -> None:
-        """Nothing more is waited for."""
+        """Drop the batch and release its bytes."""
         self._pending.expect(0, -group.held)
         group.held = 0
         self._pending.drop(group)

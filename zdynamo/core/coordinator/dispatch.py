@@ -1,8 +1,8 @@
-"""A client's request, from admission to whoever coordinates it (paper 4.5).
+"""Admission of client requests and their routing to a coordinator (paper 4.5).
 
-A write is coordinated by an owner of the key, or by this node in the place of one when no owner can be
-reached; a get is coordinated where it arrives. A conditional put is coordinated by the first live owner, so that
-competing puts are checked against one copy.
+A write is coordinated by an owner of the key, or by this node as a fallback if no owner is reachable. A get is
+coordinated by the node that receives it. A conditional put is coordinated by the first live owner, so that competing
+puts are checked against one copy.
 """
 
 from zdynamo.core.buckets.catalog import LWW, Buckets
@@ -33,11 +33,11 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused
 from zdynamo.protocol.traces import is_sampled
 
-NOT_THERE = ("disk", "limit", "stale layout", "recovering")  # why a replica refuses what another may take
+NOT_THERE = ("disk", "limit", "stale layout", "recovering")  # Refusals after which a fallback may be used.
 
 
 class Dispatcher:
-    """The requests that this node works on."""
+    """Starts data requests, and passes peer and layout events to the operations in progress."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Dispatcher:
     def admit(
         self, origin: Origin, message: DataRequest, placement: Placement, now: Now, *, deadline_ms: int, hops: int = 0
     ) -> list[Effect]:
-        """Refuse it, shed it, or take it on. `deadline_ms`: what is left of it here and now."""
+        """Refuse, shed or start a request. `deadline_ms` is the time remaining."""
         if hops and not self._arrivals.is_new(origin):
             return []
         due_ms = self.admission.due_ms(message, placement, now, deadline_ms=deadline_ms)
@@ -93,18 +93,18 @@ class Dispatcher:
         return self._coordinate(origin, message, hops, due_ms, placement, now)
 
     def gather(self, count: int, waited_ms: int) -> None:
-        """So many requests of clients come now, until `send_gathered`. What is plain among several waits for that."""
+        """Prepare for `count` client requests. If there are several, batch the eligible ones until `send_gathered`."""
         self._write_groups.gathering = self._read_groups.gathering = count > 1
         self._pending.waited_ms = waited_ms
 
     def send_gathered(self, placement: Placement, now: Now) -> list[Effect]:
-        """Begin what was gathered."""
+        """Send the collected batches and stop batching."""
         effects = self._write_groups.send(placement, now) + self._read_groups.send(placement, now)
         self.gather(0, 0)
         return effects
 
     def owners_changed(self, placement: Placement, now: Now) -> list[Effect]:
-        """Go on under the new layout where keys change hands."""
+        """Restart the reads and writes that the new layout affects."""
         self._separate(placement)
         effects: list[Effect] = []
         for write in self._pending.outdated(Write, placement):
@@ -115,25 +115,25 @@ class Dispatcher:
         return effects
 
     def fetched(self, replica: NodeId, message: ReplicaFetched, placement: Placement, now: Now) -> list[Effect]:
-        """A peer tells what it holds, and its reaping round."""
+        """Pass a replica's record to the waiting operation, and report a reaping round too far ahead of this node's."""
         operation = self._pending.get(message.request)
         if operation is None or operation.answer_type is not ReplicaFetched:
             return []
         partition = self._replica.partitions[operation.key[0] << 8 | operation.key[1]]
         noted: list[Effect] = []
-        if message.round > partition.round + 1 and isinstance(operation, Read):  # listings only leave old copies out
+        if message.round > partition.round + 1 and isinstance(operation, Read):  # Listings just skip stale copies.
             noted = self._heard_round(replica, partition.number, message.round, placement)
         return noted + operation.handler.on_response(replica, message, operation, placement, now)
 
     def refused(self, replica: NodeId, message: ReplicaRefused, placement: Placement, now: Now) -> list[Effect]:
-        """A replica will not do its part."""
+        """Handle a replica's refusal by waiting for a newer layout, resending, or counting the replica as failed."""
         self._counters["replica.refused_us"] += 1
         operation = self._pending.get(message.request)
         if operation is None:
             return []
         if message.reason == "stale layout" and message.layout > placement.layout:
             operation.is_outdated = True
-            return [outdated(replica, placement)]  # it goes on when this node has adopted that, too
+            return [outdated(replica, placement)]  # The operation restarts once this node adopts that layout.
         noted: list[Effect] = []
         if operation.key:
             noted = self._heard_round(replica, partition_of_storage_key(operation.key), message.round, placement)
@@ -143,41 +143,41 @@ class Dispatcher:
         return noted + operation.handler.on_failure(replica, operation, placement, now, gone=gone)
 
     def missing(self, replica: NodeId, placement: Placement, now: Now, *, gone: bool) -> list[Effect]:
-        """Nothing that waits for this node need wait any more. `gone`: others may take its place."""
+        """Report a replica's failure to all operations waiting for it. If `gone` is set, fallbacks may replace it."""
         effects: list[Effect] = []
         for operation in self._pending.waiting_for(replica):
             effects += operation.handler.on_failure(replica, operation, placement, now, gone=gone)
         return effects + self.restarted(replica, placement, now) if gone else effects
 
     def restarted(self, replica: NodeId, placement: Placement, now: Now) -> list[Effect]:
-        """It is another process by now, or will be: it is asked again for what it may have forgotten."""
+        """Resend unanswered writes to a replica that has restarted or is down, because it may have lost them."""
         self.ended(replica, placement)
         return self._writes.ask_again(replica, placement, now)
 
     def ended(self, replica: NodeId, placement: Placement) -> None:
-        """Its process is no more."""
+        """Discard a stopped replica process's acknowledgements of writes that are still unanswered."""
         self._separate(placement)
         self._writes.ended(replica)
 
     def _separate(self, placement: Placement) -> None:
-        """Something has happened that is not the same for all who travel together."""
+        """Detach all batched requests, before an event that may affect them differently."""
         self._write_groups.dissolve_all(placement)
         self._read_groups.dissolve_all(placement)
 
     @property
     def idle(self) -> bool:
-        """Whether nobody waits for an answer."""
+        """True if no request is waiting for a response."""
         return not self._pending.unanswered
 
     def in_progress(self) -> dict[str, int]:
-        """Whatever has a limit here."""
+        """Return the current usage of each bounded resource."""
         return self._pending.in_progress() | self._reads.in_progress()
 
     def heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
-        """Read a storage key from all owners that are up, and bring what they hold together to all of them.
+        """Read a storage key from all live owners and repair them with the merged record.
 
-        Also what is dead, and to those that hold nothing. Nobody is answered, and it may be skipped when there is much
-        to do.
+        Unlike a normal read repair, this also sends a dead record to owners without a copy. There is no client
+        response, and the repair may be skipped under load.
         """
         return self._reads.heal(key, self._replica.own_answer(key, placement), placement, now)
 
@@ -198,7 +198,7 @@ class Dispatcher:
                     return []
             read = Read(origin, message.request, key, due_ms)
             read.lww = lww
-            before = self._write_groups.send(placement, now) if quorum.needed > 1 else []  # for others are asked now
+            before = self._write_groups.send(placement, now) if quorum.needed > 1 else []  # Send earlier puts first.
             local = self._replica.own_answer(key, placement)
             if local and len(local.record) > SMALL_BYTES and not self._reads.reserve(origin, len(local.record)):
                 return before + self._reads.shed(origin, message.request)
@@ -217,7 +217,7 @@ class Dispatcher:
         return self._client_writes.begin(origin, message, key, due_ms, placement, now)
 
     def _stand_in(self, handed_on: Forwarding, placement: Placement, now: Now) -> list[Effect]:
-        """None of the owners that it was handed to has answered."""
+        """Coordinate a forwarded write on this node, because no other candidate has completed it."""
         message = handed_on.message
         assert not isinstance(message, Get)
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
@@ -226,12 +226,12 @@ class Dispatcher:
         )
 
     def _all_gone(self, owners: tuple[NodeId, ...], placement: Placement) -> bool:
-        """Whether none of them can be reached."""
+        """Return True if none of the owners is reachable."""
         lost = self._peer_timeouts.lost
         return all(placement.is_down(owner) or owner in lost for owner in owners)
 
     def _hand_on(self, operation: Forwarding, to: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:
-        """To the members among `to` that are not down, each request starting at another; conditional ones in order."""
+        """Forward a request to the live members of `to`, rotating the first choice except for conditional puts."""
         message, hops = operation.message, operation.hops
         up = [node for node in to if not placement.is_down(node)]
         if hops >= HOPS_MAX or not up:

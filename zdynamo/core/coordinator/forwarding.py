@@ -1,7 +1,7 @@
-"""Handing a client's request to a node that can coordinate it, and its answer back (paper 4.5).
+"""Forwarding of a client request to a node that can coordinate it, and relaying of the response (paper 4.5).
 
-A node that does not answer soon is not waited for: the request goes to the next candidate as a further attempt, and the
-first answer counts. Two coordinators of one request harm nobody: readers see one value.
+If a candidate is slow, the request also goes to the next candidate as a further attempt, and the first success is
+relayed. Two coordinators for one request are harmless, because readers see one value per request.
 
 An owner forwards a conditional put to the owners that precede it, and is itself the last candidate.
 """
@@ -30,8 +30,8 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, Forward, Forwarded
 
 HOPS_MAX = 3
-REMEMBERED = 4096  # forwards that this node was sent, twice: the older half is forgotten at once
-PATIENCE = 3  # replica timeouts until the next candidate is asked as well
+REMEMBERED = 4096  # Size of each of the two sets in `Arrivals`. The older set is discarded as a whole.
+PATIENCE = 3  # Delay before the next candidate is also tried, as a multiple of `replica_timeout_ms`.
 CONDITIONAL_PATIENCE = 2  # A conditional put waits this many times longer: a second coordinator allows two winners.
 
 
@@ -39,7 +39,7 @@ class Forwarding(DataOperation):
     """A request that another node coordinates."""
 
     answer_type = Forwarded
-    stands_in = False  # whether this node coordinates it itself when nobody else does
+    stands_in = False  # This node coordinates the request if no candidate does.
 
     def __init__(self, origin: Origin, message: DataRequest, hops: int, deadline_at_ms: int) -> None:
         super().__init__()
@@ -48,24 +48,24 @@ class Forwarding(DataOperation):
         self.message = message
         self.hops = hops
         self.is_conditional = isinstance(message, Put) and bool(message.condition)
-        self.candidates: list[NodeId] = []  # not asked yet
+        self.candidates: list[NodeId] = []  # Nodes not tried yet.
         self.deadline_at_ms = deadline_at_ms
-        self.due_ms = deadline_at_ms  # when to ask the next, or give up
+        self.due_ms = deadline_at_ms  # When to try the next candidate or fail.
         self.size = len(message.value) if isinstance(message, Put) else 0
 
 
-StandIn = Callable[[Forwarding, Placement, Now], list[Effect]]  # coordinate what nobody else does
+StandIn = Callable[[Forwarding, Placement, Now], list[Effect]]  # Coordinates a request on this node instead.
 
 
 class Arrivals:
-    """Which forwards this node was sent lately: of one that comes twice, one copy could be refused, the other done."""
+    """Detects duplicates of recent forwards. Otherwise one delivery could be refused while the other is executed."""
 
     def __init__(self) -> None:
         self._latest: set[Origin] = set()
         self._before: set[Origin] = set()
 
     def is_new(self, origin: Origin) -> bool:
-        """Call once for each that comes."""
+        """Record an arrival and return True unless it is a duplicate. Call once per arrival."""
         if origin in self._latest or origin in self._before:
             return False
         if len(self._latest) >= REMEMBERED:
@@ -75,7 +75,7 @@ class Arrivals:
 
 
 class Forwards:
-    """The requests that this node has handed on."""
+    """The requests that this node has forwarded."""
 
     def __init__(
         self, pending: Pending, peer_timeouts: PeerTimeouts, *, replica_timeout_ms: int, stand_in: StandIn
@@ -86,7 +86,7 @@ class Forwards:
         self._patience_ms = PATIENCE * replica_timeout_ms
 
     def begin(self, operation: Forwarding, candidates: list[NodeId], placement: Placement, now: Now) -> list[Effect]:
-        """Ask the first of the candidates; there must be one."""
+        """Forward the request to the first of `candidates`, which must not be empty."""
         operation.candidates = candidates
         self._pending.add(operation, self)
         return self._ask_next(operation, placement, now)
@@ -114,7 +114,7 @@ class Forwards:
     def on_failure(
         self, replica: NodeId, operation: Forwarding, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The node asked is not there."""
+        """Handle an unreachable candidate by trying the next one, coordinating locally, or failing the request."""
         if replica not in operation.waiting:
             return []
         self._pending.gave_up(operation, replica)
@@ -126,7 +126,7 @@ class Forwards:
         return self._give_up(operation)
 
     def on_timeout(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
-        """Too long without an answer."""
+        """Try the next candidate or coordinate locally. Fail the request at its deadline."""
         if now.monotonic_ms >= operation.deadline_at_ms:
             return self._give_up(operation)
         operation.unsure = True
@@ -150,7 +150,7 @@ class Forwards:
         operation.due_ms = min(operation.deadline_at_ms, now.monotonic_ms + patience_ms)
         self._pending.postpone(operation)
         self._raise_attempt(operation, now)
-        message = replace(operation.message, token=b"")  # what it allows was judged here
+        message = replace(operation.message, token=b"")  # This node has already authorized the request.
         forward = Forward(operation.number, left_ms, operation.hops + 1, message)
         return [Send(node, forward)]
 

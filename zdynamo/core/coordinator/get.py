@@ -1,13 +1,13 @@
-"""Coordinating a read: ask the owners, merge what they hold, answer at R (paper 4.5).
+"""Quorum reads: query the owners, merge their records, and respond after R responses (paper 4.5).
 
-*Absent* needs R owners that are settled for the partition, also where some hold a tombstone. Who recovers may have
-lost the last write, and who stands in for an owner may never have had it. Where they have nothing they do not
-know: that counts beside a value that was found, once no owner is waited for that may know, and never when owners that
-know are demanded. Who is more than one reaping round behind another has an old copy: it may hold what is gone for good,
-and counts as missing.
+*Absent* requires R owners that are settled for the partition, even if some responses contain a tombstone. A recovering
+owner may have lost the last write, and a fallback may never have received it. An empty response from either counts only
+if another replica returned a value and no owner is still within its timeout. A strict read (PR > 0) counts only settled
+owners. A replica more than one reaping round behind another is stale and counts as missing, because it may return
+values whose tombstones have been reaped.
 
-A read stays after its answer until all that were asked have been heard, or for a short while. Then whoever holds less
-than all of them together is sent the rest (read repair).
+After responding, a read *lingers* briefly for the remaining replicas. The merged record is then sent to the replicas
+that are behind (read repair).
 """
 
 from collections.abc import Callable
@@ -41,54 +41,54 @@ from zdynamo.protocol.client import Absent, Found, Overloaded, QuorumNotMet, Sib
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched
 
-LINGER = 10  # replica timeouts that a read stays after its answer
-LINGERING_MAX = 1000  # reads that stay; beyond, they repair what they know of at once
+LINGER = 10  # How long a read lingers, as a multiple of `replica_timeout_ms`.
+LINGERING_MAX = 1000  # Beyond this many lingering reads, a read repairs immediately from the responses it has.
 NONE: tuple[NodeId, ...] = ()
-HEALS_MAX = 256  # reads at a time for nobody but the replicas; beyond, skipped
+HEALS_MAX = 256  # Maximum number of concurrent repair-only reads. Further ones are skipped.
 
 
 class ReadResult(Struct, frozen=True):
-    """What R replicas hold together."""
+    """The record merged from R replicas."""
 
     record: Record
-    round: int  # the least reaping round among them
+    round: int  # The lowest reaping round among the replicas.
 
 
-Then = Callable[[ReadResult, Placement, Now], list[Effect]]  # what to do with what was read, if not answer
+Then = Callable[[ReadResult, Placement, Now], list[Effect]]  # A continuation that replaces the client response.
 
 
 class Read(DataOperation):
-    """A read in progress. Bytes of answers are counted as they come, so its size is 0."""
+    """A read in progress. `size` is 0, because response bytes are counted as they arrive."""
 
     answer_type = ReplicaFetched
-    placement: Placement  # under which the owners were asked
-    quorum: Quorum  # as it is wanted
-    fallbacks: tuple[NodeId, ...] = ()  # that were asked in the place of owners that are missing
-    lww = False  # the reader is shown only what was written last
+    placement: Placement  # The placement under which the owners were queried.
+    quorum: Quorum  # The requested quorum.
+    fallbacks: tuple[NodeId, ...] = ()  # Nodes queried in place of unavailable owners.
+    lww = False  # Return only the last written sibling.
     then: Then | None = None
-    everywhere = False  # repair also where nothing is held of what is dead
-    strict = False  # only owners that know count
-    own = b""  # the record that this node has, which others need not send again
-    own_round = 0  # under which a group has read it
-    first: ReplicaFetched | None = None  # all answers are like this one; None: there is none, or they differ
-    unsure_answers = 0  # by fallbacks, and owners that may have lost something
-    unsure_empty = 0  # of those, the ones without the key
-    patient = True  # owners are still within their timeout
-    held = 0  # bytes of the records in them
-    record = EMPTY  # of all answers together
-    shows = False  # whether that shows a value; known where some do not know
+    everywhere = False  # A repair-only read, which also sends a dead record to replicas without a copy.
+    strict = False  # Only settled owners count.
+    own = b""  # The local record, which replicas need not send back.
+    own_round = 0  # The reaping round in which a batch read `own`.
+    first: ReplicaFetched | None = None  # The first response, as long as all responses are identical.
+    unsure_answers = 0  # Responses from fallbacks and recovering owners.
+    unsure_empty = 0  # How many of those had no record.
+    patient = True  # The owners are still within their timeout.
+    held = 0  # Bytes of the buffered records.
+    record = EMPTY  # The merge of all responses.
+    shows = False  # `record` has a visible value. Computed only once there is an unsure response.
 
     def __init__(self, origin: Origin, request: bytes, key: bytes, deadline_at_ms: int) -> None:
         self.origin = origin
         self.request = request
         self.key = key
         self.deadline_at_ms = deadline_at_ms
-        self.due_ms = deadline_at_ms  # when to ask others as well, or give up; once answered: to repair
-        self.answers: dict[NodeId, ReplicaFetched] = {}  # those that count
+        self.due_ms = deadline_at_ms  # When to try fallbacks or fail, or, after the response, when to repair.
+        self.answers: dict[NodeId, ReplicaFetched] = {}  # Excludes stale replicas.
 
     @property
     def votes(self) -> int:
-        """Answers that count, by what is known now."""
+        """The number of responses that currently count toward the quorum."""
         if self.unsure_answers:
             if self.strict or not self.shows:
                 return len(self.answers) - self.unsure_answers
@@ -98,7 +98,7 @@ class Read(DataOperation):
 
     @property
     def lost(self) -> bool:
-        """Whether the number needed cannot be reached any more, even if all that is missing were found."""
+        """True if the read cannot reach its quorum even if every pending replica responds."""
         waiting = self.waiting
         if self.strict:
             return self.votes + len(waiting.difference(self.fallbacks)) < self.needed
@@ -130,13 +130,13 @@ class Reads:
         self._linger_ms = LINGER * self._timeout_ms
         self._in_flight_bytes_max = limits.in_flight_bytes_max
         self._linger_bytes_max = limits.in_flight_bytes_max // 2
-        self._lingering = 0  # reads that were answered
+        self._lingering = 0  # Reads that have responded and still wait for replicas.
         self._healing = 0
 
     def begin(
         self, operation: Read, quorum: Quorum, local: ReplicaFetched | None, placement: Placement, now: Now
     ) -> list[Effect]:
-        """`local`: what this node has itself, if it is an owner or may hold it for one; it is counted first."""
+        """Start a read. `local` is this node's response as an owner or fallback, if any, and is counted first."""
         number = operation.key[0] << 8 | operation.key[1]
         owners, others, fallbacks = placement.readers[number], placement.readers_up[number], NONE
         operation.quorum = quorum
@@ -172,7 +172,7 @@ class Reads:
         return [answer(origin, Overloaded(request, RETRY_READ_MS))]
 
     def heal(self, key: bytes, local: ReplicaFetched | None, placement: Placement, now: Now) -> list[Effect]:
-        """Read from all that take writes and are up, for no other reason than to repair them."""
+        """Read a key from all live writers, solely to repair them."""
         others = placement.writers_up[partition_of_storage_key(key)]
         if not others:
             return []
@@ -208,7 +208,7 @@ class Reads:
     def on_response(
         self, replica: NodeId, message: ReplicaFetched, operation: Read, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Count an answer; answer the client at the R-th."""
+        """Count a replica's response, and respond to the client once the quorum is reached."""
         waiting = operation.waiting
         if replica not in waiting:
             return []
@@ -245,7 +245,7 @@ class Reads:
     def on_failure(
         self, replica: NodeId, operation: Read, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The replica will not answer: another one may."""
+        """Stop waiting for a replica. If `gone` is set, query a fallback instead."""
         if replica not in operation.waiting:
             return []
         operation.waiting.remove(replica)
@@ -257,7 +257,7 @@ class Reads:
         return self._give_up(operation) if operation.lost else asked
 
     def on_timeout(self, operation: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Too long without an answer: others are asked as well, or it is given up; once it is answered, it is over."""
+        """Query fallbacks for unresponsive owners, fail the read at its deadline, or finish a lingering read."""
         silent = sorted(operation.waiting.difference(operation.fallbacks))
         if operation.answered:
             effects = timed_out(silent, operation.began_ms, self._peer_timeouts, placement, now)
@@ -279,7 +279,7 @@ class Reads:
     def begin_again(
         self, operation: Read, local: ReplicaFetched | None, placement: Placement, now: Now
     ) -> list[Effect]:
-        """The key changes hands: others answer reads of it by now, or will soon."""
+        """Restart a read under a new layout, because its key is moving. A repair-only read is dropped."""
         self.drop(operation)
         if operation.everywhere:
             return []
@@ -288,11 +288,11 @@ class Reads:
         return self.begin(again, operation.quorum, local, placement, now)
 
     def in_progress(self) -> dict[str, int]:
-        """Of those that no client waits for."""
+        """Return the numbers of lingering and repair-only reads."""
         return {"reads that linger": self._lingering, "reads to heal": self._healing}
 
     def drop(self, operation: Read) -> None:
-        """End it without a word."""
+        """Drop a read without responding or repairing."""
         if operation.everywhere:
             self._healing -= 1
         elif operation.answered:
@@ -306,7 +306,7 @@ class Reads:
         return is_get and operation.held <= LARGE_BYTES and self._pending.bytes_in_flight >= self._in_flight_bytes_max
 
     def _ask_another(self, operation: Read, placement: Placement, now: Now) -> list[Effect]:
-        """A fallback, in the place of an owner that does not answer."""
+        """Query the next fallback in place of an unresponsive owner, unless the read is strict."""
         node = self._preference_list.next_fallback(operation.key, placement, operation.fallbacks)
         if node is None or operation.strict:
             return []
@@ -321,7 +321,7 @@ class Reads:
         ]
 
     def take(self, replica: NodeId, message: ReplicaFetched, operation: Read) -> bool:
-        """Count an answer that is the first, or differs from the others; false: it is garbled."""
+        """Merge the first response, or one that differs from the others. Return False if its record is malformed."""
         try:
             record = decode_record(message.record) if message.record else EMPTY
         except Malformed:
@@ -345,7 +345,7 @@ class Reads:
         return True
 
     def _shows(self, record: Record, operation: Read) -> bool:
-        """Whether a reader is shown a value of it. Else it is *absent*, which takes R owners that know."""
+        """Return True if the record has a visible value. Otherwise the read needs R settled owners."""
         return bool(shown(record, self._clock.wall_ms, lww=operation.lww))
 
     def _conclude(self, operation: Read, placement: Placement, now: Now) -> list[Effect]:
@@ -361,7 +361,7 @@ class Reads:
         return [told] if lingers else [told, *self._finish(operation, now)]
 
     def lingers(self, operation: Operation, now: Now) -> bool:
-        """Whether what was answered just now stays for those that are not heard yet; there may be too much of it."""
+        """Count a just-answered operation as lingering. Return True if it may wait for outstanding replicas."""
         self._lingering += operation.serves
         too_much = self._lingering > LINGERING_MAX or self._pending.bytes_in_flight > self._linger_bytes_max
         if too_much or not operation.waiting:
@@ -371,11 +371,11 @@ class Reads:
         return True
 
     def over(self, operation: Operation) -> None:
-        """What was answered stays no longer."""
+        """Stop counting an operation as lingering."""
         self._lingering -= operation.serves
 
     def told(self, request: bytes, key: bytes, record: Record, *, lww: bool) -> Found | Absent:
-        """What a reader is shown of a record."""
+        """Return the client response for a record: its visible values, oldest first, and its context."""
         context = encode_context(record.clock, key)
         values = shown(record, self._clock.wall_ms, lww=lww)
         if not values:
@@ -388,7 +388,7 @@ class Reads:
         return Found(request, context, tuple(siblings))
 
     def _finish(self, operation: Read, now: Now) -> list[Effect]:
-        """Nothing more is waited for: repair."""
+        """Drop the read, and start a read repair if the responses differ."""
         self.drop(operation)
         if operation.first is not None or len(operation.answers) < 2:
             return []

@@ -1,4 +1,4 @@
-"""Plain gets that travel together: do the other owners hold the same as this one?"""
+"""Batched gets, in which the other owners confirm that their records match the coordinator's digests."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -17,12 +17,12 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.peer import BatchedKey, FetchReplicas, ReplicaFetched
 
-QUESTION_BYTES = 32  # about what is sent beside a key
+QUESTION_BYTES = 32  # Approximate message overhead per key.
 NOT_READ = ReplicaFetched(0, False, 0, b"")
 
 
 class BatchedGet(Struct):
-    """A get."""
+    """The state of one get in a batch."""
 
     origin: Origin
     request: bytes
@@ -30,11 +30,11 @@ class BatchedGet(Struct):
     due_ms: int
     quorum: Quorum
     lww: bool
-    held: ReplicaFetched = NOT_READ  # what this node holds, once others are asked
+    held: ReplicaFetched = NOT_READ  # The local record, read when the batch is sent.
 
 
 class GetBatches(Batches[BatchedGet]):
-    """The groups of gets."""
+    """The batches of gets that this node coordinates."""
 
     def __init__(
         self, replica: Replica, pending: Pending, reads: Reads, *, limits: NodeLimits, peer_timeouts: PeerTimeouts
@@ -44,7 +44,7 @@ class GetBatches(Batches[BatchedGet]):
         self._reads = reads
 
     def take(self, get: BatchedGet, placement: Placement) -> bool:
-        """Gather it; false: something is not as usual."""
+        """Add a get to a batch. Return False if it must run individually."""
         number = get.key[0] << 8 | get.key[1]
         peers = placement.peers[number]
         if not peers or get.quorum.needed == 1 or self._peer_timeouts.lost:
@@ -90,7 +90,7 @@ class GetBatches(Batches[BatchedGet]):
         read.waiting = {placement.me, *group.waiting}
         self._reads.take(placement.me, held, read)
         read.answers |= dict.fromkeys(group.agreed, held)
-        self._pending.expect(0, -len(held.record))  # the read counts it
+        self._pending.expect(0, -len(held.record))  # The read now accounts for these bytes.
         group.held -= len(held.record)
         return read
 
@@ -105,7 +105,7 @@ class GetBatches(Batches[BatchedGet]):
         return effects
 
     def _conclude(self, group: Batch[BatchedGet], now: Now) -> list[Effect]:
-        """The other owners are waited for a little longer: they may hold less."""
+        """Respond to the clients, and linger for the remaining owners, which may need a read repair."""
         answers = super()._conclude(group, now)
         if not self._reads.lingers(group, now):
             self._end(group)

@@ -1,11 +1,8 @@
-"""Listing the keys of a bucket, a partition at a time, as R owners agree on them.
+"""Quorum listing of a bucket's keys, one page of one partition at a time.
 
-Every owner is asked for a range of what it shows, and R that are settled are compared; the page ends where the first
-of them has more. Where all of them show the same record the key is listed; where they differ, it is read from R owners.
-
-A page of a listing in progress: what the owners have told, and how far they agree.
-
-A range of the keys of one bucket in one partition: where it ends, and which of them a replica shows.
+Every live owner returns the visible keys in a range, with digests, and the lists of R settled owners are compared. The
+page ends where the shortest incomplete list ends. A key with the same digest in all lists is included. Any other key is
+read from R owners and included if the merged record has a visible value.
 """
 
 from collections.abc import Iterable
@@ -28,22 +25,22 @@ from zdynamo.protocol.client import KeysListed, ListKeys, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed, ReplicaRefused
 
-SCAN_RECORDS = 500  # looked at for one answer, whether they show or not: about 2 ms
-SCAN_BYTES = 2 * 2**20  # of those records; the last may be larger
+SCAN_RECORDS = 500  # Records scanned per response, including dead ones. This takes about 2 ms.
+SCAN_BYTES = 2 * 2**20  # Bytes scanned per response. The last record may exceed the limit.
 
 
-NO_ENTRY = OWN_KEYS, 0  # behind all storage keys
+NO_ENTRY = OWN_KEYS, 0  # Sorts after every storage key.
 
 
 class KeyRange(NamedTuple):
-    """Storage keys from `start` to before `end`."""
+    """The storage keys with start <= key < end."""
 
     start: bytes
     end: bytes
 
 
 def range_of(bucket: bytes, partition: int, *, prefix: bytes = b"", after: bytes = b"") -> KeyRange:
-    """The keys of a bucket in a partition that begin with `prefix` and lie behind `after`."""
+    """Return the range of a bucket's keys in a partition that start with `prefix` and are greater than `after`."""
     first = partition.to_bytes(PREFIX_BYTES, "big") + bytes((len(bucket),)) + bucket
     start = first + prefix
     return KeyRange(max(start, first + after + b"\x00") if after else start, _behind_all(start))
@@ -52,10 +49,11 @@ def range_of(bucket: bytes, partition: int, *, prefix: bytes = b"", after: bytes
 def shown_keys(
     replica: Replica, range: KeyRange, limit: int, *, lww: bool
 ) -> tuple[tuple[tuple[bytes, int], ...], bytes, bool]:
-    """What `ReplicaListed` tells: the keys that show a value, how far this looked, and whether that was all.
+    """Return the visible keys with their digests, the last key scanned, and whether the scan completed the range.
 
-    What is dead is left out: where others show it, they differ, and the record is read. Only what has an entry among
-    the tombstones may be dead; `lww`: in a bucket that may have got this rule since, anything may.
+    Dead records are omitted. If another replica lists such a key, the lists differ and the key is read. Only records in
+    the tombstone index are checked, except with `lww`, because the bucket may have had another setting when they were
+    stored.
     """
     marks = replica.tombstones.between(*range)
     marked = next(marks, NO_ENTRY)
@@ -76,7 +74,7 @@ def shown_keys(
 
 
 def is_answer(message: ReplicaListed, range: KeyRange, limit: int) -> bool:
-    """Whether a peer's answer can be one about that range."""
+    """Return True if a peer's response is sorted and consistent with the requested range and limit."""
     keys = [key for key, _ in message.entries]
     return (
         len(keys) <= limit
@@ -87,23 +85,23 @@ def is_answer(message: ReplicaListed, range: KeyRange, limit: int) -> bool:
 
 
 def _behind_all(prefix: bytes) -> bytes:
-    """The first of the bytes behind all that begin with `prefix`; it holds more than 0xff."""
+    """Return the smallest byte string above all that start with `prefix`, which must not consist only of 0xff."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,))
 
 
-READS_MAX = 100  # keys of a page on which replicas differ; it ends before the next
+READS_MAX = 100  # Maximum number of differing keys per page. The page ends before the next one.
 
 
 class KnownRecord(NamedTuple):
-    """What an owner holds under a key."""
+    """One owner's record for a key, with the owner's reaping round."""
 
     round: int
     record: Record
 
 
 class Listing(Operation):
-    """A page in progress."""
+    """A request for one page of keys, in progress."""
 
     answer_type = ReplicaListed
 
@@ -114,21 +112,21 @@ class Listing(Operation):
         self.range = keys_in
         self.key = keys_in.start
         self.due_ms = due_ms
-        self.held: dict[NodeId, ReplicaListed] = {}  # of owners that know
-        self.unknown = 0  # owners that don't
-        self.keys: list[bytes] = []  # storage keys for the page, in no order
-        self.reads: list[KeyRead] = []  # in progress
-        self.last = b""  # storage key up to which the page reaches; b"": to no key at all
+        self.held: dict[NodeId, ReplicaListed] = {}  # Responses from settled owners.
+        self.unknown = 0  # Number of recovering or stale owners that responded.
+        self.keys: list[bytes] = []  # The page's storage keys, unsorted.
+        self.reads: list[KeyRead] = []  # Reads in progress.
+        self.last = b""  # The last storage key that the page spans, or b"" if there is none.
         self.more = False
 
     @property
     def lost(self) -> bool:
-        """Whether R owners that know cannot be reached any more."""
+        """True if R settled owners can no longer respond."""
         return len(self.held) + len(self.waiting) < self.needed
 
 
 class KeyRead(Operation):
-    """A key on which the replicas differ, being read. Its listing waits for it, no client."""
+    """An internal read of a key on which the owners' lists differ."""
 
     answer_type = ReplicaFetched
 
@@ -137,16 +135,16 @@ class KeyRead(Operation):
         self.listing = listing
         self.key = key
         self.due_ms = listing.due_ms
-        self.held: dict[NodeId, KnownRecord] = {}  # of owners that know
+        self.held: dict[NodeId, KnownRecord] = {}  # Responses from settled owners.
 
     @property
     def lost(self) -> bool:
-        """Whether R owners that know cannot be reached any more."""
+        """True if R settled owners can no longer respond."""
         return len(self.held) + len(self.waiting) < self.listing.needed
 
 
 def compare(listing: Listing) -> list[bytes]:
-    """Settle how far the page reaches and which keys it has for sure. Returns: those on which the replicas differ."""
+    """Set the page's end and add the keys on which all lists agree. Return the keys on which they differ."""
     lists = listing.held.values()
     differing: list[bytes] = []
     digests: dict[bytes, list[int]] = {}
@@ -160,7 +158,7 @@ def compare(listing: Listing) -> list[bytes]:
         found = digests[key]
         agreed = len(found) == len(lists) and len(set(found)) == 1
         if len(listing.keys) + len(differing) == listing.request.limit or (not agreed and len(differing) == READS_MAX):
-            listing.more = True  # up to the key before this one
+            listing.more = True  # The page ends at the previous key.
             return differing
         (listing.keys if agreed else differing).append(key)
         listing.last = key
@@ -169,11 +167,11 @@ def compare(listing: Listing) -> list[bytes]:
     return differing
 
 
-LISTINGS_MAX = 256  # in progress on a node, which holds R pages for each; beyond, overloaded
+LISTINGS_MAX = 256  # Concurrent listings per node, each of which buffers R pages. Further ones are shed.
 
 
 class Listings:
-    """The listings that this node coordinates, and its part in those of others."""
+    """Coordinates listings, and serves the listing requests of peers."""
 
     def __init__(
         self,
@@ -193,7 +191,7 @@ class Listings:
         self._in_progress = 0
 
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        """A request that has been admitted."""
+        """Start a listing for an admitted request."""
         bucket = request.bucket.encode()
         keys_in = range_of(bucket, request.partition, prefix=request.prefix, after=request.after)
         if placement.forming:
@@ -207,7 +205,7 @@ class Listings:
         return self._ask(operation, placement, now)
 
     def owners_changed(self, placement: Placement, now: Now) -> list[Effect]:
-        """Ask the new owners where keys change hands."""
+        """Restart the listings that the new layout affects."""
         effects: list[Effect] = []
         for listing in self._pending.outdated(Listing, placement):
             self._drop(listing)
@@ -216,7 +214,7 @@ class Listings:
         return effects
 
     def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
-        """A peer asks for what this node shows."""
+        """Send a peer this node's visible keys in a range."""
         try:
             partition, bucket, _ = split_storage_key(message.start)
         except ValueError:
@@ -241,13 +239,13 @@ class Listings:
     def on_failure(
         self, replica: NodeId, operation: Listing | KeyRead, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The replica will not answer."""
+        """Stop waiting for a replica, and fail the listing if its quorum is no longer reachable."""
         listing = operation if isinstance(operation, Listing) else operation.listing
         operation.waiting.discard(replica)
         return self._give_up(listing) if operation.lost and not listing.answered else []
 
     def on_timeout(self, operation: Listing | KeyRead, placement: Placement, now: Now) -> list[Effect]:
-        """The deadline has passed."""
+        """Fail the listing at its deadline."""
         listing = operation if isinstance(operation, Listing) else operation.listing
         return [] if listing.answered else self._give_up(listing)
 
@@ -276,7 +274,7 @@ class Listings:
         return [*effects, *(Send(owner, message) for owner in others)]
 
     def _local(self, number: int, keys_in: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
-        """What this node shows of a range, if it knows."""
+        """List the visible local keys in a range. The response is empty unless this node is a settled reader."""
         partition, lww = self._replica.partitions.of(keys_in.start), self._buckets.is_lww(keys_in.start)
         if partition.number not in placement.read_here or not partition.is_settled:
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
@@ -286,7 +284,7 @@ class Listings:
     def _listed(
         self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Count a list; compare at the R-th of an owner that knows."""
+        """Record an owner's list, and compare the lists once R settled owners have responded."""
         listing.waiting.discard(replica)
         if message.settled:
             listing.held[replica] = message
@@ -300,7 +298,7 @@ class Listings:
         return self._read(listing, differing, placement, now) if differing else self._conclude(listing)
 
     def _read(self, listing: Listing, keys: list[bytes], placement: Placement, now: Now) -> list[Effect]:
-        """Read what the replicas differ on, from all owners that are up."""
+        """Read the keys on which the lists differ from all live owners."""
         me, left_ms = placement.me, listing.due_ms - now.monotonic_ms
         effects: list[Effect] = []
         for key in keys:
@@ -309,7 +307,7 @@ class Listings:
             read = KeyRead(listing, key, (me, *others) if number in placement.read_here else others)
             listing.reads.append(read)
             self._pending.add(read, self)
-            self._pending.mark_answered(read)  # no client waits for it
+            self._pending.mark_answered(read)  # Only the listing counts as a client request.
             message = FetchReplica(read.number, left_ms, placement.layout, key)
             effects += [Send(owner, message) for owner in others]
         for read in listing.reads[:]:
@@ -323,7 +321,7 @@ class Listings:
     def _fetched(
         self, replica: NodeId, message: ReplicaFetched, read: KeyRead, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Count what an owner holds of a key on which they differ; it is known at the R-th that knows."""
+        """Record an owner's copy of a differing key, and resolve the key once R settled owners have responded."""
         listing = read.listing
         if listing.answered:
             return []

@@ -1,5 +1,6 @@
-"""What a client's put, delete or touch writes. A touch, a put with a condition and a delete without a context read R
-replicas first.
+"""Translation of a client's put, delete or touch into a quorum write.
+
+A touch, a conditional put and a delete without a context first read from R replicas.
 """
 
 from functools import partial
@@ -75,7 +76,7 @@ class Mutations:
         *,
         unsure: bool = False,
     ) -> list[Effect]:
-        """Coordinate it here. `unsure`: an earlier attempt may have been written."""
+        """Coordinate a write request on this node. `unsure` means that an earlier attempt may have been stored."""
         seen = _seen(message, key)
         if isinstance(seen, Refused):
             return [answer(origin, seen)]
@@ -84,7 +85,7 @@ class Mutations:
             if self._joins_others(origin, message, key, due_ms, seen, placement, now):
                 return []
         rules = self._buckets.of(message.bucket)
-        before = self._groups.send(placement, now)  # what has come before it goes out before it
+        before = self._groups.send(placement, now)  # Send earlier batched puts first, to preserve the order.
         lww, again = rules.conflict == LWW, message.attempt > 1
         operation = Write(origin, message.request, key, due_ms, lww=lww, again=again)
         operation.unsure = unsure
@@ -99,7 +100,7 @@ class Mutations:
     def _joins_others(
         self, origin: Origin, message: Put, key: bytes, due_ms: int, seen: Clock | None, placement: Placement, now: Now
     ) -> bool:
-        """Whether a put is plain, and travels with the others of this turn."""
+        """Add a put to one of this turn's batches. Return False if it must run individually."""
         if not self._groups.gathering or message.attempt > 1 or message.condition or is_sampled(message.trace):
             return False
         if self._replica.store.room != "enough" or self._buckets.against(message.bucket, now.monotonic_ms):
@@ -110,9 +111,9 @@ class Mutations:
         return self._groups.take(put, placement)
 
     def _draft(self, message: Put, rules: Bucket) -> Sibling:
-        """What a put writes, before it has a dot and a time."""
+        """Return the sibling for a put, without its dot and timestamp."""
         request = message.request
-        gone = (request,) if message.attempt > 1 else ()  # a later attempt may have a twin that nobody has seen yet
+        gone = (request,) if message.attempt > 1 else ()  # An earlier attempt may have left an undiscovered twin.
         expires_ms = self._expires_ms(message, rules)
         return Sibling(NO_DOT, 0, expires_ms, False, message.content_type, message.value, request, gone)
 
@@ -142,7 +143,7 @@ class Mutations:
         placement: Placement,
         now: Now,
     ) -> list[Effect]:
-        """Write over what was read, and over what has been written here since, if that is as the writer wants it."""
+        """Overwrite the merge of the read result and the current local copy, if it satisfies the condition."""
         record = merge(read.record, self._replica.load(operation.key).record)
         held = written_by(record, operation.request)
         if held is not None:
@@ -152,7 +153,7 @@ class Mutations:
             covering = carrying(sibling, record.siblings)
             return self._writes.begin(operation, covering, join(seen, record.clock), placement, now)
         self._counters["conditions.failed"] += 1
-        if operation.again:  # what is there may have been written over an earlier attempt
+        if operation.again:  # An earlier attempt may have succeeded and then been overwritten.
             return [answer(operation.origin, OutcomeUnknown(operation.request, operation.needed, 0))]
         told = ConditionFailed(operation.request, encode_context(record.clock, operation.key))
         return [answer(operation.origin, told)]
@@ -160,7 +161,7 @@ class Mutations:
     def _delete(
         self, operation: Write, message: Delete, seen: Clock | None, rules: Bucket, placement: Placement, now: Now
     ) -> list[Effect]:
-        """With a context a write like any other; without one, over what R replicas hold."""
+        """Write a tombstone over the versions in the context or, without a context, those read from R replicas."""
         operation.want(quorum_of(message.w or rules.w, rules.pw))
         tombstone = Sibling(NO_DOT, 0, 0, True, "", b"", message.request, (message.request,))
         if message.context:
@@ -193,7 +194,7 @@ class Mutations:
     def _touch(
         self, operation: Write, message: Touch, seen: Clock | None, rules: Bucket, placement: Placement, now: Now
     ) -> list[Effect]:
-        """What R replicas show is to live longer at W: the same siblings, which any other write covers as before."""
+        """Read from R replicas and extend the TTL on W. The siblings keep their dots, so contexts remain valid."""
         if self._replica.store.room != "enough":
             return turned_down(operation, Refused(message.request, NEARLY_FULL, retry=True))
         if message.ttl_ms < 0 and not rules.expiry_ms:
@@ -212,7 +213,7 @@ class Mutations:
         placement: Placement,
         now: Now,
     ) -> list[Effect]:
-        """What has been written here since the read began is left as it is, and so is what has ended by any clock."""
+        """Extend the TTL of the values read. Skip later writes, and values that may have expired on any node."""
         record, wall_ms = read.record, self._clock.wall_ms + self._clock.skew_ms
         is_other = seen is not None and not all(covers(seen, sibling.dot) for sibling in record.siblings)
         if is_other or not shown(record, wall_ms, lww=operation.lww):
@@ -228,7 +229,7 @@ class Mutations:
         return self._clock.latest_wall_ms + ttl_ms if ttl_ms else 0
 
     def _read_first(self, operation: Write, r: int, then: Then, placement: Placement, now: Now) -> list[Effect]:
-        """What is written over has to be all that was acknowledged: only owners that know count."""
+        """Read the key and call `then`. Only settled owners count, so that no acknowledged write is missed."""
         read = Read(operation.origin, operation.request, operation.key, operation.due_ms)
         read.then, read.unsure = then, operation.unsure
         return self._reads.begin(read, Quorum(r, r), self._replica.own_answer(operation.key, placement), placement, now)
@@ -236,7 +237,7 @@ class Mutations:
     def _settle(
         self, operation: Write, record: Record, context: Clock, round: int, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Bring what was read to W replicas, unless something may have been removed for good since it was read."""
+        """Replicate a record that was read to W replicas, unless a tombstone may have been reaped since the read."""
         if self._replica.partitions.of(operation.key).is_straggler(round):
             reason = "what was read is out of date by now: ask again"
             return turned_down(operation, Refused(operation.request, reason, retry=True))
@@ -245,7 +246,7 @@ class Mutations:
 
 
 def _seen(message: WriteRequest, key: bytes) -> Clock | Refused | None:
-    """What the writer has seen; None: a first attempt that covers whatever its coordinator knows."""
+    """Decode the request's context. Return None for a first attempt without one, which supersedes the local copy."""
     if not message.context:
         return None if message.attempt == 1 else NOTHING_SEEN
     try:

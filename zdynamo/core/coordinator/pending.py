@@ -1,9 +1,7 @@
-"""Which operations this node is working on, until when, and how many bytes they keep in flight.
+"""The operations in progress on this node, with their pending replicas, deadlines and bytes in flight (paper 4.5).
 
-An operation stays after its answer until every replica asked has been heard or its deadline has passed: what a slow
-peer has not answered is known, and bounded.
-
-A request in progress: whom it has asked, who has answered, and until when it waits (paper 4.5).
+After the client's response, an operation remains until every replica has responded or its deadline has passed. This
+keeps the backlog of a slow peer known and bounded.
 """
 
 from collections import defaultdict
@@ -23,76 +21,76 @@ from zdynamo.protocol.client import Explained, KeysListed, OutcomeUnknown
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, Forwarded
 
-Origin = bytes | tuple[NodeId, int]  # a client's connection, or the peer that forwarded and its request number
-LocalAnswer = KeysListed | Explained  # of requests that are never forwarded
+Origin = bytes | tuple[NodeId, int]  # A client connection, or a forwarding peer and its operation number.
+LocalAnswer = KeysListed | Explained  # Responses to requests that are never forwarded.
 
 
 class Quorum(Struct, frozen=True):
-    """How many answers a request waits for."""
+    """The number of replica responses that a request requires."""
 
     needed: int
-    primary: int = 0  # so many of them from owners; of a read that names any, all from owners that know
+    primary: int = 0  # How many must come from owners. If nonzero for a read, all must come from settled owners.
 
 
 def quorum_of(needed: int, primary: int) -> Quorum:
-    """As it is wanted: answers from owners are answers."""
+    """Return a quorum in which `needed` is at least `primary`."""
     return Quorum(needed if needed > primary else primary, primary)
 
 
 class Handler(Protocol):
-    """Whoever coordinates operations of one kind."""
+    """The callbacks of the component that coordinates one kind of operation."""
 
     def on_response(
         self, replica: NodeId, message: Any, operation: Any, placement: Placement, now: Now
     ) -> list[Effect]:
-        """A peer has done its part, or says how that went: a message of the type `Operation.answer_type`."""
+        """Handle a peer's response, which has the type `Operation.answer_type`."""
         ...
 
     def on_failure(
         self, replica: NodeId, operation: Any, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The replica will not do its part. `gone`: it cannot be reached or written, another may take its place."""
+        """Handle a replica's failure. `gone` means that it is unreachable or unwritable, so a fallback may be used."""
         ...
 
     def on_timeout(self, operation: Any, placement: Placement, now: Now) -> list[Effect]:
-        """Its `due_ms` has passed."""
+        """Handle an operation whose `due_ms` has passed."""
         ...
 
 
 class Operation:
-    """What is known of it. `Pending` keeps all, and counts their answers."""
+    """The state of an operation that waits for peers, tracked by `Pending`."""
 
-    number: int  # set by `Pending.add`, like the next two
+    number: int  # `Pending.add` sets this and the next two fields.
     handler: Handler
     began_ms = 0
-    answer_type: type  # the message by which a peer answers
-    key = b""  # storage key of the record that it is about; b"": of none, or of many
-    due_ms: int  # when to look at it again, monotonic
-    size = 0  # bytes sent to each replica asked
+    answer_type: type  # The type of the expected peer response.
+    key = b""  # The storage key, or b"" if the operation has none or several.
+    due_ms: int  # Monotonic time of the next timeout.
+    size = 0  # Bytes sent to each replica.
     extended_ms = 0  # Time added to its timeouts because of transfer delays.
     deadline_at_ms = NEVER  # The deadline of the client's request, if there is one.
-    is_outdated = False  # a replica wants it to be sent under a newer layout
-    answered = False  # nobody waits for an answer any more
+    is_outdated = False  # A replica has refused the operation because it has a newer layout.
+    answered = False  # No client is waiting for a response.
     needed = 0
     got = 0
-    serves = 1  # so many requests
+    serves = 1  # The number of client requests in the operation.
 
     def __init__(self, asked: Iterable[NodeId] = ()) -> None:
-        self.waiting = set(asked)  # asked, and not heard from yet
+        self.waiting = set(asked)  # Peers that have not responded yet.
 
 
 class DataOperation(Operation):
-    """One that a get, put or delete of a client has begun."""
+    """An operation started by a client's get, put, delete or touch."""
 
     origin: Origin
-    request: bytes  # the client's id of it
-    unsure = False  # whether an earlier attempt may have been written
+    request: bytes  # The client's request ID.
+    unsure = False  # An earlier attempt may have been stored.
 
 
 def drop_old_copies(answers: dict[NodeId, Any]) -> int:
-    """Leave out what comes from owners who missed a whole reaping round: they may show what was removed since.
+    """Remove the responses whose `round` is more than one behind the newest, and return their number.
 
-    Each answer has its `round`. Returns how many are left out.
+    Those replicas missed a whole reaping round, so they may return values whose tombstones have been reaped.
     """
     newest = max(answer.round for answer in answers.values())
     old = [node for node, answer in answers.items() if answer.round + 1 < newest]
@@ -102,7 +100,7 @@ def drop_old_copies(answers: dict[NodeId, Any]) -> int:
 
 
 def answer(origin: Origin, message: DataAnswer | LocalAnswer) -> Effect:
-    """The effect that brings an answer to whoever asked this node."""
+    """Return the effect that sends a response to the client or to the forwarding peer."""
     if isinstance(origin, bytes):
         return Reply(origin, message)
     peer, number = origin
@@ -111,7 +109,7 @@ def answer(origin: Origin, message: DataAnswer | LocalAnswer) -> Effect:
 
 
 def turned_down(operation: DataOperation, refusal: DataAnswer) -> list[Effect]:
-    """The answer to what cannot be done: not a refusal, if an earlier attempt may have been written."""
+    """Respond with `refusal`, or with `OutcomeUnknown` if an earlier attempt may have been stored."""
     unknown = OutcomeUnknown(operation.request, operation.needed, 0)
     return [answer(operation.origin, unknown if operation.unsure else refusal)]
 
@@ -119,7 +117,7 @@ def turned_down(operation: DataOperation, refusal: DataAnswer) -> list[Effect]:
 Kind = TypeVar("Kind", bound=Operation)
 
 TRANSFERS_PER_REQUEST = 4  # A forwarded write is transferred again to each replica before its response arrives.
-SCAN_MS = 20  # deadlines are looked at no more often than this
+SCAN_MS = 20  # Minimum interval between scans for timeouts.
 
 
 class Pending:
@@ -131,8 +129,8 @@ class Pending:
         self._throttle = throttle
         self._timer = timer
         timer.callback = self.expire
-        self.now_ms = 0  # of this step
-        self.waited_ms = 0  # what is added in this step has waited so long already
+        self.now_ms = 0  # Monotonic time of the current step.
+        self.waited_ms = 0  # How long the requests added in this step were queued.
         self._operations: dict[int, Operation] = {}
         self.get = self._operations.get
         self._scanned_ms = 0
@@ -141,12 +139,12 @@ class Pending:
         self.bytes_to: defaultdict[NodeId, int] = defaultdict(int)
 
     def asked_by(self, number: int) -> tuple[Origin, bytes] | None:
-        """Whose request this operation serves, and the client's id of it; None: nobody's, or it is over."""
+        """Return an operation's origin and client request ID, or None if it has completed or is no `DataOperation`."""
         operation = self._operations.get(number)
         return (operation.origin, operation.request) if isinstance(operation, DataOperation) else None
 
     def add(self, operation: Operation, handler: Handler) -> None:
-        """Begin it, under a number of its own."""
+        """Assign a number to an operation and start tracking it."""
         self._number += 1
         operation.number, operation.handler = self._number, handler
         self._operations[self._number] = operation
@@ -160,15 +158,15 @@ class Pending:
         if operation.due_ms < self._timer.due_ms:
             self.postpone(operation)
         if operation.serves > 1:
-            self._number += operation.serves  # each has its own, in case that it goes on alone
+            self._number += operation.serves  # Reserve a number for each batch member, in case it is detached.
 
     def expect(self, requests: int, size: int) -> None:
-        """So many more are gathered, to be added in this step, and count already; less than 0: now they are added."""
+        """Count requests and bytes against the limits outside of `add`. Negative values release them."""
         self.unanswered += requests
         self.bytes_in_flight += size
 
     def part(self, group: Operation, place: int, operation: Operation, handler: Handler) -> None:
-        """What was in a group goes on by itself, under the number that was kept for it."""
+        """Track an operation detached from a batch, under the number reserved for it."""
         group.serves -= 1
         group.size -= operation.size
         operation.number, operation.handler, operation.began_ms = group.number + 1 + place, handler, group.began_ms
@@ -176,34 +174,37 @@ class Pending:
         self._operations[operation.number] = operation
 
     def on_response(self, replica: NodeId, message: Any, placement: Placement, now: Now) -> list[Effect]:
-        """What a peer answers; it is nothing to an operation that is over, or has asked for something else."""
+        """Pass a response to its operation's handler. Ignore it if the operation is gone or expects another type."""
         operation = self._operations.get(message.request)
         if operation is None or type(message) is not operation.answer_type:
             return []
         return operation.handler.on_response(replica, message, operation, placement, now)
 
     def asked(self, operation: Operation, peer: NodeId) -> None:
-        """One more peer has been asked."""
+        """Record that the operation was sent to an additional peer."""
         operation.waiting.add(peer)
         self.bytes_to[peer] += operation.size
 
     def postpone(self, operation: Operation) -> None:
-        """Its `due_ms` has changed."""
+        """Update the timer after a change to the operation's `due_ms`."""
         self._timer.by(max(operation.due_ms, self._scanned_ms + SCAN_MS))
 
     def is_full(self, limits: NodeLimits) -> bool:
-        """Whether no more may be taken on."""
+        """Return True if the node has reached its limit on requests or bytes in flight."""
         return self.unanswered >= limits.requests_max or self.bytes_in_flight >= limits.in_flight_bytes_max
 
     def waits(self, operation: Operation, until_ms: int, deadline_at_ms: int) -> bool:
-        """Postpone it until its peers have had their time, or else to its deadline. Whether they have some left."""
+        """Reschedule an operation, and return True if `until_ms` is in the future.
+
+        In that case the operation is due at `until_ms`, capped at its deadline. Otherwise it is due at its deadline.
+        """
         waits = self.now_ms < until_ms
         operation.due_ms = until_ms if waits and until_ms < deadline_at_ms else deadline_at_ms
         self.postpone(operation)
         return waits
 
     def counted(self, operation: Operation, peer: NodeId) -> bool:
-        """The peer has done its part. Whether that counts: each does once, if it was asked."""
+        """Count a peer's acknowledgement. Return False if the operation was not waiting for the peer."""
         if peer not in operation.waiting:
             return False
         operation.waiting.remove(peer)
@@ -212,18 +213,18 @@ class Pending:
         return True
 
     def gave_up(self, operation: Operation, peer: NodeId) -> None:
-        """The peer will not do its part, and keeps nothing of the operation in its queue any more."""
+        """Stop waiting for a peer, and subtract the operation's bytes from the peer's backlog."""
         if peer in operation.waiting:
             operation.waiting.remove(peer)
             self.bytes_to[peer] -= operation.size
 
     def succeeded(self, operation: Operation) -> None:
-        """A client has the answer that it waited for; call once."""
+        """Mark a successful operation as answered and report its latency to the throttle. Call once."""
         self._throttle.answered(self.now_ms - operation.began_ms, self.now_ms, operation.serves)
         self.mark_answered(operation)
 
     def mark_answered(self, operation: Operation) -> None:
-        """Nobody waits for an answer any more; call once. It is forgotten once it waits for nobody."""
+        """Release an operation's share of the admission limits, and forget it if no peer is pending. Call once."""
         operation.answered = True
         self.unanswered -= operation.serves
         self.bytes_in_flight -= operation.size
@@ -231,7 +232,7 @@ class Pending:
             self._operations.pop(operation.number, None)
 
     def forget_if_over(self, operation: Operation) -> None:
-        """Forget an answered operation that waits for nobody."""
+        """Forget an answered operation that has no pending peers."""
         if operation.answered and not operation.waiting:
             self._operations.pop(operation.number, None)
 
@@ -247,7 +248,7 @@ class Pending:
         return [operation for operation in self._operations.values() if isinstance(operation, kind)]
 
     def outdated(self, kind: type[Kind], placement: Placement) -> list[Kind]:
-        """Those that somebody waits for, on keys that change hands with this layout, or refused because of it."""
+        """Return the unanswered operations whose keys move in this layout, or that were refused for a stale layout."""
         return [
             operation
             for operation in self.of_kind(kind)
@@ -289,11 +290,11 @@ class Pending:
             operation.extended_ms = delay_ms
 
     def statistics(self) -> dict[str, int]:
-        """How much there is of it now."""
+        """Return the gauges for unanswered requests and bytes in flight."""
         return {"requests.unanswered": self.unanswered, "requests.bytes_in_flight": self.bytes_in_flight}
 
     def in_progress(self) -> dict[str, int]:
-        """Whatever has a limit here."""
+        """Return the current usage of each bounded resource."""
         return {
             "requests without an answer": self.unanswered,
             "operations": len(self._operations),

@@ -1,11 +1,11 @@
-"""Coordinating a write: mint a dot, store it here, send the record to the other owners, answer at W (paper 4.5, 4.6).
+"""Quorum writes: generate a dot, store the record locally, replicate it, and respond at W copies (paper 4.5, 4.6).
 
-A put without a context overwrites what its coordinator knows. Replicas say what they hold beyond it; if the first W
-name anything, the coordinator writes once more over that before it answers. `retries` limits what an attempt of a
-retried put may overwrite.
+A put without a context overwrites the versions that its coordinator has. Replicas report any other versions. If the
+first W report some, the coordinator writes again to supersede them before it responds. `retries` limits the versions
+that a retried put may overwrite.
 
-An owner that is down, or silent for longer than its replica timeout, is replaced by a fallback that holds the record
-for it. Where an owner drops out after the client has its answer, the coordinator keeps the hint itself.
+An owner that is down or exceeds its replica timeout is replaced by a fallback, which stores the record with a hint. If
+an owner fails after the client's response, the coordinator stores the hint itself.
 """
 
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
@@ -39,7 +39,7 @@ from zdynamo.protocol.client import Done, OutcomeUnknown, Overloaded, QuorumNotM
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, ReplicaStored, StoreHint, StoreReplica
 
-OPERATION_BYTES = 512  # about what an operation takes in memory beside its record
+OPERATION_BYTES = 512  # Approximate memory use of an operation, excluding its record.
 FULL = "the disk is full: ask again, or another node"
 MAY_NOT_HOLD = (
     "this node has lost what it knew of the key's partition, and has not heard from an owner since: ask another"
@@ -108,7 +108,7 @@ class Writes:
         return effects
 
     def settle(self, operation: Write, record: Record, round: int, placement: Placement, now: Now) -> list[Effect]:
-        """Bring a record that was read under that round to W replicas; nothing new is written."""
+        """Replicate a record that was read in reaping round `round` to W replicas, without creating a version."""
         refusal = self._choose(operation, placement)
         if refusal is not None:
             return turned_down(operation, refusal)
@@ -121,7 +121,7 @@ class Writes:
     def on_response(
         self, replica: NodeId, message: ReplicaStored, operation: Write, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Count an acknowledgement; answer the client at the W-th."""
+        """Count an acknowledgement, and respond to the client once the quorum is reached."""
         if not self._pending.counted(operation, replica):
             return []
         took_ms = now.monotonic_ms - operation.began_ms
@@ -144,7 +144,7 @@ class Writes:
     def on_failure(
         self, replica: NodeId, operation: Write, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The replica will not take it: another one does, or the coordinator keeps it for later."""
+        """Stop waiting for a replica. If `gone` is set, use a fallback or store a hint locally."""
         if replica not in operation.waiting or (replica in operation.owing and not operation.answered):
             return []
         self._pending.gave_up(operation, replica)
@@ -160,14 +160,14 @@ class Writes:
         return effects
 
     def ended(self, replica: NodeId) -> None:
-        """Its process may have ended, and its disk be lost: what it has acknowledged counts no more."""
+        """Discard a replica's acknowledgements of unanswered writes, because it may have stopped and lost its disk."""
         for operation in self._pending.of_kind(Write):
             if not operation.answered and replica in operation.acknowledged:
                 operation.take_back(replica)
                 self._pending.asked(operation, replica)
 
     def ask_again(self, replica: NodeId, placement: Placement, now: Now) -> list[Effect]:
-        """All that still waits for it: there may be another process."""
+        """Resend the unanswered writes that are waiting for a replica, which may have restarted."""
         effects: list[Effect] = []
         for operation in self._pending.of_kind(Write):
             if replica in operation.waiting and not operation.answered:
@@ -175,9 +175,9 @@ class Writes:
         return effects
 
     def outdated(self, replica: NodeId, operation: Write, placement: Placement, now: Now) -> list[Effect]:
-        """What was sent came too late for the replica's round: once more, as it is held here now.
+        """Resend the current local copy, once, to a replica that refused the write for a stale reaping round.
 
-        A node that was more than one round behind holds only what it has written: its old copy is in quarantine by now.
+        If this node was more than one round behind, its stale copy is now quarantined, so only its own writes are sent.
         """
         if replica not in operation.waiting or replica in operation.resent:
             return self.on_failure(replica, operation, placement, now)
@@ -185,7 +185,7 @@ class Writes:
         return self._ask_again(replica, operation, placement, now)
 
     def begin_again(self, operation: Write, placement: Placement, now: Now) -> list[Effect]:
-        """The key changes hands: what others have acknowledged counts for the owners until now, not for those to be."""
+        """Restart a write under a new layout, because earlier acknowledgements do not count for the new owners."""
         self._pending.drop(operation)
         operation.answered, operation.unsure = False, True
         operation.forget_answers()
@@ -194,12 +194,12 @@ class Writes:
         refusal = self._choose(operation, placement)
         if refusal is not None or not operation.is_in(held.record):
             return [answer(operation.origin, OutcomeUnknown(operation.request, operation.needed, 0))]
-        if len(operation.own_hints) == len(placement.writers_of(operation.key)):  # they are all there, and this is none
+        if len(operation.own_hints) == len(placement.writers_of(operation.key)):  # Not an owner; all owners are up.
             operation.got, operation.own_hints = 0, ()
         return self.send(operation, held.encoded, placement, now)
 
     def on_timeout(self, operation: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Too long without an answer: those that are silent are replaced, or it is given up."""
+        """Replace unresponsive owners with fallbacks, or abandon the write at its deadline."""
         silent = [owner for owner in operation.owners if owner in operation.waiting]
         effects: list[Effect] = []
         if now.monotonic_ms >= operation.deadline_at_ms:
@@ -222,7 +222,7 @@ class Writes:
         """Give a draft its dot and time. Return the record after it supersedes `seen`, and the new sibling."""
         dot = self._dots.mint(copy.birth)
         if seen is not copy.record.clock and covers(seen, dot):
-            dot = self._dots.mint(0)  # nobody can have seen it: a context of somebody's making must not eat the write
+            dot = self._dots.mint(0)  # Only a forged context covers a new dot. It must not supersede this write.
         above = 0
         for held in copy.record.siblings:
             if held.time > above:
@@ -236,8 +236,8 @@ class Writes:
         return write(copy.record, seen, sibling), sibling
 
     def _choose(self, operation: Write, placement: Placement) -> DataAnswer | None:
-        """Who takes it; or why it cannot be done."""
-        if self._replica.store.room == "none":  # also where there was room when its request came
+        """Select the write's replicas. Return an error response if the write cannot proceed, or else None."""
+        if self._replica.store.room == "none":  # The disk may have filled up since the request arrived.
             return Refused(operation.request, FULL, retry=True)
         number = operation.key[0] << 8 | operation.key[1]
         owners, peers = placement.writers[number], placement.peers[number]
@@ -252,7 +252,7 @@ class Writes:
         return None
 
     def _choose_both(self, operation: Write, partition: int, placement: Placement) -> DataAnswer | None:
-        """Owners until now and those to be, and fallbacks for who is missing."""
+        """Select replicas from both the old and the new owners of a moving partition, with fallbacks as needed."""
         operation.coordinator = placement.me
         operation.sets = placement.readers[partition], placement.changing[partition]
         refusal = self._choose_among(operation, placement.writers[partition], placement)
@@ -263,7 +263,7 @@ class Writes:
         return refusal
 
     def _choose_among(self, operation: Write, owners: tuple[NodeId, ...], placement: Placement) -> DataAnswer | None:
-        """Some of the owners, and fallbacks for the rest."""
+        """Select the available owners and fallbacks for the rest. Return an error if they cannot form a quorum."""
         chosen = self._preference_list.write_targets(operation.key, placement)
         needed, primary, owning = operation.needed, min(operation.primary, len(owners)), placement.me in owners
         against = "" if owning else self._against_holding(operation.key, chosen.own_hints, placement)
@@ -277,17 +277,17 @@ class Writes:
             return QuorumNotMet(operation.request, needed, got, f"down: {placement.names_of_down(owners)}")
         operation.owners, operation.hints, operation.own_hints = chosen.owners, chosen.hints, chosen.own_hints
         operation.primary, operation.by_owners = primary, int(owning)
-        operation.waiting, operation.got = {*chosen.owners, *chosen.hints}, 1  # this node is one of them
+        operation.waiting, operation.got = {*chosen.owners, *chosen.hints}, 1  # The local copy counts.
         return None
 
     def _against_holding(self, key: bytes, targets: tuple[NodeId, ...], placement: Placement) -> str:
-        """Why this node, which is no owner, can keep nothing under a storage key for any of those; "": it can."""
+        """Return the reason why this non-owner cannot store a hint for any of `targets`, or "" if it can."""
         if not any(self._replica.hints.has_room(target, key) for target in targets):
             return f"this node holds as much as it may for {placement.names(targets)}"
         return "" if self._replica.partitions.may_hold_hints(partition_of_storage_key(key)) else MAY_NOT_HOLD
 
     def _too_much(self, operation: Write, copy: StoredRecord, seen: Clock) -> Refused | None:
-        """Siblings that the write would leave beside it have limits; whoever merges them is let through."""
+        """Return a refusal if the siblings that survive the write exceed a limit. A write that resolves them passes."""
         left = [sibling for sibling in copy.record.siblings if not covers(seen, sibling.dot)]
         size = sum(len(sibling.value) for sibling in left)
         if len(left) < self._limits.siblings_max and size <= self._limits.record_bytes_max:
@@ -296,7 +296,7 @@ class Writes:
         return Refused(operation.request, reason)
 
     def _note_conflict(self, operation: Write, held: Record, seen: Clock) -> None:
-        """Where the last write wins, either this one or another that its writer has not seen is shown to nobody."""
+        """Count a last-write-wins conflict if the local record has a concurrent version unseen by the writer."""
         if any(
             old.request != operation.request and not covers(seen, old.dot) and not is_later(old, operation.sibling)
             for old in held.siblings
@@ -309,7 +309,7 @@ class Writes:
             self._counters["lww.conflicts"] += 1
 
     def _mint(self, operation: Write, copy: StoredRecord, seen: Clock) -> bytes:
-        """Stage the sibling under a new dot. Returns the record, encoded."""
+        """Stage the sibling under a new dot, and return the encoded record."""
         record, sibling = self.mint(copy, seen, operation.sibling)
         operation.clock = record.clock
         operation.siblings = len(record.siblings)
@@ -319,7 +319,7 @@ class Writes:
     def send(
         self, operation: Write, encoded: bytes, placement: Placement, now: Now, round: int | None = None
     ) -> list[Effect]:
-        """`round`: the one that the record was read under, if not that of this node's copy."""
+        """Send a record to the selected replicas. `round` is the round it was read in, by default the local one."""
         operation.size = len(encoded) + OPERATION_BYTES
         due_ms = now.monotonic_ms + self._limits.replica_timeout_ms
         if due_ms < operation.deadline_at_ms:
@@ -338,7 +338,7 @@ class Writes:
         return effects if operation.got < operation.needed else effects + self._conclude(operation, placement, now)
 
     def _replace(self, owner: NodeId, operation: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Somebody stands in for an owner, and is counted; []: there is nobody."""
+        """Send the write to a fallback for `owner`. Return [] if there is none or the local copy lost the write."""
         node = self._preference_list.next_fallback(operation.key, placement, operation.hints)
         if node is None or not operation.is_in(self._replica.load(operation.key).record):
             return []
@@ -348,7 +348,7 @@ class Writes:
         return [self._as_held(node, operation, placement, now)]
 
     def _keep_hint(self, target: NodeId, operation: Write, placement: Placement) -> None:
-        """For later, beside the copy here; it is not an acknowledgement. Who owns the key no more needs nothing."""
+        """Store a local hint for `target` if it is still an owner. The hint does not count toward the quorum."""
         if target not in placement.writers_of(operation.key):
             return
         if self._replica.hints.has_room(target, operation.key):
@@ -357,13 +357,13 @@ class Writes:
             self._counters["hints.refused"] += 1
 
     def _ask_again(self, replica: NodeId, operation: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Unless the copy here is another by now."""
+        """Resend the write, or count the replica as failed if the local copy no longer covers the write."""
         if operation.is_in(self._replica.load(operation.key).record):
             return [self._as_held(replica, operation, placement, now)]
         return self.on_failure(replica, operation, placement, now)
 
     def _as_held(self, node: NodeId, operation: Write, placement: Placement, now: Now) -> Effect:
-        """Send it once more or to one more, as it is held here now."""
+        """Return the effect that sends the current local copy to an owner or fallback."""
         message = StoreReplica(
             operation.number, operation.deadline_at_ms - now.monotonic_ms, placement.layout,
             self._replica.partitions.of(operation.key).round, operation.key, self._replica.fetch(operation.key),
@@ -404,7 +404,7 @@ class Writes:
 
 
 def _hint(message: StoreReplica, targets: tuple[NodeId, ...]) -> StoreHint:
-    """The same for a fallback."""
+    """Convert a store request for an owner into one for a fallback."""
     return StoreHint(
         message.request, message.deadline_ms, message.layout, message.round, message.key, message.record, targets
     )

@@ -1,4 +1,4 @@
-"""Plain puts that travel together. Each gets its dot, and is stored here, as it joins its group."""
+"""Batched puts. Each put receives its dot and is staged locally when it joins a batch."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -20,26 +20,26 @@ from zdynamo.protocol.client import Done
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import BatchedRecord, ReplicaStored, StoreReplicas
 
-VALUE_BYTES_MAX = 2**14  # larger ones gain nothing from company
+VALUE_BYTES_MAX = 2**14  # Larger values do not benefit from batching.
 NOT_SENT = BatchedRecord(0, b"", b"")
 
 
 class BatchedPut(Struct):
-    """A first attempt without a condition."""
+    """The state of one put in a batch. Only unconditional first attempts are batched."""
 
     origin: Origin
     key: bytes
     due_ms: int
     quorum: Quorum
     lww: bool
-    seen: Clock | None  # by its writer; None: whatever its coordinator holds
+    seen: Clock | None  # The writer's context. If None, the put supersedes the coordinator's copy.
     draft: Sibling
-    clock: Clock = NOTHING_SEEN  # of the record, once it is written
+    clock: Clock = NOTHING_SEEN  # The record's clock after the write.
     sent: BatchedRecord = NOT_SENT
 
 
 class PutBatches(Batches[BatchedPut]):
-    """The groups of puts."""
+    """The batches of puts that this node coordinates."""
 
     def __init__(
         self, replica: Replica, pending: Pending, writes: Writes, *, limits: NodeLimits, peer_timeouts: PeerTimeouts
@@ -50,7 +50,7 @@ class PutBatches(Batches[BatchedPut]):
         self._value_bytes_max = min(VALUE_BYTES_MAX, limits.value_warn_bytes - 1)
 
     def take(self, put: BatchedPut, placement: Placement) -> bool:
-        """Store it here, and gather it; false: something is not as usual, and nothing is stored."""
+        """Stage a put and add it to a batch. Return False, with the record unchanged, if it must run individually."""
         key, draft = put.key, put.draft
         number = key[0] << 8 | key[1]
         peers = placement.peers[number]
@@ -62,7 +62,7 @@ class PutBatches(Batches[BatchedPut]):
             return False
         record, sibling = self._writes.mint(copy, held.clock, draft)
         group = self._group(peers, put.quorum.needed, put.due_ms) if len(record.siblings) == 1 else None
-        if group is None:  # or its client has written later
+        if group is None:  # A peer's backlog is full, or the same client has a later write.
             return False
         encoded = self._replica.stage(key, sibling.dot[1], record, copy)
         put.clock = record.clock
@@ -88,7 +88,7 @@ class PutBatches(Batches[BatchedPut]):
         return write
 
     def _write(self, put: BatchedPut, peers: tuple[NodeId, ...]) -> Write:
-        """As it is when it has just been sent to them."""
+        """Return an individual `Write` for a put, in the state of having just been sent to `peers`."""
         write = Write(put.origin, put.draft.request, put.key, put.due_ms, lww=put.lww, again=False)
         write.want(put.quorum)
         write.choose_all(peers)

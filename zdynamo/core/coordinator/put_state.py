@@ -1,4 +1,4 @@
-"""A write in progress, and what its writer has seen when it is done."""
+"""The state and quorum accounting of a write in progress, and the context returned to its client."""
 
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
@@ -25,33 +25,33 @@ NOBODY: Mapping[NodeId, tuple[NodeId, ...]] = MappingProxyType({})
 
 
 class Write(DataOperation):
-    """A write in progress. `got` counts copies: an owner and the fallback that stands in for it are one in the end."""
+    """A write in progress. `got` counts eventual copies, so an owner and its fallback count as one."""
 
     answer_type = ReplicaStored
-    owners: Sequence[NodeId] = ()  # the other owners that it is sent to
-    hints: Mapping[NodeId, tuple[NodeId, ...]] = NOBODY  # fallbacks that it is sent to, and for whom each holds it
-    own_hints: tuple[NodeId, ...] = ()  # for whom the coordinator holds it itself
-    quorum = Quorum(1)  # as it is wanted
-    needed = 1  # W, as far as there are owners
-    primary = 0  # how many of those have to be owners
-    by_owners = 0  # answers that came from owners
-    acknowledged: tuple[NodeId, ...] = ()  # by whom, until the client has its answer
-    owing: frozenset[NodeId] = frozenset()  # who had, and has to once more: it is waited for, wherever it is
-    stood_for: frozenset[NodeId] = frozenset()  # owners for whom an answer stands, if any is held for
-    coordinator: NodeId = ""  # this and the next are known where the key changes hands
-    sets: tuple[tuple[NodeId, ...], ...] = ()  # its owners until now, and those to be: W of each are needed
+    owners: Sequence[NodeId] = ()  # The other owners that receive the write.
+    hints: Mapping[NodeId, tuple[NodeId, ...]] = NOBODY  # The owners for which each fallback stores hints.
+    own_hints: tuple[NodeId, ...] = ()  # The owners for which the coordinator stores hints.
+    quorum = Quorum(1)  # The requested quorum.
+    needed = 1  # W, capped at the number of owners.
+    primary = 0  # PW, the number of acknowledgements that must come from owners.
+    by_owners = 0  # Acknowledgements from owners.
+    acknowledged: tuple[NodeId, ...] = ()  # Replicas that acknowledged before the client's response.
+    owing: frozenset[NodeId] = frozenset()  # Replicas that must acknowledge again, and are awaited even if down.
+    stood_for: frozenset[NodeId] = frozenset()  # Owners counted directly or through a fallback, if there are hints.
+    coordinator: NodeId = ""  # This and the next field are set only while the key's partition moves.
+    sets: tuple[tuple[NodeId, ...], ...] = ()  # The old and the new owners. Each set needs W acknowledgements.
     sibling: Sibling
-    blind = False  # written over what the coordinator knew: once more if the replicas know more
+    blind = False  # The write has no context, and is repeated if replicas report versions that it does not cover.
     started_at_ms = 0  # If not zero, this is a retry without a context, and it replaces values up to this wall time.
     rewritten = False
-    resent: tuple[NodeId, ...] = ()  # to whom it had to be sent again under a later reaping round
+    resent: tuple[NodeId, ...] = ()  # Replicas to which the write was resent under a later reaping round.
     changed = True
-    prolongs = False  # it brings a longer life, and nothing that is new
-    conflicted = False  # it has met another that its writer had not seen
-    siblings = 0  # in the record as it was written
-    clock = NOTHING_SEEN  # of that record
-    beyond = NOTHING_SEEN  # what replicas hold that the record does not cover
-    context = NOTHING_SEEN  # what the client's next write may cover
+    prolongs = False  # The write is a touch, which extends the TTL and creates no version.
+    conflicted = False  # The write has been counted as a last-write-wins conflict.
+    siblings = 0  # The number of siblings in the written record.
+    clock = NOTHING_SEEN  # The clock of the written record.
+    beyond = NOTHING_SEEN  # Versions on the replicas that the write has yet to supersede.
+    context = NOTHING_SEEN  # The clock returned to the client for its next write.
 
     def __init__(
         self, origin: Origin, request: bytes, key: bytes, deadline_at_ms: int, *, lww: bool, again: bool
@@ -60,23 +60,23 @@ class Write(DataOperation):
         self.request = request
         self.key = key
         self.deadline_at_ms = deadline_at_ms
-        self.due_ms = deadline_at_ms  # when to replace who is silent, or give up
-        self.lww = lww  # a first attempt covers whatever its coordinator knows
-        self.again = again  # a second or later attempt: it covers only what its context names
+        self.due_ms = deadline_at_ms  # When to replace unresponsive owners or fail.
+        self.lww = lww  # If set, a first attempt supersedes all of the coordinator's versions.
+        self.again = again  # A retry, which supersedes only its context or the values up to `started_at_ms`.
 
     def want(self, quorum: Quorum) -> None:
         self.quorum = quorum
         self.needed, self.primary = quorum.needed, quorum.primary
 
     def choose_all(self, owners: tuple[NodeId, ...]) -> None:
-        """The usual case: this node and all the other owners take it."""
+        """Select this node and all other `owners` as the replicas, which is the common case."""
         self.owners, self.waiting, self.got = owners, set(owners), 1
         self.needed = min(self.needed, len(owners) + 1)
         if self.quorum.primary:
             self.primary, self.by_owners = min(self.quorum.primary, len(owners) + 1), 1
 
     def is_in(self, record: Record) -> bool:
-        """Whether a record has seen it. A copy may have gone away since, and another client's be there by now."""
+        """Return True if a record covers this write. The local copy may have been dropped or replaced since."""
         return join(record.clock, self.clock) is record.clock
 
     def plan_overwrite(self, versions: Sequence[Version], clock: Clock, *, is_hidden: bool = False) -> None:
@@ -103,7 +103,7 @@ class Write(DataOperation):
         return now_ms >= self.deadline_at_ms or (may_be_forgotten and now_ms - self.began_ms >= WRITE_WAIT_MS_MAX)
 
     def count(self, replica: NodeId) -> None:
-        """It has acknowledged, and `got` says so; it may be no copy of its own, or more than that."""
+        """Record an acknowledgement already added to `got`, and subtract it again if it represents no further copy."""
         self.acknowledged = (*self.acknowledged, replica)
         if self.owing:
             self.owing -= {replica}
@@ -113,23 +113,23 @@ class Write(DataOperation):
             self.by_owners += 1
 
     def forget_answers(self) -> None:
-        """It is written once more: who takes it, and who has, is open again."""
+        """Reset the fallbacks and acknowledgements before the write is sent again."""
         self.hints, self.own_hints, self.sets = NOBODY, (), ()
         self.acknowledged, self.owing, self.stood_for = (), frozenset(), frozenset()
 
     def take_back(self, replica: NodeId) -> None:
-        """An acknowledgement belongs to a process, and that has ended: count the others alone."""
+        """Discard the acknowledgement of a replica whose process has stopped, and recount the others."""
         self.owing |= {replica}
         others = [node for node in self.acknowledged if node != replica]
         self.by_owners -= sum(node not in self.hints for node in self.acknowledged) if self.primary else 0
         self.acknowledged, self.stood_for = (), frozenset()
-        self.got = 1  # the coordinator
+        self.got = 1  # The coordinator's copy.
         for node in others:
             self.got += 1
             self.count(node)
 
     def _is_no_further_copy(self, replica: NodeId) -> bool:
-        """Whether all owners for whom it answers have been answered for."""
+        """Mark the owners that a replica represents as counted. Return True if all were counted already."""
         stands_for = self.hints.get(replica, (replica,))
         if self.stood_for.issuperset(stands_for):
             return True
@@ -138,14 +138,14 @@ class Write(DataOperation):
 
     @property
     def is_enough(self) -> bool:
-        """Whether W have it; while the key changes hands, W of its owners until now and W of those to be."""
+        """True if the quorum is reached. A moving key needs a quorum of both its old and its new owners."""
         if self.sets:
             return self._reaches_all({self.coordinator, *self.acknowledged})
         return self.got >= self.needed and self.by_owners >= self.primary
 
     @property
     def lost(self) -> bool:
-        """Whether those that are still waited for are too few."""
+        """True if the write cannot reach its quorum even if every pending replica acknowledges."""
         if self.sets:
             return not self._reaches_all({self.coordinator, *self.acknowledged, *self.waiting})
         if self.got + len(self.waiting) < self.needed:
@@ -163,7 +163,7 @@ class Write(DataOperation):
         return True
 
     def _standing(self, nodes: set[NodeId], missing: set[NodeId]) -> int:
-        """How many of these nodes hold it for another of the missing owners each."""
+        """Count the nodes that each store a hint for a different owner in `missing`, removing those owners."""
         count = 0
         for node in sorted(nodes):
             targets = self.own_hints if node == self.coordinator else self.hints.get(node, ())
@@ -175,17 +175,17 @@ class Write(DataOperation):
 
 
 def context_after(record: Record, sibling: Sibling, seen: Clock, request: bytes) -> Clock:
-    """What a writer has seen after its write: all of the record if nothing else is left in it."""
+    """Return the writer's context after a write. It is the record's whole clock if no other sibling remains."""
     if sibling.request != request:
-        return seen  # another has written over it since, and that the writer has not seen
+        return seen  # The writer has not seen the request that overwrote its value.
     if len(record.siblings) == 1:
         return record.clock
     if any(covers(seen, left.dot) for left in record.siblings if left.dot != sibling.dot):
-        return with_dots(NOTHING_SEEN, (sibling.dot,))  # a late attempt: it stands beside what it would have covered
+        return with_dots(NOTHING_SEEN, (sibling.dot,))  # A delayed attempt must not cover the siblings that it kept.
     return with_dots(seen, (sibling.dot,))
 
 
 def large(operation: Write, sibling: Sibling) -> LogEvent:
-    """For the log: a value or a number of siblings that costs more than a store like this is made for."""
+    """Return the warning for a write with an unusually large value or number of siblings."""
     size = {"siblings": operation.siblings, "bytes": len(sibling.value)}
     return LogEvent("record.large", fields_of_key(operation.key) | size, "warning")

@@ -1,7 +1,7 @@
-"""Bringing copies of a record together: what some replicas hold and others do not is sent to those (paper 4.4, 5).
+"""Read repair: send the merged record to the replicas that returned an outdated one (paper 4.4, 5).
 
-What is dead is not sent to replicas that hold nothing, unless that is what the repair is for: they may have removed it,
-and copies of tombstones would be passed round for ever.
+A dead record is not sent to replicas without a copy unless the read sets `everywhere`. They may have reaped it, and
+tombstones would otherwise circulate indefinitely.
 """
 
 from typing import Protocol
@@ -15,22 +15,22 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored, StoreReplica
 
-REPAIRS_MAX = 256  # in flight; beyond, skipped: the next read finds the difference again
-REPAIR_BYTES_MAX = 16 * 2**20  # in flight; one repair may be larger
-WAIT = 10  # replica timeouts that an answer is waited for
+REPAIRS_MAX = 256  # Repairs in flight. Further ones are skipped, and the next read finds the difference again.
+REPAIR_BYTES_MAX = 16 * 2**20  # Bytes in flight. The last admitted repair may exceed the limit.
+WAIT = 10  # Read-repair timeout, as a multiple of `replica_timeout_ms`.
 
 
 class FinishedRead(Protocol):
-    """A read that waits for nobody any more."""
+    """A read that has stopped waiting for replicas."""
 
     key: bytes
-    record: Record  # of all answers together
+    record: Record  # The merge of all responses.
     answers: dict[NodeId, ReplicaFetched]
-    everywhere: bool  # send what is dead also to those that hold nothing
+    everywhere: bool  # Also send a dead record to replicas without a copy.
 
 
 class RecordRepair(Operation):
-    """A record that was sent, and has not been answered by all."""
+    """A repair that some replicas have not yet acknowledged."""
 
     answer_type = ReplicaStored
 
@@ -42,7 +42,7 @@ class RecordRepair(Operation):
 
 
 class ReadRepair:
-    """The repairs that this node has begun. `repairs.sent` counts the copies, its own among them."""
+    """The read repairs in progress. `repairs.sent` counts repaired copies, including local ones."""
 
     def __init__(self, replica: Replica, pending: Pending, limits: NodeLimits, counters: dict[str, int]) -> None:
         self._replica = replica
@@ -53,7 +53,7 @@ class ReadRepair:
         self._bytes_in_flight = 0
 
     def begin(self, read: FinishedRead, placement: Placement, now: Now) -> list[Effect]:
-        """Send the record, merged from all answers, to those that take writes and have answered less."""
+        """Send the merged record to the owners whose responses differ from it."""
         if not read.record.siblings:
             return []
         key, answers, encoded = read.key, read.answers, encode_record(read.record)
@@ -73,7 +73,7 @@ class ReadRepair:
         if placement.me in less:
             less.remove(placement.me)
             mine = self._replica.merge(0, key, encoded, least)
-            if isinstance(mine, ReplicaRefused) and mine.reason != "disk":  # others would refuse it, too
+            if isinstance(mine, ReplicaRefused) and mine.reason != "disk":  # Peers would refuse it too.
                 self._counters["repairs.skipped"] += len(less) + 1
                 return []
             self._counters["repairs.skipped" if isinstance(mine, ReplicaRefused) else "repairs.sent"] += 1
@@ -87,12 +87,12 @@ class ReadRepair:
     def on_failure(
         self, replica: NodeId, operation: RecordRepair, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The replica has taken it, or will not; the next read finds that."""
+        """Stop waiting for a replica. A failed repair is left to the next read."""
         self._pending.gave_up(operation, replica)
         return [] if operation.waiting else self.on_timeout(operation, placement, now)
 
     def on_timeout(self, operation: RecordRepair, placement: Placement, now: Now) -> list[Effect]:
-        """Answers are not waited for any longer."""
+        """Drop the repair and release its budget."""
         self._pending.drop(operation)
         self._in_flight -= 1
         self._bytes_in_flight -= operation.bytes
