@@ -1,1 +1,1 @@
-"""What this node keeps on its disk, and how sure it is of it."""
+"""This node's stored records, their indexes, and the recovery state of each partition."""

@@ -1,4 +1,4 @@
-"""What peers want of the copies here: to take a record, as an owner or for one (paper 4.6), or to tell it."""
+"""Handlers for peers' requests to read a record, or to store it as an owner or a fallback (paper 4.6)."""
 
 from collections.abc import Callable
 
@@ -23,11 +23,11 @@ from zdynamo.protocol.peer import (
     StoreReplicas,
 )
 
-HeardRound = Callable[[NodeId, int, int, Placement], list[Effect]]  # a peer has told its reaping round of a partition
+HeardRound = Callable[[NodeId, int, int, Placement], list[Effect]]  # Reports a peer's reaping round of a partition.
 
 
 class ReplicaHandlers:
-    """This node's part in the writes, reads, repairs and hand-overs of others."""
+    """The replica side of the writes, reads, repairs and handoffs that other nodes coordinate."""
 
     def __init__(
         self, replica: Replica, counters: dict[str, int], deferred: DeferredFetches, *, heard_round: HeardRound
@@ -38,7 +38,7 @@ class ReplicaHandlers:
         self._heard_round = heard_round
 
     def store(self, sender: NodeId, message: StoreReplica | ReplayHint, placement: Placement, now: Now) -> list[Effect]:
-        """As an owner. Others take nothing without a hint, or nobody would ever take it away."""
+        """Store a record as an owner. A non-owner refuses, because a record without a hint would never be removed."""
         key = message.key
         if not is_storage_key(key, placement.partitions):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
@@ -51,7 +51,7 @@ class ReplicaHandlers:
         return self._answer(sender, message, placement)
 
     def store_all(self, sender: NodeId, message: StoreReplicas, placement: Placement, now: Now) -> list[Effect]:
-        """As `store` for each. Where there is more to say than *stored* it is answered apart."""
+        """Store a batch of records. Any result other than a plain acknowledgement gets an individual response."""
         partitions, merge = self._replica.partitions, self._replica.merge
         apart = []
         for place, one in enumerate(message.group):
@@ -64,7 +64,7 @@ class ReplicaHandlers:
                         continue
             apart.append(place)
         effects: list[Effect] = [Send(sender, ReplicasAgreed(message.request, tuple(apart)))]
-        for place in apart:  # merging once more changes nothing
+        for place in apart:  # Merging is idempotent, so repeating it is safe.
             effects += self.store(sender, message.alone(place), placement, now)
         return effects
 
@@ -86,12 +86,12 @@ class ReplicaHandlers:
         return [Send(sender, held)]
 
     def replay(self, sender: NodeId, message: ReplayHint, placement: Placement, now: Now) -> list[Effect]:
-        """Who brings it forgets it then: so it has to be on disk, also what was here already."""
+        """Store a replayed hint. Fsync even if the record was already here, because the sender then drops its hint."""
         self._replica.store.want_sync()
         return self.store(sender, message, placement, now)
 
     def hold(self, sender: NodeId, message: StoreHint, placement: Placement, now: Now) -> list[Effect]:
-        """Nothing is acknowledged that is held for nobody: it would never come to an owner."""
+        """Store a record with hints. A fallback that can keep no hint refuses, as no owner would get the record."""
         key = message.key
         if not is_storage_key(key, placement.partitions):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
@@ -100,7 +100,7 @@ class ReplicaHandlers:
         writers = placement.writers[partition.number]
         others = [node for node in message.targets if node in writers and node != placement.me]
         targets = [node for node in others if hints.has_room(node, key)]
-        leaves = placement.view.me.status == "leaving"  # and would end before it has handed that over
+        leaves = placement.view.me.status == "leaving"  # A leaving node could stop before the handoff.
         if not partition.owned and not (targets and known and not leaves):
             self._counters["hints.refused"] += 1
             return [Send(sender, ReplicaRefused(message.request, "limit" if known else "recovering"))]
@@ -128,19 +128,19 @@ class ReplicaHandlers:
     def _answer(
         self, sender: NodeId, message: StoreReplica | StoreHint | ReplayHint, placement: Placement
     ) -> list[Effect]:
-        """The answer comes last."""
+        """Merge the record into the local copy. The response is the last of the returned effects."""
         answer = self._replica.merge(message.request, message.key, message.record, message.round)
         if isinstance(answer, ReplicaStored):
             return [Send(sender, answer)]
         self._counters["replica.refused"] += 1
-        if answer.reason == "disk":  # the log says once that it is full
+        if answer.reason == "disk":  # A full disk is logged once, not for each record.
             return [Send(sender, answer)]
         fields: dict[str, object] = {"peer": placement.name_of(sender), "reason": answer.reason}
         return [LogEvent("record.refused", fields, "warning"), Send(sender, answer)]
 
 
 def _agrees(held: ReplicaFetched | ReplicaRefused, asked: BatchedKey) -> bool:
-    """Whether this node is as sure of the same record, or of there being none."""
+    """Return True if this replica is settled, in the same round, and has the same record or likewise none."""
     if type(held) is not ReplicaFetched or not held.settled or held.round != asked.round:
         return False
     return held.same or not (held.record or asked.known)

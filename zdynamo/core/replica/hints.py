@@ -1,7 +1,7 @@
-"""What this node holds for members that could not take it: an index in the store (paper 4.6).
+"""The stored index of hints for owners that missed a write (paper 4.6).
 
-An entry says that a record, stored here like any other, is to be brought to a target. A fallback holds a record only
-for that; an owner has it anyway. Entries do not expire, they end when the target has what is held.
+A hint marks a record, stored here like any other, for delivery to a target. A fallback stores the record only for that
+purpose. Hints do not expire; a hint is removed once its target has the record.
 """
 
 from collections import Counter
@@ -14,45 +14,45 @@ from zdynamo.core.timers import Timer
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.cluster import NodeId
 
-KEY = OWN_KEYS + b"hint"  # then the length of the target, the target, and the storage key
-SIZE_BYTES = 4  # of the value: the size of the record when it came last
-BEHIND_ALL = b"\xff\xff"  # no storage key is
+KEY = OWN_KEYS + b"hint"  # Followed by the length of the target's ID, the ID, and the storage key.
+SIZE_BYTES = 4  # Length of an entry's value, which is the record's most recent size.
+BEHIND_ALL = b"\xff\xff"  # Sorts after every storage key.
 
 
 class HintBacklog(Struct):
-    """For one target."""
+    """The number and total size of the records that await delivery to one target."""
 
     count: int = 0
     bytes: int = 0
 
 
 class Hints:
-    """The index."""
+    """The hint index, with the backlog of each target."""
 
     def __init__(self, store: Store, *, count_max: int, bytes_max: int, timer: Timer) -> None:
-        """At most so many records and bytes for each target; what is beyond is refused.
-
-        `timer`: of who brings them to their targets.
-        """
+        """Load the backlogs. The limits apply per target, and `timer` wakes the hinted handoff."""
         self._store = store
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._timer = timer
-        self.taken = Counter[int]()  # by partition, in this process: what is held of it may have changed if this has
+        self.taken = Counter[int]()  # Calls of `add` by partition in this process, used to detect changed records.
         self.held: dict[NodeId, HintBacklog] = {}
         for key, size in store.scan(KEY, KEY + b"\xff"):
             target = key[len(KEY) + 1 : len(KEY) + 1 + key[len(KEY)]].decode()
             self._count(target, 1, int.from_bytes(size, "big"))
 
     def has_room(self, target: NodeId, key: bytes) -> bool:
-        """For one more record; the last may go over the limit. For a newer one of what is held there always is."""
+        """Return True if the target is below its limits or already has a hint for the key.
+
+        The last accepted record may exceed the byte limit.
+        """
         held = self.held.get(target) or HintBacklog()
         if held.count < self._count_max and held.bytes < self._bytes_max:
             return True
         return self._store.get(_entry(target, key)) is not None
 
     def add(self, target: NodeId, key: bytes, size: int) -> None:
-        """Stage an entry for a storage key, or its new size."""
+        """Stage a hint for a storage key, or update the size in an existing hint."""
         self.taken[partition_of_storage_key(key)] += 1
         if not self.held:
             self._timer.by(0)
@@ -63,7 +63,7 @@ class Hints:
             self._count(target, int(before is None), size - int.from_bytes(before or b"", "big"))
 
     def remove(self, target: NodeId, key: bytes) -> bool:
-        """Stage the end of an entry; whether there was one."""
+        """Stage the removal of a hint. Return True if it existed."""
         entry = _entry(target, key)
         size = self._store.get(entry)
         if size is None:
@@ -73,11 +73,11 @@ class Hints:
         return True
 
     def targets_of(self, key: bytes) -> list[NodeId]:
-        """For whom the record of a storage key is held."""
+        """Return the targets that have a hint for a storage key."""
         return [target for target in self.held if self._store.get(_entry(target, key)) is not None]
 
     def keys(self, target: NodeId, after: bytes) -> Iterator[bytes]:
-        """Storage keys for a target behind one of them (b"": all), in order."""
+        """Yield a target's hinted storage keys greater than `after`, in order."""
         start = _entry(target, after + b"\0" if after else b"")
         for entry, _ in self._store.scan(start, _entry(target, BEHIND_ALL)):
             yield entry[len(KEY) + 1 + len(target) :]

@@ -1,14 +1,14 @@
-"""What this node holds of each partition, as a hash tree: two owners find out cheaply where they differ (paper 4.7).
+"""A Merkle tree for each partition, with which two owners cheaply find the keys on which they differ (paper 4.7).
 
-A tree is flat: a row of leaves, and a root that is the hash of them. A leaf is the sum of the hashes of its records, so
-that a write adjusts it without a look at the others.
+A tree has two levels: a row of leaves, and a root that is their hash. A leaf is the sum of its records' hashes, so a
+write updates the leaf without reading other records.
 
-What consists of tombstones only counts nothing: it may go at any time, and whoever removes it brings it to all owners.
-An expired value counts until it is removed, and so does one that a later tombstone hides in an `lww` bucket: what
-counts is up to the record alone, so that owners whose bucket tables differ have the same trees.
+A record with only tombstones is excluded: it may be reaped at any time, and the reaper replicates it to all owners. An
+expired value is included until it is removed, as is a value hidden by a later tombstone in an `lww` bucket. Inclusion
+depends only on the record, so owners with different bucket tables have identical trees.
 
-After a start the trees are built in slices, by a scan. A write behind the place that the scan has reached adjusts, one
-beyond is counted when the scan comes to it.
+After startup, an incremental scan builds the trees. A write to a key that was already scanned updates the tree, and any
+other write is included when the scan reaches it.
 """
 
 import sys
@@ -24,13 +24,13 @@ from zdynamo.core.store import Store
 from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import stretch
 
-LEAVES = 2**18  # of all partitions of a cluster together: 2 MiB on a node that owns all of them
-LEAVES_MIN = 16  # of one partition; with the most partitions there are that makes 4 MiB
+LEAVES = 2**18  # Total over all partitions: 2 MiB on a node that owns them all.
+LEAVES_MIN = 16  # Per partition: 4 MiB in total with the maximum number of partitions.
 LEAVES_MAX = 4_096
 MASK = 2**64 - 1
-UNKNOWN = 0  # no root is that: there is no tree, or it may lack what this node has lost
-BUILDING = 1  # no root is that: the tree is not finished
-SLICE_RECORDS = 200  # scanned in one step: about a millisecond
+UNKNOWN = 0  # Reserved root value: there is no tree, or it may be incomplete after data loss.
+BUILDING = 1  # Reserved root value: the tree is still being built.
+SLICE_RECORDS = 200  # Records scanned per step, which takes about a millisecond.
 SLICE_BYTES = 2**20
 SLICE_PARTITIONS = 64
 
@@ -41,15 +41,15 @@ class MerkleTree:
     __slots__ = ("_leaves", "_mask", "_root", "records", "scanned_to")
 
     def __init__(self, leaves: int, scanned_to: bytes | None) -> None:
-        """`scanned_to`: records behind this storage key are not counted yet; None: all are."""
+        """Create an empty tree. Keys greater than `scanned_to` await the scan; None means that no scan is needed."""
         self._leaves = array("Q", bytes(8 * leaves))
         self._mask = leaves - 1
-        self._root = 0  # 0: to be worked out
-        self.records = 0  # that count
+        self._root = 0  # Cached root, or 0 if it must be recomputed.
+        self.records = 0  # Number of records included in the tree.
         self.scanned_to = scanned_to
 
     def replace(self, key: bytes, held: Record, was: bytes, record: Record, encoded: bytes) -> None:
-        """A copy is staged in place of the one that was held; b"": there is none. Call it for each."""
+        """Replace `held` (encoded as `was`) with `record`. Call for every change, with b"" for a missing record."""
         if self.scanned_to is not None and key > self.scanned_to:
             return
         seed = xxh3_64_intdigest(key)
@@ -67,7 +67,7 @@ class MerkleTree:
 
     @property
     def root(self) -> int:
-        """The hash of all that is held; or BUILDING."""
+        """The hash of all leaves, or `BUILDING` until the scan completes."""
         if self.scanned_to is not None:
             return BUILDING
         if not self._root:
@@ -76,7 +76,7 @@ class MerkleTree:
 
     @property
     def encoded(self) -> bytes:
-        """The leaves, 8 bytes each, the least significant first."""
+        """The leaves as little-endian 8-byte integers."""
         leaves = self._leaves
         if sys.byteorder == "big":
             leaves = leaves[:]
@@ -84,7 +84,7 @@ class MerkleTree:
         return leaves.tobytes()
 
     def differing(self, encoded: bytes) -> frozenset[int] | None:
-        """The places of leaves that are not as another's; None: those are no leaves of such a tree."""
+        """Return the indexes of the leaves that differ from a peer's, or None if `encoded` has the wrong length."""
         mine = self._leaves
         if len(encoded) != 8 * len(mine):
             return None
@@ -92,26 +92,26 @@ class MerkleTree:
         return frozenset(place for place, leaf in enumerate(mine) if leaf != theirs[place])
 
     def place_of(self, key: bytes) -> int:
-        """Of the leaf in which a storage key counts."""
+        """Return the index of a storage key's leaf."""
         return xxh3_64_intdigest(key) & self._mask
 
 
 class TreeBuilder:
-    """Counts by scans what was here before the trees were."""
+    """Builds trees incrementally by scanning the records that are already stored."""
 
     def __init__(self, store: Store, found: Callable[[bytes, Record], None]) -> None:
-        """`found`: is told of each record that a scan meets, with its storage key."""
+        """Create a builder that calls `found` with each scanned storage key and record."""
         self._store = store
         self._found = found
         self._waiting: dict[int, MerkleTree] = {}
 
     @property
     def waiting(self) -> int:
-        """So many trees are not finished."""
+        """The number of unfinished trees."""
         return len(self._waiting)
 
     def new(self, partitions: Iterable[int], of: int) -> dict[int, MerkleTree]:
-        """Trees of some of so many partitions."""
+        """Create trees for `partitions` and schedule their scans. `of` is the cluster's number of partitions."""
         scanned_to = b"" if self._store.has_records() else None
         made = {partition: MerkleTree(leaves_of(of), scanned_to) for partition in partitions}
         if scanned_to is not None:
@@ -122,7 +122,7 @@ class TreeBuilder:
         self._waiting.pop(partition, None)
 
     def build(self, records_max: int = SLICE_RECORDS) -> int:
-        """Scan a slice. Returns what it costs, in bytes."""
+        """Scan one batch of records and return its cost in bytes."""
         records = size = 0
         for partition, tree in list(self._waiting.items())[:SLICE_PARTITIONS]:
             for key, stored in self._store.scan(*stretch(partition, tree.scanned_to or b"")):
@@ -141,12 +141,12 @@ class TreeBuilder:
 
 
 def leaves_of(partitions: int) -> int:
-    """How many leaves the tree of one of so many partitions has: a power of two."""
+    """Return the number of leaves per tree, a power of two, for a cluster with this many partitions."""
     return max(LEAVES_MIN, min(LEAVES_MAX, LEAVES // partitions))
 
 
 def counts(record: Record) -> bool:
-    """Whether a record counts in a tree."""
+    """Return True if a record is included in a tree, which requires a current sibling that is not a tombstone."""
     siblings = record.siblings
     if len(siblings) == 1:
         return not siblings[0].tombstone
@@ -154,5 +154,5 @@ def counts(record: Record) -> bool:
 
 
 def digest(key: bytes, record: Record, encoded: bytes) -> int:
-    """What a record adds to its leaf; 0: nothing."""
+    """Return the hash that a record adds to its leaf, or 0 if the record is excluded."""
     return xxh3_64_intdigest(encoded, xxh3_64_intdigest(key)) if counts(record) else 0

@@ -1,23 +1,21 @@
-"""All partitions as this node knows them, and what it may have lost of all of them together.
+"""The local state of each partition: its ownership, recovery state and reaping round.
 
-A node that may have lost its reaping rounds holds no hints for the owners of a partition before one of them has told
-the round: what it took under an old one would be refused by them all.
+An owner may be missing writes after a lost disk, a power cut, or a start from a stale copy. The partition then recovers
+by fetching pages from the other owners. A copy known to be stale is quarantined first, because it may contain values
+whose tombstones have been reaped. `CHANGES` lists the transitions between these states:
 
-One partition as this node knows it: how sure it is of its copy, and in which reaping round the partition is.
+settled       The copy is trusted: a missing record means that the key is absent.
+comparing     Records are fetched from the other owners and merged.
+quarantining  A stale copy is being moved into quarantine. Nothing is fetched.
+quarantined   Like comparing, with a stale copy in quarantine.
+dropping      Enough owners have sent all their records, so the stale copy is being deleted.
+restoring     Too few owners had a trusted copy, so the stale copy is being merged back.
 
-The copy of an owner may lack something: after a lost disk, a power cut, or because it is an old copy. Then the
-partition recovers: it is compared with other owners, page by page. What is known to be an old copy is quarantined
-first, since something that it holds may have been removed meanwhile. `CHANGES` says which state follows which:
+A non-owner may store hinted records, which can also be stale. A former owner keeps its leftover records until the
+owners confirm that they have them.
 
-settled       having nothing under a key means that there is nothing
-comparing     other owners give what they hold, and it is merged
-quarantining  an old copy is moved out of sight, while nothing is compared
-quarantined   as comparing, with an old copy out of sight
-dropping      enough owners have given all: the old copy is removed
-restoring     too few were sure of what they gave: the old copy is merged back
-
-A node that owns no copy may hold hints for the owners. What it then holds can be an old copy, too. And a node that has
-owned the partition may have something left of it, until the owners have shown that they hold it.
+A node that may have lost its reaping rounds accepts no hints for a partition until an owner reports the round, because
+all owners would refuse records accepted under an old round.
 """
 
 from collections.abc import Mapping
@@ -33,7 +31,7 @@ from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.keyspace import PREFIX_BYTES, stretch
 from zdynamo.protocol.cluster import NodeId
 
-KEY = OWN_KEYS + b"partition"  # and its number
+KEY = OWN_KEYS + b"partition"  # Followed by the partition number.
 TAKES_OVER = "this node takes them over"
 
 State = Literal["settled", "comparing", "quarantining", "quarantined", "dropping", "restoring"]
@@ -50,17 +48,18 @@ CHANGES: Mapping[State, frozenset[State]] = MappingProxyType(
 
 
 class Transfer(Struct, array_like=True):
-    """How much of a partition another owner has given."""
+    """The progress of fetching a partition from one other owner."""
 
-    after: bytes = b""  # all up to this storage key
-    sure: bool = True  # it was settled all the while
+    after: bytes = b""  # All records up to this storage key have been received.
+    sure: bool = True  # The source was settled throughout the transfer.
     whole: bool = False
-    taken: bool = True  # all of it, as far as anybody need have acknowledged it
-    durable: bool = True  # it had all that is in an old copy here: a round is fsynced with all before it
+    taken: bool = True  # No record was skipped.
+    # The source had all writes of the stale local copy, as a round's fsync includes earlier writes.
+    durable: bool = True
 
 
 class SavedPartition(Struct, array_like=True):
-    """What outlives the process of what is known of a partition."""
+    """The persistent fields of a `Partition`."""
 
     round: int = 0
     state: State = "settled"
@@ -74,7 +73,7 @@ class SavedPartition(Struct, array_like=True):
 
 
 class Partition:
-    """Changed by its own methods only; what outlives the process is staged in the store then, and never undone."""
+    """The state of one partition. Change it only through its methods, which stage the persistent fields."""
 
     __slots__ = (
         "_store", "left_over", "number", "owned", "quarantined_to", "reason", "round", "state", "taken_under",
@@ -85,17 +84,17 @@ class Partition:
         kept = kept or SavedPartition()
         self._store = store
         self.number = number
-        self.owned = False  # whether this node takes its writes, under the present layout
-        self.tree: MerkleTree | None = None  # while it is owned
-        self.round = kept.round  # reaping round (see `reaping`)
+        self.owned = False  # This node receives the partition's writes under the current layout.
+        self.tree: MerkleTree | None = None  # Set while the partition is owned.
+        self.round = kept.round  # The reaping round (see `core/tombstone_gc`).
         self.state: State = kept.state
-        self.reason = kept.reason  # why it is not settled
-        self.transfers = kept.transfers  # by the owner that gives
-        self.quarantined_to = kept.quarantined_to  # an old copy is out of sight up to this storage key
-        self.told_round = kept.told_round  # by the peer that showed that the copy here is old
-        self.taken_under = kept.taken_under  # number of the layout under which it is taken over; 0: it is not
-        self.unproven = kept.unproven  # why something may be missing after all, though it is settled
-        self.left_over = kept.left_over  # something may be here from when this node owned it
+        self.reason = kept.reason  # Why the partition is not settled.
+        self.transfers = kept.transfers  # By source owner.
+        self.quarantined_to = kept.quarantined_to  # The stale copy is quarantined up to this storage key.
+        self.told_round = kept.told_round  # The peer's round that showed the local copy to be stale.
+        self.taken_under = kept.taken_under  # The layout under which this node is taking over the partition, or 0.
+        self.unproven = kept.unproven  # Why writes may be missing although the partition is settled.
+        self.left_over = kept.left_over  # Records may remain from when this node was an owner.
 
     @property
     def is_settled(self) -> bool:
@@ -103,70 +102,70 @@ class Partition:
 
     @property
     def knows_round(self) -> bool:
-        """Whether this node is sure of the round: that is fsynced, so that a power cut takes nothing of it."""
+        """True if the round is reliable. Rounds are fsynced, so a power cut does not affect them."""
         return self.state == "settled" or (self.state == "comparing" and self.reason == POWER_CUT)
 
     def own(self) -> None:
-        """A layout says that this node takes its writes. What was left over is its copy again."""
+        """Mark this node as an owner. Any leftover records become part of its copy again."""
         self.owned = True
         if self.left_over:
             self.nothing_left()
 
     def leave(self, *, holds: bool) -> None:
-        """It does no more. `holds`: something is here."""
+        """End this node's ownership. `holds` means that records remain in the store."""
         self.owned, self.tree, self.taken_under, self.left_over = False, None, 0, holds
         self._save()
 
     def nothing_left(self) -> None:
-        """The owners have all that was here."""
+        """Record that no leftover records remain to be handed off."""
         self.left_over = False
         self._save()
 
     def take_over(self, layout: int) -> None:
-        """It is to get all that the owners have, as of now. What they gave before counts no more."""
+        """Start copying the partition from its owners, discarding the progress of earlier transfers."""
         self.taken_under = layout
         self.doubt(TAKES_OVER)
 
     def go_on_taking(self, layout: int) -> None:
-        """Under the next layout, where all that was given counts as well."""
+        """Continue a takeover under the next layout, keeping the progress of its transfers."""
         self.taken_under = layout
         self._save()
 
     def taken(self) -> None:
-        """This node has come to own it like others."""
+        """Complete the takeover, which makes this node a regular owner."""
         self.taken_under = 0
         self._save()
 
     def begin_tree(self, tree: MerkleTree) -> None:
-        """What is held is counted as of now."""
+        """Attach the Merkle tree that writes update from now on."""
         assert self.owned, f"partition {self.number} needs no tree here"
         self.tree = tree
 
     def transfer_from(self, owner: NodeId) -> Transfer:
-        """How much an owner has given, to be read only: it may be nothing."""
+        """Return the progress of the transfer from an owner, which may be empty. Do not modify the result."""
         return self.transfers.get(owner) or Transfer()
 
     def keep_transfer(self, owner: NodeId, transfer: Transfer) -> None:
-        """An owner has given so much by now."""
+        """Stage the progress of the transfer from an owner."""
         self.transfers[owner] = transfer
         self._save()
 
     def begin_round(self, round: int) -> None:
-        """If it is a later one. To be fsynced by the commit."""
+        """Advance to `round` if it is later than the current round. The commit fsyncs the change."""
         if round > self.round:
             self.round = round
             self._save(synced=True)
 
     def is_straggler(self, round: int) -> bool:
-        """Whether what was read or minted under that round comes too late to be stored.
+        """Return True if a record that was read or written in `round` is too old to be stored.
 
-        An owner begins a round only when all have begun the one before. So what comes from before the previous round is
-        from a time before something was removed.
+        An owner begins a round only after all owners have begun the previous one. A record from before the previous
+        round may therefore predate a tombstone that has been reaped.
         """
         return round + 1 < self.round
 
     def doubt(self, reason: str) -> None:
-        """Something may be missing as of now, also from what has been compared already."""
+        """Start or restart recovery because writes may be missing, even from key ranges already fetched."""
         self._worsen(reason)
         if self.state == "settled":
             self._become("comparing")
@@ -175,7 +174,7 @@ class Partition:
         self._save()
 
     def quarantine(self, round: int, reason: str) -> None:
-        """What is held is an old copy, also if an older one is in quarantine."""
+        """Start quarantining the local copy as stale, even if an older copy is already in quarantine."""
         self._worsen(reason)
         if self.state != "quarantining":
             self._become("quarantining")
@@ -183,25 +182,28 @@ class Partition:
         self._save()
 
     def hidden_to(self, key: bytes) -> None:
-        """The old copy is out of sight up to this storage key, and not all of it."""
+        """Record that quarantining has reached this storage key and is not yet complete."""
         assert self.state == "quarantining", f"nothing of partition {self.number} is being moved"
         self.quarantined_to = key
         self._save()
 
     def go_on(self, state: State) -> None:
-        """To the next state of a recovery."""
+        """Advance to the next recovery state."""
         self._become(state)
         self._save()
 
     def settle(self, *, proven: bool = True) -> None:
-        """All is here, or at least what others had. To be fsynced by the commit, with all that was compared."""
+        """Complete the recovery. The commit fsyncs the state together with all fetched records.
+
+        If `proven` is false, the copy has everything that the other owners had, but writes may still be missing.
+        """
         self._become("settled")
         self.unproven = "" if proven else self.reason
         self.reason, self.transfers, self.told_round = "", {}, 0
         self._save(synced=True)
 
     def _save(self, *, synced: bool = False) -> None:
-        """Stage it as it is."""
+        """Stage the persistent fields."""
         kept = SavedPartition(
             self.round, self.state, self.reason, self.transfers, self.quarantined_to, self.told_round, self.taken_under,
             self.left_over, self.unproven,
@@ -209,7 +211,7 @@ class Partition:
         self._store.put(KEY + self.number.to_bytes(PREFIX_BYTES, "big"), msgpack.encode(kept), synced=synced)
 
     def _worsen(self, reason: str) -> None:
-        """A power cut hides no other reason: all are worse."""
+        """Reset all transfers and record the reason. An earlier reason stays, except a power cut, the least severe."""
         if self.reason in ("", POWER_CUT):
             self.reason = reason
         self.transfers = {}
@@ -224,20 +226,21 @@ TOOK_OVER = "it took over the place of a member"
 
 
 class _NodeState(Struct, array_like=True):
-    cluster: str = ""  # that the next two are of
-    layout: int = 0  # the number of the last that was adopted
-    owned: tuple[int, ...] = ()  # under that
-    reason: str = ""  # why something may be missing, found when no layout said yet which partitions that concerns
-    rounds_lost: bool = False  # those of the partitions of others, until owners have told all
+    cluster: str = ""  # The cluster to which the next two fields refer.
+    layout: int = 0  # The number of the last adopted layout.
+    owned: tuple[int, ...] = ()  # The partitions owned under that layout.
+    reason: str = ""  # A cause of data loss, found before a layout identified the affected partitions.
+    rounds_lost: bool = False  # The rounds of unowned partitions are unreliable until owners have reported them all.
 
 
 class Partitions(dict[int, Partition]):
-    """By number, each made when it is first wanted."""
+    """Partition states by number, each created on first access."""
 
     def __init__(self, store: Store, *, loss: str = "") -> None:
-        """`loss`: why something may be missing from all; staged for the first commit, or a crash now would hide it.
+        """Load the saved states. `loss` is the reason why any partition may be missing writes, or empty.
 
-        A power cut hides no worse reason that the last process has found and not come to act on.
+        The reason is staged for the first commit, so that a crash cannot hide it. A power cut does not replace a more
+        severe reason that the previous process found but did not act on.
         """
         super().__init__()
         self._store = store
@@ -246,7 +249,7 @@ class Partitions(dict[int, Partition]):
             self[number] = Partition(store, number, msgpack.decode(encoded, type=SavedPartition))
         encoded_all = store.get(LAYOUT_KEY)
         self._all = msgpack.decode(encoded_all, type=_NodeState) if encoded_all else _NodeState()
-        self._told: set[int] = set()  # whose round an owner has told, since the rounds were lost
+        self._told: set[int] = set()  # Partitions whose round an owner has reported since the rounds were lost.
         if loss and not (loss == POWER_CUT and self._all.reason):
             self._all.reason = loss
             self._save()
@@ -256,7 +259,7 @@ class Partitions(dict[int, Partition]):
         return partition
 
     def of(self, key: bytes) -> Partition:
-        """The partition of a storage key."""
+        """Return the partition of a storage key."""
         return self[key[0] << 8 | key[1]]
 
     @property
@@ -265,13 +268,13 @@ class Partitions(dict[int, Partition]):
 
     @property
     def old(self) -> int:
-        """Of how many an old copy is here, which others are asked about."""
+        """The number of partitions that are recovering from a stale copy."""
         return sum(partition.state not in ("settled", "comparing") for partition in self.values())
 
     def adopt(self, placement: Placement, before: Placement | None = None) -> str:
-        """A layout says which partitions this node owns. Returns why they recover as of now; "": they do not."""
+        """Apply a layout's ownership. Return the reason if all owned partitions must now recover, or else ""."""
         known, cluster = self._all, placement.view.cluster
-        if known.cluster != cluster:  # it has given up another, which had no data
+        if known.cluster != cluster:  # The node has left another cluster, which had no data.
             known = _NodeState(reason=known.reason, rounds_lost=known.rounds_lost)
         took_over = placement.view.took_over and not known.layout
         reason = known.reason or (TOOK_OVER if took_over else "")
@@ -281,13 +284,13 @@ class Partitions(dict[int, Partition]):
             self[number].leave(holds=next(self._store.scan(*stretch(number)), None) is not None)
         for number in owned:
             self[number].own()
-            if self[number].unproven and known.layout != placement.layout:  # there may be others to ask by now
+            if self[number].unproven and known.layout != placement.layout:  # New owners may have the data.
                 self[number].doubt(self[number].unproven)
             if not placement.is_first:
                 self._hand_over(self[number], number in was_owned, placement, before)
         if known is not self._all or reason or known.layout != placement.layout:
             joined = not known.layout and not (placement.is_first and placement.me in placement.layout_members)
-            lost = known.rounds_lost or took_over or joined or reason not in ("", POWER_CUT)  # rounds are fsynced
+            lost = known.rounds_lost or took_over or joined or reason not in ("", POWER_CUT)  # Rounds are fsynced.
             self._all = _NodeState(cluster, placement.layout, owned, rounds_lost=lost)
             self._save()
         if reason:
@@ -295,39 +298,39 @@ class Partitions(dict[int, Partition]):
         return reason
 
     def _hand_over(self, partition: Partition, was_owned: bool, placement: Placement, before: Placement | None) -> None:
-        """Who is to get a partition lacks all that was written before. Who has it all is an owner like others."""
+        """Start, continue or complete the takeover of an owned partition, as the new layout requires."""
         under = partition.taken_under
         if placement.takes_over(partition.number):
             if before and under == before.layout and placement.goes_on(partition.number, before):
                 partition.go_on_taking(placement.layout)
             elif under != placement.layout:
                 partition.take_over(placement.layout)
-        elif not was_owned:  # it has missed the layouts by which it should have taken it
+        elif not was_owned:  # The node missed the layouts under which it should have copied the partition.
             partition.doubt(TAKES_OVER)
         elif under:
             partition.taken()
 
     def doubt_owned(self, reason: str) -> None:
-        """Something may be missing from all that this node owns."""
+        """Start recovery of every owned partition."""
         for partition in self.values():
             if partition.owned:
                 partition.doubt(reason)
 
     @property
     def rounds_lost(self) -> bool:
-        """Whether there may be partitions of others for which this node may hold no hints."""
+        """True if the rounds of some unowned partitions may be unknown, which prevents storing hints for them."""
         return self._all.rounds_lost
 
     def may_hold_hints(self, number: int) -> bool:
-        """Whether the round of a partition of others is known here."""
+        """Return True if this node knows the reaping round of a partition that it does not own."""
         return not self._all.rounds_lost or number in self._told
 
     def round_told(self, number: int) -> None:
-        """By an owner; this node has begun it."""
+        """Record that an owner has reported the partition's round and that this node has adopted it."""
         self._told.add(number)
 
     def mark_rounds(self, *, lost: bool) -> None:
-        """Those that this node remembers may be old; or owners have told all."""
+        """Mark the saved rounds as possibly stale, or as known once owners have reported them all."""
         self._all.rounds_lost = lost
         self._told.clear()
         self._save()
@@ -337,7 +340,7 @@ class Partitions(dict[int, Partition]):
 
 
 def go_on_in(store: Store, cluster: str) -> None:
-    """Stage that all that is known of layouts and rounds is of this cluster."""
+    """Stage the reassignment of the saved layout and round state to `cluster`."""
     found = store.get(LAYOUT_KEY)
     state = msgpack.decode(found, type=_NodeState) if found else _NodeState()
     state.cluster = cluster

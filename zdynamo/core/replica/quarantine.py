@@ -1,12 +1,11 @@
-"""Old copies out of sight: what this node held of a partition when it was found to have an old copy of it.
+"""Quarantine for the records of a partition whose local copy was found to be stale.
 
-Something may have been removed since that copy was made, so nothing of it may be shown, merged or sent. It is moved to
-the node's own keys, in slices; whoever comes to a key first moves it. A record that this very process has written over
-nothing is no part of the old copy, and stays.
+Tombstones may have been reaped since the copy was made, so its records must not be returned, merged or sent. They are
+moved under `OWN_KEYS` in batches, or individually when a key is accessed first. A record that only this process has
+written is not part of the stale copy, and stays in place.
 
-An old copy may have been made while an older one was in quarantine. Then what came in sight since then is moved too, to
-what is there already: each value tells the reaping round in which it was moved, or a key that has been moved before
-would be taken for done.
+A stale copy may itself contain an older quarantine, into which its records are then merged. Each entry stores the
+reaping round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
 """
 
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
@@ -16,14 +15,14 @@ from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.keyspace import stretch
 
-KEY = OWN_KEYS + b"quarantine"  # and the storage key; the value: `[round: 8 bytes][copy]`, no copy if none was held
+KEY = OWN_KEYS + b"quarantine"  # Followed by the storage key. The value is `[round: 8 bytes][copy, if any]`.
 ROUND_BYTES = 8
-SLICE_RECORDS = 200  # moved in one step
+SLICE_RECORDS = 200  # Records moved per step.
 SLICE_BYTES = 2**20
 
 
 class Quarantine:
-    """Moves copies out of sight, and gives them back."""
+    """Moves records into and out of quarantine."""
 
     def __init__(self, store: Store, dots: Dots, tombstones: Tombstones) -> None:
         self._store = store
@@ -31,9 +30,9 @@ class Quarantine:
         self._tombstones = tombstones
 
     def hide(self, partition: Partition, key: bytes) -> bool:
-        """Before a copy is read or stored while its partition is moved: if an old one is in the way, it goes first.
+        """Quarantine a key's stale record. Call before accessing a key of a partition that is *quarantining*.
 
-        Returns whether there was room for that; else nothing may be made of what is there.
+        Return False if the disk is too full for the move. The stored record must not be used in that case.
         """
         if key > partition.quarantined_to:
             if self._store.room == "none":
@@ -42,7 +41,7 @@ class Quarantine:
         return True
 
     def move(self, partition: Partition) -> None:
-        """A slice; with the last one the partition is quarantined."""
+        """Quarantine one batch of records. After the last batch, the partition becomes *quarantined*."""
         size, moved_to = 0, b""
         for count, (key, stored) in enumerate(self._store.scan(*stretch(partition.number, partition.quarantined_to))):
             if count >= SLICE_RECORDS or size >= SLICE_BYTES:
@@ -86,7 +85,7 @@ class Quarantine:
             partition.tree.replace(key, decode_record(encoded), encoded, EMPTY, b"")
 
     def _is_new(self, stored: bytes) -> bool:
-        """Whether the copy has seen only what this process has minted."""
+        """Return True if this process generated every dot in a stored copy's clock."""
         if not self._dots.is_of_this_process(int.from_bytes(stored[:BIRTH_BYTES], "big")):
             return False
         clock, actor = decode_record(stored[BIRTH_BYTES:]).clock, self._dots.actor
@@ -94,6 +93,6 @@ class Quarantine:
 
 
 def _merged(before: bytes, stored: bytes) -> bytes:
-    """What has been moved twice; who takes it back does not look at the birth."""
+    """Merge two quarantined copies of one key. The birth is ignored when the result is restored."""
     both = merge(decode_record(before[BIRTH_BYTES:]), decode_record(stored[BIRTH_BYTES:]))
     return stored[:BIRTH_BYTES] + encode_record(both)

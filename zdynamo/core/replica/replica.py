@@ -1,7 +1,7 @@
-"""What this node stores: read a copy, merge a record into it, and all indices that go with the copies (paper 4.3).
+"""Local storage of records: reading, merging, and maintaining the indexes (paper 4.3).
 
-On disk a copy is `[birth: 8 bytes][record]`. The birth is the counter at which this node first minted in this copy; a
-copy that is dropped takes its birth along, so that an actor never claims what it has forgotten.
+A *copy* is stored as `[birth: 8 bytes][record]`. The birth is the counter of the first dot that this node generated for
+the copy. Dropping a copy also drops its birth, so an actor's clock entry never covers writes that it has forgotten.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,18 +39,18 @@ UNBORN = bytes(BIRTH_BYTES)
 
 
 class StoredRecord(Struct, frozen=True):
-    """A record as this node holds it."""
+    """The local copy of a record."""
 
-    birth: int  # 0: this node has minted nothing in it
+    birth: int  # Zero if this node has generated no dot for the copy.
     record: Record
-    encoded: bytes  # the record, b"" if there is none
+    encoded: bytes  # The encoded record, or b"" if there is none.
 
 
 NO_COPY = StoredRecord(0, EMPTY, b"")
 
 
 class Replica:
-    """The copies of this node."""
+    """This node's records, with their Merkle trees, hints, tombstone index and partition states."""
 
     def __init__(
         self,
@@ -64,9 +64,9 @@ class Replica:
         handoff_timer: Timer,
         reaping_timer: Timer,
     ) -> None:
-        """`loss`: why something may be missing from all that is here (see `StartupCheck`).
+        """Load the replica. `loss` is the reason why writes may be missing (see `StartupCheck`), or empty.
 
-        The timers are set when there is work for the hinted handoff, or for the reaper.
+        The timers wake the hinted handoff and the reaper when they have work.
         """
         self.store = store
         self.partitions = Partitions(store, loss=loss)
@@ -74,14 +74,14 @@ class Replica:
         self.quarantine = Quarantine(store, dots, self.tombstones)
         self.trees = TreeBuilder(store, self.tombstones.found)
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
-        self.keeps_all = False  # nothing goes because others have it, and no reaping round begins: see `Checkpoints`
+        self.keeps_all = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.clock = clock
         self._buckets = buckets
 
     def adopt(self, placement: Placement, before: Placement | None = None) -> str:
-        """A layout says which partitions this node owns. Returns why they recover as of now; "": they do not.
+        """Apply a layout's ownership. Return the reason if all owned partitions must now recover, or else "".
 
-        `before`: the last placement that this process has had.
+        `before` is this process's previous placement.
         """
         reason = self.partitions.adopt(placement, before)
         for number, partition in self.partitions.items():
@@ -101,14 +101,15 @@ class Replica:
         return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES], "big"), decode_record(encoded), encoded)
 
     def fetch(self, key: bytes) -> bytes:
-        """The encoded record, b"" if there is none."""
+        """Return the encoded record, or b"" if there is none."""
         stored = self._stored(key)
         return b"" if stored is None else stored[BIRTH_BYTES:]
 
     def answer_read(self, request: int, key: bytes, known: int = 0) -> ReplicaFetched:
-        """What this node has of a key, and whether having nothing means that there is nothing.
+        """Return a key's record and whether its partition is settled. Omit the record if its digest equals `known`.
 
-        Who has taken a partition over knows it for those who have heard before this node that it answers reads now.
+        A new owner responds as settled once it has copied the partition, because a coordinator may adopt the layout
+        that moves reads before this node does.
         """
         partition = self.partitions[key[0] << 8 | key[1]]
         settled = partition.state == "settled" and partition.owned
@@ -118,7 +119,7 @@ class Replica:
         return ReplicaFetched(request, settled, partition.round, record)
 
     def own_answer(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
-        """The same for a read that this node coordinates; None: it is no owner, and holds nothing for one."""
+        """Return the local response to a read coordinated here, or None if this node is no reader and has no hint."""
         partition = self.partitions[key[0] << 8 | key[1]]
         if partition.number in placement.read_here:
             return self.answer_read(0, key)
@@ -127,12 +128,12 @@ class Replica:
         return None
 
     def is_dead(self, key: bytes, record: Record, *, at_ms: int | None = None) -> bool:
-        """Whether nothing is shown of a record, by the rules of its bucket. `at_ms`: wall clock; None: now."""
+        """Return True if a record has no visible value in its bucket at wall time `at_ms`, which defaults to now."""
         return is_dead(record, self.clock.wall_ms if at_ms is None else at_ms, lww=self._buckets.is_lww(key))
 
     @property
     def keys(self) -> int:
-        """That have a value, in the partitions that this node owns; after a start, those counted so far."""
+        """The number of keys with a value in the owned partitions. Incomplete until the trees are built."""
         return sum(partition.tree.records for partition in self.partitions.values() if partition.tree is not None)
 
     @property
@@ -141,7 +142,7 @@ class Replica:
         return self.clock.safe_wall_ms
 
     def stage(self, key: bytes, birth: int, record: Record, held: StoredRecord) -> bytes:
-        """The record, encoded. `held`: the copy that it replaces."""
+        """Stage `record` in place of the copy `held`, and return its encoding."""
         encoded = encode_record(record)
         self._put(key, birth.to_bytes(BIRTH_BYTES, "big"), held.record, held.encoded, record, encoded)
         return encoded
@@ -157,10 +158,10 @@ class Replica:
         self.tombstones.forget(key)
 
     def copies(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """What is stored under these keys. If they are in order, one scan costs less than as many looks."""
+        """Return the stored copies of these keys. Sorted keys use one cheaper scan, which may add keys between them."""
         if keys and all(one < other for one, other in pairwise(keys)):
             found = dict(islice(self.store.scan(keys[0], keys[-1] + b"\0"), 2 * len(keys)))
-            if len(found) < 2 * len(keys):  # else there are many between them
+            if len(found) < 2 * len(keys):  # Otherwise the scan may have stopped before the last key.
                 return found
         return {key: stored for key in keys if (stored := self.store.get(key)) is not None}
 
@@ -213,7 +214,7 @@ class Replica:
         return ReplicaStored(request, merged.clock.entries, has_future, siblings)
 
     def take_back(self, key: bytes, stored: bytes) -> None:
-        """Stage the merge of a copy that was in quarantine, as it was stored."""
+        """Merge a quarantined copy, given in its stored form, back into the local copy."""
         held = self.load(key)
         self.stage(key, held.birth, merge(held.record, decode_record(stored[BIRTH_BYTES:])), held)
 

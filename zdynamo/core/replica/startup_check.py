@@ -24,24 +24,25 @@ POWER_CUT = "its machine went down before all was on disk"
 
 class _SavedSession(Struct, array_like=True):
     generation: int = 0
-    machine: str = ""  # its boot id; "": not known
-    clean: bool = False  # the process has stopped in order, with all on disk
-    old_copy: int = 0  # the last one that members have told of
-    place: str = ""  # of the store at the last start at which that was known
+    machine: str = ""  # The machine's boot ID, or empty if unknown.
+    clean: bool = False  # The process stopped cleanly, with all writes on disk.
+    old_copy: int = 0  # The number of the last stale-copy report from other members.
+    place: str = ""  # The last known location of the store.
     fsyncs_always: bool = False  # The process fsynced every commit. Release 0.2 ignores and erases this field.
 
 
 class StartupCheck:
-    """This process's use of the store."""
+    """Checks the session that the previous process saved, and maintains the session of this process."""
 
     def __init__(self, store: Store, *, generation: int, machine: str, place: str, had_data: bool) -> None:
-        """`generation`: the one that the membership kept last.
+        """Check for data loss and stage the new session.
 
-        `machine`: "" if nobody knows whether it has rebooted; `place`: "" if nobody knows whether this is a copy.
+        `generation` is the last one that the membership saved. `machine` (the boot ID) and `place` (the store's
+        location) are empty if unknown.
         """
         self._store = store
         self._left = _left(store)
-        self.doubt = self._doubt(generation, machine, place, had_data)  # why something may be missing; "": nothing is
+        self.doubt = self._doubt(generation, machine, place, had_data)  # Why writes may be missing, or empty.
         self._left.generation = max(self._left.generation, generation + 1)
         self._left.machine, self._left.clean = machine, False
         self._left.place = place or self._left.place
@@ -50,13 +51,13 @@ class StartupCheck:
         self._stage()
 
     def generation_seen(self, generation: int) -> None:
-        """The membership has raised the generation of this process."""
+        """Stage the generation if the membership has raised it."""
         if generation > self._left.generation:
             self._left.generation = generation
             self._stage()
 
     def old_copy_seen(self, number: int) -> bool:
-        """Whether this is news: members remember a later start of this node than its data folder does."""
+        """Record a report that members know a later start than the data directory does. Return True if it is new."""
         if number <= self._left.old_copy:
             return False
         self._left.old_copy = number
@@ -64,7 +65,7 @@ class StartupCheck:
         return True
 
     def leave(self) -> None:
-        """Stage the mark of a clean stop; the commit that holds it fsyncs all before it."""
+        """Stage the clean-stop mark. Its commit fsyncs all earlier writes."""
         self._left.clean = True
         self._stage()
 
@@ -87,14 +88,14 @@ class StartupCheck:
 
 
 def trust(store: Store) -> None:
-    """Stage that the next process finds all that this store has ever acknowledged, wherever it lies by then."""
+    """Stage a session that makes the next process treat the store as complete, even in another location."""
     left = _left(store)
     left.clean, left.place = True, ""
     store.put(KEY, msgpack.encode(left), synced=True)
 
 
 def distrust(store: Store) -> None:
-    """Stage that it is older than anything that its node may remember."""
+    """Stage a session that makes the next process treat the store as a stale copy."""
     store.put(KEY, msgpack.encode(_SavedSession()), synced=True)
 
 

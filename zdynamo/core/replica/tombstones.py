@@ -1,15 +1,15 @@
-"""Where the records are that show no value, or soon will: an index in the store, for those who remove them.
+"""The reaper's stored index of records that are *dead* (have no visible value) or will expire.
 
-An entry may be out of date: a record is looked at again before anything is done about it. What is dead and has no entry
-does not exist.
+Every dead record has an entry. An entry may be stale, so the record is read again before any action.
 
-In an `lww` bucket a record is dead with the last written of its siblings, whatever that hides, and it is safe to remove
-as a whole, for the same reasons as a tombstone alone. Its clock covers the hidden dots too, so the proof that no copy
-of what it covers is left holds for them as well. Which sibling is the last stands in the record itself, and all owners
-hold the same bytes; a record that has met another write has other bytes, and is kept. Each owner goes by its own bucket
-table when it says what it holds, and once more when it removes: where tables differ, who shows a value keeps the
-record, and it is brought back to all. Records are never merged by that rule, so what is hidden shows again if the
-bucket is given back its siblings before it has been removed.
+In an `lww` bucket, a record is dead once its last written sibling is, even if that sibling hides values. Removing the
+whole record is as safe as removing a single tombstone. Its clock also covers the hidden dots, so the proof that no
+superseded copy remains applies to them too. The record alone determines the last sibling, and all owners store the same
+bytes; a record merged with another write has different bytes and is kept.
+
+Each owner uses its own bucket table, both when it reports a record and when it removes one. If the tables differ, an
+owner that sees a value keeps the record, which is then replicated to all owners again. Merging never applies
+last-write-wins, so hidden values reappear if the bucket is switched back to siblings before they are reaped.
 """
 
 from collections.abc import Iterator
@@ -24,14 +24,14 @@ KEY = OWN_KEYS + b"dead"
 
 
 class Tombstones:
-    """The index, and which partitions have new entries."""
+    """The tombstone index, and the set of partitions with new entries."""
 
     def __init__(self, store: Store, buckets: Buckets, *, timer: Timer) -> None:
-        """`timer`: of who removes what they lead to."""
+        """Find the partitions that have entries. `timer` wakes the reaper."""
         self._store = store
         self._timer = timer
         self._buckets = buckets
-        self.fresh: set[int] = set()  # partitions with entries that may be new to whoever last emptied this
+        self.fresh: set[int] = set()  # Partitions that may have gained entries since the reaper cleared this set.
         start = KEY
         while (found := next(store.scan(start, KEY + b"\xff\xff"), None)) is not None:
             partition = partition_of_storage_key(found[0][len(KEY) :])
@@ -40,20 +40,20 @@ class Tombstones:
         self.expiring = dict.fromkeys(self.fresh, 0)  # By partition, a wall time before which no value expires.
 
     def note(self, key: bytes, record: Record) -> None:
-        """A record is being stored under that storage key: stage an entry if it is, or will be, dead."""
+        """Stage an entry for a record that is being stored, if it is dead or will expire."""
         due_ms = ends_ms(record, lww=self._buckets.is_lww(key))
         if due_ms is not None:
             self._stage(key, due_ms)
 
     def found(self, key: bytes, record: Record) -> None:
-        """A record lies there, and is not found again: stage its entry, if its bucket had another rule till now."""
+        """Index a record found by the Merkle tree scan, in case its bucket changed to `lww` after it was stored."""
         if len(record.siblings) > 1 and self._buckets.is_lww(key):
             due_ms = ends_ms(record, lww=True)
             if due_ms is not None and self._store.get(KEY + key) != due_ms.to_bytes(8, "big"):
                 self._stage(key, due_ms)
 
     def owned(self, partition: int) -> None:
-        """This node has come to own it, and may have entries that nobody has wanted to see until now."""
+        """Wake the reaper if a newly owned partition already has entries."""
         if next(self.entries(partition, b""), None) is not None:
             self.fresh.add(partition)
             self._timer.by(0)
@@ -63,7 +63,7 @@ class Tombstones:
         self._store.delete(KEY + key)
 
     def renew(self, key: bytes, record: Record) -> None:
-        """Stage an entry as it is now, or its removal."""
+        """Update or remove an entry to match the current record."""
         if ends_ms(record, lww=self._buckets.is_lww(key)) is None:
             self.forget(key)
         else:
@@ -79,18 +79,18 @@ class Tombstones:
             self.expiring[partition] = due_ms
 
     def entries(self, partition: int, after: bytes) -> Iterator[tuple[bytes, int]]:
-        """Entries behind a storage key (b"": all), in order: storage key, and when its record is dead."""
+        """Iterate in order over a partition's (storage key, `ends_ms`) entries with keys greater than `after`."""
         start = after + b"\0" if after else partition.to_bytes(PREFIX_BYTES, "big")
         return self.between(start, (partition + 1).to_bytes(PREFIX_BYTES, "big"))
 
     def between(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, int]]:
-        """The entries from a storage key to before another, likewise."""
+        """Yield the (storage key, `ends_ms`) entries with start <= key < end, in order."""
         for key, due in self._store.scan(KEY + start, KEY + end):
             yield key[len(KEY) :], int.from_bytes(due, "big")
 
 
 def ends_ms(record: Record, *, lww: bool) -> int | None:
-    """The wall clock time from which on nothing is shown of it; 0: it has ended; None: never. `lww`: of its bucket."""
+    """Return the wall time from which a record has no visible value: 0 if it is deleted, None if it never expires."""
     ends = 0
     for sibling in deciding(record, lww=lww):
         if not sibling.tombstone:
@@ -101,5 +101,5 @@ def ends_ms(record: Record, *, lww: bool) -> int | None:
 
 
 def is_dead(record: Record, wall_ms: int, *, lww: bool) -> bool:
-    """Whether nothing is shown of it from that time on. `lww`: of its bucket."""
+    """Return True if a record has no visible value from `wall_ms` on. `lww` is the setting of its bucket."""
     return all(has_ended(sibling, wall_ms) for sibling in deciding(record, lww=lww))
