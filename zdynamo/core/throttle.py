@@ -9,7 +9,7 @@ busy.
 
 RECORD_BYTES = 512  # Fixed cost of a record, in addition to its size.
 LOOKS = 8  # Inspecting this many records costs as much as moving one.
-GIFTS = 4  # Cost factor for records sent to a peer, which must merge them.
+GIFTS = 4  # Sending this many records in a transfer costs as much as receiving and merging one.
 FLOOR = 64  # The minimum rate is the maximum rate divided by this.
 INTERVAL_MS = 200  # Normal length of a measurement interval.
 QUIET_MS = 1_000  # An interval ends after this long, however few responses it has.
