@@ -1,10 +1,12 @@
-"""Checkpoints of the store for a backup, made so that those of all nodes belong together.
+"""Creates store checkpoints that together form a consistent backup of the cluster.
 
-Nodes hand records on and let go of them: a hint ends when its owner has the record, a tombstone when all hold it. Had
-the one who gets it made its checkpoint before, and who lets go of it afterwards, no checkpoint would have it. Nor may
-reaping rounds end in between, or the earlier checkpoints would be taken for old copies. So all nodes are asked first to
-let go of nothing and to begin no round (`Replica.keeps_all`), and each does so until its own checkpoint is made. What W
-replicas had acknowledged by then is in the checkpoints of W nodes, as if all had been killed at that moment.
+Nodes drop a hint once its owner has the record, and a tombstone once all owners have it. If the receiver created its
+checkpoint before such a handoff and the sender after it, neither checkpoint would contain the record. Reaping rounds
+must not advance between checkpoints either, or the earlier ones would appear stale.
+
+Therefore every node first stops dropping records and advancing rounds (`Replica.keeps_all`) until its own checkpoint
+exists. Every write that W replicas had acknowledged by then is in W checkpoints, as if all nodes had crashed at that
+moment.
 """
 
 from zdynamo.core.events import Effect, Now, Reply
@@ -16,14 +18,14 @@ from zdynamo.core.timers import NEVER, Timer
 from zdynamo.errors import CheckpointFailed
 from zdynamo.protocol.client import CheckpointPart, CheckpointRequest, CheckpointStepped, ReadCheckpoint, Refused
 
-HELD_MS = 60_000  # that others have to hold as well, and this node to make its checkpoint
-BUSY_MS = 30_000  # after it was last asked for anything, another backup may take its place
+HELD_MS = 60_000  # Maximum time between the "hold" and "make" steps.
+BUSY_MS = 30_000  # Idle time after which another backup may replace the current one.
 OLD = "what this node holds has turned out to be an old copy since the backup began: make it once more"
-UNREAD_MS = 600_000  # after which nobody is thought to need it any more
+UNREAD_MS = 600_000  # Idle time after which a checkpoint is deleted.
 
 
 class Checkpoints:
-    """One at a time."""
+    """Serves the checkpoint requests of one backup at a time."""
 
     def __init__(self, replica: Replica, timer: Timer) -> None:
         self._replica = replica
@@ -32,11 +34,11 @@ class Checkpoints:
         timer.callback = self.lapse
         self._backup = ""
         self._busy_until_ms = 0
-        self._old = 0  # partitions of which an old copy was known here when it began
-        self._store.drop_checkpoint()  # of the process before
+        self._old = 0  # The count of stale partitions when the backup began.
+        self._store.drop_checkpoint()  # The previous process may have left one.
 
     def ask(self, client: bytes, request: CheckpointRequest, now: Now) -> list[Effect]:
-        """Do what a backup asks for."""
+        """Perform a backup step, or read from the checkpoint."""
         if isinstance(request, ReadCheckpoint):
             return self._read(client, request, now)
         if request.step == "hold" and request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
@@ -73,7 +75,7 @@ class Checkpoints:
         return [Reply(client, CheckpointPart(request.request, data))]
 
     def lapse(self, placement: Placement, now: Now) -> list[Effect]:
-        """Whoever wanted the backup is gone."""
+        """Abandon a backup whose client has timed out."""
         self._end()
         return []
 
@@ -94,7 +96,7 @@ class Checkpoints:
 
 
 def _refused(client: bytes, request: CheckpointRequest) -> Reply:
-    """The node has been started again since the backup began, or has heard nothing of it for long."""
+    """Return the refusal for a backup that timed out, was replaced, or began before a restart."""
     gone = (
         "its checkpoint for this backup is gone: it was started again, or another backup has begun; make it once more"
     )
@@ -102,11 +104,11 @@ def _refused(client: bytes, request: CheckpointRequest) -> Reply:
 
 
 def begin_anew(store: Store, cluster: str) -> None:
-    """Stage in a checkpoint that nothing is missing: its node begins a cluster of that id, with all the others."""
+    """Mark a restored checkpoint as complete, for a node that starts the new cluster `cluster` with its peers."""
     startup_check.trust(store)
     partitions.go_on_in(store, cluster)
 
 
 def rejoin(store: Store) -> None:
-    """Stage in a checkpoint that it is an old copy: the cluster of its node has gone on."""
+    """Mark a restored checkpoint as stale, for a node that rejoins its running cluster."""
     startup_check.distrust(store)

@@ -1,4 +1,4 @@
-"""Explaining a key: who should have it, what each of them holds, and what fallbacks hold for them."""
+"""Handles `Explain`, which reports a key's placement and its state on each owner and fallback."""
 
 from collections.abc import Callable
 
@@ -17,23 +17,23 @@ from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingSta
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused
 
-PATIENCE = 5  # replica timeouts until an owner counts as not reachable
+PATIENCE = 5  # The timeout of `Inspect`, as a multiple of `replica_timeout_ms`.
 
 
 class Explanation(Operation):
-    """An explanation that is being put together."""
+    """An `Explain` request that is collecting replica states."""
 
     answer_type = Inspected
 
     def __init__(self, client: bytes, explained: Explained, due_ms: int) -> None:
         self.client = client
-        self.explained = explained  # all but the replicas
+        self.explained = explained  # The response, without the replica states.
         self.due_ms = due_ms
         self.states: dict[NodeId, ReplicaState] = {}
 
 
 class Explanations:
-    """The explanations that this node puts together, and its part in those of others."""
+    """Coordinates `Explain` requests, and serves the `Inspect` requests of peers."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Explanations:
         replica_timeout_ms: int,
         waits: Callable[[bytes, Now], str],
     ) -> None:
-        """`waits`: why what is dead under a storage key has not been removed yet."""
+        """Use `waits` to look up why the dead record under a storage key has not been reaped yet."""
         self._replica = replica
         self._pending = pending
         self._buckets = buckets
@@ -52,7 +52,7 @@ class Explanations:
         self._waits = waits
 
     def begin(self, client: bytes, request: Explain, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        """A request that has been admitted."""
+        """Start an admitted request by querying the key's owners and fallbacks."""
         key = storage_key(request.bucket.encode(), request.key, placement.view.constants.partitions)
         due_ms = min(due_ms, now.monotonic_ms + self._patience_ms)
         operation = Explanation(client, self._placed(request, key, placement), due_ms)
@@ -67,7 +67,7 @@ class Explanations:
         return [Send(owner, message) for owner in others]
 
     def inspect(self, sender: NodeId, message: Inspect, placement: Placement, now: Now) -> list[Effect]:
-        """A peer asks what this node holds."""
+        """Respond to a peer with the local state of a key."""
         if not is_storage_key(message.key, placement.view.constants.partitions):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
         return [Send(sender, Inspected(message.request, self._held(message.key, placement, now)))]
@@ -83,23 +83,23 @@ class Explanations:
     def on_failure(
         self, replica: NodeId, operation: Explanation, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The replica will not answer."""
+        """Stop waiting for a replica, and reply if it was the last."""
         operation.waiting.discard(replica)
         return [] if operation.answered or operation.waiting else self._conclude(operation)
 
     def on_timeout(self, operation: Explanation, placement: Placement, now: Now) -> list[Effect]:
-        """Who has not answered by now counts as not reachable."""
+        """Reply with the states collected so far, reporting the other owners as unreachable."""
         return self._conclude(operation)
 
     def _placed(self, request: Explain, key: bytes, placement: Placement) -> Explained:
-        """Where the key belongs."""
+        """Return a response with the key's placement and bucket settings, but no replica states."""
         partition = partition_of_storage_key(key)
         owners, fallbacks = placement.readers_of(key), ring_of(placement.view.layout).fallbacks(partition)
         rules = replace(self._buckets.of(request.bucket), name=request.bucket)
         return Explained(request.request, partition, owners, fallbacks, rules, ())
 
     def _held(self, key: bytes, placement: Placement, now: Now) -> ReplicaState:
-        """What this node holds, without the values."""
+        """Return the local state of a key, without its values."""
         copy, partition = self._replica.load(key), self._replica.partitions.of(key)
         record = copy.record
         dead = bool(copy.encoded) and self._replica.is_dead(key, record)

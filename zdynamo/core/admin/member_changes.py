@@ -1,7 +1,7 @@
-"""Members come and go as somebody wishes: which wishes are refused, and why.
+"""Validates operator requests to admit, decommission or remove a member.
 
-A wish is a word in the member table. The owners follow from it by themselves (`membership/steward.py`), so nothing is
-lost if whoever has asked goes away, and the same wish twice is one.
+An accepted request only sets a status in the member table, and `membership/rebalancer.py` then moves the partitions.
+Requests are therefore idempotent, and the change continues if the client disconnects.
 """
 
 from zdynamo.core.events import Effect, Reply, ToRouter
@@ -63,7 +63,7 @@ def _against_removal(request: ChangeMember, name: str, placement: Placement) -> 
 
 
 def partitions_without(node: NodeId, placement: Placement) -> list[int]:
-    """Partitions that have no other owner that is up."""
+    """Return the partitions of `node` that have no other live owner."""
     return [
         partition
         for partition, owners in enumerate(placement.readers)

@@ -1,7 +1,7 @@
-"""What clients asked of this node, how that ended, and how long it took; filled by the driver, which knows finer time.
+"""Outcome counts and latencies of client requests. The driver records them, because its clock is more precise.
 
-A request counts at the node that a client has sent it to, whoever coordinates it there. Its time is from when it may
-have arrived until its answer leaves, the commit that it waits for included.
+A request is counted on the node that received it from the client, even if another node coordinates it. Its latency runs
+from the earliest time it could have arrived until its response is sent, including the commit.
 """
 
 from bisect import bisect_left
@@ -30,17 +30,17 @@ OUTCOMES: dict[type, str] = {
     client.Overloaded: "overloaded",
     client.Refused: "refused",
 }
-UNTIMED = ("overloaded", "refused")  # answered at once: they would make a node that does nothing look fast
-WAITING_MAX = 10_000  # requests without an answer yet; beyond, the oldest is not counted: it may have been dropped
+UNTIMED = ("overloaded", "refused")  # Immediate rejections would make a failing node look fast.
+WAITING_MAX = 10_000  # Pending requests to track. Beyond this, the oldest is assumed dropped and is not counted.
 
 BOUNDS_US = (
     250, 500, 1_000, 1_500, 2_000, 3_000, 4_000, 6_000, 8_000, 12_000, 16_000, 24_000, 32_000, 50_000, 100_000, 250_000,
     500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000,
-)  # fmt: skip  # a histogram's buckets, each up to and with its bound; what takes longer is in one more
+)  # fmt: skip  # Inclusive upper bounds of the histogram buckets. An extra bucket counts longer durations.
 
 
 class DurationRecorder:
-    """How often something took how long."""
+    """Accumulates a histogram of durations."""
 
     __slots__ = ("counts", "sum_us")
 
@@ -57,22 +57,22 @@ class DurationRecorder:
 
 
 class Kind(NamedTuple):
-    """The requests of one kind."""
+    """The statistics of one request type."""
 
     outcomes: defaultdict[str, int]
     durations: DurationRecorder
 
 
 class RequestStatistics:
-    """The requests of this node's clients, since it was started."""
+    """Statistics of the client requests that this node has received since it started."""
 
     def __init__(self) -> None:
-        self.siblings = 0  # reads that showed more than one
+        self.siblings = 0  # Reads that returned more than one value.
         self._kinds = {kind: Kind(defaultdict(int), DurationRecorder()) for kind in KINDS}
-        self._waiting: dict[bytes, tuple[Kind, int]] = {}  # by the id of the request; the oldest comes first
+        self._waiting: dict[bytes, tuple[Kind, int]] = {}  # By request ID, oldest first.
 
     def taken(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
-        """They have arrived, at that time or later."""
+        """Start timing requests that arrived no earlier than `began_us`."""
         kinds, waiting = self._kinds, self._waiting
         for request in requests:
             kind = kinds.get(type(request))
@@ -82,11 +82,11 @@ class RequestStatistics:
             del waiting[next(iter(waiting))]
 
     def answered(self, answers: Iterable[client.ClientAnswer], now_us: int) -> None:
-        """Their answers leave."""
+        """Record the outcome and latency of each response being sent."""
         for answer in answers:
             found = self._waiting.pop(answer.request, None)
             outcome = OUTCOMES.get(type(answer))
-            if found is None or outcome is None:  # also where somebody asks for different things under one id
+            if found is None or outcome is None:  # A client may also have reused an ID for another request type.
                 continue
             kind, began_us = found
             kind.outcomes[outcome] += 1
@@ -96,7 +96,7 @@ class RequestStatistics:
                 self.siblings += 1
 
     def requests(self) -> tuple[RequestCounts, ...]:
-        """All kinds, also those that nobody has asked for."""
+        """Return the statistics of every request type, including types with no requests."""
         return tuple(
             RequestCounts(KINDS[kind], dict(counted.outcomes), counted.durations.histogram())
             for kind, counted in self._kinds.items()

@@ -1,4 +1,4 @@
-"""What a node tells clients about the cluster and itself."""
+"""Builds the topology, statistics and notices that a node reports to clients."""
 
 from zdynamo.core.admin.request_metrics import BOUNDS_US, DurationRecorder, RequestStatistics
 from zdynamo.core.buckets.catalog import Buckets, table_digest
@@ -18,7 +18,7 @@ def describe_cluster(
     limits: NodeLimits,
     counters: dict[str, int],
 ) -> list[Effect]:
-    """The topology, unless another cluster is asked for."""
+    """Reply with the topology, or refuse a request that names another cluster."""
     if not request.cluster or request.cluster == placement.view.cluster:
         return [Reply(client, _topology(request, placement, buckets, limits))]
     reason = placement.other_cluster(request.cluster)
@@ -67,7 +67,7 @@ def statistics_of(
 
 
 def notices(placement: Placement) -> tuple[str, ...]:
-    """What an operator should know, in words."""
+    """Return operator notices about replication, unavailable members and diverging views."""
     view = placement.view
     found = []
     copies = min(map(len, placement.readers))

@@ -1,8 +1,8 @@
-"""Whether this node may hold hints for the owners of a partition: it has to know their reaping round (paper 4.6).
+"""Recovers the reaping rounds that a node must know before it may store hints (paper 4.6).
 
-A node that has lost its disk, or runs on an old copy, or has taken over another's place, would take writes under a
-round that is long over, and every owner would refuse them as stragglers. So it asks. One owner that is sure of the
-partition is enough: live owners are never more than one round apart, and none begins another without this node.
+A node with a lost disk or a stale data directory, or a replacement node, would accept writes under an obsolete round,
+and every owner would reject them. It therefore requests the rounds from the owners. One owner that knows its round is
+sufficient: live owners are at most one round apart, and none advances without this node.
 """
 
 from collections.abc import Callable, Iterator
@@ -16,11 +16,11 @@ from zdynamo.core.transfer.fetch import AGAIN_MS, LINK_MS, ROUND_MAX
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.cluster import NodeId
 
-NOT_SURE = -1  # no round: this node is no owner, or not sure of it
+NOT_SURE = -1  # Reported if this node does not own the partition or may have lost its round.
 
 
 class HintEligibility:
-    """What this node asks about the partitions of others, and what it tells of its own."""
+    """Requests the rounds of other nodes' partitions, and reports the rounds of this node's partitions."""
 
     def __init__(
         self, partitions: Partitions, timer: Timer, *, linked: Callable[[NodeId], bool], heard_round: HeardRound
@@ -33,11 +33,11 @@ class HintEligibility:
         self._asked_ms: dict[NodeId, int] = {}  # when each peer was asked last
 
     def view_changed(self, placement: Placement, now: Now) -> None:
-        """There may be others to ask."""
+        """Retry immediately if rounds are missing, because more owners may now be reachable."""
         self._timer.set(now.monotonic_ms if self._partitions.rounds_lost else NEVER)
 
     def tick(self, placement: Placement, now: Now) -> list[Effect]:
-        """Ask those that may tell what is not known."""
+        """Request the missing rounds from the reachable owners."""
         unknown = self._unknown(placement)
         if not unknown:
             if self._partitions.rounds_lost:
@@ -59,7 +59,7 @@ class HintEligibility:
         return effects
 
     def wanted(self, sender: NodeId, message: RoundsRequest, placement: Placement, now: Now) -> list[Effect]:
-        """Tell the rounds of what this node owns, where it is sure of them."""
+        """Respond with the known rounds of the partitions that this node owns."""
         rounds = tuple(
             partition.round
             if placement.me in owners and (partition := self._partitions[number]).knows_round
@@ -69,7 +69,7 @@ class HintEligibility:
         return [Send(sender, RoundsResponse(rounds))]
 
     def told(self, sender: NodeId, message: RoundsResponse, placement: Placement, now: Now) -> list[Effect]:
-        """Begin the rounds that an owner is in, also if another has told less; what is here from two before goes."""
+        """Advance to the rounds that an owner reports. Discard local records that are two or more rounds behind."""
         if len(message.rounds) != len(placement.writers) or not self._partitions.rounds_lost:
             return []
         effects: list[Effect] = []
@@ -82,7 +82,7 @@ class HintEligibility:
         return effects
 
     def notices(self, placement: Placement) -> Iterator[str]:
-        """What an operator should know."""
+        """Yield an operator notice while missing rounds prevent this node from storing hints."""
         unknown = self._unknown(placement)
         if not unknown:
             return
@@ -94,7 +94,7 @@ class HintEligibility:
         )
 
     def _unknown(self, placement: Placement) -> list[int]:
-        """Partitions of others whose round nobody has told."""
+        """Return the partitions of other owners whose round is still unknown."""
         if not self._partitions.rounds_lost:
             return []
         return [

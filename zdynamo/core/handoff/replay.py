@@ -1,8 +1,8 @@
-"""Bringing what is held for a member to it when it is back (paper 4.6, hinted handoff).
+"""Replays hints to their owner once it is reachable again (paper 4.6, hinted handoff).
 
-A window of records is on its way to each target at a time, in the order of their storage keys. A hint ends when the
-target has what is held here now, on its disk. The copy of a fallback goes with its last hint. What is held for who
-does not own the key any more, or was removed, is held for all its owners instead.
+Each target has a window of records in flight, sent in storage key order. A hint is removed when the target has durably
+stored the current local record. A fallback drops its copy with the last hint. If a target no longer owns the key or was
+removed, its hint is retargeted to all current owners.
 """
 
 from collections.abc import Callable
@@ -22,25 +22,25 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplayHint, ReplicaStored
 from zdynamo.protocol.statistics import HintsHeld
 
-WINDOW = 64  # records on their way to one target
-WINDOW_BYTES = 2**20  # of those; the last may be larger
-ANSWER_MS = 5_000  # that a target has for one
-LOOKED_MAX = 400  # hints in a step for which there is nothing to send
-LOOKED_REST_MS = 10  # after so many
-AGAIN_MS = 1_000  # after a refusal, a silence, or a replay that left something
+WINDOW = 64  # Records in flight per target.
+WINDOW_BYTES = 2**20  # Bytes in flight per target. The last record may exceed it.
+ANSWER_MS = 5_000  # Timeout of each record.
+LOOKED_MAX = 400  # Hints examined per step, including those with nothing to send.
+LOOKED_REST_MS = 10  # Pause after reaching `LOOKED_MAX`.
+AGAIN_MS = 1_000  # Retry delay after a refusal, a timeout or an incomplete replay.
 
 
 class Replay(Struct):
-    """How far the hints for one target have been sent."""
+    """The progress of replaying one target's hints."""
 
-    after: bytes = b""  # the storage key sent last; b"": it begins
+    after: bytes = b""  # The last storage key visited. Empty at the start of a replay.
     on_way: int = 0
     bytes_on_way: int = 0
     rest_until_ms: int = 0
 
 
 class ReplayedHint(Operation):
-    """A record on its way to its owner."""
+    """A hinted record in flight to its owner."""
 
     answer_type = ReplicaStored
 
@@ -51,11 +51,11 @@ class ReplayedHint(Operation):
         self.digest = digest  # of the record as it was sent
         self.size = size
         self.due_ms = due_ms
-        self.replay = replay  # that it belongs to, which may not be the target's present one
+        self.replay = replay  # May no longer be the target's current replay.
 
 
 class Handoff:
-    """What this node hands over."""
+    """Delivers this node's hints to their targets."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class Handoff:
         *,
         linked: Callable[[NodeId], bool],
     ) -> None:
-        """`linked`: whether the present process of a peer has said Hello; before, it would not hear a record."""
+        """Send records only to peers for which `linked` reports a completed handshake."""
         self._replica = replica
         self._hints = replica.hints
         self._pending = pending
@@ -79,18 +79,18 @@ class Handoff:
         timer.callback = self.tick
         self._linked = linked
         self._replays: dict[NodeId, Replay] = {}
-        self._held_since_ms: dict[NodeId, int] = {}  # without a break, as often as that is looked at
+        self._held_since_ms: dict[NodeId, int] = {}  # Since when each target has had hints at every check.
         self._layout = 0
-        self._revised_to: tuple[NodeId, bytes] | None = None  # targets are looked at up to here; None: all are owners
+        self._revised_to: tuple[NodeId, bytes] | None = None  # The retargeting cursor, or None if no scan is needed.
 
     def view_changed(self, placement: Placement, now: Now) -> None:
-        """Somebody may be back, or own what is held for it no more."""
+        """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if placement.layout != self._layout:
             self._layout, self._revised_to = placement.layout, ("", b"")
         self._timer.set(now.monotonic_ms if self._hints.held else NEVER)
 
     def tick(self, placement: Placement, now: Now) -> list[Effect]:
-        """Send what may be sent."""
+        """Retarget outdated hints, and fill the window of each reachable target."""
         if not self._hints.held:
             return []
         self._look_for_how_long(now)
@@ -116,14 +116,14 @@ class Handoff:
     def on_response(
         self, replica: NodeId, message: ReplicaStored, operation: ReplayedHint, placement: Placement, now: Now
     ) -> list[Effect]:
-        """The target has it on its disk."""
+        """Remove a hint that its target has stored durably, unless the record changed or a backup needs it."""
         if self._replica.keeps_all:
-            return self.on_failure(replica, operation, placement, now)  # it will be sent once more
+            return self.on_failure(replica, operation, placement, now)  # The hint is sent again later.
         if replica != operation.target:
             return []
         self._over(operation)
         key, target = operation.key, operation.target
-        if xxh3_64_intdigest(self._replica.fetch(key)) == operation.digest:  # else it has been written over: once more
+        if xxh3_64_intdigest(self._replica.fetch(key)) == operation.digest:  # Otherwise it changed and is resent.
             self._counters["hints.replayed"] += self._hints.remove(target, key)
             partition = self._replica.partitions.of(key)
             if not (partition.owned or partition.left_over or self._hints.targets_of(key)):
@@ -137,7 +137,7 @@ class Handoff:
     def on_failure(
         self, replica: NodeId, operation: ReplayedHint, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """The target will not take it now."""
+        """Keep the hint, and pause the replay to its target."""
         if replica != operation.target:
             return []
         self._over(operation)
@@ -145,11 +145,11 @@ class Handoff:
         return []
 
     def on_timeout(self, operation: ReplayedHint, placement: Placement, now: Now) -> list[Effect]:
-        """The target is silent."""
+        """Treat a timeout as a failed delivery."""
         return self.on_failure(operation.target, operation, placement, now)
 
     def describe(self, now: Now) -> tuple[HintsHeld, ...]:
-        """What is held, for people and scripts."""
+        """Return the count, size and age of the hints for each target."""
         self._look_for_how_long(now)
         return tuple(
             HintsHeld(target, held.count, held.bytes, now.monotonic_ms - self._held_since_ms[target])
@@ -161,7 +161,7 @@ class Handoff:
         self._held_since_ms = {target: since_ms.get(target, now.monotonic_ms) for target in self._hints.held}
 
     def _revise(self, placement: Placement, now: Now) -> None:
-        """Some of the hints, in order: those for who does not own the key any more."""
+        """Scan the next batch of hints, and retarget those whose target no longer owns the key."""
         assert self._revised_to is not None
         first, after = self._revised_to
         looked, waits = 0, False
@@ -189,7 +189,7 @@ class Handoff:
         return True
 
     def _fill(self, target: NodeId, replay: Replay, placement: Placement, now: Now) -> list[Effect]:
-        """As much as the window has room for; at the end of a replay that left something, a rest."""
+        """Send hints until the window is full. If hints remain after a complete scan, restart it after a pause."""
         effects: list[Effect] = []
         for looked, key in enumerate(self._hints.keys(target, replay.after)):
             if replay.on_way >= WINDOW or replay.bytes_on_way >= WINDOW_BYTES:
@@ -204,7 +204,7 @@ class Handoff:
             record = self._replica.fetch(key)
             if record:
                 effects.append(self._send(target, key, record, replay, placement, now))
-            elif self._replica.partitions.of(key).is_settled:  # else it may be in quarantine, and come back
+            elif self._replica.partitions.of(key).is_settled:  # Otherwise the record may return from quarantine.
                 self._hints.remove(target, key)
         if not replay.on_way:
             replay.after = b""

@@ -1,14 +1,18 @@
-"""Removing what is dead, on proof that no copy of what it covers is left anywhere (paper 4.4).
+"""Reaps dead (deleted or expired) records after proving that no version they supersede remains (paper 4.4).
 
-An owner leads a pass over the dead records of one partition: (1) every owner says that it holds exactly these, every
-other member of the layout that it holds nothing under their keys for anybody, and each its round; (2) all begin the
-rounds up to two above those, one at a time, each on its disk before anybody goes on; (3) the owners remove what they
-still hold so, the leader last. What was read or minted before somebody said so carries a round that is refused after
-(2), so nothing that the dead records cover can be stored any more. What an owner does not hold is brought to all of
-them and proven by a later pass.
+An owner leads a *pass* over the dead records of one partition:
 
-A node leads passes over several partitions at a time. Those that begin in one step go on in step, so that their
-messages share frames and their rounds share the fsync of a commit.
+1. Every owner confirms that it stores exactly these records, and every other member of the layout confirms that it
+   stores nothing under their keys. Each reports its reaping round.
+2. All members advance to two rounds above the highest reported one. Every member persists each round before any member
+   starts the next.
+3. The owners remove the records that are unchanged. The leader removes its copies last.
+
+A record that was read or created before a confirmation carries a round that is rejected after phase 2, so no superseded
+version can be stored again. A record that is not confirmed is repaired on all owners and left to a later pass.
+
+A node leads passes over several partitions concurrently. Passes that start together advance together, so their messages
+share frames and their rounds share an fsync.
 """
 
 from collections.abc import Callable
@@ -28,17 +32,17 @@ from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
-Heal = Callable[[bytes, Placement, Now], list[Effect]]  # make all owners of a storage key hold the same
+Heal = Callable[[bytes, Placement, Now], list[Effect]]  # Synchronizes all owners of a storage key.
 PassMessage = ReapAsk | ReapHeld | BeginRound | RoundBegun | Reap | Reaped
 Step = Literal["ask", "begin", "reap"]
 
-PASSES_MAX = 32  # in progress at a time
-KEYS_IN_PROGRESS_MAX = 2_048  # of all of them
-LOOKS_MAX = 32  # partitions looked at in one step
-KEYS_PER_MS = 10  # found in one step, which is so much work for all owners: the next one rests for it
+PASSES_MAX = 32  # Maximum number of concurrent passes.
+KEYS_IN_PROGRESS_MAX = 2_048  # Total for all passes.
+LOOKS_MAX = 32  # Partitions scanned per step.
+KEYS_PER_MS = 10  # Paces the scans, because each dead key creates work for all owners.
 ENTRIES_PER_MS = 50
-SLOW_MS = 1_000  # the longest rest after a pass; it is twice what the pass took, which is up to the owners' disks
-ANSWER_MS = 5_000  # that the owners have for each step of a pass
+SLOW_MS = 1_000  # Caps the pause after a pass, which is twice its duration and so adapts to slow disks.
+ANSWER_MS = 5_000  # Timeout of each step of a pass.
 
 
 class Pass(Struct, kw_only=True):
@@ -47,20 +51,20 @@ class Pass(Struct, kw_only=True):
     number: int
     partition: int
     owners: tuple[NodeId, ...]
-    layout: int  # under which it began, and has to end
+    layout: int  # The pass fails if the layout number changes.
     items: tuple[Item, ...]
-    rounds: dict[NodeId, int]  # of each owner, as far as it has said
+    rounds: dict[NodeId, int]  # The last round that each participant reported.
     began_ms: int
     due_ms: int
-    waiting: set[NodeId]  # who has not answered this step yet
+    waiting: set[NodeId]  # Participants that have not responded in this step.
     step: Step = "ask"
-    places: set[int] = set()  # in `items`: what an owner does not hold, or has kept
-    target: int = 0  # the round in which what is dead goes
-    begin: int = 0  # the round that is being begun
+    places: set[int] = set()  # Indexes in `items` of the records that a participant did not confirm or remove.
+    target: int = 0  # The round in which the records are removed.
+    begin: int = 0  # The round that the participants are advancing to.
 
 
 class Reaper:
-    """The passes that this node leads, one of a partition at a time, and its part in those of others."""
+    """Leads reaping passes, at most one per partition, and participates in the passes of other nodes."""
 
     def __init__(
         self,
@@ -73,7 +77,7 @@ class Reaper:
         heard_round: HeardRound,
         random: Randomness,
     ) -> None:
-        """`interval_ms`: the least rest between two sweeps of a partition."""
+        """Create a reaper that waits at least `interval_ms` between sweeps of a partition."""
         self._replica = replica
         self._partitions = replica.partitions
         self._counters = counters
@@ -82,9 +86,9 @@ class Reaper:
         self._heal = heal
         self._heard_round = heard_round
         self._schedule = TombstoneSchedule(replica.tombstones.fresh, random, interval_ms=interval_ms)
-        self._passes: dict[int, Pass] = {}  # by partition; the first to be due comes first
+        self._passes: dict[int, Pass] = {}  # By partition, in order of deadline.
         self._number = random.getrandbits(48)
-        self._free_at_ms = 0  # the next looks may begin
+        self._free_at_ms = 0  # The earliest time of the next scan.
         self._participant = Participant(replica, counters)
         self._stripper = Stripper(replica, counters)
         self._handlers: dict[type, Callable[..., list[Effect]]] = {
@@ -109,7 +113,7 @@ class Reaper:
 
     @property
     def waiting(self) -> int:
-        """Tombstones, and what expires or has, in the copies of this node; about so many."""
+        """The approximate number of local tombstones and records with an expiry time."""
         return self._schedule.waiting
 
     def in_progress(self) -> dict[str, int]:
@@ -144,7 +148,7 @@ class Reaper:
         return effects
 
     def waits(self, key: bytes, now: Now) -> str:
-        """Why a dead record under this storage key has not been removed yet, in words."""
+        """Return a human-readable reason why the dead record under `key` has not been reaped yet."""
         partition = partition_of_storage_key(key)
         if partition in self._passes:
             return "being proven"
@@ -155,7 +159,7 @@ class Reaper:
         return f"{sweep.reason}{'; ' if sweep.reason else ''}next pass in {seconds} s"
 
     def hears(self, sender: NodeId, message: PassMessage, placement: Placement, now: Now) -> list[Effect]:
-        """What the leader of a pass asks, or what others say in a pass that this node leads."""
+        """Handle another leader's request, or a response in a pass that this node leads."""
         effects = self._handlers[type(message)](sender, message, placement, now)
         self.plan()
         return effects
@@ -182,7 +186,7 @@ class Reaper:
         led = self._answered("begin", sender, message, placement, now)
         if led is None:
             return []
-        if message.round < led.begin:  # an answer to the step before, once more
+        if message.round < led.begin:  # A duplicate response to the previous step.
             return []
         led.waiting.remove(sender)
         led.rounds[sender] = message.round
@@ -205,7 +209,7 @@ class Reaper:
         return sum(len(led.items) for led in self._passes.values())
 
     def _look(self, partition: int, work: Work, placement: Placement, now: Now) -> list[Effect]:
-        """Begin a pass over the next dead records of a partition, if nothing is against it and there are any."""
+        """Start a pass over the partition's next dead records, unless there are none or reaping is blocked."""
         sweep = self._schedule.put_off(partition, placement, now.monotonic_ms)
         if partition in self._passes:
             return []
@@ -241,7 +245,7 @@ class Reaper:
         return [Send(node, ask) for node in others]
 
     def _all_told(self, led: Pass, placement: Placement, now: Now) -> list[Effect]:
-        """Bring what some owner does not hold to all of them, and go on with the rest."""
+        """Complete phase 1: repair the unconfirmed records, and continue with the others."""
         sweep = self._schedule.of(led.partition)
         if sweep is not None:
             sweep.failed = False
@@ -256,14 +260,15 @@ class Reaper:
             return effects + self._end(led, f"{differ} records are being brought to all owners", placement, now)
         if low + 1 < high:
             behind = sorted(node for node, round in led.rounds.items() if round + 1 < high)
-            told = ReapAsk(led.number, led.partition, placement.layout, high, ())  # the leader's own may not tell them
+            # The leader's own round may have been too low to show these nodes that they are stale.
+            told = ReapAsk(led.number, led.partition, placement.layout, high, ())
             effects += [Send(node, told) for node in behind if node != placement.me]
             return effects + self._fail(led, f"{placement.names(behind)} is behind the others", placement, now)
         led.target = high + 2
         return effects + self._next_round(led, placement, now)
 
     def _next_round(self, led: Pass, placement: Placement, now: Now) -> list[Effect]:
-        """Begin a round where it is not begun, if all have begun the one before; at the target, remove."""
+        """Advance the participants in the lowest round by one. Start the removal once all have reached the target."""
         partition, me = self._partitions[led.partition], placement.me
         while not led.waiting:
             led.rounds[me] = partition.round
@@ -286,21 +291,21 @@ class Reaper:
         return [Send(owner, reap) for owner in led.owners if owner in led.waiting]
 
     def _all_reaped(self, led: Pass, placement: Placement, now: Now) -> list[Effect]:
-        """The others have removed it: so does the leader, but for what somebody has kept."""
+        """Complete phase 3: remove the leader's copy of each record that no other owner kept."""
         gone = tuple(item for place, item in enumerate(led.items) if place not in led.places)
         self._participant.remove(led.partition, gone)
         reason = f"{len(led.places)} records have changed meanwhile" if led.places else ""
         return self._end(led, reason, placement, now)
 
     def _wait(self, step: Step, led: Pass, now: Now) -> None:
-        """For the answers of the next step."""
+        """Enter `step` and restart the timeout of the pass."""
         led.step, led.due_ms = step, now.monotonic_ms + ANSWER_MS
         self._passes[led.partition] = self._passes.pop(led.partition)
 
     def _answered(
         self, step: Step, sender: NodeId, message: ReapHeld | RoundBegun | Reaped, placement: Placement, now: Now
     ) -> Pass | None:
-        """The pass that an answer belongs to, if it counts and the pass can go on."""
+        """Return the pass that expects this response, or None. If the pass is blocked, fail it and return None."""
         led = self._passes.get(message.partition)
         if led is None or led.number != message.request or led.step != step or sender not in led.waiting:
             return None
@@ -331,7 +336,7 @@ class Reaper:
         return []
 
     def _obstacle(self, partition: int, placement: Placement) -> str:
-        """Why this node cannot lead a pass of the partition now."""
+        """Return the reason why this node cannot lead a pass over the partition now, or an empty string."""
         owners = placement.writers[partition] if partition < len(placement.writers) else ()
         if placement.me not in owners:
             return "this node does not own it"

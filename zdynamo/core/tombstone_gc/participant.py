@@ -1,10 +1,9 @@
-"""A node's part in the passes that owners lead: it says what it holds, begins rounds, and removes.
+"""The participant's side of a reaping pass: confirms records, advances rounds and removes records.
 
-A fallback owns nothing of the partition, but may hold for an owner what a dead record covers. It says so, or that it
-holds nothing, and begins the rounds like an owner, so that it takes nothing older afterwards.
+A fallback does not own the partition, but may have a hint that a dead record supersedes. It reports whether it stores
+the key, and advances its round like an owner so that it rejects older records afterwards.
 
-What it has said holds for the process that said it, up to a round that it has on its disk: if the process ends before
-that, the pass ends too.
+Confirmations are kept only in memory. If a participant restarts before it persists the target round, the pass fails.
 """
 
 from typing import NamedTuple
@@ -19,9 +18,9 @@ from zdynamo.keyspace import lies_in
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
-KEYS_MAX = 256  # of one pass
-PASSES_MAX = 256  # of one leader that are remembered; it leads far fewer at a time
-OLD_COPY = "holds an old copy"  # each said as a predicate
+KEYS_MAX = 256  # Keys per pass.
+PASSES_MAX = 256  # Passes tracked per leader, far more than a leader runs concurrently.
+OLD_COPY = "holds an old copy"  # Each reason is phrased to follow a node's name.
 RECOVERING = "is recovering"
 OTHER_LAYOUT = "sees another layout"
 BACKED_UP = "is being backed up"
@@ -31,19 +30,19 @@ Item = tuple[bytes, int]  # storage key, digest of the record
 
 
 class Part(NamedTuple):
-    """What this node takes part in."""
+    """This node's participation in one pass."""
 
     request: int
-    hints_taken: int  # `Hints.taken` of the partition when it spoke: what it holds since then, it has not spoken of
+    hints_taken: int  # The partition's `Hints.taken` at confirmation. A later hint invalidates the confirmation.
 
 
 class Participant:
-    """What this node knows of the passes of others: in which one of each leader it takes part, in each partition."""
+    """Handles the requests of leaders, and tracks each leader's current pass per partition."""
 
     def __init__(self, replica: Replica, counters: dict[str, int]) -> None:
         self._replica = replica
         self._counters = counters
-        self._passes: dict[NodeId, dict[int, Part]] = {}  # leader -> partition, the latest last
+        self._passes: dict[NodeId, dict[int, Part]] = {}  # By leader and partition, oldest first.
 
     def asked(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
         number, items = message.partition, message.items
@@ -87,7 +86,7 @@ class Participant:
         return [Send(sender, Reaped(message.request, number, kept))]
 
     def remove(self, number: int, items: tuple[Item, ...]) -> tuple[int, ...]:
-        """Stage the removal of what is held like that and dead. Returns the places of what is still there."""
+        """Stage the removal of each item that is unchanged and dead. Return the indexes of the items that remain."""
         kept = []
         for place, item in enumerate(items):
             if self.holds(number, item):
@@ -98,7 +97,7 @@ class Participant:
         return tuple(kept)
 
     def holds(self, number: int, item: Item) -> bool:
-        """Whether this node holds exactly that record, and it is dead by everybody's clock."""
+        """Return True if this node stores exactly this record, and it is dead even allowing for clock skew."""
         key, digest = item
         if not lies_in(number, key):
             return False
@@ -120,12 +119,12 @@ class Participant:
         return "" if passes.get(number) == Part(message.request, self._replica.hints.taken[number]) else RESTARTED
 
     def _holds_nothing(self, number: int, item: Item) -> bool:
-        """What a fallback holds for an owner may be what the dead record covers."""
+        """Return True if this fallback has no record under the key. A hint could resurrect a deleted value."""
         return lies_in(number, item[0]) and not self._replica.fetch(item[0])
 
 
 def leads(sender: NodeId, number: int, placement: Placement) -> bool:
-    """Whether that node may lead a pass of the partition in which this node takes part."""
+    """Return True if the sender is another node that owns the partition, and this node is in the layout."""
     if not 0 <= number < len(placement.writers) or sender == placement.me:
         return False
     return sender in placement.writers[number] and placement.me in placement.layout_members

@@ -1,7 +1,4 @@
-"""When each partition with something dead is looked at next, and how far the look through its entries has come.
-
-Looking through the index of tombstones for what is dead: how much of it one step takes.
-"""
+"""Schedules the sweeps of each partition's tombstone index, and scans the index for dead records in bounded steps."""
 
 from heapq import heapify, heappop, heappush
 from itertools import islice
@@ -16,82 +13,83 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.participant import KEYS_MAX, Item
 
-LATE_MS_MAX = 600_000  # between two looks at a partition in which nothing has expired yet
-LATE_MAX = 256  # that have been put off and are put back in one step
-SPARE = 8  # of the queue, beyond what is needed
-TAKEN_MAX = 256  # partitions with new entries that get a sweep in one step
-SOON_MS = 5  # between two steps while there is more to do
-FRESH_MS = 1_000  # between two looks at which partitions have new entries
+LATE_MS_MAX = 600_000  # Maximum interval between sweeps of a partition in which nothing has expired yet.
+LATE_MAX = 256  # Outdated heap entries processed per call of `due`.
+SPARE = 8  # Extra heap entries tolerated before the heap is rebuilt.
+TAKEN_MAX = 256  # Partitions with new entries that are scheduled per step.
+SOON_MS = 5  # Interval between steps while work remains.
+FRESH_MS = 1_000  # Interval between checks for partitions with new entries.
 
 
 class Sweep(Struct, kw_only=True):
-    """A partition with entries in the index."""
+    """The progress of the scan through one partition's tombstone index."""
 
     due_ms: int  # monotonic
-    queued_ms: int = NEVER  # under which it waits in the queue; NEVER: it does not
-    reason: str = ""  # why the last look did not end it
-    failed: bool = False  # the last pass
+    queued_ms: int = NEVER  # The time of the valid heap entry, or `NEVER` if there is none.
+    reason: str = ""  # Why the last attempt left dead records.
+    failed: bool = False  # True if the last pass failed.
     fresh: bool = True  # entries have been added since this sweep began
-    after: bytes = b""  # the storage key up to which this sweep has looked; b"": it begins
+    after: bytes = b""  # The last storage key scanned. Empty at the start of a sweep.
     seen: int = 0  # entries that this sweep has found
-    waiting: int = 0  # that the last whole sweep has found
-    again: bool = False  # whether it has found any that are to be looked at after the usual rest
-    ends_ms: int = 0  # wall clock: when the first of the others will be dead; 0: there are none
+    waiting: int = 0  # entries that the last complete sweep found
+    again: bool = False  # True if this sweep found dead records, so the next follows after the usual interval.
+    ends_ms: int = 0  # The earliest future expiry found, as wall time, or zero.
 
     def begin(self) -> None:
         self.after, self.seen, self.again, self.ends_ms = b"", 0, False, 0
         self.fresh = False
 
     def will_end(self, ends_ms: int) -> None:
-        """A record is there that will be dead at that time."""
+        """Record that a record expires at the wall time `ends_ms`."""
         self.ends_ms = min(self.ends_ms or ends_ms, ends_ms)
 
     def rest_ms(self, usual_ms: int, wall_ms: int) -> int:
-        """How long nothing is to be done after a whole sweep. `wall_ms`: what ends before it is dead now."""
+        """Return the delay until the next sweep. `wall_ms` is the current expiry cutoff."""
         if self.again or self.fresh or not self.ends_ms:
             return usual_ms
         return max(usual_ms, min(self.ends_ms - wall_ms, LATE_MS_MAX))
 
 
 class TombstoneSchedule:
-    """The sweeps, by partition. The first owner in the preference list sweeps first.
+    """The sweep of each partition.
 
-    Those that wait are in a heap. What is put off stays where it was, and is put back when it comes up too early.
+    The first owner in the preference list sweeps first. Pending sweeps are in a heap. A postponed sweep keeps its
+    entry, and is requeued when that entry comes due.
     """
 
     def __init__(self, fresh: set[int], random: Randomness, *, interval_ms: int) -> None:
-        """`fresh`: partitions with new entries, to be taken out. `interval_ms`: the least rest between two sweeps."""
+        """Consume partitions with new entries from `fresh`, and wait at least `interval_ms` between sweeps."""
         self._fresh = fresh
-        self._fresh_at_ms = 0  # when they are taken next
+        self._fresh_at_ms = 0  # When to consume `fresh` next.
         self._random = random
         self._interval_ms = interval_ms
         self._sweeps: dict[int, Sweep] = {}
-        self._queue: list[tuple[int, int]] = []  # when to look, partition; the others of a partition count no more
+        self._queue: list[tuple[int, int]] = []  # (time, partition), valid only if the time is `Sweep.queued_ms`
 
     def __len__(self) -> int:
-        """How much room they take."""
+        """Return the number of sweeps and heap entries, as a measure of memory use."""
         return len(self._sweeps) + len(self._queue)
 
     @property
     def next_due_ms(self) -> int:
-        """When `due` is to be asked; there may be none so early any more."""
+        """When to call `due` next. The sweep concerned may since have been postponed or dropped."""
         return self._queue[0][0] if self._queue else NEVER
 
     @property
     def fresh_due_ms(self) -> int:
-        """When `take_fresh` has something to do."""
+        """When to call `take_fresh` next."""
         return self._fresh_at_ms if self._fresh else NEVER
 
     @property
     def waiting(self) -> int:
-        """Entries of all partitions, as they were when each was last looked through."""
+        """The total number of index entries, as of each partition's latest sweep."""
         return sum(max(sweep.waiting, sweep.seen) for sweep in self._sweeps.values())
 
     def of(self, partition: int) -> Sweep | None:
         return self._sweeps.get(partition)
 
     def due(self, now_ms: int) -> int | None:
-        """A partition that is to be looked at now, if there is one: set its next time then, or drop it."""
+        """Dequeue a partition that is due, or return None. The caller must reschedule or drop the partition."""
         queue = self._queue
         for _ in range(LATE_MAX):
             if not queue or queue[0][0] > now_ms:
@@ -107,10 +105,10 @@ class TombstoneSchedule:
         return None
 
     def take_fresh(self, placement: Placement, now_ms: int) -> None:
-        """Partitions with new entries get a sweep."""
+        """Schedule sweeps for a batch of partitions with new entries."""
         for _ in range(min(len(self._fresh), TAKEN_MAX)):
             partition = self._fresh.pop()
-            if placement.me not in placement.writers[partition]:  # it is held for others, who lead
+            if placement.me not in placement.writers[partition]:  # Only owners lead passes.
                 continue
             due_ms = now_ms + self._usual_ms(partition, placement)
             sweep = self.of(partition)
@@ -118,11 +116,11 @@ class TombstoneSchedule:
         self._fresh_at_ms = now_ms + (SOON_MS if self._fresh else FRESH_MS)
 
     def put_off(self, partition: int, placement: Placement, now_ms: int) -> Sweep:
-        """By the usual rest."""
+        """Postpone the partition's sweep by the usual interval, and return the sweep."""
         return self.set(partition, now_ms + self._usual_ms(partition, placement))
 
     def rest(self, partition: int, placement: Placement, now_ms: int, wall_ms: int) -> None:
-        """After a look: on with the sweep soon, or the next one after a rest; none if there are no entries."""
+        """Continue an unfinished sweep now, schedule the next sweep, or drop a partition without entries."""
         sweep = self._sweeps[partition]
         if sweep.after:
             self.set(partition, now_ms)
@@ -132,7 +130,7 @@ class TombstoneSchedule:
             self.drop(partition)
 
     def set(self, partition: int, due_ms: int) -> Sweep:
-        """When this partition is to be looked at."""
+        """Schedule the partition's sweep for `due_ms`, creating it if necessary."""
         sweep = self._sweeps.get(partition)
         if sweep is None:
             sweep = self._sweeps[partition] = Sweep(due_ms=due_ms)
@@ -142,11 +140,11 @@ class TombstoneSchedule:
         return sweep
 
     def drop(self, partition: int) -> None:
-        """There are no entries any more."""
+        """Stop sweeping a partition that has no entries."""
         self._sweeps.pop(partition, None)
 
     def _usual_ms(self, partition: int, placement: Placement) -> int:
-        """How long a partition rests: the longer, the later this node stands among its owners, and by lot."""
+        """Return the sweep interval, scaled by this node's position among the owners, plus random jitter."""
         owners = placement.writers[partition] if partition < len(placement.writers) else ()
         rank = owners.index(placement.me) if placement.me in owners else len(owners)
         return self._interval_ms * (1 + rank) + self._random.getrandbits(10) * self._interval_ms // 4096
@@ -159,14 +157,14 @@ class TombstoneSchedule:
             heapify(self._queue)
 
 
-ENTRIES_MAX = 1_024  # of the index, looked at in one step
-BYTES_MAX = 2**20  # of records, looked at in one step; one may be larger
-KEYS_OF_STEP_MAX = 256  # dead ones that are found in one step, for several passes
-KEYS_AFTER_FAILURE = 8  # of a pass where the last one has failed: to ask is cheap until all is well again
+ENTRIES_MAX = 1_024  # Index entries scanned per step.
+BYTES_MAX = 2**20  # Record bytes read per step. The last record may exceed it.
+KEYS_OF_STEP_MAX = 256  # Dead records collected per step, across all passes.
+KEYS_AFTER_FAILURE = 8  # Keys per pass after a failure, which keeps retries cheap.
 
 
 class Work(Struct):
-    """What has been done in this step."""
+    """The work done in the current step."""
 
     entries: int = 0
     bytes: int = 0
@@ -178,9 +176,9 @@ class Work(Struct):
 
 
 def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, safe_wall_ms: int) -> tuple[Item, ...]:
-    """The next dead records of a partition; entries that are out of date are mended on the way.
+    """Return the partition's next batch of dead records, and correct any outdated index entries found.
 
-    `safe_wall_ms`: what has expired by then is expired by everybody's clock.
+    `safe_wall_ms` is the expiry cutoff, which every node's clock has passed.
     """
     items: list[Item] = []
     if not sweep.after:
