@@ -34,7 +34,7 @@ class Watermark:
     def check(self, sequence: int) -> bool:
         """Load the file. Return True if it is intact and a store that opened at this sequence number is complete.
 
-        After a reboot only fsynced writes are expected. `Session` handles the loss of the others as a power cut.
+        After a reboot only fsynced writes are expected. `StartupCheck` handles the loss of the others as a power cut.
         """
         fields = os.pread(self._file.fileno(), FIELDS.size, 0)
         if os.pread(self._file.fileno(), 8, FIELDS.size) != xxh3_64_digest(fields):
