@@ -1,1 +1,1 @@
-"""The HTTP API: a client of the cluster like any other, in a process of its own."""
+"""The HTTP API. It runs in a separate process as an ordinary client of the cluster."""

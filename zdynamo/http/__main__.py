@@ -1,4 +1,4 @@
-"""A process that serves HTTP: a node's child, or a worker of a gateway."""
+"""The entry point of an HTTP process: a node's child or a gateway worker."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""The application: all routes, over one client."""
+"""The ASGI application, which combines all routes."""
 
 from starlette.routing import Router
 from starlette.types import ASGIApp, Receive, Scope, Send
@@ -14,7 +14,7 @@ OPERATIONS: tuple[Operation, ...] = tuple(each for group in GROUPS for each in g
 
 
 def application(state: AppState) -> ASGIApp:
-    """The routes over this state. No middleware: a request goes from the server to its handler, and back."""
+    """Build the router. Requests go directly to their handlers, without middleware."""
     paths = by_path((*OPERATIONS, documentation(OPERATIONS), *assets.OPERATIONS))
     routes = [Resource(state, path, operations) for path, operations in paths.items()]
     return Router(routes, redirect_slashes=False, default=_unknown)

@@ -1,4 +1,4 @@
-"""What all requests of one process share: the client, who serves, the pages that are open, and room for bodies."""
+"""State shared by all requests in a process: the client, event streams and memory budgets."""
 
 from typing import TYPE_CHECKING
 
@@ -13,14 +13,14 @@ from zdynamo.http.stall_guard import StallDetector
 if TYPE_CHECKING:
     from zdynamo.http.tracing import RequestSpans
 
-BODIES_BYTES_MAX = 64 * 2**20  # of requests being read or served; beyond, requests are answered *overloaded*
+BODIES_BYTES_MAX = 64 * 2**20  # Memory for request bodies in progress. Further requests get 429.
 UNSENT_BYTES_MAX = 128 * 2**20  # Memory for large responses that clients have yet to read. Further ones get 429.
 SMALL_BYTES_MAX = 64 * 2**10  # Responses up to this size are never refused: the connection limit bounds them.
-JSON_BYTES_EXTRA = 2**20  # JSON may take more bytes than the value in it: twice as many, and this
+JSON_BYTES_EXTRA = 2**20  # A JSON body may be twice the value size limit plus this much.
 
 
 class AppState:
-    """The client, the open pages and the limits that all requests in one event loop share."""
+    """The client, event streams and limits that all requests in one event loop share."""
 
     def __init__(
         self,
@@ -50,16 +50,16 @@ class AppState:
         self.log = log or ProcessLog(served_by)
         self.unsent_bytes = 0
         self.stalls = StallDetector()
-        self.bodies_bytes = 0  # of the room for bodies, what is taken
+        self.bodies_bytes = 0  # Memory reserved for request bodies.
 
     @property
     def value_bytes_max(self) -> int:
-        """The largest value that the cluster takes; the default until the cluster is known."""
+        """The cluster's value size limit, or the default until the topology is known."""
         topology = self.client.topology_known
         return (topology.limits if topology and topology.limits else DEFAULTS).value_bytes_max
 
     def hold(self, count: int) -> None:
-        """Raises: Problem."""
+        """Reserve `count` bytes for a request body. Raises: Problem if the budget is exhausted."""
         if self.bodies_bytes + count > BODIES_BYTES_MAX:
             raise busy("too many large requests are in progress here: try again later")
         self.bodies_bytes += count

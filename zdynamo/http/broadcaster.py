@@ -1,7 +1,6 @@
-"""Tells every open page what the cluster is like: asks once a second for all of them, and never for nobody.
+"""Broadcasts cluster snapshots to dashboards, polling once per second while there are subscribers.
 
-Who reads more slowly than is told misses what came in between: each has room for the latest snapshot and the latest
-layout.
+Each subscriber buffers only the latest snapshot and layout, so a slow reader skips intermediate events.
 """
 
 import asyncio
@@ -23,19 +22,19 @@ from zdynamo.http.topology import topology_at
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
 
-STREAMS_MAX = 32  # open at a time in one process; the next is refused
-PEER_STREAMS_MAX = 16  # of these to one address
+STREAMS_MAX = 32  # Maximum open streams per process.
+PEER_STREAMS_MAX = 16  # Maximum open streams per client address.
 EVERY_S = 1.0
-CLUSTER_MS = 800  # that a node has to tell who is a member
-NODE_MS = 500  # that each has to describe itself: who needs longer is shown without that
-RETRY_AFTER_S = 5  # when to come again if there are too many
+CLUSTER_MS = 800  # Timeout for the topology request.
+NODE_MS = 500  # Timeout for each node's status. A slower node is shown without it.
+RETRY_AFTER_S = 5  # Sent when a stream limit is reached.
 
 
 class Subscriber:
-    """An open page: an async iterator of events, as they go over the wire."""
+    """An asynchronous iterator over the encoded events for one stream."""
 
     def __init__(self, peer: str) -> None:
-        """`peer`: the address that it is read from."""
+        """Create a subscriber for the client address `peer`."""
         self.peer = peer
         self._layout = b""
         self._snapshot = b""
@@ -43,7 +42,7 @@ class Subscriber:
         self._ended = False
 
     def offer(self, snapshot: bytes, layout: bytes = b"") -> None:
-        """Replaces what has not been taken yet."""
+        """Queue events, replacing unread events of the same kind."""
         self._layout = layout or self._layout
         self._snapshot = snapshot
         self._news.set()
@@ -66,10 +65,10 @@ class Subscriber:
 
 
 class Broadcaster:
-    """Asks the cluster and tells the subscribers. Invariant: `_task` runs while there is one, and only then."""
+    """Polls the cluster and notifies subscribers. Invariant: `_task` runs only while there are subscribers."""
 
     def __init__(self, client: LoopClient, node: str) -> None:
-        """`node`: the address of the one whose view is shown; of a gateway "", and it keeps to one it finds."""
+        """Show the view of the node at address `node`. If it is empty, pick a node and keep it until it fails."""
         self._client = client
         self._node = node
         self._asked = node
@@ -79,7 +78,7 @@ class Broadcaster:
         self._forget()
 
     def subscribe(self, peer: str) -> Subscriber:
-        """Raises: Problem."""
+        """Add a subscriber. Raises: Problem during shutdown or if too many streams are open."""
         if self._ended:
             raise Problem(503, "stopping", "this process is ending")
         of_peer = sum(subscriber.peer == peer for subscriber in self._subscribers)
@@ -91,7 +90,7 @@ class Broadcaster:
         if self._event:
             subscriber.offer(self._event, self._layout_event)
         if self._task is None:
-            as_itself = contextvars.Context()  # not as the one who happens to come first
+            as_itself = contextvars.Context()  # Poll with the process's token, not the first subscriber's.
             self._task = asyncio.get_running_loop().create_task(self._run(), context=as_itself)
         return subscriber
 
@@ -103,25 +102,25 @@ class Broadcaster:
             self._forget()
 
     def end(self) -> None:
-        """All streams end, at once and for good."""
+        """Close all streams and refuse new ones."""
         self._ended = True
         for subscriber in self._subscribers:
             subscriber.end()
 
     def _forget(self) -> None:
         self._snapshot: ClusterSnapshot | None = None
-        self._event = b""  # the latest of each second
+        self._event = b""  # The events from the latest poll.
         self._layout_event = b""
 
     async def _run(self) -> None:
         try:
             await self._broadcast()
-        except Exception:  # ours: the pages connect again, and it begins anew
+        except Exception:  # A bug. Dashboards reconnect, which restarts polling.
             self._task = None
             self._forget()
             for subscriber in self._subscribers:
                 subscriber.end()
-            traceback.print_exc(file=sys.stderr)  # last: standard error may be closed
+            traceback.print_exc(file=sys.stderr)  # Last, because standard error may be closed.
 
     async def _broadcast(self) -> None:
         loop = asyncio.get_running_loop()
@@ -150,7 +149,7 @@ class Broadcaster:
         return self._layout_event
 
     async def _look(self) -> ClusterSnapshot:
-        """Raises: RequestError."""
+        """Fetch the topology and each member's status. Raises: RequestError."""
         topology, self._asked = await topology_at(self._client, self._asked, CLUSTER_MS)
         return snapshot_of(topology, await asyncio.gather(*map(self._describe, by_name(topology))))
 
@@ -164,7 +163,7 @@ class Broadcaster:
 
 
 def _event(name: str, document: dict[str, Any]) -> bytes:
-    """A server-sent event. JSON has no line breaks, so it is one line of data."""
+    """Encode a server-sent event. The JSON has no line breaks, so one data line is enough."""
     return b"event: " + name.encode() + b"\ndata: " + msgspec.json.encode(document) + b"\n\n"
 
 

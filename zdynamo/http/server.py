@@ -86,15 +86,15 @@ class Server:
 
 
 def serve(settings: HttpSettings) -> None:
-    """Serve HTTP until the parent ends, or says so. Exits with 1, and a line on standard error, if it cannot."""
+    """Serve HTTP until the parent exits or signals. On a ConfigError, print it and exit with status 1."""
     loops: Any = asyncio
-    with contextlib.suppress(ImportError):  # not made for every system
+    with contextlib.suppress(ImportError):  # uvloop is not available on every platform.
         import uvloop
 
         loops = uvloop
     try:
         loops.run(_serve(settings))
-    except ConfigError as error:  # a certificate that was there when the parent looked
+    except ConfigError as error:  # For example, the certificate changed after the parent checked it.
         sys.exit(f"zdynamo: {error}")
 
 
@@ -128,7 +128,7 @@ async def _serve(settings: HttpSettings) -> None:
 
 
 def own_names(settings: HttpSettings, listening: socket.socket) -> frozenset[str] | None:
-    """The names under which requests are taken on loopback, which only this machine reaches; None elsewhere: any."""
+    """Return the accepted Host names for a loopback socket. For other sockets return None, which accepts any."""
     if not ipaddress.ip_address(listening.getsockname()[0]).is_loopback:
         return None
     return frozenset(name.lower() for name in (*settings.names, settings.served_by.rpartition(":")[0]))

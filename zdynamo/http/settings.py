@@ -1,4 +1,4 @@
-"""What a process that serves HTTP is told, as the one argument of `python -m zdynamo.http`."""
+"""The settings of an HTTP process, passed as the JSON argument of `python -m zdynamo.http`."""
 
 import msgspec
 from msgspec import Struct, field
@@ -8,23 +8,23 @@ from zdynamo.system import processes
 
 
 class HttpSettings(Struct, frozen=True):
-    """What to listen on, whom to ask, and under which names.
+    """The settings that a parent passes to an HTTP process.
 
-    Standard input is the other end of a pipe that the parent holds: when it ends, so does the process.
+    The process's standard input is a pipe from the parent. The process exits when that pipe closes.
     """
 
-    listen: int  # the descriptor of a listening socket, inherited
-    members: tuple[str, ...]  # public addresses to begin with
-    served_by: str  # what answers name
-    node: str = ""  # where this process reaches the node that it belongs to
-    names: tuple[str, ...] = ()  # by which this process is reached, beside the host in `served_by`
-    certificate: tuple[str, ...] = ()  # PEM files, for HTTPS
+    listen: int  # The inherited file descriptor of a listening socket.
+    members: tuple[str, ...]  # Bootstrap addresses.
+    served_by: str  # The public address that responses report.
+    node: str = ""  # The parent node's address. Empty for a gateway.
+    names: tuple[str, ...] = ()  # Accepted Host names, in addition to the host in `served_by`.
+    certificate: tuple[str, ...] = ()  # PEM files for HTTPS.
     tracing: TracingSettings = field(default_factory=TracingSettings)
     log: LogSettings = field(default_factory=LogSettings)
 
 
 def command(settings: HttpSettings) -> list[str]:
-    """The command that starts the process."""
+    """Return the command line that starts the process."""
     return processes.command("zdynamo.http", msgspec.json.encode(settings).decode())
 
 

@@ -1,4 +1,4 @@
-"""Has this process stood still? Then what it is asked to write may have been given up long ago."""
+"""Stall detection, so that a paused process does not apply writes that clients have abandoned."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,7 +10,7 @@ LOOK_S = 0.25
 
 
 class StallDetector:
-    """Notices that an event loop has stood still, while `watch` runs in it."""
+    """Detects stalls of the event loop that runs `watch`."""
 
     def __init__(self, now_ms: Callable[[], int] = monotonic.now_ms) -> None:
         self._now_ms = now_ms
@@ -18,11 +18,11 @@ class StallDetector:
         self._looked_at_ms: int | None = None
 
     def waited_ms(self) -> int:
-        """For how long a request that is here now may have waited."""
+        """Return how long a request read now may have been delayed by a stall."""
         return 0 if self._looked_at_ms is None else self._look(self._looked_at_ms)
 
     async def watch(self) -> None:
-        """Look at the clock now and then, until cancelled."""
+        """Sample the clock every `LOOK_S` seconds until cancelled."""
         self._looked_at_ms = self._now_ms()
         while True:
             self._look(self._looked_at_ms)

@@ -8,13 +8,13 @@ from zdynamo.config.options import SecuritySettings
 from zdynamo.errors import ConfigError
 from zdynamo.http.log import ProcessLog
 
-LOOK_S = 1.0  # between two looks at the files
+LOOK_S = 1.0  # Interval between checks for changed files.
 
-Files = tuple[str, ...]  # in PEM: the certificate, and its private key if that has a file of its own
+Files = tuple[str, ...]  # PEM paths: the certificate, and optionally a separate private key.
 
 
 def files_of(settings: SecuritySettings) -> Files:
-    """Those for HTTPS, which have been tried; none: HTTP is not encrypted. Raises: ConfigError."""
+    """Validate and return the certificate files, or an empty tuple if HTTPS is disabled. Raises: ConfigError."""
     files = tuple(filter(None, (settings.http_certificate, settings.http_certificate_key)))
     if files:
         context_of(files)
@@ -22,13 +22,13 @@ def files_of(settings: SecuritySettings) -> Files:
 
 
 def context_of(files: Files) -> ssl.SSLContext:
-    """Raises: ConfigError."""
+    """Create a TLS server context. Raises: ConfigError if the files cannot be loaded."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         if any(os.path.exists(file) and not os.path.isfile(file) for file in files):
             raise ValueError("not a regular file")  # OpenSSL would block on a pipe.
         context.load_cert_chain(files[0], files[-1], _refuse)
-    except (OSError, ValueError) as error:  # an SSLError is an OSError
+    except (OSError, ValueError) as error:  # OSError includes SSLError.
         why = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
         remedy = "name PEM files with the certificate and its private key, without a passphrase"
         raise ConfigError(
@@ -86,5 +86,5 @@ def _stamps(files: Files) -> list[tuple[int, int, int]]:
 
 
 def _refuse() -> str:
-    """Nobody is there to be asked for a passphrase."""
+    """Reject an encrypted key instead of prompting for its passphrase."""
     raise ValueError("it has a passphrase")

@@ -1,4 +1,4 @@
-"""Asking one node, or any, what the cluster is like."""
+"""Fetches the cluster topology for HTTP handlers."""
 
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
@@ -7,7 +7,7 @@ from zdynamo.protocol.client import DescribeCluster, Topology
 
 
 async def topology_at(client: LoopClient, address: str, deadline_ms: int) -> tuple[Topology, str]:
-    """The cluster as the node at that address sees it ("": any node), and the address. Raises: RequestError."""
+    """Return a node's topology and address. If `address` is empty, ask any node. Raises: RequestError."""
     topology = answer_of(await client.ask(DescribeCluster(UNSENT, ""), deadline_ms, at=address), Topology)
     addresses = {member.record.id: member.record.addresses.client for member in topology.members}
     return topology, address or addresses[topology.answered_by]

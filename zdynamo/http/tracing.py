@@ -1,4 +1,4 @@
-"""A span for each request for data, below the one in its header `traceparent`. Imported only where traces are on."""
+"""Spans for HTTP data requests, continuing the trace in `traceparent`. Imported only if tracing is enabled."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -14,17 +14,17 @@ HEADERS = (b"traceparent", b"tracestate")
 
 
 class RequestSpans:
-    """Spans of requests, so that what their handlers ask of the cluster is part of a trace."""
+    """Creates the server spans that are the parents of the handlers' client calls."""
 
     def __init__(self, provider: TracerProvider, *, sample_ratio: float, chance: Callable[[], float]) -> None:
-        """`sample_ratio`: the share that is traced of what comes without a trace; `chance`: of 0 to below 1."""
+        """Trace `sample_ratio` of the requests that have no trace context. `chance` returns a number in [0, 1)."""
         self._tracer = provider.get_tracer("zdynamo")
         self._propagator = TraceContextTextMapPropagator()
         self._sample_ratio = sample_ratio
         self._chance = chance
 
     def begun(self, scope: Scope, template: str) -> Span | None:
-        """Begin the span of a request; None if it is not to be traced. Its name has the route, not the key."""
+        """Start a request's span, or return None if it is not sampled. The name has the route, never the key."""
         told = {name.decode(): value.decode("latin-1") for name, value in scope["headers"] if name in HEADERS}
         parent = self._propagator.extract(told, NO_PARENT) if told else NO_PARENT
         above = trace.get_current_span(parent).get_span_context()
@@ -35,7 +35,7 @@ class RequestSpans:
         return self._tracer.start_span(f"{method} {template}", parent, SpanKind.SERVER, about)
 
     def current(self, span: Span) -> AbstractContextManager[Span]:
-        """Make the span current while the request is served, and end it then."""
+        """Return a context manager that makes the span current and ends it on exit."""
         return trace.use_span(span, end_on_exit=True)
 
     def answered(self, span: Span, status: int) -> None:

@@ -1,7 +1,7 @@
-"""Who asks: the token that a request carries goes with all that this process asks of the cluster for it.
+"""Authentication: an HTTP request's token is forwarded with every cluster call made for that request.
 
-The process has a token of its own, with which it sees the cluster and no data. It is never used for a request of
-somebody else, who may have none: what is forgotten here is refused there.
+The process's own token can read cluster status but no data. It never replaces a caller's missing token, so the nodes
+still reject a request that this layer fails to check.
 """
 
 from base64 import b64decode
@@ -13,24 +13,27 @@ from zdynamo.http.framework.problems import denied
 from zdynamo.security.tokens import credentials_of
 from zdynamo.system.monotonic import now_ms
 
-KNOWN_MS = 10_000  # that the cluster is not asked again whether it takes a token
-KNOWN_MAX = 4_096  # tokens; beyond, it is asked for all anew
+KNOWN_MS = 10_000  # How long an accepted token is cached.
+KNOWN_MAX = 4_096  # The cache is cleared when it has this many tokens.
 ASK_MS = 2_000
 
 Headers = Iterable[tuple[bytes, bytes]]
 
-token_shown: ContextVar[bytes | None] = ContextVar("token_shown", default=None)  # None: that of this process
+token_shown: ContextVar[bytes | None] = ContextVar("token_shown", default=None)  # None: the process's token.
 
 
 class Callers:
-    """Lets requests in whose token the cluster takes; where that has no key, all."""
+    """Admits requests whose token the cluster accepts, or all requests if the cluster has no key."""
 
     def __init__(self, client: LoopClient) -> None:
         self._client = client
-        self._known: dict[bytes, int] = {}  # tokens, and until when that counts
+        self._known: dict[bytes, int] = {}  # Accepted tokens and their cache expiry times.
 
     async def admit(self, headers: Headers, *, is_open: bool) -> None:
-        """For the rest of the present task. `is_open`: whoever it is. Raises: Problem, RequestError."""
+        """Verify the request's token and use it for the rest of the current task.
+
+        If `is_open` is True, no token is required and the process's token is used. Raises: Problem, RequestError.
+        """
         if is_open or not self._client.has_token:
             token_shown.set(None)
             return
@@ -45,7 +48,7 @@ class Callers:
 
 
 def token_in(headers: Headers) -> bytes:
-    """As nodes want it; b"" if there is none. Raises: Problem."""
+    """Return the Authorization header's token in wire format, or b"" if there is none. Raises: Problem."""
     given = dict(headers).get(b"authorization", b"").decode("latin-1")
     scheme, _, word = given.partition(" ")
     try:
@@ -54,5 +57,5 @@ def token_in(headers: Headers) -> bytes:
         elif scheme and scheme.lower() != "bearer":
             raise ValueError
         return credentials_of(word)[0].token
-    except ValueError:  # also of base64, and of text
+    except ValueError:  # Includes base64 and Unicode errors.
         raise denied("this is not a token: send one as a bearer, or as the password of any user") from None

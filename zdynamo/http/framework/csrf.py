@@ -1,7 +1,7 @@
-"""What browsers must not do here for pages of other sites that their users have open.
+"""Protection against cross-site request forgery and DNS rebinding.
 
-Such a page may send what it likes to this machine, but says where it comes from (`Origin`, `Sec-Fetch-Site`). It may
-also have its own name resolve to this machine (DNS rebinding); then it is the name, in `Host`, that gives it away.
+Browsers identify cross-site requests with `Origin` and `Sec-Fetch-Site`. With DNS rebinding, the attacker's domain
+resolves to this machine, so only the `Host` header reveals the attack.
 """
 
 import functools
@@ -14,7 +14,7 @@ Headers = Iterable[tuple[bytes, bytes]]
 
 
 def check_host(headers: Headers, names: frozenset[str]) -> None:
-    """Raises: Problem unless the request was sent to a number, to localhost or to one of these names."""
+    """Raise Problem unless the Host header is an IP address, localhost or one of `names`."""
     host = dict(headers).get(b"host", b"localhost")
     if not _is_ours(host, names):
         message = (
@@ -25,7 +25,7 @@ def check_host(headers: Headers, names: frozenset[str]) -> None:
 
 
 def check_origin(headers: Headers) -> None:
-    """Raises: Problem for a request that comes from a page of another site."""
+    """Raise Problem if the request is cross-origin."""
     given = dict(headers)
     origin = given.get(b"origin")
     foreign = origin and origin.partition(b"://")[2] != given.get(b"host", b"")
@@ -46,7 +46,7 @@ def _is_ours(host: bytes, names: frozenset[str]) -> bool:
 
 
 def _name_in(host: bytes) -> str:
-    """The name in a `Host` header, without the port and in small letters."""
+    """Return the lower-case name in a `Host` header, without the port."""
     whole = host.decode("latin-1").lower()
     name, colon, port = whole.rpartition(":")
     return name if colon and (port.isdigit() or not port) else whole

@@ -1,7 +1,7 @@
-"""Content types: what is stored beside a value, what a reader is told of it, and values as JSON.
+"""Mapping between HTTP media types and stored content types, and conversion of values to JSON.
 
-Clients in Python keep bytes with "", text with `text/plain` and data with `application/msgpack`; what is put here with
-these types is the same to them. Any other type is kept as it is, and they see bytes.
+Python clients store bytes with an empty type, str as `text/plain` and other data as `application/msgpack`. They decode
+HTTP bodies of these types the same way. Any other type is stored unchanged, and Python clients read it as bytes.
 """
 
 import functools
@@ -72,7 +72,7 @@ def needs_json(value: SiblingValue, accept: str) -> bool:
 
 
 def shown_type(stored: str) -> str:
-    """The Content-Type of a stored value; other clients may have stored what is no media type."""
+    """Return the Content-Type for a stored type. An invalid media type becomes application/octet-stream."""
     if stored == TEXT:
         return "text/plain; charset=utf-8"
     return stored if MEDIA_TYPE.fullmatch(stored) else OCTET_STREAM
@@ -97,7 +97,7 @@ def _decode(kind: str, stored: bytes) -> Any:
 
 
 def json_of(sibling: SiblingValue) -> Any:
-    """The value as what JSON can hold. Raises: Malformed."""
+    """Decode a stored value into JSON-compatible data. Raises: Malformed, Problem."""
     data = data_of(sibling)
     if sibling.content_type == JSON or isinstance(data, str):
         return data

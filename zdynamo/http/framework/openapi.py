@@ -1,4 +1,4 @@
-"""The OpenAPI document at `/openapi.json`, made from the same descriptions by which requests are checked."""
+"""The OpenAPI document at `/openapi.json`, generated from the declarations that also validate requests."""
 
 import functools
 from collections.abc import Iterable
@@ -15,30 +15,30 @@ from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON
 
 ABOUT = (
-    "A client of the cluster like any other. A status says what is known of a write: 4xx and 503, nothing was written; "
-    "504, it may or may not be kept."
+    "The HTTP API of a zdynamo cluster. After a 4xx or 503 response, nothing was written. After a 504 response, "
+    "the write may or may not have been stored."
 )
 EVERYWHERE = {
     400: "The request is malformed or refused; nothing was written.",
-    401: "Where the cluster has a key: no token, or none that it takes. A bearer, or the password of any user.",
-    403: "The token does not allow it; or a write from a page of another site.",
-    404: "There is nothing.",
+    401: "The token is missing or invalid. Send it as a bearer token, or as the Basic password with any user name.",
+    403: "The token lacks permission, or the request's origin or host is not allowed.",
+    404: "Not found.",
     406: "The value is too complex to convert to JSON.",
     413: "The body is too large.",
     415: "The content type or encoding is not supported.",
-    429: "Overloaded; nothing was done. `Retry-After` says when to try again.",
-    500: "Unexpected, or stored bytes are not what they claim to be.",
-    503: "Quorum not met (`needed`, `got`), refused for now (`Retry-After`), or no node reached; nothing was written.",
-    504: "No answer in time, or fewer than W confirmed (`outcome_unknown`): a write may or may not be kept.",
+    429: "Overloaded; the request had no effect. Retry after the delay in `Retry-After`.",
+    500: "An internal error occurred, or the stored value does not match its content type.",
+    503: "Quorum not met (`needed`, `got`), temporarily refused (`Retry-After`) or unreachable; nothing was written.",
+    504: "Timed out, or fewer than W replicas acknowledged (`outcome_unknown`). A write may have been stored.",
 }
-PLACES = {  # of paths
+PLACES = {  # Schemas of path parameters.
     "key": {"type": "string", "minLength": 1, "maxLength": 4096},
     "bucket": {"type": "string", "minLength": 1, "maxLength": 255},
 }
 
 
 class ErrorDetails(Struct):
-    """What went wrong, for programs and for people."""
+    """A machine-readable error code, a human-readable message and optional details."""
 
     code: str
     message: str
@@ -49,25 +49,25 @@ class ErrorDetails(Struct):
 
 
 class ErrorAnswer(Struct):
-    """The answer to every request that fails."""
+    """The body of every error response."""
 
     error: ErrorDetails
 
 
 def documentation(operations: Iterable[Operation]) -> Operation:
-    """The route that describes these operations; its document is made when it is first asked for."""
+    """Create the `/openapi.json` route. The document is generated on the first request."""
     described = functools.cache(lambda: document(operations))
 
     @operation("GET", "/openapi.json", {200: Answer("OpenAPI 3.1.", {JSON: {}})})
     async def openapi(request: Request) -> Response:
-        """This document."""
+        """Return the OpenAPI document."""
         return Response(described(), 200, None, JSON)
 
     return openapi
 
 
 def document(operations: Iterable[Operation]) -> bytes:
-    """The OpenAPI document, as JSON."""
+    """Generate the OpenAPI document as JSON."""
     components: dict[str, Any] = {}
     paths = {
         path: {
@@ -126,7 +126,7 @@ def _header(header: Header) -> dict[str, Any]:
 
 
 def _schema(shape: Schema | type, components: dict[str, Any]) -> Schema:
-    """The schema of a shape; that of a type is added to the components, and referred to."""
+    """Return a schema unchanged, or add a type's schema to `components` and return a reference to it."""
     if isinstance(shape, dict):
         return shape
     [schema], found = msgspec.json.schema_components([shape], ref_template="#/components/schemas/{name}")

@@ -1,4 +1,4 @@
-"""What a route takes and answers: described once, for checking requests and for the OpenAPI document."""
+"""Route declarations, used both to validate requests and to generate the OpenAPI document."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, NamedTuple
@@ -13,7 +13,7 @@ Schema = dict[str, Any]
 
 
 class Header(NamedTuple):
-    """A request header that means something here."""
+    """A request header that a route supports."""
 
     name: str
     about: str
@@ -21,7 +21,7 @@ class Header(NamedTuple):
 
 
 class Body(NamedTuple):
-    """What a request carries. `types`: media types that are taken; () any."""
+    """A request body. `types` lists the accepted media types. If it is empty, any type is accepted."""
 
     about: str
     schema: Schema | type
@@ -30,7 +30,7 @@ class Body(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """An answer with one status, and by media type what it carries; {}: nothing."""
+    """The response for one status code. `content` maps media types to schemas, and is empty if there is no body."""
 
     about: str
     content: dict[str, Schema | type] = {}
@@ -41,13 +41,13 @@ class Operation(NamedTuple):
     """One method of one path. GET serves HEAD as well."""
 
     method: str
-    path: str  # `{name}` stands for a part of it
-    handler: Handler  # its name and the first line of its docstring are those of the operation
+    path: str  # `{name}` marks a path parameter.
+    handler: Handler  # Its name is the operation ID, and the first line of its docstring is the summary.
     answers: dict[int, Answer]
     query: tuple[Query, ...]
     headers: tuple[Header, ...]
     body: Body | None
-    is_open: bool  # for whoever asks, also where others need a token
+    is_open: bool  # If True, no token is required.
 
     @property
     def name(self) -> str:
@@ -68,12 +68,12 @@ def operation(
     body: Body | None = None,
     is_open: bool = False,
 ) -> Callable[[Handler], Operation]:
-    """A decorator that makes an operation of its handler."""
+    """Return a decorator that turns a handler into an Operation."""
     return lambda handler: Operation(method, path, handler, answers, query, headers, body, is_open)
 
 
 def by_path(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
-    """The operations of each path."""
+    """Group operations by path."""
     paths: dict[str, list[Operation]] = {}
     for each in operations:
         paths.setdefault(each.path, []).append(each)
@@ -81,5 +81,5 @@ def by_path(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
 
 
 CONTEXT_HEADER = Header(
-    "Zdynamo-Context", "What the writer has seen: the context of a read or write. The write replaces exactly that."
+    "Zdynamo-Context", "The context of an earlier read or write. This write supersedes exactly those versions."
 )

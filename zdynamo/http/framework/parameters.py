@@ -1,7 +1,6 @@
-"""Parts of paths and queries as they came over the wire: split first, then percent-decoded once, and strictly.
+"""Parsing of raw paths and queries: split first, then percent-decode once, strictly.
 
-What servers put into `scope["path"]` will not do: there a slash inside a key is one between segments, and bytes that
-are no UTF-8 are replaced.
+The decoded `scope["path"]` is unsuitable. It confuses a slash in a key with a separator and replaces invalid UTF-8.
 """
 
 import re
@@ -16,12 +15,12 @@ from zdynamo.protocol.client import TTL_MS_MAX
 BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 NUMBER = re.compile(rb"[0-9]{1,18}")
 PLACEHOLDER = re.compile(r"\{(\w+)\}")
-COPIES_MAX = 16  # more than any N
-TIMEOUT_MS_MAX = 60_000  # the longest deadline that a node takes, unless it is configured otherwise
+COPIES_MAX = 16  # Larger than any replication factor.
+TIMEOUT_MS_MAX = 60_000  # The longest deadline that a node accepts by default.
 
 
 class Query(NamedTuple):
-    """A query parameter. Numbers have bounds; text is UTF-8, `octets` any bytes."""
+    """A query parameter: a number from `least` to `most`, UTF-8 text, or arbitrary bytes (`octets`)."""
 
     name: str
     about: str
@@ -30,7 +29,7 @@ class Query(NamedTuple):
     most: int = 0
 
     def parse(self, value: bytes) -> Any:
-        """Raises: Problem."""
+        """Convert a percent-decoded value. Raises: Problem if it is invalid."""
         if self.kind == "octets":
             return value
         if self.kind == "text":
@@ -46,16 +45,20 @@ class Query(NamedTuple):
         return int(value)
 
 
-R = Query("r", "Replicas that a read waits for; 0: as the bucket says.", most=COPIES_MAX)
-W = Query("w", "Replicas that a write waits for; 0: as the bucket says.", most=COPIES_MAX)
-PR = Query("pr", "How many of the answers have to come from owners of the key; 0: as the bucket says.", most=COPIES_MAX)
+R = Query("r", "Replicas that must respond to a read. If 0, the bucket's setting applies.", most=COPIES_MAX)
+W = Query("w", "Replicas that must acknowledge a write. If 0, the bucket's setting applies.", most=COPIES_MAX)
+PR = Query("pr", "Responses required from owners of the key. If 0, the bucket's setting applies.", most=COPIES_MAX)
 PW = PR._replace(name="pw")
-TTL = Query("ttl_ms", "Milliseconds until the value expires; 0: never. Default: as the bucket says.", most=TTL_MS_MAX)
-TIMEOUT = Query("timeout_ms", "Milliseconds until the request is given up.", least=1, most=TIMEOUT_MS_MAX)
+TTL = Query(
+    "ttl_ms",
+    "Time to live in milliseconds. If 0, the value never expires. Defaults to the bucket's TTL.",
+    most=TTL_MS_MAX,
+)
+TIMEOUT = Query("timeout_ms", "The request timeout in milliseconds.", least=1, most=TIMEOUT_MS_MAX)
 
 
 def parse_query(raw: bytes, known: Iterable[Query]) -> dict[str, Any]:
-    """The parameters of a query, by name. Raises: Problem for one that is unknown, repeated or wrong."""
+    """Parse a query string. Raises: Problem for an unknown, repeated or invalid parameter."""
     parameters = {query.name: query for query in known}
     found: dict[str, Any] = {}
     octets(raw, "query")
@@ -73,7 +76,7 @@ def parse_query(raw: bytes, known: Iterable[Query]) -> dict[str, Any]:
 
 
 def pattern_of(template: str) -> re.Pattern[bytes]:
-    """The pattern of paths such as `/buckets/{bucket}/keys/{key}`: the last part takes the rest, slashes and all."""
+    """Compile a template such as `/buckets/{bucket}/keys/{key}`. A trailing parameter may contain slashes."""
     for name in PLACEHOLDER.findall(template):
         what = ".*" if template.endswith(f"{{{name}}}") else "[^/]*"
         template = template.replace(f"{{{name}}}", f"(?P<{name}>{what})")
@@ -81,7 +84,7 @@ def pattern_of(template: str) -> re.Pattern[bytes]:
 
 
 def octets(raw: bytes, what: str) -> bytes:
-    """The bytes that a part of a path or query stands for. Raises: Problem."""
+    """Percent-decode part of a path or query. Raises: Problem for an invalid escape."""
     if b"%" not in raw:
         return raw
     if BAD_PERCENT.search(raw):
@@ -90,7 +93,7 @@ def octets(raw: bytes, what: str) -> bytes:
 
 
 def text(decoded: bytes, what: str) -> str:
-    """Raises: Problem if it is not UTF-8."""
+    """Decode UTF-8. Raises: Problem if the bytes are invalid."""
     try:
         return decoded.decode()
     except UnicodeDecodeError:

@@ -1,6 +1,6 @@
-"""What went wrong, as an answer: one shape for all errors, and one table from errors to statuses.
+"""Error responses, and the mapping from client errors to HTTP statuses.
 
-A status says what is known of a write. 4xx and 503: nothing was written. 504: it may or may not be kept.
+After a 4xx or 503 response, nothing was written. After a 504 response, the write may or may not have been stored.
 """
 
 import re
@@ -14,12 +14,12 @@ from zdynamo.admin.json_values import encode_context
 from zdynamo.http.framework.responses import JsonResponse
 
 CONTEXT = "zdynamo-context"
-EXPIRES = "zdynamo-expires-ms"  # milliseconds since 1970; without it never
-BUSY_RETRY_MS = 1_000  # when this process has too much to do, or the cluster does not say how long it takes
+EXPIRES = "zdynamo-expires-ms"  # Unix time. Omitted if the value never expires.
+BUSY_RETRY_MS = 1_000  # The suggested retry delay when the cluster does not specify one.
 
 
 class Problem(Exception):
-    """An answer that is not what was asked for; the message is one line that says what to do."""
+    """An HTTP error response. The message is one line that includes the remedy."""
 
     def __init__(self, status: int, code: str, message: str, *, headers: dict[str, str] | None = None, **more: Any):
         super().__init__(message)
@@ -36,7 +36,7 @@ def malformed(message: str) -> Problem:
 
 
 def at_place(error: Exception, body: bytes) -> str:
-    """What a decoder says is wrong with JSON, with line and column in place of its byte."""
+    """Return a JSON decoder's error message with the byte offset replaced by a line and column."""
 
     def place(found: re.Match[str]) -> str:
         lines = body[: int(found[1])].split(b"\n")
@@ -46,9 +46,9 @@ def at_place(error: Exception, body: bytes) -> str:
 
 
 def absent(context: bytes) -> Problem:
-    """No value under a key; the context covers a tombstone where there is one."""
+    """Return a 404 for a key without a value. The context includes the tombstone, if any."""
     message, word = "there is no value under this key", encode_context(context)
-    if not word:  # a delete that found nothing has none
+    if not word:  # A delete that found nothing has no context.
         return Problem(404, "absent", message)
     return Problem(404, "absent", message, headers={CONTEXT: word}, context=word)
 
@@ -68,7 +68,7 @@ def _not_allowed(error: errors.NotAllowed) -> Problem:
 
 
 def cut_off(*, reading: bool) -> Problem:
-    """A request that this process does not finish, since it is told to end."""
+    """Return the error for a request interrupted by shutdown: 503 for a read, 504 for a write."""
     if reading:
         return Problem(503, "stopping", "this process is ending: ask again, or another node")
     message = (
@@ -78,13 +78,13 @@ def cut_off(*, reading: bool) -> Problem:
 
 
 def later(code: str, message: str, retry_after_ms: int = BUSY_RETRY_MS, *, status: int = 503) -> Problem:
-    """A problem that passes by itself."""
+    """Return a temporary error with a Retry-After header."""
     seconds = str(-(-retry_after_ms // 1000) or 1)
     return Problem(status, code, message, headers={"retry-after": seconds}, retry_after_ms=retry_after_ms)
 
 
 def _refused(error: errors.Refused) -> Problem:
-    """A refusal for good, or for now, such as by a cluster that is forming."""
+    """Return 503 for a temporary refusal, such as while the cluster forms, and 400 otherwise."""
     if error.retry:
         return later("refused_for_now", str(error))
     return Problem(400, "refused", str(error))
@@ -116,5 +116,5 @@ TABLE: dict[type[Exception], Callable[[Any], Problem]] = {
 
 
 def problem_of(error: errors.ZdynamoError) -> Problem:
-    """An error as an answer, by the most exact entry of the table."""
+    """Convert an error to a Problem, using the most specific class in `TABLE`."""
     return next(TABLE[kind](error) for kind in type(error).__mro__ if kind in TABLE)

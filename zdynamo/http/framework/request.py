@@ -1,4 +1,4 @@
-"""A request as handlers see it: its parts are checked when they are asked for."""
+"""The request object for handlers. Each part is validated on access."""
 
 from typing import Any, TypeVar
 
@@ -15,12 +15,12 @@ from zdynamo.http.framework.problems import CONTEXT, Problem, at_place, later, m
 from zdynamo.http.framework.responses import JSON
 from zdynamo.system.monotonic import now_ms
 
-FORMS = ("", JSON, "text/plain", "application/x-www-form-urlencoded")  # what curl and browsers send JSON as
+FORMS = ("", JSON, "text/plain", "application/x-www-form-urlencoded")  # Types that curl and browsers use for JSON.
 T = TypeVar("T")
 
 
 class Request:
-    """One request. Invariant: what its body takes of the room for bodies is given back by `close`."""
+    """One HTTP request. `close` releases the memory reserved for its body."""
 
     def __init__(self, state: AppState, scope: Scope, receive: Receive) -> None:
         self.state = state
@@ -29,15 +29,15 @@ class Request:
         self.headers: list[tuple[bytes, bytes]] = scope["headers"]
         self.header_names = dict(self.headers).keys()
         self.path: bytes = scope["raw_path"]
-        self.query: dict[str, Any] = {}  # by name, only what was given
-        self.peer = str((scope.get("client") or ("",))[0])  # the address that the request came from
+        self.query: dict[str, Any] = {}  # Only the parameters present in the request.
+        self.peer = str((scope.get("client") or ("",))[0])  # The client's address.
         self._parts = scope["path_params"]
         self._receive = receive
         self._held_bytes = 0
         self._due_ms: int | None = None
 
     def header(self, name: str) -> str | None:
-        """Raises: Problem if it is there twice."""
+        """Return a header's value, or None if it is absent. Raises: Problem if it is repeated."""
         wanted = name.lower().encode()
         found = [value for key, value in self.headers if key == wanted]
         if len(found) > 1:
@@ -53,7 +53,7 @@ class Request:
         return [element.strip() for element in joined.decode("latin-1").split(",")]
 
     def part(self, name: str) -> bytes:
-        """The part of the path that stands for a placeholder. Raises: Problem."""
+        """Return a percent-decoded path parameter. Raises: Problem."""
         return octets(self._parts[name], name)
 
     @property
@@ -62,12 +62,12 @@ class Request:
 
     @property
     def key_text(self) -> str:
-        """Raises: Problem if it is not UTF-8."""
+        """The key as text. Raises: Problem if it is not UTF-8."""
         return text(self.key, "key")
 
     @property
     def bucket(self) -> str:
-        """Raises: Problem, Refused if it can be the name of none, whatever is asked of it."""
+        """The bucket name. Raises: Problem or Refused if it is invalid."""
         return check_bucket(text(self.part("bucket"), "bucket"))
 
     @property
@@ -85,12 +85,12 @@ class Request:
 
     @property
     def context(self) -> bytes | None:
-        """What the writer has seen. Raises: Problem."""
+        """The decoded Zdynamo-Context header, or None if it is absent. Raises: Problem."""
         word = self.header(CONTEXT)
         return None if word is None else parse_context(word, "Zdynamo-Context")
 
     async def body(self) -> bytes:
-        """Raises: Problem if it is too large."""
+        """Read the body. Raises: Problem if it is incomplete or too large."""
         return await self._read(self.state.value_bytes_max)
 
     async def json(self, kind: type[T]) -> T:
@@ -131,7 +131,7 @@ class Request:
 
 
 def parse_context(word: str, where: str) -> bytes:
-    """Raises: Problem."""
+    """Decode a context. If it is invalid, raise a Problem that names the header or field `where`."""
     try:
         return decode_context(word.strip())
     except ValueError:

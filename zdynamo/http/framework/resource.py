@@ -1,4 +1,4 @@
-"""A path with its operations: takes requests to it, checks them against their description, answers errors."""
+"""Request dispatch for one path: matching, validation and error responses."""
 
 import asyncio
 import sys
@@ -20,18 +20,18 @@ from zdynamo.http.framework.problems import Problem, cut_off, later, malformed, 
 from zdynamo.http.framework.request import Request
 
 READING = ("GET", "HEAD")
-DATA = ("/kvstore", "/v1/buckets/")  # where paths of data begin; only requests for data are traced
+DATA = ("/kvstore", "/v1/buckets/")  # Prefixes of the data routes, which are the only routes traced.
 # Headers that restrict a write. Ignoring one would write more than the client asked for.
 RESTRICTIONS = frozenset(
     b"if if-match if-none-match if-modified-since if-unmodified-since if-range".split()
     + b"range content-range zdynamo-context".split()
 )
 UNENCODED = ("", "identity", "utf-8", "utf8")  # Some clients send their charset as the Content-Encoding.
-REPORT_EVERY_S = 1.0  # a traceback of our own goes to the log at most so often
+REPORT_EVERY_S = 1.0  # Minimum interval between logged tracebacks, per path.
 
 
 class Resource(BaseRoute):
-    """A route to one path, which is matched as it was sent, not as it was decoded by the server."""
+    """A route that matches the raw request path, before percent-decoding."""
 
     def __init__(self, state: AppState, path: str, operations: Iterable[Operation]) -> None:
         self._state = state
@@ -81,7 +81,7 @@ class Resource(BaseRoute):
             response = problem.response()
         except ZdynamoError as error:
             response = problem_of(error).response()
-        except asyncio.CancelledError:  # by the server, when it ends
+        except asyncio.CancelledError:  # The server is shutting down.
             response = cut_off(reading=request.method in READING).response()
         except Exception:
             self._report()
@@ -97,7 +97,7 @@ class Resource(BaseRoute):
         return response.status_code
 
     def _operation(self, request: Request) -> Operation:
-        """Raises: Problem."""
+        """Return the operation for the request. Raises: Problem if the host, method or origin is not allowed."""
         if self._state.names is not None:
             check_host(request.headers, self._state.names)
         operation = self._operations.get(request.method)
@@ -110,11 +110,11 @@ class Resource(BaseRoute):
         return operation
 
     def _report(self) -> None:
-        """Write the traceback of a fault of ours to standard error; other requests go on."""
+        """Print the current traceback to standard error, at most once per `REPORT_EVERY_S`."""
         now = time.monotonic()
         if now - self._reported_at >= REPORT_EVERY_S:
             self._reported_at = now
-            with suppress(OSError, ValueError):  # whatever standard error is like, the request is answered
+            with suppress(OSError, ValueError):  # Respond even if standard error is closed.
                 traceback.print_exc(file=sys.stderr)
 
 
@@ -133,13 +133,13 @@ def check_write_headers(request: Request, operation: Operation) -> None:
 
 
 def check_fresh(waited_ms: int, deadline_ms: int) -> None:
-    """Raises: Problem for a write that may have been given up while this process stood still."""
+    """Raise Problem if a write's deadline may have passed while this process was stalled."""
     if waited_ms >= deadline_ms:
         raise later("refused_for_now", "this process stood still, and the request may be as old as that: send it again")
 
 
 def unknown_path(scope: Scope) -> Problem:
-    """The answer to a request for a path that there is not."""
+    """Return the error for a path that matches no route."""
     if not scope["raw_path"].isascii():
         return malformed("the path is not ASCII: percent-encode it")
     return Problem(404, "unknown_path", "there is nothing at this path: see /openapi.json, or /docs")

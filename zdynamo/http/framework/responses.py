@@ -13,7 +13,7 @@ BUFFER_BYTES = 256 * 2**10  # A generated body is sent whenever this much has ac
 
 
 class JsonResponse(Response):
-    """A response with anything that msgspec can encode, as a line."""
+    """A response that msgspec encodes as one line of JSON."""
 
     media_type = JSON
 

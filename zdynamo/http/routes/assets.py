@@ -1,4 +1,4 @@
-"""The pages at `/` and `/docs`, and the files that they consist of: complete, and nothing comes from elsewhere."""
+"""The dashboard at `/`, the API explorer at `/docs`, and their static files. They load no external resources."""
 
 import functools
 import hashlib
@@ -12,7 +12,7 @@ from zdynamo.http.framework.problems import Problem
 from zdynamo.http.framework.request import Request
 
 TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
-POLICY = (  # a text that were taken for markup could still run nothing and load nothing
+POLICY = (  # Even injected markup cannot run scripts or load external resources.
     "default-src 'self'; object-src 'none'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'; trusted-types 'none'"
 )
@@ -20,12 +20,12 @@ HEADERS = {
     "content-security-policy": POLICY,
     "x-content-type-options": "nosniff",
     "referrer-policy": "no-referrer",
-    "cache-control": "no-cache",  # kept, but asked for each time: all files are of one version
+    "cache-control": "no-cache",  # Always revalidate, so that all files come from one version.
 }
 
 
 class File(NamedTuple):
-    """A file as it is served; `tag` is another one when the content is."""
+    """A static file. `tag` is its ETag, derived from the content."""
 
     content: bytes
     type: str
@@ -34,7 +34,7 @@ class File(NamedTuple):
 
 @functools.cache
 def page_files() -> dict[str, File]:
-    """The files of the page, by name."""
+    """Load the static files, by name."""
     found = {}
     for file in files("zdynamo.http").joinpath("page").iterdir():
         kind = TYPES.get(file.name.rpartition(".")[2])
@@ -46,13 +46,13 @@ def page_files() -> dict[str, File]:
 
 @operation("GET", "/", {200: Answer("The page.")})
 async def index(request: Request) -> Response:
-    """The cluster, live."""
+    """Serve the dashboard."""
     return _answer(request, "index.html")
 
 
 @operation("GET", "/docs", {200: Answer("The page.")})
 async def docs(request: Request) -> Response:
-    """A page to try the routes."""
+    """Serve the API explorer."""
     if request.path.endswith(b"/"):  # The page's links are relative, so that it works behind a path prefix.
         return Response(None, 308, {"location": "../docs"})
     return _answer(request, "docs.html")
@@ -60,12 +60,12 @@ async def docs(request: Request) -> Response:
 
 @operation("GET", "/page/{file}", {200: Answer("The file.")})
 async def part(request: Request) -> Response:
-    """What the pages consist of."""
+    """Serve a static file."""
     return _answer(request, request.part("file").decode("latin-1"))
 
 
 def _answer(request: Request, name: str) -> Response:
-    """Raises: Problem."""
+    """Return a static file, or a 304 if its ETag matches. Raises: Problem if it does not exist."""
     file = page_files().get(name)
     if file is None:
         raise Problem(404, "unknown_path", "the page has no such file")
@@ -75,4 +75,4 @@ def _answer(request: Request, name: str) -> Response:
     return Response(file.content, 200, headers, file.type)
 
 
-OPERATIONS = (index, docs, part)  # not in the document that they are a way to look at
+OPERATIONS = (index, docs, part)  # Omitted from the OpenAPI document.

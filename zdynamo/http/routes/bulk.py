@@ -1,4 +1,4 @@
-"""Many keys in one request: gets, puts and deletes in any order, and an answer for each. Nothing is a transaction."""
+"""Bulk requests: unordered gets, puts and deletes with one result each. They are not transactions."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -25,14 +25,14 @@ from zdynamo.http.routes.siblings import merge_siblings, sibling_document
 from zdynamo.protocol.client import Absent, ClientRequest, Done, Found, Get
 from zdynamo.system.monotonic import now_ms
 
-OPERATIONS_MAX = 1_000  # in one request; more are refused
+OPERATIONS_MAX = 1_000  # Per request.
 BATCH_BYTES = 64 * 2**20  # Keys are read in batches that have this size if every value is as large as allowed.
 SMALL_VALUES_FACTOR = 4  # A batch that follows one of small values has this many times the keys, to save round trips.
 EXAMPLE = {"operations": [{"op": "put", "key": "a", "value": 1}, {"op": "get", "key": "b"}]}
 
 
 class KeyOperation(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """What to do with one key. `value` is for puts, `context` for puts and deletes."""
+    """An operation on one key. `value` applies to puts, and `context` to puts and deletes."""
 
     op: Literal["get", "put", "delete"]
     key: str
@@ -41,13 +41,13 @@ class KeyOperation(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class BulkRequest(Struct, forbid_unknown_fields=True):
-    """Operations on different keys: there is no order between them."""
+    """Operations on distinct keys. They may run in any order."""
 
     operations: list[KeyOperation]
 
 
 class KeyAnswer(Struct, omit_defaults=True):
-    """How one operation ended, with the status that it would have by itself."""
+    """The result of one operation, with the status that it would have as a separate request."""
 
     key: str
     status: int
@@ -58,7 +58,7 @@ class KeyAnswer(Struct, omit_defaults=True):
 
 
 class BulkAnswer(Struct):
-    """How each operation ended, in their order."""
+    """The results, in request order."""
 
     answers: list[KeyAnswer]
 
@@ -66,12 +66,12 @@ class BulkAnswer(Struct):
 @operation(
     "POST",
     "/v1/buckets/{bucket}/keys",
-    {200: Answer("How each ended.", {JSON: BulkAnswer})},
+    {200: Answer("The result of each operation.", {JSON: BulkAnswer})},
     query=(R, PR, W, PW, TTL, TIMEOUT),
-    body=Body("What to do with each key.", BulkRequest, (JSON,), EXAMPLE),
+    body=Body("One operation per key.", BulkRequest, (JSON,), EXAMPLE),
 )
 async def bulk(request: Request) -> Response:
-    """Get, put and delete up to 1,000 keys, values as JSON. Each has its own answer."""
+    """Get, put or delete up to 1,000 keys with JSON values. Each key succeeds or fails separately."""
     operations, bucket = (await request.json(BulkRequest)).operations, request.bucket
     if len(operations) > OPERATIONS_MAX:
         raise malformed(f"there are {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
@@ -130,7 +130,7 @@ async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> Async
 
 
 def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where: str) -> ClientRequest:
-    """The request that an operation stands for. Raises: Problem, Refused, so that nothing of the bulk is stored."""
+    """Build the request for an operation. Raises: Problem or Refused, which rejects the entire bulk request."""
     op, key, value = operation.op, operation.key, operation.value
     context = None if operation.context is UNSET else parse_context(operation.context, f"{where}.context")
     if op != "put" and value is not UNSET:

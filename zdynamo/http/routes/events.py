@@ -1,4 +1,4 @@
-"""The route behind the page: what happens in the cluster, as server-sent events."""
+"""The stream of server-sent events that feeds the dashboard."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
@@ -15,15 +15,15 @@ from zdynamo.http.framework.request import Request
 
 EVENTS = "text/event-stream"
 EVENTS_MAX = 1_000_000_000
-HEADERS = {"cache-control": "no-store", "x-accel-buffering": "no"}  # proxies are not to hold events back
-HELLO = b"retry: 1000\n\n"  # milliseconds until a browser connects again
+HEADERS = {"cache-control": "no-store", "x-accel-buffering": "no"}  # Disable proxy buffering.
+HELLO = b"retry: 1000\n\n"  # The browser's reconnection delay, in milliseconds.
 Admit = Callable[[], Awaitable[None]]
-LIMIT = Query("limit", "End after so many seconds.", least=1, most=EVENTS_MAX)
+LIMIT = Query("limit", "Close the stream after this many updates (one per second).", least=1, most=EVENTS_MAX)
 
 
-@operation("GET", "/v1/events", {200: Answer("A stream, until one side ends it.", {EVENTS: {}})}, query=(LIMIT,))
+@operation("GET", "/v1/events", {200: Answer("An event stream.", {EVENTS: {}})}, query=(LIMIT,))
 async def events(request: Request) -> Response:
-    """What happens in the cluster, as server-sent events: `snapshot` each second, `layout` when it is another."""
+    """Stream cluster state as server-sent events: `snapshot` every second, and `layout` when it changes."""
     check_origin(request.headers)
     if request.method == "HEAD":
         return Response(None, 200, HEADERS, EVENTS)
@@ -32,10 +32,10 @@ async def events(request: Request) -> Response:
 
 
 class EventStream(StreamingResponse):
-    """The events for one page, which unsubscribes however the response ends."""
+    """One client's event stream. It always unsubscribes when the response ends."""
 
     def __init__(self, broadcaster: Broadcaster, peer: str, limit: int, admit: Admit) -> None:
-        """`admit`: raises as soon as the token that it was opened with is none any more. Raises: Problem."""
+        """Subscribe to events. `admit` rechecks the token before each event. Raises: Problem."""
         self._broadcaster = broadcaster
         self._subscriber = broadcaster.subscribe(peer)
         super().__init__(_lines(self._subscriber, limit, admit), 200, HEADERS, EVENTS)
@@ -54,7 +54,7 @@ async def _lines(subscriber: Subscriber, limit: int, admit: Admit) -> AsyncItera
             await admit()
         except NotAllowed:
             return
-        except RequestError:  # nobody can be asked: that is what the event says
+        except RequestError:  # The cluster is unavailable, which the event itself reports.
             pass
         yield event
         limit -= 1

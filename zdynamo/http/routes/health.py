@@ -1,8 +1,7 @@
-"""Should a node be sent requests? Judged by what it tells any client.
+"""Readiness checks, based on a node's topology and status.
 
-It is ready when it has joined, has all its data, and reaches enough members for R and W: fallbacks stand in for owners,
-so what counts is how many members this node reaches, not which. A judgement by owners would take all nodes out of
-service at once when two of them die.
+A node is ready when it has joined, has all its data, and reaches enough members for R and W. Any member counts, because
+fallbacks can replace owners. Counting only owners would take every node out of service when two nodes fail.
 """
 
 from zdynamo.protocol.client import NodeDescription, Topology
@@ -11,7 +10,7 @@ REACHED = ("alive", "suspect")
 
 
 def readiness_problems(topology: Topology, description: NodeDescription) -> list[str]:
-    """What keeps a node from being ready, in words; both arguments are told by that node."""
+    """Return the reasons why a node is not ready. Both arguments must come from that node."""
     problems = []
     members, minimum = len(topology.members), topology.constants.min_members
     if topology.is_forming:
@@ -36,6 +35,6 @@ def clock_problems(description: NodeDescription) -> list[str]:
 
 
 def short_of_quorum(topology: Topology, needed: int) -> int:
-    """Partitions of which fewer owners are reached than are needed, as far as there are owners."""
+    """Count the partitions with fewer than `needed` reachable owners, capping `needed` at the number of owners."""
     reached = {member.record.id for member in topology.members if member.state in REACHED}
     return sum(len(reached.intersection(owners)) < min(needed, len(owners)) for owners in topology.owners)

@@ -1,4 +1,4 @@
-"""The full routes of one key: raw bodies, contexts, siblings, quorums, conditions, and how it is kept."""
+"""The `/v1` routes for a single key, with raw bodies, contexts, siblings, quorums and conditions."""
 
 from msgspec import Struct
 from starlette.responses import Response
@@ -27,7 +27,7 @@ from zdynamo.http.routes.siblings import MULTIPART, Siblings, choices_response, 
 from zdynamo.protocol.client import Absent, Explained, Found
 
 PATH = "/v1/buckets/{bucket}/keys/{key}"
-TOLD = (CONTEXT_HEADER.name,)  # in the headers of answers
+TOLD = (CONTEXT_HEADER.name,)  # Response headers.
 ACCEPT = Header(
     "Accept",
     "MessagePack is converted if only JSON is accepted. Siblings are `multipart/mixed` if that is preferred to JSON.",
@@ -37,7 +37,7 @@ CONVERT = Query("convert", "If 1, the body is JSON and is stored as data for Pyt
 
 
 class Touched(Struct):
-    """How a touch ended."""
+    """The result of a touch."""
 
     touched: bool
 
@@ -47,8 +47,8 @@ class Touched(Struct):
     PATH,
     {
         200: Answer("The value, with its content type.", {"*/*": {}}, (*TOLD, "ETag", EXPIRES)),
-        300: Answer("Siblings: put what settles it, with this context.", {JSON: Siblings, MULTIPART: {}}, TOLD),
-        404: Answer("There is none; the context covers a tombstone.", {}, TOLD),
+        300: Answer("Siblings. Resolve them with a PUT that has this context.", {JSON: Siblings, MULTIPART: {}}, TOLD),
+        404: Answer("The key has no value. The context includes its tombstone, if any.", {}, TOLD),
         **READ_ANSWERS,
     },
     query=(R, PR, TIMEOUT),
@@ -72,13 +72,13 @@ async def get(request: Request) -> Response:
 @operation(
     "PUT",
     PATH,
-    {204: Answer("Kept by W nodes.", {}, TOLD), **WRITE_ANSWERS},
+    {204: Answer("Stored by W replicas.", {}, TOLD), **WRITE_ANSWERS},
     query=(W, PW, TTL, TIMEOUT, CONVERT),
     headers=WRITE_HEADERS,
-    body=Body("The value, of any type. What says that it is JSON, text or MessagePack has to be.", {}),
+    body=Body("The value, of any media type. JSON, UTF-8 text and MessagePack are validated.", {}),
 )
 async def put(request: Request) -> Response:
-    """Store the body. Without context or condition it overwrites."""
+    """Store the body. Without a context or condition, overwrite the current value."""
     if request.query.get("convert"):
         body, stored = None, stored_json(await request.json(object))
     else:
@@ -93,7 +93,7 @@ async def put(request: Request) -> Response:
 @operation(
     "POST",
     "/v1/buckets/{bucket}/touch/{key}",
-    {200: Answer("Whether a value lives so long now.", {JSON: Touched}), **WRITE_ANSWERS},
+    {200: Answer("Whether a value now has at least this TTL.", {JSON: Touched}), **WRITE_ANSWERS},
     query=(R, W, TTL, TIMEOUT),
     headers=WRITE_HEADERS,
 )
@@ -109,7 +109,7 @@ async def touch(request: Request) -> Response:
 @operation(
     "DELETE",
     PATH,
-    {204: Answer("It is gone.", {}, TOLD), 404: Answer("There was nothing."), **WRITE_ANSWERS},
+    {204: Answer("Deleted.", {}, TOLD), 404: Answer("The key had no value."), **WRITE_ANSWERS},
     query=(R, W, TIMEOUT),
     headers=WRITE_HEADERS,
 )
@@ -125,11 +125,11 @@ async def delete(request: Request) -> Response:
 @operation(
     "GET",
     "/v1/buckets/{bucket}/explain/{key}",
-    {200: Answer("Also of a key that has no value.", {JSON: KeyExplanation})},
+    {200: Answer("The key's placement and replicas, even if it has no value.", {JSON: KeyExplanation})},
     query=(TIMEOUT,),
 )
 async def explain(request: Request) -> Response:
-    """Where a key belongs, and what each of its owners holds."""
+    """Show a key's partition and the state of each owner's copy."""
     asked = make_explain(request.key, request.bucket)
     explained = answer_of(await request.client.ask(asked, request.deadline_ms), Explained)
     topology = request.client.topology_known or await request.client.topology()

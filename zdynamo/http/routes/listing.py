@@ -1,4 +1,4 @@
-"""Listing the keys of a bucket: a line of JSON for each, streamed page by page, with cursors to go on from."""
+"""Key listing, streamed as JSON Lines with a resumable cursor after each page."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -18,8 +18,8 @@ from zdynamo.http.framework.request import Request
 NDJSON = "application/x-ndjson"
 LIMIT_MAX = 1_000_000_000
 PREFIX = Query("prefix", "Only keys that begin with these bytes.", "octets")
-AFTER = Query("after", "A cursor: go on behind it.", "text")
-LIMIT = Query("limit", "End after so many keys.", least=1, most=LIMIT_MAX)
+AFTER = Query("after", "Resume after this cursor.", "text")
+LIMIT = Query("limit", "The maximum number of keys to return.", least=1, most=LIMIT_MAX)
 
 
 @operation(
@@ -29,7 +29,7 @@ LIMIT = Query("limit", "End after so many keys.", least=1, most=LIMIT_MAX)
     query=(PREFIX, AFTER, LIMIT, R, TIMEOUT),
 )
 async def list_keys(request: Request) -> Response:
-    """The keys of a bucket that have a value, by partition: a JSON line for each, after each page a cursor."""
+    """List the keys that have a value, in partition order, as JSON Lines with a cursor after each page."""
     query = request.query
     limit = query.get("limit", LIMIT_MAX)
     keys = request.client.keys(
@@ -39,12 +39,12 @@ async def list_keys(request: Request) -> Response:
         r=query.get("r"),
         deadline_ms=request.deadline_ms,
     )
-    first, done = await _page(keys, min(limit, PAGE_KEYS))  # a failure has a status of its own here, later it is a line
+    first, done = await _page(keys, min(limit, PAGE_KEYS))  # Fetched first, so that a failure can set the status.
     return StreamingResponse(_lines(keys, first, limit, done), media_type=NDJSON)
 
 
 async def _lines(keys: AsyncKeys, page: list[bytes], limit: int, done: bool) -> AsyncIterator[bytes]:
-    """The listing as lines: each page ends with a cursor, and the last line says whether that was all."""
+    """Yield each page as JSON Lines. A page's last line has the cursor, `done` and any error."""
     while True:
         limit -= len(page)
         lines = [_line({"key": json_value(key)}) for key in page]
@@ -60,7 +60,7 @@ async def _lines(keys: AsyncKeys, page: list[bytes], limit: int, done: bool) -> 
 
 
 async def _page(keys: AsyncKeys, size: int) -> tuple[list[bytes], bool]:
-    """The next keys, up to so many, and whether there are no more."""
+    """Return up to `size` keys, and whether the listing is complete."""
     page: list[bytes] = []
     while len(page) < size:
         try:
@@ -70,7 +70,7 @@ async def _page(keys: AsyncKeys, size: int) -> tuple[list[bytes], bool]:
         except ZdynamoError:
             if not page:
                 raise
-            break  # these first; the next page tells
+            break  # Return these keys first. The next page retries the fetch.
     return page, False
 
 

@@ -1,9 +1,7 @@
-"""What Prometheus is told of a node: its description and the cluster as it sees it, in the text format.
+"""Prometheus metrics, derived from a node's status and topology.
 
-Names and units follow Prometheus: counters end in `_total`, times are seconds, sizes are bytes. Without state: all
-that is counted is counted from the start of the node, and two scrapers disturb each other no more than two readers.
-
-The metric that each counter of a node is told as.
+Counter names end in `_total`, times are in seconds and sizes are in bytes. Counters accumulate from node startup and
+scraping changes no state, so scrapers do not interfere with each other. `METRICS` maps node counters to metrics.
 """
 
 from collections import defaultdict
@@ -26,28 +24,28 @@ from zdynamo.protocol.statistics import Digests, Histogram, Statistics
 
 
 class Metric(NamedTuple):
-    """A metric that one or several counters are part of, told apart by labels. Its name begins with `zdynamo_`."""
+    """The metric for a node counter. Labels distinguish counters that share a metric."""
 
-    name: str  # with `_total` if it is a counter
+    name: str  # Without the `zdynamo_` prefix. Counters end in `_total`.
     about: str
     labels: dict[str, str] = {}
-    per: int = 1  # so many of what a node counts are one of the metric's unit
+    per: int = 1  # The divisor that converts the counter to the metric's unit.
 
 
-COORDINATED = "requests_coordinated_total", "Requests that this node coordinated, whichever node they were sent to."
-SLOPPY = "sloppy_quorums_total", "Requests for which a fallback was asked in the place of an owner."
-REJECTED = "requests_rejected_total", "Requests, also of other nodes, that were rejected at once."
-REPAIRS = "read_repairs_total", "Replicas that were found to lack something by a read."
-RECEIVED = "received_total", "Frames of peers and requests of clients received."
-DROPPED = "dropped_total", "Messages dropped since the queue to their receiver was full."
+COORDINATED = "requests_coordinated_total", "Requests that this node coordinated, including forwarded requests."
+SLOPPY = "sloppy_quorums_total", "Requests that used a fallback instead of an owner."
+REJECTED = "requests_rejected_total", "Requests rejected on arrival, including forwarded requests."
+REPAIRS = "read_repairs_total", "Stale replicas detected by reads."
+RECEIVED = "received_total", "Peer frames and client requests received."
+DROPPED = "dropped_total", "Messages dropped because the destination queue was full."
 IGNORED = "ignored_total", "Messages that were malformed, of an unknown type, or not meant for this node."
 REFUSED = "records_refused_total", "Records that a replica refused to store."
-EXCHANGES = "exchanges_total", "Comparisons of a partition with another owner."
-EXCHANGED = "exchanged_records_total", "Records of which one of the two owners had less, by what became of it."
+EXCHANGES = "exchanges_total", "Anti-entropy comparisons of a partition with another owner."
+EXCHANGED = "exchanged_records_total", "Differing records found by anti-entropy, by outcome."
 REAPING = "reap_passes_total", "Passes that this node led to remove tombstones and expired values."
-LEFT = "leftover_records_total", "Records of partitions that others own by now, by what became of them."
+LEFT = "leftover_records_total", "Records in partitions that this node no longer owns, by outcome."
 CLOCK = "clock_state", "1 if the clock of this node is in this state. A measuring or skewed node refuses requests."
-LOST = "peer_failures_total", "Times that nothing could be sent to a peer."
+LOST = "peer_failures_total", "Failures to send to a peer."
 
 METRICS: dict[str, Metric] = {
     "gets": Metric(*COORDINATED, {"kind": "get"}),
@@ -63,35 +61,35 @@ METRICS: dict[str, Metric] = {
     "requests.clock_refused": Metric(*REJECTED, {"why": "clock"}),
     "requests.denied": Metric(*REJECTED, {"why": "denied"}),
     "requests.foreign": Metric(*REJECTED, {"why": "other_cluster"}),
-    "requests.forwarded": Metric("requests_forwarded_total", "Requests passed on to a node that can coordinate them."),
+    "requests.forwarded": Metric("requests_forwarded_total", "Requests forwarded to another coordinator."),
     "requests.unanswered": Metric("requests_in_progress", "Requests in progress."),
-    "requests.bytes_in_flight": Metric("requests_in_progress_bytes", "Memory that requests in progress take."),
+    "requests.bytes_in_flight": Metric("requests_in_progress_bytes", "Memory used by requests in progress."),
     "conditions.failed": Metric("conditions_failed_total", "Conditional puts whose condition did not hold."),
     "reads.with_siblings": Metric("reads_with_siblings_total", "Reads that found more than one value."),
-    "reads.old_copies": Metric("reads_old_copies_total", "Answers that reads left out, being of an old copy."),
+    "reads.old_copies": Metric("reads_old_copies_total", "Responses that reads ignored as stale copies."),
     "repairs.sent": Metric(*REPAIRS, {"outcome": "sent"}),
     "repairs.skipped": Metric(*REPAIRS, {"outcome": "skipped"}),
-    "hints.replayed": Metric("hints_replayed_total", "Hints that the member they were held for has stored."),
-    "hints.refused": Metric("hints_refused_total", "Hints refused since too many were held for the member."),
+    "hints.replayed": Metric("hints_replayed_total", "Hints delivered to their target member."),
+    "hints.refused": Metric("hints_refused_total", "Hints refused, for example at the target's hint limit."),
     "compare.partitions": Metric(*EXCHANGES, {"outcome": "done"}),
     "compare.failed": Metric(*EXCHANGES, {"outcome": "failed"}),
     "compare.differing": Metric("exchanges_differing_total", "Comparisons that found a difference."),
     "compare.stored_here": Metric(*EXCHANGED, {"outcome": "stored_here"}),
     "compare.stored_there": Metric(*EXCHANGED, {"outcome": "stored_there"}),
     "compare.refused": Metric(*EXCHANGED, {"outcome": "refused"}),
-    "compare.known": Metric("partitions_differing", "Partitions known to differ, once for each such owner."),
+    "compare.known": Metric("partitions_differing", "Partitions known to differ, counted once per differing owner."),
     "compare.known_ms": Metric(
-        "partitions_differing_seconds", "For how long the oldest known difference has been known; 0: there is none.",
+        "partitions_differing_seconds", "Age of the oldest known difference, or 0 if there is none.",
         per=1000,
     ),
     "compare.alike_ms": Metric(
-        "converged_age_seconds", "Time since all copies that this node compares were last alike; none: not so far.",
+        "converged_age_seconds", "Time since all compared replicas were last in sync. Absent until they first are.",
         per=1000,
     ),
-    "trees.built": Metric("trees_built", "Partitions with a finished hash tree."),
-    "trees.owned": Metric("trees_owned", "Partitions that are to have a hash tree."),
+    "trees.built": Metric("trees_built", "Partitions with a complete Merkle tree."),
+    "trees.owned": Metric("trees_owned", "Partitions that require a Merkle tree."),
     "tombstones.waiting": Metric(
-        "tombstones_waiting", "Tombstones and values with an expiry, when the index was last looked through."
+        "tombstones_waiting", "Tombstones and values with a TTL, as of the last index scan."
     ),
     "tombstones.reaped": Metric("tombstones_reaped_total", "Tombstones and expired values removed."),
     "expired.stripped": Metric("expired_stripped_total", "Expired records whose values were dropped before reaping."),
@@ -102,26 +100,26 @@ METRICS: dict[str, Metric] = {
     ),
     "reap.passes": Metric(*REAPING, {"outcome": "done"}),
     "reap.blocked": Metric(*REAPING, {"outcome": "blocked"}),
-    "partitions.recovering": Metric("partitions_recovering", "Partitions of which this node may lack records."),
+    "partitions.recovering": Metric("partitions_recovering", "Partitions that may be missing records on this node."),
     "partitions.taking_over": Metric(
-        "partitions_taking_over", "Partitions that are new here, and still copied while others answer reads."
+        "partitions_taking_over", "Newly assigned partitions still being copied while other nodes serve reads."
     ),
     "partitions.left_over": Metric(
-        "partitions_left_over", "Partitions that others own by now, and of which this node still holds something."
+        "partitions_left_over", "Partitions that this node no longer owns but still has records for."
     ),
     "partitions.given_up": Metric(
-        "partitions_given_up", "Partitions that get fewer owners, and that this node has still to bring to those."
+        "partitions_given_up", "Partitions that this node must still hand off to a smaller set of owners."
     ),
     "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
     "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
     "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if this node's leave waits to keep N replicas."),
-    "partitions.quarantined": Metric("partitions_quarantined_total", "Old copies of partitions that were quarantined."),
-    "transfers.pages": Metric("transfer_pages_total", "Pages of records that other owners sent for recovering ones."),
-    "transfers.records": Metric("transfer_records_total", "Records in those pages of which this node had less."),
-    "transfers.skipped": Metric("transfer_skipped_total", "Records in those pages that could not be stored."),
+    "partitions.quarantined": Metric("partitions_quarantined_total", "Stale partition copies that were quarantined."),
+    "transfers.pages": Metric("transfer_pages_total", "Pages of records received in partition transfers."),
+    "transfers.records": Metric("transfer_records_total", "Transferred records that were missing or stale here."),
+    "transfers.skipped": Metric("transfer_skipped_total", "Transferred records that could not be stored."),
     "leftovers.returned": Metric(*LEFT, {"outcome": "sent_to_owner"}),
     "leftovers.dropped": Metric(*LEFT, {"outcome": "dropped"}),
-    "lww.conflicts": Metric("lww_conflicts_total", "Concurrent writes: the last one won, the other was dropped."),
+    "lww.conflicts": Metric("lww_conflicts_total", "Concurrent writes discarded by last-write-wins."),
     "replica.refused": Metric(*REFUSED, {"by": "this_node"}),
     "replica.refused_us": Metric(*REFUSED, {"by": "others"}),
     "clock.measuring": Metric(*CLOCK, {"state": "measuring"}),
@@ -155,16 +153,16 @@ CONTENT_TYPE = CONTENT_TYPE_LATEST
 STATES = ("alive", "suspect", "unreachable", "down")
 ZEROS = {name: 0 for name, metric in METRICS.items() if metric.name.endswith("_total")}
 
-Samples = Iterable[tuple[dict[str, str], float]]  # labels, value
+Samples = Iterable[tuple[dict[str, str], float]]  # (labels, value)
 
 
 def exposition(topology: Topology, node: NodeDescription) -> bytes:
-    """The metrics of a node, as text. Both arguments are told by that node."""
-    return generate_latest(_Collector(topology, node))  # all that it calls is `collect`
+    """Render a node's metrics in the text format. Both arguments must come from that node."""
+    return generate_latest(_Collector(topology, node))  # It only calls `collect`.
 
 
 class _Collector(NamedTuple):
-    """What `prometheus_client` asks in the place of a registry: the metrics of one node, once."""
+    """A substitute for a `prometheus_client` registry, with one node's metrics for one scrape."""
 
     topology: Topology
     node: NodeDescription
@@ -184,31 +182,31 @@ class _Collector(NamedTuple):
 def _node(topology: Topology, node: NodeDescription) -> Iterator[Family]:
     about = {"node": node.id, "name": node.name, "cluster": node.cluster}
     about |= {"engine": node.engine, "durability": node.durability}
-    yield _family("node_info", "Always 1: which node this is.", [(about, 1)])
+    yield _family("node_info", "Always 1. The labels identify the node.", [(about, 1)])
     yield _family("build_info", "Always 1. The label is the zdynamo version.", [({"version": node.version}, 1)])
     yield _gauge("feature_level", "The feature level that this node uses.", node.level.active)
     yield _gauge("feature_level_supported", "The highest feature level that this node supports.", node.highest_level)
     yield _gauge("uptime_seconds", "Time since the node was started.", node.uptime_ms / 1000)
     yield _gauge("notices", "Notices for operators, as `zdynamo status` shows them.", len(node.notices))
-    yield _gauge("layout_number", "Number of the layout: it grows as partitions change hands.", topology.layout.number)
-    yield _gauge("view", "Number of the view: it grows with each change of a member or its state.", topology.view)
+    yield _gauge("layout_number", "The layout number. It increases with rebalancing.", topology.layout.number)
+    yield _gauge("view", "The view number. It increases with each membership or state change.", topology.view)
     yield _gauge(
         "partitions_owned", "Partitions that this node has a copy of.", partitions_owned(topology.owners)[node.id]
     )
     short = short_of_quorum(topology, max(node.statistics.r, node.statistics.w))
-    few = "Partitions of which this node reaches fewer owners than R or W; fallbacks stand in for them."
+    few = "Partitions with fewer reachable owners than R or W. Requests for them use fallbacks."
     yield _gauge("partitions_short_of_quorum", few, short)
 
 
 def _counters(counters: dict[str, int]) -> Iterator[Family]:
-    """The counters of a node; one of a later version, whose name is not known here, is told as it is.
+    """Yield the node's counters. Unknown counters from a later version are exported as `zdynamo_other`.
 
-    What has not happened yet is 0: of a series that begins with its first event, Prometheus would not see that event.
+    Counters start at 0, because Prometheus would miss the first increase of a series that appears with that increase.
     """
     samples: dict[tuple[str, str], list[tuple[dict[str, str], float]]] = defaultdict(list)
     for name, count in sorted((ZEROS | counters).items()):
-        metric = METRICS.get(name) or Metric("other", "What a later version counts.", {"what": name})
-        if count >= 0:  # else there has been nothing to measure
+        metric = METRICS.get(name) or Metric("other", "Counters from a later version.", {"what": name})
+        if count >= 0:  # A negative value means that there is no measurement yet.
             samples[metric.name, metric.about].append((metric.labels, count / metric.per))
     for (name, about), of_metric in samples.items():
         yield _family(name, about, of_metric)
@@ -222,17 +220,17 @@ def _members(topology: Topology) -> Iterator[Family]:
     alive = [(labels, member.state == "alive") for labels, member in named]
     yield _family("member_alive", "Whether this node sees the member as alive.", alive)
     phi = [(labels, member.phi) for labels, member in named]
-    yield _family("member_phi", "How suspicious the silence of a member is.", phi)
+    yield _family("member_phi", "The failure detector's suspicion level (phi) for the member.", phi)
 
 
 def _hints(topology: Topology, node: NodeDescription) -> Iterator[Family]:
     names = names_of(topology)
     hints = [({"target": each.target, "target_name": names.get(each.target, each.target)}, each) for each in node.hints]
     counts = [(labels, held.count) for labels, held in hints]
-    yield _family("hints", "Records held for a member that could not take them.", counts)
-    yield _family("hints_bytes", "Bytes of those records.", [(labels, held.bytes) for labels, held in hints])
+    yield _family("hints", "Hints stored for the target member.", counts)
+    yield _family("hints_bytes", "Size of the stored hints.", [(labels, held.bytes) for labels, held in hints])
     ages = [(labels, held.held_ms / 1000) for labels, held in hints if held.held_ms >= 0]
-    yield _family("hints_held_seconds", "For how long something has been held for it without a break.", ages)
+    yield _family("hints_held_seconds", "How long the target has continuously had undelivered hints.", ages)
 
 
 def _requests(statistics: Statistics) -> Iterator[Family]:
@@ -241,14 +239,12 @@ def _requests(statistics: Statistics) -> Iterator[Family]:
         for of in statistics.requests
         for outcome, count in sorted((dict.fromkeys(FAILED, 0) | of.outcomes).items())
     ]
-    yield _family(
-        "requests_total", "Requests that clients have sent to this node, by how they were answered.", outcomes
-    )
-    about = "Time from when a request may have arrived until its answer leaves; not of those refused or overloaded."
+    yield _family("requests_total", "Client requests received by this node, by outcome.", outcomes)
+    about = "Time from a request's earliest possible arrival to its response, unless refused or overloaded."
     durations = HistogramMetricFamily("zdynamo_request_duration_seconds", about, labels=["kind"])
     for of in statistics.requests:
         durations.add_metric([of.kind], _buckets(of.durations, statistics), of.durations.sum_us / 1e6)
-    about = "A turn of the process loop, from waking up until all is sent: what arrives meanwhile waits so long."
+    about = "Duration of an event-loop iteration. New requests wait for the current iteration to finish."
     turns = HistogramMetricFamily("zdynamo_loop_turn_seconds", about)
     turns.add_metric([], _buckets(statistics.turns, statistics), statistics.turns.sum_us / 1e6)
     yield from (durations, turns)
@@ -257,21 +253,21 @@ def _requests(statistics: Statistics) -> Iterator[Family]:
 def _store_and_views(statistics: Statistics) -> Iterator[Family]:
     store = statistics.store
     yield _gauge("store_keys", "Keys with a value in the partitions that the node owns.", store.keys)
-    yield _gauge("store_disk_bytes", "Disk space that the store takes.", store.disk_bytes)
+    yield _gauge("store_disk_bytes", "Disk space used by the store.", store.disk_bytes)
     if store.free_bytes >= 0:
         yield _gauge("store_free_bytes", "Free space on the disk of the store.", store.free_bytes)
     digests = [
         ({"of": name, "digest": f"{getattr(statistics.digests, name):016x}"}, 1) for name in Digests.__struct_fields__
     ]
-    yield _family("digest_info", "Always 1: digests that have to be the same on all nodes.", digests)
-    about = "Members that are known to have another table of buckets."
+    yield _family("digest_info", "Always 1. The digests must match on all nodes.", digests)
+    about = "Members known to have different bucket settings."
     yield _gauge("buckets_differ", about, len(statistics.buckets_differ))
-    about = "Members that have seen other members or another layout for longer than news takes."
+    about = "Members whose member list or layout has differed for longer than gossip needs to converge."
     yield _gauge("views_differ", about, len(statistics.views_differ))
 
 
 def _buckets(histogram: Histogram, statistics: Statistics) -> list[tuple[str, float]]:
-    """A histogram as Prometheus has it: how many took so long *at most*."""
+    """Convert a histogram to Prometheus's cumulative (upper bound, count) buckets."""
     bounds = [*(str(bound_us / 1e6) for bound_us in statistics.bounds_us), "+Inf"]
     return list(zip(bounds, map(float, accumulate(histogram.counts)), strict=True))
 
@@ -281,7 +277,7 @@ def _gauge(name: str, about: str, value: float) -> Family:
 
 
 def _family(name: str, about: str, samples: Samples) -> Family:
-    """A metric with its samples: a counter if its name ends in `_total`, else a gauge."""
+    """Build a metric family: a counter if `name` ends in `_total`, and otherwise a gauge."""
     kind = "counter" if name.endswith("_total") else "gauge"
     family = Family(f"zdynamo_{name.removesuffix('_total')}", about, kind)
     for labels, value in samples:

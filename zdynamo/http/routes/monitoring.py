@@ -1,4 +1,4 @@
-"""The routes for those who watch a node: Prometheus, load balancers, orchestrators."""
+"""The metrics, liveness and readiness routes."""
 
 from msgspec import Struct
 from starlette.responses import Response
@@ -15,11 +15,11 @@ from zdynamo.http.routes.metrics import CONTENT_TYPE, exposition
 from zdynamo.http.topology import topology_at
 from zdynamo.protocol.client import DescribeNode, NodeDescription, Topology
 
-ANSWER_MS = 800  # that a node has: less than the second that orchestrators wait by default
+ANSWER_MS = 800  # Timeout per node request. Orchestrators wait one second for a probe by default.
 
 
 class Health(Struct):
-    """The answer when all is well; what is not is told as an error."""
+    """The body of a successful health check. A failed check returns an error."""
 
     healthy: bool
     well: bool = True  # The name of `healthy` in 0.1.
@@ -28,10 +28,10 @@ class Health(Struct):
 @operation(
     "GET",
     "/metrics",
-    {200: Answer("In the text format.", {"text/plain": {"type": "string"}}), 404: Answer("This is a gateway.")},
+    {200: Answer("Prometheus text format.", {"text/plain": {"type": "string"}}), 404: Answer("This is a gateway.")},
 )
 async def metrics(request: Request) -> Response:
-    """The statistics of this node, for Prometheus. A gateway has none."""
+    """Return this node's Prometheus metrics. A gateway has none."""
     if not request.state.node:
         raise Problem(404, "no_node", "a gateway has no statistics of its own: scrape the nodes")
     try:
@@ -41,13 +41,13 @@ async def metrics(request: Request) -> Response:
     return Response(text, 200, {"content-type": CONTENT_TYPE})
 
 
-@operation("GET", "/healthz", {200: Answer("It does.", {JSON: Health}), 503: Answer("It does not.")}, is_open=True)
+@operation("GET", "/healthz", {200: Answer("Alive.", {JSON: Health}), 503: Answer("Unresponsive.")}, is_open=True)
 async def alive(request: Request) -> Response:
-    """Whether the node answers; if not, it is to be started again."""
+    """Check that the node responds. Restart the node if this check fails."""
     node = request.state.node
-    if node:  # a gateway is alive as long as it answers, whatever the cluster does
+    if node:  # A gateway's liveness does not depend on the cluster.
         outcome = await request.client.ask(DescribeNode(UNSENT, ""), ANSWER_MS, at=node)
-        refused = isinstance(outcome, DeadlinePassed) and outcome.last  # as by a node that has not joined yet
+        refused = isinstance(outcome, DeadlinePassed) and outcome.last  # For example, the node has not joined yet.
         if isinstance(outcome, NoNodeReached | DeadlinePassed) and not refused:
             raise Problem(503, "not_alive", "the node does not answer")
     return JsonResponse(Health(True))
@@ -56,7 +56,7 @@ async def alive(request: Request) -> Response:
 @operation(
     "GET",
     "/readyz",
-    {200: Answer("It may be sent requests.", {JSON: Health}), 503: Answer("Others should.")},
+    {200: Answer("Ready for requests.", {JSON: Health}), 503: Answer("Not ready.")},
     is_open=True,
 )
 async def ready(request: Request) -> Response:
@@ -80,7 +80,7 @@ async def ready(request: Request) -> Response:
 
 
 async def _described(request: Request) -> tuple[Topology, NodeDescription]:
-    """What the node of this process tells of cluster and itself; of a gateway, any node. Raises: RequestError."""
+    """Fetch the topology and status of the parent node, or of any node in a gateway. Raises: RequestError."""
     topology, node = await topology_at(request.client, request.state.node, ANSWER_MS)
     return topology, await request.client.node_status(node, deadline_ms=ANSWER_MS)
 

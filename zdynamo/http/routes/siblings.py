@@ -1,4 +1,4 @@
-"""A found key as an answer: its bytes, what its bucket's function makes of siblings, or all of them to choose from."""
+"""Responses to reads: a single value, merged siblings, or a list of siblings for the client to resolve."""
 
 import uuid
 from typing import Any
@@ -19,21 +19,21 @@ from zdynamo.protocol.client import Found, SiblingValue
 
 MULTIPART = "multipart/mixed"
 STORED_TYPE = "zdynamo-stored-type"  # Sent with a value that was converted to JSON.
-INERT = {  # a stored page must not run as if it were one of ours
+INERT = {  # Prevents stored HTML from running with this server's origin.
     "x-content-type-options": "nosniff",
     "content-security-policy": "sandbox; default-src 'none'",
 }
 
 
 class Siblings(Struct):
-    """What concurrent writes have left under a key, and the context with which a put settles it."""
+    """The values of concurrent writes, and the context that a put needs to resolve them."""
 
     siblings: list[dict[str, Any]]
     context: str
 
 
 def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue, ...]) -> SiblingValue | None:
-    """The value that siblings amount to, by the bucket's merge function if there are several; None: it has none."""
+    """Return the only value or the merged siblings. Return None if there is no merge function or it fails."""
     if len(siblings) == 1:
         return siblings[0]
     try:
@@ -46,7 +46,7 @@ def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue
         else:
             content_type, stored = encode_value(value)
     except (MergeFunctionError, Malformed, Problem, TypeError, ValueError):
-        return None  # whatever is wrong with the function, the siblings are there
+        return None  # The client can still resolve the siblings.
     return SiblingValue(content_type, stored, max(sibling.written_ms for sibling in siblings), ends_ms(siblings))
 
 
@@ -78,7 +78,7 @@ def choices_response(found: Found, accept: str) -> Response:
 
 
 def sibling_document(sibling: SiblingValue) -> dict[str, Any]:
-    """One sibling, as JSON can hold it."""
+    """Return a sibling and its metadata as JSON-compatible data."""
     about = {"content_type": shown_type(sibling.content_type), "written_ms": sibling.written_ms}
     about |= {"expires_ms": sibling.expires_ms} if sibling.expires_ms else {}
     return {"value": json_of(sibling), **about}

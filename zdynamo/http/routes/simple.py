@@ -26,7 +26,7 @@ from zdynamo.http.topology import topology_at
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import TTL_MS_MAX, Absent, Found
 
-MEMBERS_MS = 1_000  # who polls wants to be told soon, and asks again
+MEMBERS_MS = 1_000  # Short, because polling clients prefer a quick failure and retry.
 PONG = b'{"message":"pong"}'
 
 
@@ -42,7 +42,7 @@ class KeyValue(Struct):
 
 
 class StoredKey(Struct):
-    """What was stored, and who served the request."""
+    """The stored key and the node that served the request."""
 
     key: str
     node: str
@@ -57,7 +57,7 @@ class FoundValue(Struct):
 
 
 class FoundSiblings(Struct):
-    """A key with what concurrent writes have left."""
+    """A key with the values of concurrent writes."""
 
     key: str
     siblings: list[Any]
@@ -65,7 +65,7 @@ class FoundSiblings(Struct):
 
 
 class DeletedKey(Struct):
-    """Whether there was something to delete."""
+    """The result of a delete. `deleted` is false if the key had no value."""
 
     key: str
     deleted: bool
@@ -73,7 +73,7 @@ class DeletedKey(Struct):
 
 
 class Pong(Struct):
-    """A sign of life."""
+    """The response to a ping."""
 
     message: str
 
@@ -81,12 +81,12 @@ class Pong(Struct):
 @operation(
     "POST",
     "/kvstore",
-    {200: Answer("Kept by W nodes.", {JSON: StoredKey}), **WRITE_ANSWERS},
+    {200: Answer("Stored by W replicas.", {JSON: StoredKey}), **WRITE_ANSWERS},
     headers=WRITE_HEADERS,
     body=Body("The key and its value.", KeyValue, (JSON,), {"Key": "cart", "Value": ["milk"]}),
 )
 async def store(request: Request) -> Response:
-    """Store any JSON under a key. It overwrites what is there."""
+    """Store a JSON value under a key, overwriting the current value."""
     given = await request.json(KeyValue)
     key = given.key if given.Key is UNSET else given.Key
     value = given.value if given.Value is UNSET else given.Value
@@ -103,14 +103,14 @@ async def store(request: Request) -> Response:
     "/kvstore/{key}",
     {
         200: Answer("The value.", {JSON: FoundValue}),
-        300: Answer("Concurrent writes left several: a POST settles it.", {JSON: FoundSiblings}),
-        404: Answer("There is none."),
+        300: Answer("Siblings from concurrent writes. A POST resolves them.", {JSON: FoundSiblings}),
+        404: Answer("The key has no value."),
         **READ_ANSWERS,
     },
     headers=READ_HEADERS,
 )
 async def show(request: Request) -> Response:
-    """The value of a key."""
+    """Return the value of a key as JSON."""
     key, node = request.key_text, request.state.served_by
     outcome = await request.client.ask(make_get(key, DEFAULT_BUCKET))
     if isinstance(outcome, Absent):
@@ -124,7 +124,7 @@ async def show(request: Request) -> Response:
 
 
 @operation(
-    "DELETE", "/kvstore/{key}", {200: Answer("It is gone.", {JSON: DeletedKey}), **WRITE_ANSWERS}, headers=WRITE_HEADERS
+    "DELETE", "/kvstore/{key}", {200: Answer("Deleted.", {JSON: DeletedKey}), **WRITE_ANSWERS}, headers=WRITE_HEADERS
 )
 async def remove(request: Request) -> Response:
     """Delete a key."""
@@ -132,16 +132,16 @@ async def remove(request: Request) -> Response:
     return JsonResponse(DeletedKey(request.key_text, done.changed, request.state.served_by))
 
 
-@operation("GET", "/members", {200: Answer("As this node sees them.", {JSON: list[str]})})
+@operation("GET", "/members", {200: Answer("The addresses, according to this node.", {JSON: list[str]})})
 async def members(request: Request) -> Response:
-    """The public addresses of all members that live, as each was given."""
+    """List the advertised addresses of all members that are not down."""
     topology, _ = await topology_at(request.client, request.state.node, MEMBERS_MS)
     return JsonResponse(sorted(each.record.addresses.client for each in topology.members if each.state != "down"))
 
 
-@operation("GET", "/ping", {200: Answer("It does.", {JSON: Pong})}, is_open=True)
+@operation("GET", "/ping", {200: Answer("The process is running.", {JSON: Pong})}, is_open=True)
 async def ping(request: Request) -> Response:
-    """Whether this process answers."""
+    """Check that the HTTP process responds."""
     return Response(PONG, 200, None, JSON)
 
 
