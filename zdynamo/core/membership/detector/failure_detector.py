@@ -1,4 +1,4 @@
-"""Which other members are there: by what each says, by pings, and by what others find (SWIM; paper 4.8.3)."""
+"""Detects member failures from heartbeats, direct pings and indirect pings (SWIM; paper 4.8.3)."""
 
 from zdynamo.core.events import LogEvent, Randomness, Send
 from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outcome, RelayedPings
@@ -17,10 +17,10 @@ EVENTS = {
     "unreachable": "member.unreachable",
     "down": "member.down",
 }
-INDIRECT_PINGS_MAX = 64  # sent and not answered yet; beyond, a suspect waits for its turn and stays a suspect
-TOLD_MAX = 16  # suspects named in a heartbeat; the others hear of it by the indirect pings
+INDIRECT_PINGS_MAX = 64  # Indirect pings in flight. Further suspects remain suspect until they can be probed.
+TOLD_MAX = 16  # Suspects listed per heartbeat. The others are still probed indirectly.
 
-Findings = list[LogEvent | Send]  # changes of a member's state first, then what to send
+Findings = list[LogEvent | Send]  # State changes, followed by the messages to send.
 
 
 class FailureDetector:
@@ -29,19 +29,19 @@ class FailureDetector:
     def __init__(self, timing: MembershipTiming, random: Randomness, now_ms: int) -> None:
         self.health = LocalHealth()
         self.incarnation = 0  # of this process: raised to refute a suspicion
-        self.process_heard_ms = now_ms  # when its process thread, which carries pings and pongs, said something last
-        self.next_due_ms = now_ms  # when to look again at the latest
+        self.process_heard_ms = now_ms  # The last message from the process thread, which carries pings and pongs.
+        self.next_due_ms = now_ms  # The deadline for the next `tick`.
         self._timing = timing
         self._random = random
         self._members: dict[NodeId, Liveness] = {}
         self._relayed = RelayedPings()
-        self._last_ping = 0  # its number; indirect pings are numbered with the others
+        self._last_ping = 0  # The last sequence number, shared by direct and indirect pings.
 
     def __contains__(self, member: NodeId) -> bool:
         return member in self._members
 
     def follow(self, record: MemberRecord, now_ms: int) -> Findings:
-        """A record has come or changed."""
+        """Start, update or stop the tracking of a member whose record is new or changed."""
         self.next_due_ms = now_ms
         if record.status == "removed":
             self._members.pop(record.id, None)
@@ -56,17 +56,17 @@ class FailureDetector:
         return [changed, *_changes(known, before, now_ms)]
 
     def forget_members(self) -> None:
-        """This node leaves its cluster."""
+        """Stop tracking all members, because this node is abandoning its cluster."""
         self._members.clear()
 
     @property
     def doubts_process(self) -> bool:
-        """Whether it has said nothing since somebody was suspected: it may be that which stands still."""
+        """True if the process thread has sent nothing since a suspicion began, and so may itself be paused."""
         suspicions = [each.suspicion for each in self._members.values() if each.suspicion is not None]
         return any(self.process_heard_ms <= suspicion.since_ms for suspicion in suspicions)
 
     def woken(self, late_ms: int, now_ms: int) -> int:
-        """For how long this node stood still before it was woken so late. Nobody is to blame for that time."""
+        """Return the length of the pause that a late wakeup indicates, and extend all timeouts by that time."""
         stalled_ms = self.health.woken(late_ms, now_ms)
         if stalled_ms:
             self._relayed.shift(stalled_ms)
@@ -75,9 +75,9 @@ class FailureDetector:
         return stalled_ms
 
     def heartbeat(self, message: Heartbeat, me: NodeId, now_ms: int) -> list[Send]:
-        """Of a member. If it suspects this node as it is now, the incarnation is raised; it is pinged in any case."""
+        """Record a heartbeat. If its sender suspects this node, refute the suspicion and ping the sender."""
         liveness = self._members[message.id]
-        if liveness.record.process_id != message.process_id:  # of a process before or after the one that is known
+        if liveness.record.process_id != message.process_id:  # From an earlier or later process of the member.
             liveness.heartbeat(liveness.incarnation, liveness.stalled_ms, now_ms)
             return []
         before = liveness.suspicion
@@ -101,7 +101,7 @@ class FailureDetector:
         return [*_changes(liveness, before, now_ms), *answers]
 
     def path_lost(self, member: NodeId, cause: Cause, now_ms: int) -> Findings:
-        """Data does not get through to the member."""
+        """Handle a closed connection or request timeouts on the data path to a member."""
         liveness = self._members[member]
         before = liveness.state
         liveness.path_lost(cause, self._last_ping + 1, now_ms)
@@ -109,7 +109,7 @@ class FailureDetector:
         return _changes(liveness, before, now_ms)
 
     def indirect_ping(self, asker: NodeId, message: IndirectPing, now_ms: int) -> list[Send]:
-        """Another member cannot reach the target, and asks this node to try."""
+        """Ping a target on behalf of a member that cannot reach it."""
         known = message.target in self._members
         if not known or not self._relayed.begin(asker, message, self._last_ping + 1, now_ms):
             return []
@@ -123,7 +123,7 @@ class FailureDetector:
             target.probe.answered(relay, message.number, outcome)
 
     def tick(self, now_ms: int) -> Findings:
-        """Move on with time."""
+        """Apply expired timeouts, and send the pings and probes that are due."""
         changes: Findings = []
         sends = self._relayed.overdue(now_ms, stalled=self.health.stalled_ms(now_ms) > 0)
         multiplier = self.health.multiplier(now_ms)
@@ -149,7 +149,7 @@ class FailureDetector:
 
     @property
     def suspects(self) -> tuple[tuple[NodeId, int], ...]:
-        """Whom this node has cause to suspect, each with its incarnation, for the heartbeat."""
+        """The suspects and their incarnations to list in a heartbeat, excluding members awaiting first contact."""
         return tuple(
             (member, each.incarnation)
             for member, each in self._members.items()
@@ -158,16 +158,16 @@ class FailureDetector:
 
     @property
     def is_alone(self) -> bool:
-        """Whether no other member is alive."""
+        """True if no other member is alive."""
         return not any(each.state == "alive" for each in self._members.values())
 
     def state(self, member: NodeId) -> MemberState:
-        """This node itself, whom nobody follows here, is alive."""
+        """Return a member's state. An untracked member, such as this node, counts as alive."""
         liveness = self._members.get(member)
         return "alive" if liveness is None else liveness.state
 
     def view(self, record: MemberRecord, now_ms: int) -> MemberView:
-        """A member as it is shown."""
+        """Return a member's record with its state and suspicion level."""
         liveness = self._members.get(record.id)
         if liveness is None:
             return MemberView(record, "alive", 0.0)
@@ -178,7 +178,7 @@ class FailureDetector:
         return Send(member, Ping(self._last_ping))
 
     def _probe(self, target: Liveness, min_ms: int, now_ms: int) -> list[Send]:
-        """Ask up to three others that are alive, by lot; those that say they run well first."""
+        """Ask up to `RELAYS_MAX` random live members to ping the target, preferring those without recent pauses."""
         candidates = [member for member, each in self._members.items() if each is not target and each.state == "alive"]
         count = min(RELAYS_MAX, len(candidates))
         if not count or self._unanswered(now_ms) + count > INDIRECT_PINGS_MAX:
@@ -190,13 +190,13 @@ class FailureDetector:
         return [Send(relay, IndirectPing(self._last_ping, target.record.id, min_ms // 2)) for relay in relays]
 
     def _unanswered(self, now_ms: int) -> int:
-        """Indirect pings under way."""
+        """Return the number of indirect pings in flight."""
         probes = [each.probe for each in self._members.values() if each.probe is not None]
         return sum(len(probe.relays) - len(probe.outcomes) for probe in probes if not probe.is_over(now_ms))
 
 
 def _changes(liveness: Liveness, before: MemberState, now_ms: int) -> Findings:
-    """What there is to log of a member that was in that state before."""
+    """Return a log event if the member's state differs from `before`."""
     if liveness.state == before:
         return []
     cause = {"cause": liveness.suspicion.cause} if liveness.suspicion else {}

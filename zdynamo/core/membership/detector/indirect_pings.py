@@ -7,19 +7,19 @@ from zdynamo.core.events import Send
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import IndirectPing, IndirectPong
 
-RELAYED_MAX = 256  # at a time; beyond, an indirect ping is not answered, which confirms nothing
-WAIT_MAX_MS = 5_000  # for a pong, whatever the asker says
+RELAYED_MAX = 256  # Concurrent relayed pings. Further requests get no response, which confirms no suspicion.
+WAIT_MAX_MS = 5_000  # Caps the requested timeout.
 
-Outcome = Literal["reached", "missed", "stalled"]  # stalled: the relay missed it, but has itself stood still
+Outcome = Literal["reached", "missed", "stalled"]  # "stalled" is a miss by a relay that was itself paused.
 
 
 @dataclass(slots=True)
 class IndirectProbe:
-    """The relays that this node has asked to ping one member, and what they have answered."""
+    """The relays that this node has asked to ping one member, and their results."""
 
     number: int  # of its indirect pings
     relays: frozenset[NodeId]
-    until_ms: int  # answers are waited for
+    until_ms: int  # The deadline for responses.
     outcomes: dict[NodeId, Outcome] = field(default_factory=dict)
 
     def answered(self, relay: NodeId, number: int, outcome: Outcome) -> None:
@@ -35,28 +35,28 @@ class IndirectProbe:
 
     @property
     def confirmations(self) -> int:
-        """Relays that could not reach the member either."""
+        """The number of relays that also failed to reach the member."""
         return sum(outcome == "missed" for outcome in self.outcomes.values())
 
 
 @dataclass(slots=True)
 class RelayedPing:
-    """A ping that this node has sent for another."""
+    """A ping that this node has sent on behalf of another node."""
 
     asker: NodeId
     asked: IndirectPing
-    number: int  # of the ping; only an answer to that or to a later one counts
+    number: int  # Only a pong with this sequence number or a higher one counts.
     due_ms: int
 
 
 class RelayedPings:
-    """What this node was asked to ping, and answers to those who asked."""
+    """Tracks the pings that this node relays, and reports their results to the requesters."""
 
     def __init__(self) -> None:
         self._waiting: list[RelayedPing] = []
 
     def begin(self, asker: NodeId, asked: IndirectPing, number: int, now_ms: int) -> bool:
-        """Whether to send a ping of that number now."""
+        """Track a relayed ping with the sequence number `number`. Return False if too many are in flight."""
         if len(self._waiting) >= RELAYED_MAX:
             return False
         due_ms = now_ms + max(0, min(asked.wait_ms, WAIT_MAX_MS))
@@ -64,22 +64,22 @@ class RelayedPings:
         return True
 
     def ponged(self, target: NodeId, number: int) -> list[Send]:
-        """The member has answered a ping."""
+        """Report success for the relayed pings that this pong satisfies."""
         done = [each for each in self._waiting if each.asked.target == target and number >= each.number]
         return self._answer(done, reached=True, stalled=False)
 
     def overdue(self, now_ms: int, *, stalled: bool) -> list[Send]:
-        """`stalled`: this node has just stood still, and may not have heard a pong."""
+        """Report failure for expired pings. `stalled` means that a local pause may have delayed the pong."""
         return self._answer([each for each in self._waiting if now_ms >= each.due_ms], reached=False, stalled=stalled)
 
     def shift(self, stalled_ms: int) -> None:
-        """This node stood still for so long."""
+        """Extend all deadlines by the duration of a pause of this node."""
         for each in self._waiting:
             each.due_ms += stalled_ms
 
     @property
     def dues_ms(self) -> list[int]:
-        """When each is overdue."""
+        """The deadline of each relayed ping."""
         return [each.due_ms for each in self._waiting]
 
     def _answer(self, done: list[RelayedPing], *, reached: bool, stalled: bool) -> list[Send]:

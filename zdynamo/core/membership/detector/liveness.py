@@ -1,7 +1,8 @@
-"""Is a member there? Silence, unanswered pings and lost connections make it suspect; a pong alone makes it alive.
+"""Tracks the liveness of one member.
 
-Heartbeats are judged by `phi_accrual.py`; pings prove the path that data takes (paper 4.8.3). A suspect is pinged
-often, relays are asked to ping it, too, and `suspicion.py` says when it is given up.
+Missed heartbeats, unanswered pings and lost connections make a member suspect. Only a pong makes it alive, because
+pings test the data path (paper 4.8.3). `phi_accrual.py` evaluates heartbeats. A suspect is pinged more often, also
+through relays, and `suspicion.py` decides when to mark it down or unreachable.
 """
 
 from typing import Literal
@@ -22,13 +23,13 @@ from zdynamo.core.membership.detector.suspicion import (
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.cluster import MemberRecord, MemberState
 
-PINGS_UNANSWERED = 4  # ping intervals without an answer that make a member suspect though its heartbeats come
-WATCH_MS = 50  # between two looks at a suspect
-SUSPECT_PINGS = 4  # as often as others a suspect is pinged: one lost ping must not decide
-TIMEOUTS_APART_MS = 5_000  # between two suspicions because of timeouts: a member that answers pings has too much to do
-ASK_AGAIN_MS = 5_000  # between two indirect probes of a member that was given up
+PINGS_UNANSWERED = 4  # Ping intervals without a pong that make a member suspect despite its heartbeats.
+WATCH_MS = 50  # Interval between checks of a suspect.
+SUSPECT_PINGS = 4  # Ping rate multiplier for a suspect, so that one lost ping is not decisive.
+TIMEOUTS_APART_MS = 5_000  # Rate limit on suspicions from timeouts. A member that answers pings is only overloaded.
+ASK_AGAIN_MS = 5_000  # Interval between indirect probes of a down or unreachable member.
 
-Action = Literal["ping", "probe"]  # what to do about a member now; probe: by way of relays
+Action = Literal["ping", "probe"]  # A direct ping, or an indirect probe through relays.
 
 
 class Liveness:
@@ -37,28 +38,29 @@ class Liveness:
     def __init__(self, timing: MembershipTiming, record: MemberRecord, now_ms: int) -> None:
         self.record = record
         self.state: MemberState = "suspect"  # until it answers its first ping
-        self.suspicion: Suspicion | None = Suspicion("new", now_ms)  # exactly while it is suspect
+        self.suspicion: Suspicion | None = Suspicion("new", now_ms)  # Set only while the member is suspect.
         self.probe: IndirectProbe | None = None
         self.incarnation = 0  # raised by the member's process to refute a suspicion
-        self.stalled_ms = 0  # for which it has recently stood still, as it says
+        self.stalled_ms = 0  # The duration of recent pauses that the member reported.
         self._timing = timing
         self._deviations = deviations_at(timing.suspect_phi)
-        # that a ping may be sent before it is due: a node is not woken for pings alone
+        # A ping may be sent this much early, so that the node does not wake up only for pings.
         self._early_ms = min(timing.heartbeat_ms, timing.ping_ms // 2)
         self._arrivals = ArrivalWindow(timing.heartbeat_ms)
         self._damping = FlapDamping()
         self._sign_at_ms = now_ms  # last sign of life of any kind
         self._pong_at_ms = now_ms
-        self._first_ping = 0  # the lowest number of a ping whose answer counts: it was sent after the last suspicion
+        self._first_ping = 0  # Pongs with a lower number predate the last suspicion and are ignored.
         self._ping_due_ms = now_ms
         self._probe_due_ms = now_ms + FIRST_CONTACT_MS // 2
-        self._timeouts_due_ms = now_ms  # before, timeouts say nothing new
-        self._steady_since_ms: int | None = None  # answering pings, though not yet taken for alive
+        self._timeouts_due_ms = now_ms  # Timeouts are ignored until this time.
+        self._steady_since_ms: int | None = None  # Since when a down or unreachable member has been responding.
 
     def heartbeat(self, incarnation: int, stalled_ms: int, now_ms: int) -> None:
-        """A higher incarnation was raised after the suspicion: silence is explained, and it has its whole time again.
+        """Record a heartbeat.
 
-        It is not alive by that: the path that data takes is still to be proven.
+        A higher incarnation refutes a suspicion of missed heartbeats and restarts the timeout. The member remains
+        suspect until a pong proves the data path.
         """
         self._arrivals.add(now_ms, learn=self.state == "alive")
         self._sign_at_ms = now_ms
@@ -70,7 +72,7 @@ class Liveness:
 
     def pong(self, number: int, now_ms: int) -> None:
         if number < self._first_ping:
-            return  # sent before it was suspected: it may have died since
+            return  # The ping predates the suspicion, so the member may have died since.
         if self.state in ("down", "unreachable") and not self._is_steady(now_ms):
             self._pong_at_ms = now_ms
             return
@@ -79,7 +81,7 @@ class Liveness:
         self._steady_since_ms = None
 
     def path_lost(self, cause: Cause, next_ping: int, now_ms: int) -> None:
-        """Data does not get through to it."""
+        """Suspect the member because its connection closed or requests to it timed out."""
         if cause == "timeouts":
             if now_ms < self._timeouts_due_ms:
                 return
@@ -88,7 +90,7 @@ class Liveness:
             self._suspect(cause, next_ping, now_ms)
 
     def changed(self, record: MemberRecord, now_ms: int) -> None:
-        """Its record has changed; if by another process, it begins anew."""
+        """Update the member's record, and reset its history if it has restarted."""
         restarted = record.process_id != self.record.process_id
         self.record = record
         self._ping_due_ms = now_ms
@@ -106,7 +108,7 @@ class Liveness:
             self._suspect("new", self._first_ping, now_ms)
 
     def shift(self, stalled_ms: int) -> None:
-        """This node itself stood still for so long: nobody is to blame for the silence."""
+        """Extend all timeouts by the duration of a pause of this node."""
         self._arrivals.shift(stalled_ms)
         self._sign_at_ms += stalled_ms
         self._pong_at_ms += stalled_ms
@@ -119,10 +121,10 @@ class Liveness:
     def look(
         self, *, multiplier: float, relays: Relays, next_ping: int, process_heard_ms: int, now_ms: int
     ) -> list[Action]:
-        """Move on with time. `multiplier`: of this node's own health.
+        """Apply expired timeouts, and return the pings and probes that are due.
 
-        `process_heard_ms`: when this node's process thread was last heard. Nobody is given up before it has carried
-        anything.
+        `multiplier` scales the timeouts by local health. `process_heard_ms` is the time of the last message from this
+        node's process thread. That thread carries the pings, so a suspicion cannot expire until it has shown activity.
         """
         if self.state == "alive":
             if now_ms >= self._silent_at_ms(multiplier):
@@ -135,14 +137,14 @@ class Liveness:
         elif process_heard_ms > self.suspicion.since_ms:
             suspected_ms, min_ms = now_ms - self.suspicion.since_ms, self.timeout_min_ms(multiplier)
             self.state = state_of_suspect(suspected_ms, min_ms, relays, self.probe, now_ms)
-            if self.state != "suspect":  # it is given up
+            if self.state != "suspect":  # Now down or unreachable.
                 self.suspicion = self.probe = None
                 self._probe_due_ms = now_ms + ASK_AGAIN_MS
                 self._damping.fell(now_ms)
         return self._actions(now_ms)
 
     def timeout_min_ms(self, multiplier: float) -> int:
-        """The least time from a suspicion to its end."""
+        """Return the minimum time before a suspicion expires."""
         cause = self.suspicion.cause if self.suspicion else "silent"
         timeout_ms = self._timing.probe_timeout_ms
         return timeout_min_ms(cause, timeout_ms, multiplier=multiplier, stalled_ms=self.stalled_ms)
@@ -152,11 +154,11 @@ class Liveness:
 
     @property
     def steady_ms(self) -> int | None:
-        """For how long it has to answer pings before it is alive, if it does and is not taken for alive yet."""
+        """How long a returning member must respond before it counts as alive, or None if it is not returning."""
         return None if self._steady_since_ms is None else self._damping.steady_ms(self._steady_since_ms)
 
     def next_due_ms(self, now_ms: int) -> int:
-        """When to look again. What this node's own health puts off is looked at now and then."""
+        """Return when to call `look` next. Timeouts that local health has extended are polled every `WATCH_MS`."""
         if self.state == "suspect":
             return now_ms + WATCH_MS
         if self.state == "alive":
@@ -178,7 +180,7 @@ class Liveness:
         self._probe_due_ms = now_ms + (FIRST_CONTACT_MS // 2 if cause == "new" else 0)
 
     def _is_steady(self, now_ms: int) -> bool:
-        """Called with each pong."""
+        """Record a pong, and return True if the member has responded for its whole damping period."""
         gap_ms = now_ms - self._pong_at_ms
         if self._steady_since_ms is None or gap_ms > PINGS_UNANSWERED * self._timing.ping_ms:
             self._steady_since_ms = now_ms
@@ -191,12 +193,12 @@ class Liveness:
             self._ping_due_ms = self._next_ping_ms(now_ms)
         if self.state != "alive" and self.probe is None and now_ms >= self._probe_due_ms:
             actions.append("probe")
-            if self.state != "suspect":  # a suspect is asked about as soon as there is somebody to ask, and room
+            if self.state != "suspect":  # A suspect is probed as soon as a relay and capacity are available.
                 self._probe_due_ms = now_ms + ASK_AGAIN_MS
         return actions
 
     def _next_ping_ms(self, now_ms: int) -> int:
-        """All members are pinged at the same moments, for fewer frames and wakings; a suspect as it needs it."""
+        """Return the time of the next ping. Except for suspects, pings are aligned to reduce frames and wakeups."""
         every_ms = self._timing.ping_ms
         if self.state == "suspect":
             return now_ms + every_ms // SUSPECT_PINGS

@@ -1,28 +1,28 @@
-"""How well does this node itself run? It measures how late it is woken (local health, Lifeguard 2018).
+"""Measures this node's own health from the lateness of its wakeups (local health, Lifeguard 2018).
 
-A node that stood still has not heard what was said meanwhile. It blames nobody for that time, gives everybody more time
-for a while, and says so in its heartbeats and to those who ask it about others.
+A paused node cannot process heartbeats. It therefore excludes the pause from its timeouts, lengthens them for a while,
+and reports the pause in its heartbeats and in its responses to indirect pings.
 """
 
 from collections import deque
 
-STALL_MS = 100  # that this node may be woken late; if it is later, it stood still for that time
-RECENT_MS = 1_000  # for which a stall counts as recent
-SCORE_MAX = 4  # further stalls only keep it there
-CALM_MS = 2_000  # without a stall, after which the score falls by one
-STALLS_MAX = 32  # remembered as recent; the oldest is forgotten
+STALL_MS = 100  # A wakeup that is later than this counts as a stall.
+RECENT_MS = 1_000  # How long a stall counts as recent.
+SCORE_MAX = 4
+CALM_MS = 2_000  # The score falls by one after each such period without a stall.
+STALLS_MAX = 32  # Number of recent stalls to keep.
 
 
 class LocalHealth:
-    """This node's health score: 0 is well, and each stall raises it."""
+    """This node's health score. Zero is healthy, and each stall raises the score."""
 
     def __init__(self) -> None:
         self._score = 0
-        self._score_at_ms = 0  # when it was last raised, or fell
-        self._stalls: deque[tuple[int, int]] = deque(maxlen=STALLS_MAX)  # when it ended, how long it was
+        self._score_at_ms = 0  # When the score last changed.
+        self._stalls: deque[tuple[int, int]] = deque(maxlen=STALLS_MAX)  # (end time, duration)
 
     def woken(self, late_ms: int, now_ms: int) -> int:
-        """For how long this node stood still before it was woken so late; 0 if that is nothing unusual."""
+        """Record a wakeup that was `late_ms` late. Return the stall's duration, or zero if the delay is normal."""
         if late_ms <= STALL_MS:
             return 0
         self._recover(now_ms)
@@ -32,12 +32,12 @@ class LocalHealth:
         return late_ms
 
     def multiplier(self, now_ms: int) -> float:
-        """By how much the timeouts for others are longer than usual: 1 to 3."""
+        """Return the factor, from 1 to 3, by which to lengthen the timeouts for other members."""
         self._recover(now_ms)
         return 1.0 + self._score / 2
 
     def stalled_ms(self, now_ms: int) -> int:
-        """For how long this node has recently stood still, all together."""
+        """Return the total duration of this node's recent stalls."""
         while self._stalls and now_ms - self._stalls[0][0] > RECENT_MS:
             self._stalls.popleft()
         return sum(stall_ms for _, stall_ms in self._stalls)

@@ -1,8 +1,8 @@
-"""When is a suspect given up, and is it down or only cut off from here? (SWIM, Das et al. 2002; Lifeguard 2018.)
+"""Decides when a suspect becomes down or unreachable (SWIM, Das et al. 2002; Lifeguard 2018).
 
-Relays are asked to ping the suspect. Each that could not reach it, and has not itself stood still, confirms the
-suspicion and shortens its timeout. If no relay answers at all, it may be this node that is cut off: it waits longest.
-If one reached the suspect, it is not dead, but our path to it is.
+Relays ping the suspect. Each relay that fails without having been paused confirms the suspicion and shortens its
+timeout. If no relay responds, this node may be the isolated one, so the timeout is longest. If a relay reaches the
+suspect, only the path from this node has failed, and the suspect becomes unreachable instead of down.
 """
 
 import math
@@ -12,11 +12,11 @@ from typing import Literal, NamedTuple
 from zdynamo.core.membership.detector.indirect_pings import IndirectProbe
 from zdynamo.protocol.cluster import MemberState
 
-RELAYS_MAX = 3  # asked about one member
-UNCONFIRMED_FACTOR = 3  # by which the timeout is longer while no relay has confirmed the suspicion
-REACHED_FACTOR = 2  # and for a member that a relay reaches: it is alive, so there is no hurry
-FIRST_CONTACT_MS = 2_000  # that a member may take to answer its first ping: it, or this node, is just starting
-STALL_ALLOWED_MAX_MS = 1_000  # that a member is given for having told of a stall of its own
+RELAYS_MAX = 3  # Relays per probe.
+UNCONFIRMED_FACTOR = 3  # Timeout multiplier while no relay has confirmed the suspicion.
+REACHED_FACTOR = 2  # Timeout multiplier if a relay reached the suspect.
+FIRST_CONTACT_MS = 2_000  # Time allowed for the first pong, since either node may still be starting.
+STALL_ALLOWED_MAX_MS = 1_000  # Maximum timeout extension for a member that reports its own pause.
 
 # Why a member is suspect, the weakest first:
 # new         it has not answered its first ping yet
@@ -29,21 +29,21 @@ Cause = Literal["new", "silent", "unanswered", "timeouts", "lost"]
 
 @dataclass(slots=True)
 class Suspicion:
-    """Of one member, until it answers a ping or is given up."""
+    """The cause and start of a suspicion, which ends with a pong or a timeout."""
 
     cause: Cause
     since_ms: int
 
 
 class Relays(NamedTuple):
-    """How many members could ping another one for this node."""
+    """The number of members that could relay an indirect ping."""
 
     alive: int
-    possible: int  # the suspects too: if there are only those, it may be this node that is cut off
+    possible: int  # Includes suspects. If all relays are suspects, this node may be the isolated one.
 
 
 def timeout_min_ms(cause: Cause, probe_timeout_ms: int, *, multiplier: float, stalled_ms: int) -> int:
-    """The least time from a suspicion to its end. `stalled_ms`: for which the suspect said that it stood still."""
+    """Return the minimum time before a suspicion expires. `stalled_ms` is the pause that the suspect reported."""
     if cause == "lost":
         return round(probe_timeout_ms / 2 * multiplier)
     base = max(FIRST_CONTACT_MS, probe_timeout_ms) if cause == "new" else probe_timeout_ms
@@ -51,7 +51,7 @@ def timeout_min_ms(cause: Cause, probe_timeout_ms: int, *, multiplier: float, st
 
 
 def timeout_ms(min_ms: int, asked: int, confirmed: int) -> int:
-    """The longest while no relay has confirmed the suspicion; the least if all have, or there are none to ask."""
+    """Return the suspicion timeout, which falls to `min_ms` as relays confirm. Without relays, it is `min_ms`."""
     if asked == 0:
         return min_ms
     max_ms = UNCONFIRMED_FACTOR * min_ms
@@ -61,7 +61,7 @@ def timeout_ms(min_ms: int, asked: int, confirmed: int) -> int:
 def state_of_suspect(
     suspected_ms: int, min_ms: int, relays: Relays, probe: IndirectProbe | None, now_ms: int
 ) -> MemberState:
-    """What a member is that has been suspected for so long. While there are relays to ask first, it stays a suspect."""
+    """Return a suspect's state after `suspected_ms`. It remains suspect until any live relays have been asked."""
     if probe is None:
         over = suspected_ms >= timeout_ms(min_ms, min(RELAYS_MAX, relays.possible), 0)
         return "down" if over and not relays.alive else "suspect"
@@ -73,7 +73,7 @@ def state_of_suspect(
 
 
 def state_when_asked_again(before: MemberState, relays: Relays, probe: IndirectProbe | None) -> MemberState:
-    """What a member is that was given up, after relays were asked about it again."""
+    """Return the state of a down or unreachable member after another indirect probe."""
     if probe is None:
         return before if relays.possible else "down"
     if probe.reached:
