@@ -82,7 +82,7 @@ def test_a_fault_of_our_own_is_500_and_the_next_request_is_served(
 
 def test_every_code_of_an_error_is_documented() -> None:
     root = Path(__file__).parents[2]
-    code = "".join(path.read_text() for path in (root / "zdynamo" / "http").glob("*.py"))
+    code = "".join(path.read_text() for path in (root / "zdynamo" / "http").rglob("*.py"))
     raised = set(re.findall(r"(?:Problem|_later)\(\s*\d+,\s*\"(\w+)\"", code))
     documented = set(re.findall(r"`(\w+)`", (root / "docs" / "http.md").read_text().partition("## Errors")[2]))
 
