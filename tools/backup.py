@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Back up a cluster under load, and begin another one from that.
+"""Back up a cluster under load and restore the backup to a new cluster.
 
-Fills three nodes with RocksDB, and measures puts and gets in turns of a second: at rest, while `zdynamo backup` runs,
-and at rest again. Writes a hundredth of the keys, and backs up once more. Then another cluster begins from the first
-backup, and a part of the keys is read there.
+Fills three RocksDB nodes and measures puts and gets in one-second rounds before, during and after `zdynamo backup`.
+Then rewrites 1% of the keys and takes an incremental backup. Finally restores the first backup and reads a sample of
+the keys.
 
-Exit 1 if clients kept less than 80% of their throughput, a request failed, the second backup copied more than half of
-the first, or a key was not there.
+Exits with 1 if client throughput fell below 80%, a request failed, the incremental backup copied more than half as many
+bytes as the first, or a key is missing.
 
     tools/backup.py                          100,000 keys of 100 bytes, 16 requests in flight
     tools/backup.py --keys 1000000 --json
@@ -32,21 +32,21 @@ from zdynamo.system.processes import command
 NODES = 3
 ASK_MS = 5_000
 KEPT_MIN = 0.8
-CHANGED = 100  # one key of so many is written between the two backups
-READ = 2_000  # keys, from the cluster that begins from the first
+CHANGED = 100  # One key in this many is rewritten before the incremental backup.
+READ = 2_000  # Keys read from the restored cluster.
 
 
 class Verdict(Struct, kw_only=True):
-    """What a backup costs."""
+    """The measured cost of a backup."""
 
     keys: int
-    seconds: float = 0.0  # that the first took
+    seconds: float = 0.0  # Duration of the first backup.
     copied: int = 0  # bytes
-    copied_again: int = 0  # by the second
+    copied_again: int = 0  # Bytes copied by the incremental backup.
     at_rest: Service = field(default_factory=Service)
     during: Service = field(default_factory=Service)
     kept: dict[str, float] = field(default_factory=dict)
-    missing: int = 0  # of the keys read in the end
+    missing: int = 0  # Sampled keys absent from the restored cluster.
     problems: list[str] = field(default_factory=list)
 
     @property
@@ -59,7 +59,7 @@ def main() -> int:
 
 
 def run(plan: Plan, folder: Path) -> Verdict:
-    """Raises: ClusterFailed, RequestError."""
+    """Measure the backups and verify the restore. Raises: ClusterFailed, RequestError."""
     verdict, backups = Verdict(keys=plan.keys), folder / "backups"
     with KillableCluster(nodes=NODES, folder=folder / "original", memory=False) as cluster:
         cluster.start_and_open()
@@ -72,7 +72,7 @@ def run(plan: Plan, folder: Path) -> Verdict:
             verdict.seconds = time.monotonic() - began
             verdict.copied = _copied(making)
             verdict.at_rest = before.mean_with(served(load, turns_for(plan.seconds), plan, verdict.problems))
-            _copied(_backup(backups, address))  # so that the next has to copy only what comes now
+            _copied(_backup(backups, address))  # Baseline for the incremental backup.
             load.measure("put", plan.in_flight, requests=plan.keys // CHANGED)
             verdict.copied_again = _copied(_backup(backups, address))
     _run("restore", str(min(path for path in backups.iterdir() if path.is_dir())), "--data", str(folder / "restored"))

@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
-"""How evenly copies lie on 3 to 100 nodes, and how many move when one joins, by three ways to choose owners.
+"""Compare three placement strategies by load balance on 3 to 100 nodes and by data moved when a node joins.
 
-- zdynamo: the tables of `zdynamo/core/ring/assignment.py`, each made of the one before, as nodes join one by one.
-- random tokens: strategy 1 of the Dynamo paper (6.2). Each node has 100 places on the ring, and a key belongs to the
-  next N distinct nodes from its own place on.
-- rendezvous: a partition belongs to the N nodes that draw the highest numbers for it.
+- zdynamo: the tables of `zdynamo/core/ring/assignment.py`, each derived from the previous table as a node joins.
+- random tokens: strategy 1 of the Dynamo paper (6.2). Each node has 100 positions on the ring, and a key belongs to the
+  next N distinct nodes.
+- rendezvous: a partition belongs to the N nodes with the highest hashes for that partition.
 
-The load of a node is what it owns: copies of 256 equal partitions, or of stretches of the ring. That of the fullest is
-told as a multiple of the mean, which is the inverse of the efficiency in figure 8 of the paper. The least that can move
-leaves all with equal loads: a node that gets less than its share moves less. N=3. Each figure is the mean of several
-clusters, whose nodes have other ids.
+A node's load is its share of the replicas of 256 equal partitions, or of key ranges. The highest load is reported as a
+multiple of the mean, the inverse of the efficiency in figure 8 of the paper. The minimum movement assumes equal loads
+afterwards, so a strategy that underfills the new node can move less. N=3. Each figure is the mean of several clusters
+with different node IDs.
 
     tools/balance.py
     tools/balance.py --clusters 50 --json
@@ -36,24 +36,24 @@ from zdynamo.protocol.cluster import LayoutMember, NodeId
 N, PARTITIONS, TOKENS = 3, 256, 100
 NODES = range(3, 101)
 IN_TABLE = (3, 4, 5, 6, 10, 11, 20, 30, 31, 50, 75, 95, 100)
-JOINS = (3, 5, 10, 30)  # nodes before another one joins
+JOINS = (3, 5, 10, 30)  # Cluster sizes before a join.
 HASHES = 2**64
 
 Owners = Sequence[tuple[NodeId, ...]]  # by slice of the ring
 
 
 class Placement(NamedTuple):
-    """Who owns what while a cluster grows."""
+    """The owners of each slice of the ring at each cluster size."""
 
-    widths: Sequence[float]  # of the slices, as shares of the ring
+    widths: Sequence[float]  # Each slice's share of the ring.
     owners: Iterable[Owners]  # for each of NODES
 
 
 class Balance(NamedTuple):
-    """How even the load is, and what joins cost."""
+    """Load balance and data movement, by cluster size."""
 
-    fullest: dict[int, float]  # by nodes: the load of the fullest one, in means
-    moved: dict[int, float]  # by nodes before a join: the share of all copies that move
+    fullest: dict[int, float]  # Highest load as a multiple of the mean.
+    moved: dict[int, float]  # Share of all replicas that move when one more node joins.
 
 
 def zdynamo_tables(ids: Sequence[NodeId]) -> Placement:
@@ -69,7 +69,7 @@ def zdynamo_tables(ids: Sequence[NodeId]) -> Placement:
 
 
 def random_tokens(ids: Sequence[NodeId]) -> Placement:
-    """Slices end at the tokens of all nodes, also of those that have yet to join."""
+    """Place keys by random tokens. The tokens of all nodes, including future members, delimit the slices."""
     tokens = sorted((draw(node, token), node) for node in ids for token in range(TOKENS))
     ends = [end for end, _ in tokens]
     widths = [(end - start) % HASHES / HASHES for start, end in zip([ends[-1], *ends], ends, strict=False)]
@@ -78,7 +78,7 @@ def random_tokens(ids: Sequence[NodeId]) -> Placement:
 
 
 def next_distinct(ring: Sequence[NodeId], present: Collection[NodeId]) -> Owners:
-    """By token, the first N distinct nodes from it on. `ring`: whose each token is."""
+    """Return the next N distinct present nodes from each token. `ring` lists the node of each token."""
     following = tuple(dict.fromkeys(node for node in ring if node in present))[:N]
     owners = []
     for node in reversed(ring):
@@ -104,7 +104,7 @@ STRATEGIES: dict[str, Callable[[Sequence[NodeId]], Placement]] = {
 
 
 def measure(clusters: int) -> dict[str, Balance]:
-    """By strategy, the mean of so many clusters."""
+    """Return each strategy's balance, averaged over `clusters` clusters."""
     found: dict[str, list[Balance]] = {name: [] for name in STRATEGIES}
     with ProgressBar(clusters * len(STRATEGIES)) as progress:
         for cluster in range(clusters):
@@ -142,7 +142,7 @@ def _mean(balances: Sequence[Balance]) -> Balance:
 
 
 def least_moved(nodes: int) -> float:
-    """The share of all copies that the next node must get to have as many as the others, or one less."""
+    """Return the share of all replicas that a joining node needs for an equal load, rounded down."""
     copies = N * PARTITIONS
     return copies // (nodes + 1) / copies
 
@@ -150,7 +150,7 @@ def least_moved(nodes: int) -> float:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--clusters", type=int, default=10, metavar="COUNT", help="default %(default)s")
-    parser.add_argument("--json", action="store_true", help="one JSON document, with every number of nodes")
+    parser.add_argument("--json", action="store_true", help="print JSON, including every cluster size")
     parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="also draw the load of the fullest node")
     return parser.parse_args()
 
@@ -175,7 +175,7 @@ def main() -> None:
 
 
 def _show(rows: dict[str, int], figures: dict[str, dict[int, float]], form: str) -> None:
-    """A column for each strategy. `rows`: what is shown for a number of nodes."""
+    """Print a table with one column per strategy. `rows` maps row labels to cluster sizes."""
     columns = ["NODES", *map(str.upper, figures)]
     cells = [(shown, *(form.format(of[nodes]) for of in figures.values())) for shown, nodes in rows.items()]
     show_table(columns, cells, right=columns)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Puts and gets a second of three nodes beside those of bare pyzmq (`tools/ceiling.py`), measured in turn.
+"""Compare the put and get throughput of three nodes with bare pyzmq (`tools/ceiling.py`) in alternating rounds.
 
-This is what `make bench` runs, on a machine that does nothing else:
+`make bench` runs this tool. Use an otherwise idle machine.
 
     tools/beside_ceiling.py
     tools/beside_ceiling.py --in-flight 64 256 --seconds 5 --json
@@ -27,7 +27,7 @@ from zdynamo.console import show_table
 from zdynamo.devtools.load import LoadGenerator, Measurement
 from zdynamo.devtools.local_cluster import free_ports
 
-ROUNDS = 5  # ours, ceiling, ours, ceiling, ...: machines are noisy
+ROUNDS = 5  # The two systems alternate so that machine noise affects both.
 CEILING = Path(__file__).with_name("ceiling.py")
 
 
@@ -47,7 +47,7 @@ class Row(Struct):
 
 
 class Comparison(Struct):
-    """All that was measured."""
+    """The parameters and results of a run."""
 
     nodes: list[str]
     value_bytes: int
@@ -108,7 +108,7 @@ def show(comparison: Comparison) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 16, 64, 256])
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each round")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each round")
     parser.add_argument("--requests", type=int, default=0, help="per round, instead of --seconds")
     parser.add_argument("--node", action="append", default=[], help="measure this running cluster")
     parser.add_argument("--keys", type=int, default=10_000)

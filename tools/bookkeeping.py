@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
-"""What the versions of a key cost: merging, writing and encoding a record, and what a node does for one put or get.
+"""Measure the CPU cost of merging, writing and encoding a record, and of one put or get in the core.
 
-Counted in *its versions alone*: the record that is held read from its bytes, the dot, the time, the new record, the
-count of the answers, the context. Counted in the others: all that the core does. For a put that is admission, the local
-copy read and decoded, the dot, the new record and its encoding, what is sent to the two other owners, both of their
-answers, and the client's with its context; for a replica the merge of a record into the copy that it holds. Requests
-come in rounds of 64, as under load, and so they travel together.
+The row "put: its versions alone" covers decoding the stored record and creating the dot, timestamp, new record and
+context. The coordinator and replica rows cover all work in the core. For a put, the coordinator also does admission,
+the local read, encoding, replication to two owners, their acknowledgements and the client response. A replica merges
+the record into its stored copy. Requests arrive in batches of 64, as under load.
 
-Not counted: messages to and from bytes, sockets, threads, and the disk: the store is in memory. Values have 100
-bytes, keys have one sibling each, N=3, R=W=2. Each figure is the median of several rounds, in microseconds.
+Message serialization, sockets, threads and disk I/O are excluded. Values have 100 bytes, keys have one sibling each,
+N=3, R=W=2. Each figure is the median of several rounds, in microseconds.
 
     tools/bookkeeping.py
     tools/bookkeeping.py --rounds 31 --json
@@ -57,7 +56,7 @@ Said = TypeVar("Said", bound=PeerMessage)
 
 WALL_MS = 1_800_000_000_000
 KEYS = 256
-A_ROUND = 64  # messages that are taken at a time
+A_ROUND = 64  # Messages per batch.
 CLUSTER = "bookkeeping"
 NAMES = "abc"
 CLIENT = b"bookkeep"  # the first half of request ids
@@ -65,7 +64,7 @@ CLIENT = b"bookkeep"  # the first half of request ids
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=21, help="how often everything is measured (default 21)")
+    parser.add_argument("--rounds", type=int, default=21, help="number of rounds (default 21)")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     chosen = parser.parse_args()
     measured = measure(chosen.rounds)
@@ -80,7 +79,7 @@ def main() -> None:
 
 
 def measure(rounds: int) -> dict[str, float]:
-    """Microseconds of each, by what it is."""
+    """Return the median microseconds of each benchmark, by name."""
     records, nodes = _records(), _Trio()
     figures: dict[str, list[float]] = {}
     gc.collect()
@@ -103,7 +102,7 @@ def _timed(action: Callable[[], object], times: int = 2000) -> float:
 
 
 def _records() -> dict[str, Callable[[], object]]:
-    """What is done with records of one sibling each."""
+    """Return the microbenchmarks by name. Each input record has one sibling."""
     older, newer, beside = _sibling(1, 1), _sibling(1, 2), _sibling(2, 3)
     first = write(EMPTY, NOTHING_SEEN, older)
     twin = decode_record(encode_record(first))
@@ -125,7 +124,7 @@ def _records() -> dict[str, Callable[[], object]]:
 
 
 def _adjusted_tree(first: Record, second: Record) -> Callable[[], object]:
-    """One record in place of another."""
+    """Return an action that replaces one record in a Merkle tree."""
     tree = MerkleTree(leaves_of(256), None)
     key = storage_key(b"default", b"key-0000000", 256)
     was, encoded = encode_record(first), encode_record(second)
@@ -134,11 +133,11 @@ def _adjusted_tree(first: Record, second: Record) -> Callable[[], object]:
 
 def _answer_counted() -> Callable[[], object]:
     throttle, answered = Throttle(2**25), count()
-    return lambda: throttle.answered(3, next(answered) >> 5)  # 32 of them a millisecond
+    return lambda: throttle.answered(3, next(answered) >> 5)  # 32 responses per millisecond.
 
 
 def _request_served() -> Callable[[], object]:
-    """A put alone in its frame, and its answer alone in another, while others wait."""
+    """Return an action that counts one unbatched put and one response while other requests are pending."""
     served, number = RequestStatistics(), count()
     requests = [Put(_request(at), "", 5000, "default", b"key", b"", "x") for at in range(2 * A_ROUND)]
     answers = [Done(put.request, b"") for put in requests]
@@ -153,7 +152,7 @@ def _request_served() -> Callable[[], object]:
 
 
 def _versions_of_a_put(encoded: bytes, draft: Sibling) -> Callable[[], bytes]:
-    """The record that is held, the dot, the time, the new record, the context."""
+    """Return an action that decodes a record and creates a put's dot, timestamp, new record and context."""
     store, clock = MemoryStore(), HybridClock()
     dots = Dots(store, 1 << 60)
     clock.look(Now(1_000, WALL_MS))
@@ -179,7 +178,7 @@ def _request(number: int) -> bytes:
 
 
 class _Trio:
-    """A coordinator and a replica of a cluster of three; the third is silent."""
+    """A coordinator and one replica of a three-node cluster. The replica's responses also serve as the third's."""
 
     def __init__(self) -> None:
         self._coordinator, self._replica = _node("a"), _node("b")
@@ -188,7 +187,7 @@ class _Trio:
         self.one_round()
 
     def one_round(self) -> dict[str, float]:
-        """Microseconds a put takes at the coordinator and at a replica, and a get at both."""
+        """Return the microseconds per put and per get, at the coordinator and at a replica."""
         spent = dict.fromkeys(
             ("put: at the coordinator", "put: at a replica", "get: at the coordinator", "get: at a replica"), 0.0
         )
@@ -208,7 +207,7 @@ class _Trio:
         self._round("get", gets, FetchReplicas, spent)
 
     def _round(self, op: str, requests: list[ClientRequest], asks: type[PeerMessage], spent: dict[str, float]) -> None:
-        """All of them in one turn of the coordinator, the other owners' part, and the answers."""
+        """Pass one batch of requests through the coordinator and the replica, and add the CPU time to `spent`."""
         begun, coordinator_s = self._stepped(self._coordinator, FromClients([(b"client", requests)]))
         agreed, replica_s = self._stepped(self._replica, _frame("a", "b", _said(begun, "b", asks)))
         answers = _said(agreed, "a", ReplicasAgreed)
@@ -224,7 +223,7 @@ class _Trio:
         return _request(self._number)
 
     def _stepped(self, node: Node, event: Event) -> tuple[list[Effect], float]:
-        """The effects, and the seconds it took."""
+        """Handle one event and return its effects and the CPU seconds used."""
         start = process_time()
         effects = node.step(event, self._now)
         node.store.commit()
@@ -232,7 +231,7 @@ class _Trio:
 
 
 def _node(me: str) -> Node:
-    """A node of the cluster whose peers have said Hello."""
+    """Create a node that has completed the handshake with its peers."""
     members = {name: MemberRecord(name, 1, name, 1, "", 0, Addresses("", "", "", ""), "", 1) for name in NAMES}
     constants = Constants(256, 3, HASH_VERSION, 1)
     layout = first_layout([LayoutMember(name, "", 1) for name in NAMES], constants)

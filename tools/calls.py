@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""How many of our own functions are called for one put and for one get, at all nodes and in the client.
+"""Count the calls of zdynamo functions per put and per get, on all nodes and in the client.
 
-Starts three nodes with the memory store in this process (N=3, W=2, R=2) and a blocking client beside them, which has
-one operation in flight, always on the same key. Counted are calls of Python functions in `zdynamo/`, comprehensions and
-generators that go on among them. What the nodes do without any operation is measured first and left out.
+Starts three in-memory nodes (N=3, W=2, R=2) and a blocking client in this process. The client has one operation in
+flight, always on the same key. The count covers Python functions in `zdynamo/`, including comprehensions and resumed
+generators. Calls made by idle nodes are measured first and subtracted.
 
     tools/calls.py                             # by thread
     tools/calls.py --by file
-    tools/calls.py --by function --most 40     # those that are called most
+    tools/calls.py --by function --most 40     # the 40 most called functions
     tools/calls.py --json
 """
 
@@ -29,14 +29,14 @@ from zdynamo.testkit.cluster import InProcessCluster
 
 PACKAGE = f"{Path(zdynamo.__file__).parent}/"
 KEY, VALUE = "key", bytes(100)
-WARM_UP = 200  # operations on another key before any is counted: the first ones go to a node that need not own theirs
-BATCHES = 10  # of puts and gets in turn, so that both see the same machine
+WARM_UP = 200  # Uncounted operations on another key, because a client's first requests may go to a non-owner.
+BATCHES = 10  # Put and get batches alternate so that machine noise affects both.
 IDLE_S = 2.0
-SWITCH_S = 1.0  # threads give way only where they wait: else the count depends on how busy the machine is
+SWITCH_S = 1.0  # Threads switch only when they block. Otherwise the count would depend on machine load.
 
 
 class Function(NamedTuple):
-    """One of our functions, on the thread that calls it."""
+    """A zdynamo function and the thread that calls it."""
 
     thread: str
     file: str
@@ -47,10 +47,10 @@ Calls = dict[Function, float]
 
 
 class CallCounter:
-    """Counts the calls on the thread that uses it as a context, and on all that start meanwhile."""
+    """Counts calls on the thread that enters `counting` and on threads started within that context."""
 
     def __init__(self) -> None:
-        self._counts: dict[tuple[int, str, str], int] = {}  # a thread changes only what has its own number
+        self._counts: dict[tuple[int, str, str], int] = {}  # Each thread updates only entries with its own ID.
 
     @contextmanager
     def counting(self) -> Iterator[None]:
@@ -63,7 +63,7 @@ class CallCounter:
             threading.setprofile(None)
 
     def during(self, action: Callable[[], object], times: int = 1) -> tuple[Counter[Function], float]:
-        """Repeat the action; returns the calls of functions in `zdynamo/` meanwhile, and the seconds it took."""
+        """Repeat the action and return the calls of functions in `zdynamo/` and the elapsed seconds."""
         before, began = self._counts.copy(), time.monotonic()
         for _ in range(times):
             action()
@@ -83,7 +83,7 @@ class CallCounter:
 
 
 def measure(operations: int, idle_s: float = IDLE_S) -> dict[str, Calls]:
-    """Count the calls for one `put` and for one `get`, each the mean of so many operations."""
+    """Count the calls per `put` and per `get`, each averaged over `operations` operations."""
     counter, switch_s = CallCounter(), sys.getswitchinterval()
     sys.setswitchinterval(SWITCH_S)
     try:
@@ -111,7 +111,7 @@ def _measured(counter: CallCounter, client: Client, operations: int, idle_s: flo
 
 
 def _roles(client: Client) -> dict[str, str]:
-    """What each thread is to the key, by its name. A client with nothing else in flight asks the key's first owner."""
+    """Map thread names to their roles for KEY. An otherwise idle client sends to the key's first owner."""
     names = {member.record.id: member.record.name for member in client.members()}
     roles = {threading.current_thread().name: "client: caller", "zdynamo-client": "client: I/O"}
     for place, owner in enumerate(client.explain(KEY).owners):
@@ -122,7 +122,7 @@ def _roles(client: Client) -> dict[str, str]:
 
 
 def summed(calls: dict[str, Calls], by: str) -> dict[str, dict[str, float]]:
-    """Add the calls of each kind of operation up by thread, file or function, the most first."""
+    """Sum each operation's calls by thread, file or function, in descending order."""
     sums: defaultdict[str, dict[str, float]] = defaultdict(lambda: dict.fromkeys(calls, 0.0))
     for kind, of_kind in calls.items():
         for function, count in of_kind.items():
@@ -135,11 +135,11 @@ def summed(calls: dict[str, Calls], by: str) -> dict[str, dict[str, float]]:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--by", choices=Function._fields, default="thread", help="default %(default)s")
-    parser.add_argument("--most", type=int, metavar="N", help="only the N that are called most")
+    parser.add_argument("--most", type=int, metavar="N", help="show only the top N rows")
     parser.add_argument(
-        "--operations", type=int, default=2_000, metavar="N", help="of each kind that are counted; default %(default)s"
+        "--operations", type=int, default=2_000, metavar="N", help="number of puts and of gets; default %(default)s"
     )
-    parser.add_argument("--json", action="store_true", help="one JSON document")
+    parser.add_argument("--json", action="store_true", help="print JSON")
     return parser.parse_args()
 
 

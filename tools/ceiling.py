@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""What bare pyzmq can do with zdynamo's messages, and no store: the denominator of `tools/beside_ceiling.py`.
+"""Measure bare pyzmq with zdynamo's message pattern and no store, as the baseline for `tools/beside_ceiling.py`.
 
-Three processes keep three copies of each value in dictionaries. Whoever is asked passes the request on to the two
-others and answers at the second copy. What one round has for one addressee travels in one frame, as in zdynamo; with
-`--client-frames single` each request and each answer of a client has a frame of its own. There are no versions,
-deadlines, members or disks here.
+Three processes keep three copies of each value in dictionaries. The process that receives a request forwards it to the
+other two and responds after the first acknowledgement. As in zdynamo, each loop iteration sends one frame per
+recipient. With `--client-frames single`, each client request and response has a separate frame. There are no versions,
+deadlines, membership or disks.
 
     tools/ceiling.py --shape threads --op put --in-flight 256
     tools/ceiling.py --shape single --op get --in-flight 16 --seconds 5 --json
@@ -25,7 +25,7 @@ import zmq
 from zdynamo.system.processes import end_with_parent
 
 COPIES = 3
-ENOUGH = 2  # copies at which the client is answered: W and R
+ENOUGH = 2  # The quorum, both W and R.
 FRAMES_A_ROUND = 256
 PUT, GET, KEEP, FETCH, HELD = range(5)
 
@@ -75,7 +75,7 @@ class Copies:
 
 
 class Bare:
-    """One node's sockets: all in one thread, or behind C pumps and a send thread as a zdynamo node has them."""
+    """One node's sockets, either on one thread or behind `zmq.proxy` threads and a send thread."""
 
     def __init__(self, me: int, port: int, shape: str, single: bool) -> None:
         self.context = zmq.Context()
@@ -141,13 +141,13 @@ class Bare:
 
     def dealer(self, me: int, port: int) -> Socket:
         dealer = opened(self.context, zmq.DEALER)
-        dealer.routing_id = bytes((me + 1,))  # none may begin with a zero byte
+        dealer.routing_id = bytes((me + 1,))  # A routing ID must not start with a zero byte.
         dealer.connect(f"tcp://127.0.0.1:{port}")
         return dealer
 
 
 class Client:
-    """Keeps so many requests in flight, and times each."""
+    """Keeps a fixed number of requests in flight and times each request."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         context = zmq.Context()
@@ -164,7 +164,7 @@ class Client:
         self.number = 0
 
     def drive(self, in_flight: int, seconds: float, requests: int) -> tuple[float, list[float]]:
-        """Send requests, so many at a time; returns operations a second, and the time each took."""
+        """Send requests, `in_flight` at a time. Return operations per second and the latencies in seconds."""
         took: list[float] = []
         first = self.number
         began = now = time.perf_counter()
@@ -231,10 +231,10 @@ def main() -> None:
     parser.add_argument("--op", choices=("put", "get"), default="put")
     parser.add_argument("--in-flight", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=3.0)
-    parser.add_argument("--requests", type=int, default=0, help="so many, not seconds")
+    parser.add_argument("--requests", type=int, default=0, help="number of requests, instead of --seconds")
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--keys", type=int, default=10_000)
-    parser.add_argument("--port", type=int, default=24_700, help="the first of six")
+    parser.add_argument("--port", type=int, default=24_700, help="first of six consecutive ports")
     parser.add_argument("--client-frames", choices=("batch", "single"), default="batch")
     parser.add_argument("--json", action="store_true")
     measure(parser.parse_args())
@@ -247,7 +247,7 @@ def measure(arguments: argparse.Namespace) -> None:
     for node in nodes:
         node.start()
     client = Client(arguments)
-    client.drive(in_flight=COPIES, seconds=0, requests=arguments.keys // 10 + COPIES)  # connects all, and warms up
+    client.drive(in_flight=COPIES, seconds=0, requests=arguments.keys // 10 + COPIES)  # Connect and warm up.
     ops_s, took = client.drive(arguments.in_flight, arguments.seconds, arguments.requests)
     for node in nodes:
         node.kill()

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Strike a real cluster under load, again and again, and prove that every promise holds.
+"""Inject faults into a real cluster under load and check its guarantees.
 
-Starts a cluster of processes in a temporary folder, puts, gets and deletes from several threads for the whole run, and
-does to the nodes, their links, disks and clocks what a plan says. Then heals everything, waits until the replicas are
-equal, and reads every key. Exit 1 if a promise is broken, such as a write that was acknowledged and is lost.
+Starts node processes in a temporary directory. While several threads put, get and delete keys, the tool injects the
+process, network, disk and clock faults of a plan. It then clears all faults, waits for the replicas to converge and
+reads every key. Exits with 1 if a guarantee is violated, for example if an acknowledged write is lost.
 
     tools/chaos.py                          20 kills of three nodes with RocksDB, about three minutes
     tools/chaos.py --plan all               another plan: a name from --list, or a file
@@ -13,8 +13,7 @@ equal, and reads every key. Exit 1 if a promise is broken, such as a write that 
     tools/chaos.py --nodes 5 --history history.jsonl
     tools/chaos.py --check history.jsonl    the verdict on an earlier run
 
-With --storage memory a killed node loses its copy. What the others hold is all that is left of it until it has got
-everything back.
+With --storage memory, a killed node loses its data. Until the node recovers, only the other replicas have that data.
 """
 
 import argparse
@@ -40,28 +39,26 @@ DEFAULT_PLAN = "kills"
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--plan", default=DEFAULT_PLAN, metavar="NAME|FILE", help="what to do (default %(default)s)")
-    parser.add_argument("--list", action="store_true", help="the plans that there are")
+    parser.add_argument("--plan", default=DEFAULT_PLAN, metavar="NAME|FILE", help="plan to run (default %(default)s)")
+    parser.add_argument("--list", action="store_true", help="list the bundled plans")
+    parser.add_argument("--check", type=Path, metavar="FILE", help="only check the history of an earlier run")
     parser.add_argument(
-        "--check", type=Path, metavar="FILE", help="judge the history of an earlier run, and run nothing"
+        "--kills", "--rounds", "--steps", type=int, dest="steps", metavar="K", help="number of steps to run"
     )
-    parser.add_argument(
-        "--kills", "--rounds", "--steps", type=int, dest="steps", metavar="K", help="how many steps of the plan"
-    )
-    parser.add_argument("--seconds", type=float, metavar="S", help="begin no step after so many")
-    parser.add_argument("--nodes", type=int, metavar="N", help="how many")
-    parser.add_argument("--storage", choices=("rocksdb", "memory"), help="where nodes keep records")
-    parser.add_argument("--seed", type=int, metavar="N", help="of victims and load; default: a random one")
-    parser.add_argument("--workers", type=int, metavar="N", help="threads")
-    parser.add_argument("--rate", type=float, metavar="N", help="operations a second, all together")
-    parser.add_argument("--history", type=Path, metavar="FILE", help="write everything here, as JSON lines")
+    parser.add_argument("--seconds", type=float, metavar="S", help="start no new step after S seconds")
+    parser.add_argument("--nodes", type=int, metavar="N", help="number of nodes")
+    parser.add_argument("--storage", choices=("rocksdb", "memory"), help="storage engine")
+    parser.add_argument("--seed", type=int, metavar="N", help="seed for faults and load; default: random")
+    parser.add_argument("--workers", type=int, metavar="N", help="number of load threads")
+    parser.add_argument("--rate", type=float, metavar="N", help="total operations per second")
+    parser.add_argument("--history", type=Path, metavar="FILE", help="write the history to FILE as JSON Lines")
     parser.add_argument(
         "--keep",
         type=Path,
         metavar="DIR",
-        help="run in this new folder and leave it: data and logs; with full disks logs alone",
+        help="run in this new directory and keep data and logs (only logs with full-disk faults)",
     )
-    parser.add_argument("--json", action="store_true", help="the verdict as one JSON document")
+    parser.add_argument("--json", action="store_true", help="print the verdict as JSON")
     return parser.parse_args()
 
 
@@ -84,7 +81,7 @@ def planned(given: argparse.Namespace) -> tuple[str, Plan]:
 
 
 def again(given: argparse.Namespace, seed: int) -> str:
-    """The command line that repeats this run."""
+    """Return the command line that repeats this run."""
     flags = {name: getattr(given, name) for name in ("plan", "steps", "seconds", "nodes", "storage", "workers", "rate")}
     told = " ".join(f"--{name} {value}" for name, value in flags.items() if value is not None)
     return f"tools/chaos.py {told} --seed {seed}"

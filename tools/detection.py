@@ -1,15 +1,14 @@
 #!/usr/bin/env python3
-"""How soon do nodes notice that one is dead, and do they ever blame one that lives?
+"""Measure the failure detector's detection time and false positives.
 
-Starts a cluster of processes in a temporary folder and measures one of two things:
+Starts node processes in a temporary directory and runs in one of two modes:
 
-    tools/detection.py --kills 50                    kill -9, again and again: the time until all others say down
-    tools/detection.py --minutes 10 --busy --pauses  nobody dies: who is called down or unreachable all the same
+    tools/detection.py --kills 50                    time from kill -9 until all other nodes mark the node down
+    tools/detection.py --minutes 10 --busy --pauses  kill no node and count false positives
 
---busy keeps every core loaded by a busy loop meanwhile. --pauses stops each node in turn (SIGSTOP) for 0.5 s every 5 s.
---load puts and gets so often each second: requests that time out are evidence as well. All may be combined with
---kills. Exit 1 if the 99th percentile of the kills is 1.5 s or more, or if a live node was
-called down or unreachable by anybody.
+--busy runs a busy loop on every core. --pauses stops one node (SIGSTOP) for 0.5 s every 5 s, in rotation. --load adds
+puts and gets, whose timeouts also feed the detector. All three can be combined with --kills. Exits with 1 if the 99th
+percentile of the detection time is 1.5 s or more, or if a live node was marked down or unreachable.
 """
 
 import argparse
@@ -43,39 +42,39 @@ from zdynamo.system.processes import end_with_parent
 DETECTED_P99_S = 1.5
 DOWN_WITHIN_SECONDS = 15.0
 PAUSE_S = 0.5
-CALM_S = 1.0  # about, before each kill
+CALM_S = 1.0  # Mean delay before each kill.
 SECOND_S = 1.0
 CLIENTS, KEYS, LOAD_DEADLINE_MS = 8, 1_000, 2_000
 ACCUSATIONS = ("member.down", "member.unreachable")
 
 
 class Plan(Struct):
-    """What is measured: kills, or minutes in which nobody is killed."""
+    """The parameters of a run: either a number of kills or a duration without kills."""
 
     kills: int = 0
     minutes: float = 0.0
     nodes: int = 5
     busy: bool = False
     pauses: bool = False
-    load: int = 0  # requests a second
+    load: int = 0  # Requests per second.
     seed: int = 1
     pause_every_s: float = 5.0
 
 
 class Verdict(Struct):
-    """How soon kills were noticed, and which living nodes were accused."""
+    """Detection times and false positives."""
 
     seed: int
     nodes: int
     busy: bool
     pauses: int = 0
-    answers: int = 0  # that clients got, if there were any
+    answers: int = 0  # Responses received by clients.
     seconds: float = 0.0
     detected_s: list[float] = field(default_factory=list)
-    accusations: list[str] = field(default_factory=list)  # of nodes that lived
+    accusations: list[str] = field(default_factory=list)  # Live nodes marked down or unreachable.
     suspicions: int = 0
-    stalls: int = 0  # of a second and more, as the nodes have noted them
-    cores: dict[str, float] = field(default_factory=dict)  # that each node kept busy; without kills
+    stalls: int = 0  # Pauses of at least one second, as logged by the nodes.
+    cores: dict[str, float] = field(default_factory=dict)  # CPU cores used per node, in runs without kills.
 
     @property
     def p99_s(self) -> float:
@@ -87,7 +86,7 @@ class Verdict(Struct):
 
 
 class Deaths:
-    """The spans in which each node was dead: whoever is accused then is accused rightly."""
+    """The intervals in which each node was dead, so that marking it down was correct."""
 
     def __init__(self) -> None:
         self.spans: list[tuple[str, float, float]] = []  # name, from, until (wall clock, seconds)
@@ -139,7 +138,7 @@ def kill_once(cluster: KillableCluster, victim: Child, chance: random.Random, de
 
 
 def victims(nodes: list[Child], kills: int, chance: random.Random) -> Iterator[Child]:
-    """The nodes to kill, one after the other: each once, then each again in another order."""
+    """Yield `kills` nodes, in shuffled rounds that include each node once."""
     for done in range(kills):
         if done % len(nodes) == 0:
             order = chance.sample(nodes, len(nodes))
@@ -170,7 +169,7 @@ def _spin() -> None:
 
 @contextmanager
 def loading(cluster: KillableCluster, per_second: int, verdict: Verdict) -> Iterator[None]:
-    """Put and get by a few clients, by way of all nodes."""
+    """Run puts and gets from several clients against all nodes."""
     ended = threading.Event()
 
     def load(keys: range) -> None:
@@ -196,7 +195,7 @@ def loading(cluster: KillableCluster, per_second: int, verdict: Verdict) -> Iter
 
 @contextmanager
 def pausing(children: list[Child], plan: Plan, verdict: Verdict) -> Iterator[threading.Lock]:
-    """Stop each node in turn for a moment. Whoever holds the lock has none of them stopped meanwhile."""
+    """Pause the nodes briefly in rotation. Yield a lock that prevents pauses while held."""
     ended, frozen = threading.Event(), threading.Lock()
 
     def pause() -> None:
@@ -222,7 +221,7 @@ def pausing(children: list[Child], plan: Plan, verdict: Verdict) -> Iterator[thr
 
 
 def read_log(child: Child, began_s: float, ended_s: float, deaths: Deaths, verdict: Verdict) -> None:
-    """Look in a node's log for suspicions and accusations: every opinion that it has changed is there."""
+    """Add the stalls, false suspicions and false positives in a node's log to the verdict."""
     for line in child.log.read_text(errors="replace").splitlines():
         try:
             entry = json.loads(line)
@@ -240,7 +239,7 @@ def read_log(child: Child, began_s: float, ended_s: float, deaths: Deaths, verdi
 
 
 def seconds_of(timestamp: str) -> float:
-    """Seconds since the epoch of an ISO timestamp; 0 if it is none."""
+    """Convert an ISO timestamp to seconds since the epoch. Return 0 if the timestamp is invalid."""
     try:
         return datetime.fromisoformat(timestamp).timestamp()
     except ValueError:
@@ -273,15 +272,15 @@ def show(verdict: Verdict) -> None:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     what = parser.add_mutually_exclusive_group(required=True)
-    what.add_argument("--kills", type=int, default=0, metavar="K", help="kill so many nodes, one after the other")
-    what.add_argument("--minutes", type=float, default=0.0, metavar="M", help="kill nobody for so long")
+    what.add_argument("--kills", type=int, default=0, metavar="K", help="kill K nodes, one at a time")
+    what.add_argument("--minutes", type=float, default=0.0, metavar="M", help="observe for M minutes without kills")
     parser.add_argument("--nodes", type=int, default=5, metavar="N", help="default %(default)s")
-    parser.add_argument("--busy", action="store_true", help="a busy loop on every core")
+    parser.add_argument("--busy", action="store_true", help="run a busy loop on every core")
     parser.add_argument("--pauses", action="store_true", help="stop each node in turn for 0.5 s every 5 s")
-    parser.add_argument("--load", type=int, default=0, metavar="R", help="so many requests a second; default none")
-    parser.add_argument("--seed", type=int, default=None, metavar="N", help="of the victims; default: a random one")
-    parser.add_argument("--keep", type=Path, metavar="FOLDER", help="run there and leave the logs")
-    parser.add_argument("--json", action="store_true", help="the verdict as one JSON document")
+    parser.add_argument("--load", type=int, default=0, metavar="R", help="requests per second; default none")
+    parser.add_argument("--seed", type=int, default=None, metavar="N", help="seed for the kill order; default: random")
+    parser.add_argument("--keep", type=Path, metavar="FOLDER", help="run in this directory and keep the logs")
+    parser.add_argument("--json", action="store_true", help="print the verdict as JSON")
     return parser.parse_args()
 
 

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Hand over many hinted writes to a node that is back, while clients go on, and say what it costs them.
+"""Measure the effect of a large hinted handoff on clients.
 
-Starts nodes with RocksDB, measures puts and gets, kills one node (-9), writes many keys that it misses, starts it again
-and measures the same puts and gets until nothing is held for it any more. Prints the throughput meanwhile beside that
-before and after, how long it took, and what the nodes that held the hints needed of memory. Exit 1 if clients were left
-with less than the share asked for, if anything failed, or if a key that was written is not on the node in the end.
+Starts RocksDB nodes, measures puts and gets, kills one node (-9) and writes many keys. Then restarts the node and
+repeats the measurement until all hints are delivered. Prints the throughput before, during and after the handoff, its
+duration and the nodes' memory use. Exits with 1 if throughput fell below --share, a node's memory grew by more than 64
+MiB, a request failed, or the restarted node lacks a sampled key.
 
-    tools/drain.py                                100,000 keys, three nodes; 70% have to be left
+    tools/drain.py                                100,000 keys, three nodes; requires 70% of the throughput
     tools/drain.py --nodes 5 --keys 20000 --json
 """
 
@@ -30,31 +30,31 @@ from zdynamo.devtools.local_cluster import Child
 
 DOWN_SECONDS = 15.0
 DRAIN_SECONDS = 600.0
-MEMORY_MIB = 64  # more, at most, that a node needs for what it holds: that is on disk
-KEYS = 10_000  # of the foreground
+MEMORY_MIB = 64  # Allowed memory growth per node. Hints are stored on disk.
+KEYS = 10_000  # Keys used by the foreground load.
 IN_FLIGHT = 32
-CHECKED = 500  # of the keys that were held: read from the node that missed them
+CHECKED = 500  # Hinted keys verified after the handoff.
 
 
 class Verdict(Struct):
-    """What the hand-over cost. Throughput in operations a second."""
+    """The cost of the handoff. Throughput is in operations per second."""
 
     nodes: int
     hinted: int
     before: float = 0.0
     after: float = 0.0
-    during: list[float] = field(default_factory=list)  # each second
+    during: list[float] = field(default_factory=list)  # One sample per second.
     seconds: float = 0.0
     held_most: int = 0
-    memory_before_mib: float = 0.0  # of the node that needs most, before it held anything
-    memory_most_mib: float = 0.0  # with what it holds, and while that is handed over
+    memory_before_mib: float = 0.0  # Largest RSS of any node before hints were stored.
+    memory_most_mib: float = 0.0  # Largest RSS while hints were stored or delivered.
     errors: dict[str, int] = field(default_factory=dict)
-    missing: int = 0  # of the keys checked
+    missing: int = 0  # Sampled keys that are absent or differ between replicas.
     share_wanted: float = 0.0
 
     @property
     def share(self) -> float:
-        """The part of the usual throughput that was left to clients meanwhile."""
+        """Client throughput during the handoff as a fraction of normal throughput."""
         usual = (self.before + self.after) / 2
         return statistics.mean(self.during) / usual if self.during and usual else 0.0
 
@@ -65,7 +65,7 @@ class Verdict(Struct):
 
 
 def run(nodes: int, keys: int, folder: Path, seconds: float = 5.0) -> Verdict:
-    """Kill a node, write what it misses, and measure while that is handed over. Raises: ClusterFailed, RequestError."""
+    """Kill a node, write keys, restart the node and measure the handoff. Raises: ClusterFailed, RequestError."""
     with KillableCluster(nodes=nodes, folder=folder, memory=False) as cluster:
         cluster.start_and_open()
         away = cluster.children[-1]
@@ -84,7 +84,7 @@ def run(nodes: int, keys: int, folder: Path, seconds: float = 5.0) -> Verdict:
         verdict.held_most = held_for(cluster, away)
         verdict.memory_most_mib = memory_mib(cluster)
         with foreground(cluster) as load:
-            cluster.restart(away)  # what is held is on its way as soon as it is seen
+            cluster.restart(away)  # Handoff starts as soon as the peers see the node.
             drain(cluster, away, load, verdict)
             cluster.wait_ready(READY_SECONDS)
             verdict.after = throughput(load, seconds, verdict)
@@ -97,7 +97,7 @@ def foreground(cluster: KillableCluster) -> LoadGenerator:
 
 
 def throughput(load: LoadGenerator, seconds: float, verdict: Verdict) -> float:
-    """Operations a second, half of the time puts, half gets."""
+    """Measure operations per second, spending half of the time on puts and half on gets."""
     return statistics.mean(
         counted(load.measure(op, IN_FLIGHT, seconds=seconds / 2), verdict).ops_s for op in ("put", "get")
     )
@@ -122,7 +122,7 @@ def drain(cluster: KillableCluster, away: Child, load: LoadGenerator, verdict: V
 
 
 def held_for(cluster: KillableCluster, away: Child) -> int:
-    """How many records the others hold for that node."""
+    """Count the hints that other nodes store for `away`."""
     with Client(*cluster.addresses) as client:
         members = client.topology().members
         target = next(member.record.id for member in members if member.record.addresses.client == away.address)
@@ -140,7 +140,7 @@ def memory_mib(cluster: KillableCluster) -> float:
 
 
 def missing(away: Child, keys: int) -> int:
-    """How many of the keys checked the node itself does not show."""
+    """Count the sampled keys that are absent from a replica or differ between replicas."""
     lacking = 0
     with Client(away.address) as client:
         wait_until(lambda: all(member.state == "alive" for member in client.topology().members), READY_SECONDS)
@@ -175,7 +175,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=3, metavar="N", help="default %(default)s")
     parser.add_argument("--keys", type=int, default=100_000, metavar="K", help="default %(default)s")
-    parser.add_argument("--share", type=float, default=0.7, metavar="S", help="left to clients (default %(default)s)")
+    parser.add_argument(
+        "--share",
+        type=float,
+        default=0.7,
+        metavar="S",
+        help="required fraction of normal throughput (default %(default)s)",
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     given = parser.parse_args()
 

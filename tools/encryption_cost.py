@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""What a cluster key costs: processor time that all nodes together spend on an operation, with it and without.
+"""Measure the total CPU time of all nodes per operation, with and without a cluster key.
 
-Two clusters of three nodes with the memory store run side by side and are measured in turn, as machines change their
-speed. Exit 1 if the one with a key spends more than 1.15 times as much with small values, or 2.2 times with large ones.
+Two in-memory clusters of three nodes are measured alternately, because machine speed varies. Exits with 1 if encryption
+multiplies the CPU time by more than 1.15 for small values or 2.2 for large values.
 
     tools/encryption_cost.py
     tools/encryption_cost.py --rounds 10 --seconds 2 --json
@@ -32,7 +32,7 @@ OPERATIONS = ("put", "get")
 
 
 class Case(Struct, frozen=True):
-    """Values of one size, and what a key may cost there."""
+    """A workload and the largest accepted ratio of encrypted to plain CPU time."""
 
     value_bytes: int
     in_flight: int
@@ -48,10 +48,10 @@ class Row(Struct):
 
     op: str
     value_bytes: int
-    plain_us: float  # of processor time for each operation, median
+    plain_us: float  # Median CPU time per operation.
     secured_us: float
-    times: float  # median of the rounds
-    low: float  # quartiles of these
+    times: float  # Median ratio of encrypted to plain CPU time.
+    low: float  # `low` and `high` are the quartiles of that ratio.
     high: float
 
 
@@ -76,7 +76,7 @@ class Measured:
         self.load.fill()
 
     def cpu_us(self, op: str, seconds: float) -> float:
-        """Of all nodes, for each operation."""
+        """Measure the CPU microseconds per operation, summed over all nodes."""
         before = sum(node.sample().cpu_s for node in self._nodes)
         measured = self.load.measure(op, self._case.in_flight, seconds=seconds)
         after = sum(node.sample().cpu_s for node in self._nodes)
@@ -128,8 +128,8 @@ def show(verdict: Verdict) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=10, help="of each operation (default %(default)s)")
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=10, help="rounds per operation (default %(default)s)")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each round (default %(default)s)")
     parser.add_argument("--json", action="store_true")
     given = parser.parse_args()
 

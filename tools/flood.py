@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Flood a real cluster with what it cannot want, and see whether it keeps its head.
+"""Check that a real cluster withstands malformed input and overload.
 
     tools/flood.py garbage                 100,000 random and mutated frames on client, peer and gossip ports
     tools/flood.py overload                four times the load that it can serve, for a minute
     tools/flood.py overload --seconds 10 --times 8 --json
 
-Both start three nodes of their own in a temporary folder and leave no process behind. Exit 1 if the cluster does not
-hold: a node dead or grown, garbage not counted or logged without bound, a pump that burns a core, no *overloaded*
-answers, or normal latency not back within 2 seconds.
+Both commands start three nodes in a temporary directory and stop them afterwards. They exit with 1 if a node dies or
+its memory grows too much, garbage is not counted or is logged without limit, a proxy thread saturates a core, overload
+causes no `overloaded` responses, or latency does not return to normal within 2 seconds.
 """
 
 import argparse
@@ -72,17 +72,19 @@ def flooded(given: argparse.Namespace, seed: int) -> GarbageVerdict | OverloadVe
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     floods = parser.add_subparsers(dest="flood", required=True)
-    garbage = floods.add_parser("garbage", help="random and mutated frames on every port")
+    garbage = floods.add_parser("garbage", help="send random and mutated frames to every port")
     garbage.add_argument("--frames", type=int, default=100_000, metavar="N", help="default %(default)s")
-    load = floods.add_parser("overload", help="more load than it can serve")
+    load = floods.add_parser("overload", help="send more requests than the cluster can serve")
     load.add_argument("--seconds", type=float, default=60.0, metavar="N", help="default %(default)s")
-    load.add_argument("--times", type=float, default=4.0, metavar="N", help="of the capacity (default %(default)s)")
+    load.add_argument(
+        "--times", type=float, default=4.0, metavar="N", help="load as a multiple of capacity (default %(default)s)"
+    )
     load.add_argument("--generators", type=int, default=2, metavar="N", help="processes (default %(default)s)")
-    load.add_argument("--batch", type=int, default=16, metavar="N", help="requests a frame (default %(default)s)")
+    load.add_argument("--batch", type=int, default=16, metavar="N", help="requests per frame (default %(default)s)")
     for each in (garbage, load):
         each.add_argument("--storage", choices=("rocksdb", "memory"), default="memory", help="default %(default)s")
-        each.add_argument("--seed", type=int, default=None, metavar="N", help="default: a random one")
-        each.add_argument("--json", action="store_true", help="the verdict as one JSON document")
+        each.add_argument("--seed", type=int, default=None, metavar="N", help="default: random")
+        each.add_argument("--json", action="store_true", help="print the verdict as JSON")
     return parser.parse_args()
 
 

@@ -1,1 +1,1 @@
-"""A chaos experiment: a plan of faults on a cluster under load, the history of it, and the verdict on that."""
+"""Chaos experiments: run a fault plan on a cluster under load, record the history and check it."""

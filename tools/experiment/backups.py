@@ -1,4 +1,4 @@
-"""Backups that are made under load, and the cluster that begins from the last of them."""
+"""Backup under load, and verification of a cluster restored from the last backup."""
 
 import subprocess
 from collections.abc import Sequence
@@ -19,14 +19,14 @@ FOLDER = "backups"
 
 
 def back_up(cluster: ChaosCluster, folder: Path, recorder: Recorder) -> None:
-    """Raises: ClusterFailed."""
+    """Back up the cluster and record the backup's start and end. Raises: ClusterFailed."""
     from_ms = recorder.now_ms()
     _zdynamo("backup", str(folder / FOLDER), "--node", cluster.addresses[0])
     recorder.add(BackupMade(from_ms, recorder.now_ms()))
 
 
 def begin_anew(folder: Path, plan: Plan, keys: Sequence[Key], recorder: Recorder) -> None:
-    """Start nodes with what the last backup has, and read all keys there. Raises: ClusterFailed, RequestError."""
+    """Restore the last backup to a new cluster and record each key's values. Raises: ClusterFailed, RequestError."""
     restored = folder / "restored"
     _zdynamo("restore", str(folder / FOLDER), "--data", str(restored))
     with KillableCluster(nodes=plan.nodes, folder=restored, memory=False) as cluster:

@@ -1,4 +1,4 @@
-"""The clients of an experiment: each connects from an address of its own, and knows which writes it has retried."""
+"""Experiment clients, which connect from separate addresses and track retried writes."""
 
 from typing import Any
 
@@ -15,13 +15,13 @@ class LoadClient:
     """A client that several workers share."""
 
     def __init__(self, name: str, addresses: list[str], deadline_ms: int, source: str = "") -> None:
-        """`source`: the host that it connects from; "": as the system chooses."""
+        """Connect from the host `source`. If `source` is empty, the operating system chooses the address."""
         self.name = name
         self._context = RetryTracker(source)
         self.client = Client(*addresses, deadline_ms=deadline_ms, context=self._context)
 
     def retried(self, key: str, value: bytes = b"") -> bool:
-        """Whether this put (a delete has no value) took more than one attempt; asked once, when it has ended."""
+        """Return True if a completed write was retried, and forget the write. Omit `value` for a delete."""
         write = key.encode(), value
         retried = write in self._context.retried
         self._context.retried.discard(write)
@@ -33,7 +33,7 @@ class LoadClient:
 
 
 def clients_of(cluster: ChaosCluster, deadline_ms: int) -> list[LoadClient]:
-    """The clients of an experiment, each at its place in the network."""
+    """Create the experiment's clients, each with its own source address if the cluster uses the relay."""
     network = cluster.network
     return [
         LoadClient(name, cluster.addresses, deadline_ms, network.client(name) if cluster.has_relay else "")
@@ -42,9 +42,9 @@ def clients_of(cluster: ChaosCluster, deadline_ms: int) -> list[LoadClient]:
 
 
 class RetryTracker(zmq.Context[Any]):
-    """A ZeroMQ context whose sockets note which writes go out a second time."""
+    """A ZeroMQ context whose sockets record retried writes."""
 
-    retried: set[tuple[bytes, bytes]] = set()  # key and value; ZeroMQ's objects take attributes of their class only
+    retried: set[tuple[bytes, bytes]] = set()  # (key, value). pyzmq allows only attributes declared on the class.
     _source = ""
 
     def __init__(self, source: str) -> None:

@@ -1,4 +1,4 @@
-"""After the load: whether the replicas come to hold the same, and what that is."""
+"""Convergence checks and final reads after the load has stopped."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -14,12 +14,12 @@ from zdynamo.errors import RequestError
 
 THREADS = 8
 DEADLINE_MS = 5_000
-PAUSE_SECONDS = 0.2  # between two looks at what differs
-READS_AGAIN = 20  # of one key
+PAUSE_SECONDS = 0.2  # Polling interval.
+READS_AGAIN = 20  # Read attempts per key.
 AGAIN_SECONDS = 0.5
-AFTER_READING_SECONDS = 10.0  # that repair has once everything has been read
+AFTER_READING_SECONDS = 10.0  # Time allowed for repair after all keys have been read.
 EXAMPLES = 10
-COPIES = 3  # of each key, if there are so many nodes
+COPIES = 3  # Replication factor, if the cluster has enough nodes.
 
 Key = tuple[str, str]  # bucket and key
 T = TypeVar("T")
@@ -29,7 +29,7 @@ class ReplicaComparison:
     """Compares the replicas of keys, several keys at a time, until they are equal."""
 
     def __init__(self, client: Client, pool: ThreadPoolExecutor, keys: Sequence[Key]) -> None:
-        self.differ = list(keys)  # as far as is known
+        self.differ = list(keys)  # Keys not yet seen to be equal.
         self.differed_until_s = 0.0  # when a difference was seen last
         self._client = client
         self._pool = pool
@@ -40,13 +40,13 @@ class ReplicaComparison:
         return time.monotonic() - self._began
 
     def wait(self, lacking: Callable[[], T], until_s: float) -> T:
-        """Wait until nothing is lacking any more or time is over; returns what is lacking then."""
+        """Poll `lacking` until its result is falsy or `spent_s` reaches `until_s`. Return the last result."""
         while (left := lacking()) and self.spent_s < until_s:
             time.sleep(PAUSE_SECONDS)
         return left
 
     def differing(self) -> list[Key]:
-        """Look again at the keys that differed; returns those that still do."""
+        """Recheck the keys that differed and return those that still differ."""
         equal = self._pool.map(self._is_equal, self.differ)
         self.differ = [key for key, same in zip(self.differ, equal, strict=True) if not same]
         return self.differ
@@ -62,9 +62,9 @@ def converge(
     client: Client, keys: Sequence[Key], recorder: Recorder, within_s: float = 0.0,
     cluster: ChaosCluster | None = None, say: Callable[[str], None] = lambda what: None,
 ) -> None:  # fmt: skip
-    """Wait until the replicas are equal, read every key, look again, and record all of it. Times count from now.
+    """Wait for convergence, read every key, compare the replicas again and record the results.
 
-    `cluster`: to look at its hints and hash trees, too.
+    Times are relative to this call. If `cluster` is given, also check its hints and Merkle trees.
     """
     line = Convergence(keys=len(keys), began_ms=recorder.now_ms())
     with ThreadPoolExecutor(THREADS) as pool:
@@ -100,7 +100,10 @@ def converge(
 
 
 def why_different(client: Client, key: Key) -> str:
-    """In what replicas differ, "" if in nothing that counts: what is dead goes from each in its own time."""
+    """Describe how the key's replicas differ, or return "" if they are in sync.
+
+    Replicas that store only tombstones count as in sync, because they reap at different times.
+    """
     try:
         explained = client.explain(key[1], key[0], deadline_ms=DEADLINE_MS)
     except RequestError as error:

@@ -1,6 +1,6 @@
-"""The history of a chaos run: lines of JSON that say what was done, what struck, and what was there in the end.
+"""The history of a chaos run as JSON Lines: operations, faults and final values.
 
-The verdict is made of these lines and nothing else, so that a file can be judged again (`chaos.py --check`).
+The verdict depends only on the history, so a saved file can be checked again with `chaos.py --check`.
 """
 
 import math
@@ -22,7 +22,7 @@ RESTORED = "the restored cluster"
 
 
 class HistoryDamaged(ZdynamoError):
-    """A history file cannot be read, or is not whole."""
+    """A history file is unreadable or incomplete."""
 
 
 class Header(Struct, tag="header"):
@@ -37,7 +37,7 @@ class Header(Struct, tag="header"):
 
 
 class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
-    """One call of one worker, and what it was told."""
+    """One client operation and its outcome."""
 
     worker: int
     client: str
@@ -45,15 +45,15 @@ class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
     bucket: str
     key: str
     value: str = ""
-    context_values: tuple[str, ...] | None = None  # that its context covers; None: without a context
-    context_ms: int = -1  # when whoever gave the context began to look for them; -1: when this began
+    context_values: tuple[str, ...] | None = None  # Values that the context supersedes. None without a context.
+    context_ms: int = -1  # When the context was observed. If -1, the start of this call is used.
     begin_ms: float
     took_ms: float
     deadline_ms: int
-    doubled: bool = False  # several attempts of it may have been under way
+    doubled: bool = False  # Several attempts may have been in flight.
     outcome: OperationOutcome = "ok"
-    answer: str = ""  # the error
-    siblings: tuple[str, ...] = ()  # what a get showed
+    answer: str = ""  # Name of the error class.
+    siblings: tuple[str, ...] = ()  # Values returned by a get.
 
     @property
     def end_ms(self) -> float:
@@ -61,64 +61,64 @@ class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
 
 
 class FaultRecord(Struct, tag="fault", kw_only=True):
-    """A fault that has struck, from when to when."""
+    """An injected fault and its timing."""
 
     kind: str
-    what: str  # for people
+    what: str  # Human-readable description.
     at_ms: int
     ended_ms: int = -1
-    waited: bool = False  # for its victim to be called down
-    detected_s: float | None = None  # until all others did
-    rejoined_s: float | None = None  # from its end until all saw each other
-    skipped: str = ""  # why there was none
+    waited: bool = False  # Whether the run waited for the victim to be marked down.
+    detected_s: float | None = None  # Time until all other nodes marked the victim down.
+    rejoined_s: float | None = None  # Time from the fault's end until all nodes saw each other alive.
+    skipped: str = ""  # Reason why the fault was not injected.
 
 
 class NodeExit(Struct, tag="exit"):
-    """A node has ended by itself, or did not stop as it was told to."""
+    """A node exited without being asked to, or failed to stop cleanly."""
 
     what: str
     at_ms: int
-    expected: bool = False  # a fault that makes nodes end had struck
+    expected: bool = False  # An injected fault explains the exit.
 
 
 class OwnerChange(Struct, tag="change", kw_only=True):
-    """Nodes have joined, or left: from the first start or request until all own what they should, and nothing else."""
+    """A join or leave, from the first node start or leave request until rebalancing and cleanup are complete."""
 
-    what: str  # for people
+    what: str  # Human-readable description.
     at_ms: int
     ended_ms: int
 
 
 class CalmSpan(Struct, tag="calm"):
-    """A time without faults and changes, with all nodes that had joined."""
+    """An interval without faults or membership changes, after the new nodes have joined."""
 
     at_ms: int
     ended_ms: int
 
 
 class LeftOver(Struct, tag="left-over", kw_only=True):
-    """What nodes hold in the end that they do not own."""
+    """Data that remains on non-owners at the end of a run."""
 
-    partitions: int  # of which a node that ran said that it holds something
-    records: int  # found on the disks when all had stopped
+    partitions: int  # Reported by the running nodes.
+    records: int  # Found on disk after all nodes stopped.
 
 
 class LoadSpan(Struct, tag="load"):
-    """The time in which there was load."""
+    """The interval in which the load ran."""
 
     from_ms: int
     until_ms: int
 
 
 class BackupMade(Struct, tag="backup"):
-    """All nodes have made their checkpoints in this time."""
+    """The interval in which all nodes created their checkpoints."""
 
     from_ms: float
     until_ms: float
 
 
 class RestoredValues(Struct, tag="restored"):
-    """What a cluster that began from the last backup holds under a key."""
+    """A key's values in the cluster restored from the last backup."""
 
     bucket: str
     key: str
@@ -126,24 +126,24 @@ class RestoredValues(Struct, tag="restored"):
 
 
 class Convergence(Struct, tag="convergence", kw_only=True):
-    """How the replicas came to hold the same."""
+    """The progress of convergence after the load. A duration is None if its condition was not reached in time."""
 
     keys: int
-    began_ms: float = 0.0  # when its times count from
-    hints: int = 0  # held when the time given was over
-    hints_s: float | None = None  # until none was held
-    trees_s: float | None = None  # until the nodes had found all hash trees alike; None: not in time
-    hints_left: int = 0  # held for good
-    by_itself_s: float | None = None  # until all keys were seen to be equal, without anybody reading; None: not in time
-    differed_until_s: float = 0.0  # when a key was last seen to differ: all keys cannot be looked at in one moment
-    differed: int = 0  # keys at the end of the time
-    after_reading_s: float | None = None  # when all had been read once
-    left: int = 0  # keys that differed for good
+    began_ms: float = 0.0  # Origin of the durations below.
+    hints: int = 0  # Hints remaining at the time limit.
+    hints_s: float | None = None  # Time until all hints were delivered.
+    trees_s: float | None = None  # Time until the nodes found all Merkle trees identical.
+    hints_left: int = 0  # Hints that were never delivered.
+    by_itself_s: float | None = None  # Time until all keys were seen in sync, without read repair.
+    differed_until_s: float = 0.0  # When a key was last seen to differ. A lower bound, because a scan takes time.
+    differed: int = 0  # Keys that differed at the time limit.
+    after_reading_s: float | None = None  # Time until all keys were in sync, if that required reading them.
+    left: int = 0  # Keys that never converged.
     examples: list[str] = []
 
 
 class FinalValues(Struct, tag="final"):
-    """What all owners of a key together hold in the end."""
+    """A key's final values, merged from all owners."""
 
     bucket: str
     key: str
@@ -151,7 +151,7 @@ class FinalValues(Struct, tag="final"):
 
 
 class UnreadableKey(Struct, tag="unreadable"):
-    """A key that could not be read in the end: what cannot be read is lost."""
+    """A key whose final read failed. The key counts as lost."""
 
     bucket: str
     key: str
@@ -177,7 +177,7 @@ Line = (
 
 
 class Recorder:
-    """The lines of a history, in memory and in a file if there is one. Safe to use from threads."""
+    """Collects history lines in memory and optionally in a file. Thread-safe."""
 
     def __init__(self, file: IO[bytes] | None = None) -> None:
         self.lines: list[Line] = []
@@ -196,13 +196,13 @@ class Recorder:
                 self._file.write(self._encoder.encode(line) + b"\n")
 
     def acknowledged(self) -> int:
-        """How many writes have been acknowledged so far."""
+        """Count the writes acknowledged so far."""
         with self._lock:
             return sum(isinstance(line, Call) and line.kind != "get" and line.outcome == "ok" for line in self.lines)
 
 
 def read(path: Path) -> list[Line]:
-    """Read a history file. Raises: HistoryDamaged, one line that says where."""
+    """Read a history file. Raises: HistoryDamaged."""
     decoder = msgspec.json.Decoder(Line)
     lines: list[Line] = []
     try:
@@ -218,12 +218,12 @@ def read(path: Path) -> list[Line]:
 
 
 def written_keys(lines: Iterable[Line]) -> list[tuple[str, str]]:
-    """Bucket and key of all that anybody has tried to write."""
+    """Return the distinct (bucket, key) pairs of all attempted writes, sorted."""
     return sorted({(line.bucket, line.key) for line in lines if isinstance(line, Call) and line.kind != "get"})
 
 
 def check_whole(lines: Sequence[Line]) -> None:
-    """Refuse a history that lacks what the verdict needs. Raises: HistoryDamaged."""
+    """Raise HistoryDamaged if the history lacks a line that the verdict requires."""
     kinds = {type(line) for line in lines}
     missing = [name for kind, name in NEEDED.items() if kind not in kinds]
     if OwnerChange in kinds and LeftOver not in kinds:
@@ -237,7 +237,7 @@ def check_whole(lines: Sequence[Line]) -> None:
 
 
 def history_of(lines: Iterable[Line]) -> History:
-    """The history in the form that the checkers of the promises take."""
+    """Convert history lines to the input of the simulator's invariant checks."""
     operations: list[Operation] = []
     history = History(operations=operations, ended_ms=0)
     for number, line in enumerate(lines):
@@ -254,7 +254,7 @@ def history_of(lines: Iterable[Line]) -> History:
 
 
 def restored_history_of(lines: Sequence[Line]) -> History | None:
-    """The same of the cluster that began from the last backup; None: there was none."""
+    """Build the History of the cluster restored from the last backup. Return None if there was no backup."""
     made = [line for line in lines if isinstance(line, BackupMade)]
     if not made:
         return None
@@ -266,7 +266,7 @@ def restored_history_of(lines: Sequence[Line]) -> History | None:
 
 
 def _operation(call: Call, number: int) -> Operation:
-    """The call in whole milliseconds, rounded outwards: what overlapped still does."""
+    """Convert a call to an Operation, rounding times outwards to whole milliseconds to preserve overlaps."""
     return Operation(
         client=f"worker {call.worker}",
         kind=call.kind,

@@ -1,4 +1,4 @@
-"""What an experiment does: a plan, from a TOML file; one line when something in it is wrong."""
+"""Loading and validation of experiment plans from TOML files."""
 
 import tomllib
 import typing
@@ -32,39 +32,39 @@ KINDS: dict[str, type[Fault]] = {
     "stuck": disks.StuckDisk,
     "lost-disk": disks.LostDisk,
 }
-UNKNOWN = "Object contains unknown field `"  # as msgspec says it
+UNKNOWN = "Object contains unknown field `"  # Prefix of msgspec's error message.
 
 Seconds = Annotated[float, Meta(ge=0, le=86_400)]
-Span = tuple[Seconds, Seconds]  # drawn evenly between the two
+Span = tuple[Seconds, Seconds]  # Bounds of a uniform distribution.
 Plain = bool | int | float | str
 Setting = Plain | list[Plain] | dict[str, Plain | list[Plain]]
 T = TypeVar("T")
 
 
 class PlanError(ZdynamoError):
-    """A plan is wrong; the message names the key and what to do."""
+    """A plan is invalid. The message names the key and the remedy."""
 
 
 class OperationMix(Struct, forbid_unknown_fields=True):
-    """What a worker does, by weight."""
+    """The relative weights of a worker's operations."""
 
     new: Annotated[float, Meta(ge=0)] = 30  # put a new key
-    register: Annotated[float, Meta(ge=0)] = 20  # put over what was seen last of a shared key
+    register: Annotated[float, Meta(ge=0)] = 20  # put a shared key with the last observed context
     blind: Annotated[float, Meta(ge=0)] = 10  # put a shared key without a context
     set: Annotated[float, Meta(ge=0)] = 5  # get a shared set, add an element, put it back
     get: Annotated[float, Meta(ge=0)] = 30
-    delete: Annotated[float, Meta(ge=0)] = 5  # of shared keys and own ones, with and without a context
+    delete: Annotated[float, Meta(ge=0)] = 5  # delete a shared or private key, with or without a context
 
 
 class LoadPlan(Struct, forbid_unknown_fields=True):
     """The load, from the beginning of a run to its end."""
 
     workers: Annotated[int, Meta(ge=1, le=200)] = 8  # threads
-    clients: Annotated[int, Meta(ge=1, le=50)] = 2  # that they share; each has connections and a place of its own
-    rate: Positive = 800  # operations a second wanted of all workers together
+    clients: Annotated[int, Meta(ge=1, le=50)] = 2  # Shared by the workers. Each client has its own connections.
+    rate: Positive = 800  # Target operations per second, over all workers.
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 5_000
-    strict: Share = 0.5  # of the workers: with pr=2 and pw=2, in a bucket of its own
-    keys: Annotated[int, Meta(ge=1)] = 200  # that all workers of a bucket write
+    strict: Share = 0.5  # Share of workers that use a separate bucket with pr=2 and pw=2.
+    keys: Annotated[int, Meta(ge=1)] = 200  # Keys shared by all workers of a bucket.
     sets: Annotated[int, Meta(ge=1)] = 20
     value_bytes: Annotated[int, Meta(ge=64, le=2**20)] = 100
     ttl_ms: Annotated[int, Meta(ge=0)] = 0  # Of every put. It must outlast the run: an expired value counts as lost.
@@ -73,36 +73,37 @@ class LoadPlan(Struct, forbid_unknown_fields=True):
 
 
 class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
-    """An experiment: steps of calm, faults, and return to normal."""
+    """An experiment. Each step consists of a quiet period, faults and recovery."""
 
     about: str = ""
     nodes: Annotated[int, Meta(ge=1, le=26)] = 3
     memory: bool = False
-    steps: Annotated[int, Meta(ge=0)] = 10  # the most
-    seconds: Seconds = 0  # no step begins after so many; 0: all steps
-    joining: Annotated[int, Meta(ge=0)] = 0  # nodes that join in each step; as many leave in it
-    backs_up: bool = False  # in each step; in the end a cluster begins from the last backup
-    at_once: Annotated[int, Meta(ge=1)] = 1  # faults of a step; where nodes join, of each change
+    steps: Annotated[int, Meta(ge=0)] = 10  # Maximum number of steps.
+    seconds: Seconds = 0  # No step starts after this time. If zero, all steps run.
+    joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
+    backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
+    at_once: Annotated[int, Meta(ge=1)] = 1  # Concurrent faults per step, or per join or leave.
     calm_s: Span = (1.0, 2.0)  # before each step
-    middle_s: Span = (0.0, 2.0)  # from when partitions begin to change hands until faults strike
-    fault_s: Span = (2.0, 4.0)  # that faults last; where a victim is to be noticed, from when it is
-    detect_s: Seconds = 15.0  # that the others have to call a victim down; 0: nobody waits for it
+    middle_s: Span = (0.0, 2.0)  # Delay from the start of rebalancing to the faults.
+    fault_s: Span = (2.0, 4.0)  # Fault duration, counted from detection if the run waits for that.
+    detect_s: Seconds = 15.0  # Longest wait for a victim to be marked down. If zero, the run does not wait.
     quiet_s: Seconds = 0.5  # between the end of the load and the verdict
-    converge_s: Seconds = 10.0  # after it, that replicas have to become equal without being read
-    must_converge_s: Seconds = 0.0  # beyond so many seconds convergence is broken; 0: it may take reading all keys
-    must_p999_ms: Seconds = 0.0  # of the second around each fault; beyond, or if a request fails, service is broken
-    must_p99_times: Annotated[float, Meta(ge=0)] = 0.0  # the same of changes: so many times the p99 before and after
+    converge_s: Seconds = 10.0  # Longest wait for replicas to converge without being read.
+    must_converge_s: Seconds = 0.0  # Required convergence time. If zero, convergence may rely on read repair.
+    must_p999_ms: Seconds = 0.0  # If set, the p99.9 limit in the second around each fault, when no request may fail.
+    # If set, the p99 limit during rebalancing, as a multiple of the quiet p99. No request may fail.
+    must_p99_times: Annotated[float, Meta(ge=0)] = 0.0
     load: LoadPlan = field(default_factory=LoadPlan)
     node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
     faults: dict[str, dict[str, Any]] = {}  # kind to its settings
 
     def kinds(self) -> list[Fault]:
-        """The kinds of faults that the plan has, with their settings. Raises: PlanError."""
+        """Return the plan's faults with their settings. Raises: PlanError."""
         return [_converted(table, _kind(name), f"faults.{name}") for name, table in self.faults.items()]
 
 
 def load(path: Path) -> Plan:
-    """Read a plan from a file. Raises: PlanError, one line."""
+    """Read a plan from a file. Raises: PlanError."""
     try:
         plan = _converted(tomllib.loads(path.read_text(encoding="utf-8")), Plan, "")
         check(plan)
@@ -116,7 +117,7 @@ def load(path: Path) -> Plan:
 
 
 def find(name: str) -> Path:
-    """The file of a plan, given by its path or by the name of one that comes with the tool. Raises: PlanError."""
+    """Resolve a path or the name of a bundled plan to a file. Raises: PlanError."""
     for path in (Path(name), FOLDER / f"{name}.toml"):
         if path.is_file():
             return path
@@ -129,7 +130,7 @@ def all_files() -> list[Path]:
 
 
 def check(plan: Plan) -> None:
-    """Refuse settings that do not go together. Raises: PlanError."""
+    """Reject inconsistent settings. Raises: PlanError."""
     kinds = plan.kinds()
     if plan.steps and not kinds:
         raise PlanError(f"there are no faults: add a table such as [faults.kill]; known: {', '.join(sorted(KINDS))}")
@@ -149,7 +150,7 @@ def check(plan: Plan) -> None:
 
 
 def checked(plan: Plan) -> Plan:
-    """Check a plan again whose settings were changed. Raises: PlanError."""
+    """Return a validated copy of a modified plan. Raises: PlanError."""
     plan = _converted(msgspec.to_builtins(plan), Plan, "")
     check(plan)
     return plan
@@ -175,7 +176,7 @@ def _converted(raw: object, kind: type[T], where: str) -> T:
 
 
 def _fields(kind: Any, path: str) -> tuple[str, ...]:
-    """The names that may stand at a path inside a struct."""
+    """Return the field names allowed at a dotted path inside a struct."""
     for part in filter(None, path.split(".")):
         kind = typing.get_type_hints(kind)[part]
     names: tuple[str, ...] = kind.__struct_fields__

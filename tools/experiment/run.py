@@ -1,4 +1,4 @@
-"""One experiment: start, load, steps of faults, heal, and the history of it all."""
+"""Execution of an experiment: start a cluster, apply load, inject faults and record the history."""
 
 import random
 import time
@@ -32,11 +32,11 @@ from experiment.workers import working
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
 
-WHOLE_SECONDS = 60.0  # that nodes have to see each other again when all faults have ended
-RECOVERED_SECONDS = 120.0  # that a lost disk has to be refilled
-CHANGE_SECONDS = 180.0  # that owners have to follow when nodes have joined, or are to leave
-LOOK_SECONDS = 0.1  # between two looks whether they have
-APART_SECONDS = 0.3  # at most, between the faults of a step
+WHOLE_SECONDS = 60.0  # Timeout for all nodes to see each other alive after the faults.
+RECOVERED_SECONDS = 120.0  # Timeout for refilling a lost disk.
+CHANGE_SECONDS = 180.0  # Timeout for rebalancing after a join or leave.
+LOOK_SECONDS = 0.1  # Polling interval during rebalancing.
+APART_SECONDS = 0.3  # Longest delay between the faults of a step.
 FINAL_DEADLINE_MS = 5_000
 STRICT_RULES = {"pr": 2, "pw": 2}
 
@@ -55,10 +55,10 @@ class Experiment:
         self._progress = progress
         self._faults = plan.kinds()
         self._active: list[tuple[ActiveFault, FaultRecord]] = []
-        self._before: list[FaultRecord] = []  # of the step before
+        self._before: list[FaultRecord] = []  # Faults of the previous step.
 
     def steps(self) -> None:
-        """Let faults strike and end, step by step. Raises: ClusterFailed."""
+        """Run the plan's steps. Raises: ClusterFailed."""
         began = time.monotonic()
         for _ in range(self._plan.steps):
             self._wait(self._plan.calm_s, "calm")
@@ -77,7 +77,7 @@ class Experiment:
         self._revive()
 
     def finish(self) -> None:
-        """Stop all nodes: what has ended before, or does not stop in order, is recorded, and what is left over."""
+        """Stop all nodes. Record early exits, unclean shutdowns and data left on non-owners."""
         partitions, owned = self._cluster.left_over(), self._cluster.partitions_owned()
         self._cluster.terminate(*self._cluster.names)
         if self._plan.joining:
@@ -86,7 +86,7 @@ class Experiment:
         self._record(self._cluster.exits(), self._before)
 
     def _join_and_leave(self) -> None:
-        """Nodes join, all is calm, and as many leave."""
+        """Add nodes, wait for a quiet period, then remove the same number of nodes."""
         cluster, count = self._cluster, self._plan.joining
         began_ms = self._recorder.now_ms()
         self._change("join", [cluster.join_next() for _ in range(count)], began_ms)
@@ -102,7 +102,7 @@ class Experiment:
             cluster.let_go(name)
 
     def _change(self, verb: str, names: Sequence[str], began_ms: float) -> None:
-        """Let faults strike while partitions change hands, and wait until everybody owns what it should."""
+        """Inject faults during a rebalance and wait for the rebalance to complete."""
         cluster, what = self._cluster, f"{' '.join(names)} {verb}"
         self._progress.say(what)
         self._wait_until(cluster.changes_owners, f"{what}: no partition changes hands")
@@ -116,7 +116,7 @@ class Experiment:
         self._recorder.add(OwnerChange(what=what, at_ms=int(began_ms), ended_ms=int(self._recorder.now_ms())))
 
     def _wait_until(self, holds: Callable[[], bool], problem: str) -> None:
-        """Raises: ClusterFailed if it does not come about in time."""
+        """Wait until `holds` returns True, restarting nodes that exit. Raises: ClusterFailed on timeout."""
         give_up = time.monotonic() + CHANGE_SECONDS
         while not holds():
             self._revive()
@@ -125,7 +125,7 @@ class Experiment:
             time.sleep(LOOK_SECONDS)
 
     def _strike_and_recover(self) -> None:
-        """The faults of one step, from the first until all see each other again."""
+        """Inject and clear one step's faults, then wait until all nodes see each other alive."""
         try:
             self._strike_all()
             self._detect()
@@ -159,7 +159,7 @@ class Experiment:
         self._impair_links()
 
     def _detect(self) -> None:
-        """Wait until the victims are called down, and note how long each took."""
+        """Wait until the victims are marked down, and record the detection times."""
         waiting = [(active, record) for active, record in self._active if active.down]
         give_up = time.monotonic() + self._plan.detect_s
         while waiting and time.monotonic() < give_up:
@@ -203,7 +203,7 @@ class Experiment:
         self._before = ended
 
     def _revive(self, *faults: FaultRecord) -> None:
-        self._record(self._cluster.revive(), (*self._before, *faults))  # a node may end late
+        self._record(self._cluster.revive(), (*self._before, *faults))  # A fault may cause a delayed exit.
 
     def _record(self, exits: list[str], faults: Sequence[FaultRecord]) -> None:
         for words in exits:
@@ -215,12 +215,12 @@ class Experiment:
 
 
 def may_end(name: str, faults: Sequence[FaultRecord]) -> bool:
-    """Whether a fault of its disk allows this node to end by itself."""
+    """Return True if a disk fault in `faults` explains an exit of the node."""
     return any(KINDS[fault.kind].ends_nodes and name in fault.what.split() for fault in faults)
 
 
 def run(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, progress: ProgressBar) -> None:
-    """Carry out a plan, and record all of it. Raises: ClusterFailed, RequestError if there can be no verdict."""
+    """Run a plan and record its history. Raises: ClusterFailed, RequestError if no verdict is possible."""
     recorder.add(Header(name, seed, plan.nodes, plan.must_converge_s, plan.must_p999_ms, plan.must_p99_times))
     with ExitStack() as stack:
         progress.say("starting")
@@ -244,7 +244,7 @@ def run(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, prog
 
 
 def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
-    """A cluster that has what the faults of the plan need."""
+    """Create a cluster with the relay, clocks and mounts that the plan's faults require."""
     needs = {kind.needs for kind in plan.kinds() if kind.needs}
     return ChaosCluster(
         nodes=plan.nodes,

@@ -1,4 +1,4 @@
-"""Statistics of an experiment: how long calls took, how long there was no service, how soon faults were noticed."""
+"""Experiment statistics: latency, unavailability and detection time."""
 
 import statistics
 from collections import Counter, defaultdict
@@ -13,7 +13,7 @@ AROUND_MS = 500  # before and after the beginning of a fault
 
 
 class Latency(Struct):
-    """How long calls took, in milliseconds, however they ended."""
+    """Latency of both successful and failed calls, in milliseconds."""
 
     count: int = 0
     failed: int = 0
@@ -41,7 +41,7 @@ def latency_of(calls: Sequence[Call]) -> Latency:
 
 
 def latency_around(calls: Sequence[Call], faults: Iterable[FaultRecord]) -> dict[str, Latency]:
-    """By kind of fault, the latency of calls under way within half a second of its beginning."""
+    """Return the latency of calls in flight within AROUND_MS of a fault's start, by kind of fault."""
     moments: defaultdict[str, list[float]] = defaultdict(list)
     for fault in faults:
         moments[fault.kind].append(fault.at_ms)
@@ -58,20 +58,20 @@ def latency_around(calls: Sequence[Call], faults: Iterable[FaultRecord]) -> dict
 
 
 def latency_within(calls: Sequence[Call], spans: Sequence[OwnerChange | CalmSpan]) -> Latency:
-    """Of calls that were under way in any of these."""
+    """Return the latency of calls that overlap any of the spans."""
     within = (any(call.begin_ms <= span.ended_ms and call.end_ms >= span.at_ms for span in spans) for call in calls)
     return latency_of(list(compress(calls, within)))
 
 
 def longest_gap_ms(calls: Iterable[Call], load: LoadSpan) -> float:
-    """The longest time in which no worker had a success."""
+    """Return the longest interval in which no call succeeded."""
     ends = sorted(call.end_ms for call in calls if call.outcome == "ok")
     moments = [load.from_ms, *(end for end in ends if load.from_ms < end < load.until_ms), load.until_ms]
     return max(later - earlier for earlier, later in pairwise(moments))
 
 
 def longest_gap_of_one_ms(calls: Iterable[Call], load: LoadSpan) -> float:
-    """The longest time in which one worker asked and nothing succeeded: from when it first asked again in vain."""
+    """Return the longest time from the start of a worker's call to that worker's next success."""
     longest, since_ms = 0.0, dict[int, float]()
     for call in calls:
         since_ms.setdefault(call.worker, call.begin_ms)
@@ -88,5 +88,5 @@ def spread(seconds: Iterable[float | None]) -> Spread | None:
 
 
 def failures(calls: Iterable[Call]) -> dict[str, int]:
-    """The number of errors, by the kind of call and of error."""
+    """Count errors by operation and error class."""
     return dict(sorted(Counter(f"{call.kind} {call.answer}" for call in calls if call.outcome != "ok").items()))

@@ -1,4 +1,4 @@
-"""The verdict on a history: each promise by its name, and the statistics; for people and for scripts."""
+"""Checking a history against the guarantees, and printing the verdict and statistics."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -46,25 +46,25 @@ PROMISES = (
     "no-crash",
     "service",
 )
-SHOWN = 10  # violations told to people; --json has up to VIOLATIONS_MAX
+SHOWN = 10  # Violations in the human-readable output. --json lists up to VIOLATIONS_MAX.
 VIOLATIONS_MAX = 100
 NOT_LOOKED_AT = Convergence(keys=0, hints_s=0.0, trees_s=0.0, by_itself_s=0.0)
 
 
 class Verdict(Struct, kw_only=True):
-    """Which promises held, and the statistics of the experiment."""
+    """The guarantee violations and statistics of an experiment."""
 
     plan: str
     seed: int
     promises: dict[str, int]  # violations by name
     violations: list[str]
-    faults: dict[str, int]  # that struck, by kind
-    skipped: dict[str, int]  # that could not, by reason
-    ended: list[str]  # nodes that ended by themselves, with their last words
+    faults: dict[str, int]  # Injected faults, by kind.
+    skipped: dict[str, int]  # Skipped faults, by reason.
+    ended: list[str]  # Unrequested node exits, with the nodes' last messages.
     operations: int
     acknowledged: int  # puts and deletes
-    found: int  # of the puts: there in the end, or covered
-    phantom: int  # shown though it was said that nothing was written, or never written
+    found: int  # Acknowledged puts that are present at the end or were superseded.
+    phantom: int  # Values that were read although their write was rejected or never sent.
     failed: dict[str, int]
     unreadable: list[str]
     longest_without_service_s: float
@@ -73,7 +73,7 @@ class Verdict(Struct, kw_only=True):
     around: dict[str, Latency] = field(default_factory=dict)
     changes: list[OwnerChange] = field(default_factory=list)
     changing: Latency | None = None  # while nodes joined or left
-    calm: Latency | None = None  # between that, with all nodes
+    calm: Latency | None = None  # Between the joins and the leaves.
     detected: Spread | None = None
     not_detected: int = 0
     rejoined: Spread | None = None
@@ -86,7 +86,7 @@ class Verdict(Struct, kw_only=True):
 
 
 def judge(lines: Sequence[Line]) -> Verdict:
-    """Check the promises on the lines of a history, by the checkers that the simulator uses too."""
+    """Check a history against the guarantees, using the simulator's invariant checks."""
     header = next((line for line in lines if isinstance(line, Header)), Header("?", 0, 0))
     calls = [line for line in lines if isinstance(line, Call)]
     faults = [line for line in lines if isinstance(line, FaultRecord)]
@@ -203,10 +203,10 @@ def _trees(convergence: Convergence) -> str:
 
 
 def _convergence(convergence: Convergence, header: Header, struck: Iterable[FaultRecord]) -> Iterator[Violation]:
-    """Replicas that differ for good, or are equal too late. Times count from when the last fault had ended."""
+    """Yield violations if replicas never converged, or converged too long after the last fault ended."""
     wanted_s = header.must_converge_s
     healed_ms = max((fault.ended_ms for fault in struck), default=int(convergence.began_ms))
-    most_s = wanted_s - (convergence.began_ms - healed_ms) / 1000  # that is left
+    most_s = wanted_s - (convergence.began_ms - healed_ms) / 1000  # Time remaining when the comparison started.
     if convergence.left:
         examples = "; ".join(convergence.examples)
         yield Violation("convergence", f"{convergence.left} keys differ for good, such as {examples}")
@@ -236,7 +236,7 @@ def _unreadable(lines: Iterable[UnreadableKey]) -> Iterator[Violation]:
 
 
 def _service(header: Header, around: dict[str, Latency]) -> Iterator[Violation]:
-    """Calls around a fault that were slower than the plan allows, or failed."""
+    """Yield violations if calls around a fault failed or exceeded the plan's latency limit."""
     for kind, latency in around.items() if header.must_p999_ms else ():
         if latency.p999_ms > header.must_p999_ms:
             what = f"p99.9 around {kind} is {latency.p999_ms:.1f} ms, more than {header.must_p999_ms:g} ms"
@@ -246,7 +246,7 @@ def _service(header: Header, around: dict[str, Latency]) -> Iterator[Violation]:
 
 
 def _service_in_changes(header: Header, changing: Latency | None, calm: Latency | None) -> Iterator[Violation]:
-    """Calls while nodes joined or left that were slower than the plan allows, or failed."""
+    """Yield violations if calls during a join or leave failed or exceeded the plan's latency limit."""
     if not header.must_p99_times or changing is None or calm is None:
         return
     if changing.p99_ms > header.must_p99_times * calm.p99_ms:
@@ -267,7 +267,7 @@ def _told(violation: Violation) -> str:
 
 
 def _span_of(calls: Sequence[Call]) -> LoadSpan:
-    """The time from the first call to the last, of a history that was cut short."""
+    """Return the interval from the first call to the last, for a truncated history."""
     if not calls:
         return LoadSpan(0, 0)
     return LoadSpan(int(calls[0].begin_ms), int(max(call.end_ms for call in calls)))

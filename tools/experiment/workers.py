@@ -1,4 +1,4 @@
-"""The load of an experiment: threads that put, get and delete, and record what they did and what they were told.
+"""Load threads that put, get and delete keys and record each operation and its outcome.
 
 Strict workers use a bucket with pr=2 and pw=2, the others one with the defaults. Keys named `register` and `set` are
 shared by all workers of a bucket, others have one writer. No value is ever put twice.
@@ -22,22 +22,22 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import DeadlineExceeded, OutcomeUnknown, RequestError
 from zdynamo.simulation.checks.history import OperationKind, OperationOutcome
 
-UNSURE = (OutcomeUnknown, DeadlineExceeded)  # of a write: it may or may not have been kept
-DELETED_OF = 200  # own keys, the latest: deletes come soon after a put, and late
-ELEMENTS_MAX = 10  # of a set; the oldest make room
-DOUBLED_MS = 50  # a node may have handed a write to another as well when it took so long
-LATE_S = 5.0  # after the deadline of a call, at most, that it ends
-BEHIND_S = 1.0  # further behind the wanted rate a worker forgets what it has not done
-NEW = "new"  # how keys with one writer begin
-FILLING = b"."  # behind a value, up to its size; left out in the history
+UNSURE = (OutcomeUnknown, DeadlineExceeded)  # The write may or may not have been stored.
+DELETED_OF = 200  # Deletes choose among this many recent private keys, so the delay after the put varies.
+ELEMENTS_MAX = 10  # Set size. The oldest elements are evicted.
+DOUBLED_MS = 50  # A write slower than this may have been forwarded to a second node.
+LATE_S = 5.0  # Grace period for a call to return after its deadline.
+BEHIND_S = 1.0  # A worker drops any backlog beyond this.
+NEW = "new"  # Prefix of keys with one writer.
+FILLING = b"."  # Pads values to their size. Omitted from the history.
 
 
 class Observation(NamedTuple):
-    """What a worker has read or written last under a key."""
+    """A worker's latest read or write of a key."""
 
     context: bytes
-    values: tuple[str, ...]  # that the context covers
-    since_ms: int  # when they began to be looked for
+    values: tuple[str, ...]  # Values that the context supersedes.
+    since_ms: int  # Start of the get, or end of the put, that returned the context.
 
 
 class Worker(threading.Thread):
@@ -55,12 +55,12 @@ class Worker(threading.Thread):
         self._random = random.Random(f"{seed}/{number}")
         self._stopping = threading.Event()
         self._sequence = 0
-        self._observed: dict[str, Observation] = {}  # of shared keys
+        self._observed: dict[str, Observation] = {}  # Shared keys only.
         self._own: list[str] = []
         self._to_preload = len(range(number, load.preload, load.workers))
         self.preloaded = threading.Event()
-        self.patience_s = load.deadline_ms / 1_000 + LATE_S  # that its last call has
-        self.problem: Exception | None = None  # that no answer of the cluster explains
+        self.patience_s = load.deadline_ms / 1_000 + LATE_S  # Timeout for the last call.
+        self.problem: Exception | None = None  # An exception other than RequestError.
 
     def run(self) -> None:
         try:
@@ -161,7 +161,7 @@ class Worker(threading.Thread):
     def _call(
         self, kind: OperationKind, key: str, ask: Callable[[], Any], value: str = "", over: Observation | None = None
     ) -> tuple[Any | None, Call]:
-        """Make a call and record it; returns the answer, None for an error, and the record."""
+        """Run and record a call. Return its result, or None on error, and its history line."""
         began_ms = self._recorder.now_ms()
         answer, error = None, None
         try:
@@ -191,7 +191,7 @@ class Worker(threading.Thread):
         return answer, call
 
     def _filled(self, value: str) -> bytes:
-        """The value as it is stored: filled up to its size."""
+        """Pad a value to the configured size."""
         return value.encode().ljust(self._load.value_bytes, FILLING)
 
 
@@ -202,14 +202,14 @@ def outcome_of(kind: OperationKind, error: RequestError | None) -> OperationOutc
 
 
 def text_of(found: Any) -> tuple[str, ...]:
-    """The values that a get has found, as they stand in the history."""
+    """Return a get's values as text without padding."""
     return tuple(value.rstrip(FILLING).decode() for value in found.siblings)
 
 
 @contextmanager
 def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed: int) -> Iterator[None]:
-    """Run the workers. Raises: what one has met that is no answer; ClusterFailed if a call does not end."""
-    strict = round(load.strict * load.workers)  # spread over the clients as the others are
+    """Run the workers within the context. Raises: a worker's unexpected exception, or ClusterFailed if a call hangs."""
+    strict = round(load.strict * load.workers)  # Strict workers are also spread over all clients.
     workers = [
         Worker(number, clients[number % len(clients)], recorder, load, seed, number < strict)
         for number in range(load.workers)

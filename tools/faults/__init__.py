@@ -1,1 +1,1 @@
-"""Faults that strike a cluster of real processes: its nodes, links, disks and clocks."""
+"""Process, network, disk and clock faults for a cluster of real processes."""

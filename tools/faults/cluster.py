@@ -1,4 +1,4 @@
-"""The cluster that faults strike: its nodes can be killed and paused, its links, disks and clocks made bad."""
+"""A local cluster with controls for injecting process, network, disk and clock faults."""
 
 import itertools
 import json
@@ -25,35 +25,37 @@ from zdynamo.devtools.local_cluster import Child
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.server.clock import SHIFT, TEST_CLOCK
 
-TERMINATE_SECONDS = 10.0  # that a node has to stop; then it is killed
-HAS_LEFT = "has left the cluster"  # last words of a node that was told to leave
+TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
+HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
 
-Need = Literal["relay", "clocks", "mounts"]  # of a fault: links through a relay, clocks to set, disks to fill
+Need = Literal["relay", "clocks", "mounts"]  # Facilities that a fault can require.
 
 
 class ChaosCluster(KillableCluster):
-    """A cluster to strike. Leaving its context stops nodes and relay, whatever state they are in."""
+    """A cluster for fault injection. Exiting the context stops the nodes and the relay in any state."""
 
     def __init__(
         self, *, nodes: int, clients: int, folder: Path, seed: int, memory: bool = False,
         settings: dict[str, dict[str, Any]] | None = None, needs: Set[Need] = frozenset(), joining: int = 0,
     ) -> None:  # fmt: skip
-        """`settings`: of all nodes, section to key to value; `needs`: of the faults that are to strike; `joining`: how
-        many nodes may join later.
+        """Configure the nodes without starting them.
+
+        `settings` applies to all nodes, by section and key. `needs` lists the facilities that the planned faults
+        require. `joining` is the number of nodes that may join later.
         """
         super().__init__(nodes=nodes, folder=folder, memory=memory)
         self._folder = folder
         self._seed = seed
         self._needs = needs
         self._settings = settings or {}
-        self._leaving: set[str] = set()  # nodes that were told to leave
+        self._leaving: set[str] = set()  # Nodes that were asked to leave.
         everybody = node_names(nodes + joining)
         self._to_join = iter(everybody[nodes:])
         self.network = LoopbackNetwork(everybody, clients)
         self.disks = SmallDisks()
         self.lost_disk = False  # in this step
         self.lost_disks = 0
-        self._exits: list[str] = []  # of nodes that ended by themselves, or did not stop as they were told to
+        self._exits: list[str] = []  # Unrequested exits and unclean shutdowns.
         self._relay: RelayProcess | None = None
         folder.mkdir(parents=True, exist_ok=True)
         for child in self.children:
@@ -62,7 +64,7 @@ class ChaosCluster(KillableCluster):
 
     @property
     def names(self) -> list[str]:
-        """Of all nodes but those that have left."""
+        """The names of all nodes that have not left."""
         return [child.name for child in self.children if not self.has_left(child.name)]
 
     @property
@@ -86,7 +88,7 @@ class ChaosCluster(KillableCluster):
         self.disks.unmount()
 
     def impair(self, links: Iterable[ImpairedLink]) -> None:
-        """Make these links bad, and no others."""
+        """Impair the given links and restore all other links."""
         if self._relay:
             self._relay.impair(links)
 
@@ -94,22 +96,22 @@ class ChaosCluster(KillableCluster):
         return next(child for child in self.children if child.name == name)
 
     def join_next(self) -> str:
-        """Have one more node join, under a name that none has had yet; returns that."""
+        """Add a node with an unused name and return the name."""
         child = self.join(next(self._to_join))
         self._observer.watch(child.name, child.address)
         return child.name
 
     def leave(self, name: str) -> None:
-        """Tell a node to leave. Raises: Refused, Unreachable."""
+        """Ask a node to leave. Raises: Refused, Unreachable."""
         leave(self.child(name))
         self._leaving.add(name)
 
     def has_left(self, name: str) -> bool:
-        """Whether it was told to leave, and has ended by itself as it should."""
+        """Return True if the node was asked to leave, has left and has exited cleanly."""
         return name in self._leaving and self.child(name).ended == 0 and HAS_LEFT in self.child(name).last_words()
 
     def has_leavers(self) -> bool:
-        """Whether a node that was told to leave is still there."""
+        """Return True if a requested leave is incomplete."""
         return not self._leaving.isdisjoint(self.names)
 
     def let_go(self, name: str) -> None:
@@ -127,7 +129,7 @@ class ChaosCluster(KillableCluster):
             self.restart(self.child(name))
 
     def terminate(self, *names: str) -> None:
-        """SIGTERM to all, and wait until they have stopped."""
+        """Send SIGTERM to the named nodes and wait for them to stop. Kill nodes that time out."""
         children = [self.child(name) for name in names if not self._has_ended(name)]
         for child in children:
             self._signal(child.name, signal.SIGTERM)
@@ -143,14 +145,14 @@ class ChaosCluster(KillableCluster):
             child.process.stdin.close()
 
     def revive(self) -> list[str]:
-        """Start again whatever has ended by itself; all exits since the last call."""
+        """Restart nodes that have exited, and return `exits()`."""
         for name in self.names:
             if self._has_ended(name):
                 self.restart_node(name)
         return self.exits()
 
     def exits(self) -> list[str]:
-        """How nodes ended that were not to, since the last call."""
+        """Return and clear the descriptions of unrequested exits and unclean shutdowns."""
         told, self._exits = self._exits, []
         return told
 
@@ -161,7 +163,7 @@ class ChaosCluster(KillableCluster):
         self._signal(name, signal.SIGCONT)
 
     def blink(self, name: str, stopped_s: float, every_s: float) -> Callable[[], None]:
-        """Pause it again and again; returns what ends that."""
+        """Pause the node repeatedly. Return a function that stops the pauses."""
         ending = threading.Event()
 
         def blink() -> None:
@@ -185,14 +187,14 @@ class ChaosCluster(KillableCluster):
             file.write(SHIFT.pack(ms))
 
     def lose_disk(self, name: str) -> None:
-        """Empty the data folder of a node that is not running."""
+        """Empty the data directory of a stopped node."""
         for path in self.child(name).data.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         self.lost_disk = True
         self.lost_disks += 1
 
     def limit_files(self, name: str, *, limited: bool) -> None:
-        """Let no file of the node grow beyond its write-ahead log as it is, or lift that limit."""
+        """Limit the node's files to the current size of its write-ahead log, or remove the limit."""
         process = self.child(name).process
         if process is None or process.poll() is not None:
             return
@@ -201,18 +203,18 @@ class ChaosCluster(KillableCluster):
         resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (most, resource.RLIM_INFINITY))
 
     def has_recovered(self) -> bool:
-        """Whether every node runs and has got back what it may have lost."""
+        """Return True if every node responds and no partition is recovering."""
         described = self._observer.descriptions(self.names)
         recovering = [each.counters.get("partitions.recovering", 0) for each in described.values()]
         return len(described) == len(self.names) and not any(recovering)
 
     def hints_held(self) -> int:
-        """How many records all nodes together hold for others."""
+        """Count the hints on all nodes."""
         described = self._observer.descriptions(self.names)
         return sum(held.count for each in described.values() for held in each.hints)
 
     def alike_s(self) -> float | None:
-        """How long ago every node had found its hash trees like those of others; None: not all have."""
+        """Return the longest time since a node found its Merkle trees in sync, or None if any node has not."""
         described = self._observer.descriptions(self.names)
         if len(described) < len(self.names):
             return None
@@ -220,16 +222,16 @@ class ChaosCluster(KillableCluster):
         return None if -1 in ages else max(ages, default=0) / 1_000
 
     def changes_owners(self) -> bool:
-        """Whether partitions change hands, as any node sees it."""
+        """Return True if any node reports a rebalance in progress."""
         return any(seen.layout.step != "rest" for seen in self._observer.topologies(self.names).values())
 
     def owned_by_all(self) -> bool:
-        """Whether all nodes see that each of them owns data, and nobody else, and no partition changes hands."""
+        """Return True if all nodes report that exactly the current nodes own data and rebalancing is complete."""
         names, seen = self.names, self._observer.topologies(self.names)
         return len(seen) == len(names) and all(owners_in(each) == set(names) for each in seen.values())
 
     def partitions_owned(self) -> dict[str, set[int]]:
-        """By name, the partitions of each node. As all see it, if nothing changes hands."""
+        """Return the partitions by node name. Uses one node's view, so no rebalance may be in progress."""
         topology = next(iter(self._observer.topologies(self.names).values()))
         return {
             member.record.name: {at for at, owners in enumerate(topology.owners) if member.record.id in owners}
@@ -237,28 +239,28 @@ class ChaosCluster(KillableCluster):
         }
 
     def records_elsewhere(self, owned: dict[str, set[int]]) -> int:
-        """How many records nodes that have stopped hold of partitions that are not theirs."""
+        """Count the records that nodes store outside their own partitions. The nodes must be stopped."""
         found = ((owned[name], records_on(self.child(name).data)) for name in self.names)
         return sum(partition_of_storage_key(key) not in partitions for partitions, records in found for key in records)
 
     def left_over(self) -> int:
-        """How many partitions nodes hold something of that they do not own."""
+        """Count the partitions that nodes store data for but do not own."""
         described = self._observer.descriptions(self.names)
         return sum(each.counters.get("partitions.left_over", 0) for each in described.values())
 
     def call_down(self, victim: str) -> bool:
-        """Whether all others that run call it down, or unreachable."""
+        """Return True if all other running nodes mark `victim` down or unreachable."""
         others = [child.name for child in self.children if child.ended is None and child.name != victim]
         seen = self._observer.states(others)
         return all(seen.get(other, {}).get(victim) in ("down", "unreachable") for other in others)
 
     def is_whole(self) -> bool:
-        """Whether every node calls every node alive."""
+        """Return True if all nodes see each other alive."""
         seen = self._observer.states(self.names)
         return all(seen.get(at, {}).get(name) == "alive" for at in self.names for name in self.names)
 
     def _has_ended(self, name: str) -> bool:
-        """Whether the node has ended by itself; how it did is noted then, unless it has left."""
+        """Return True if the node has exited. Record the exit unless the node has left the cluster."""
         child = self.child(name)
         if child.ended is None:
             return False
@@ -282,7 +284,7 @@ class ChaosCluster(KillableCluster):
         return child
 
     def _prepare(self, child: Child) -> None:
-        """Write the node's configuration file, and set up what faults need of it."""
+        """Write the node's configuration file and set up its relay addresses, clock and disk as required."""
         settings = {section: dict(keys) for section, keys in self._settings.items()}
         if self.has_relay:
             child.port, child.address = PORT, f"{self.network.advertised(child.name)}:{PORT}"
@@ -301,13 +303,13 @@ class ChaosCluster(KillableCluster):
 
 
 def node_names(count: int) -> list[str]:
-    """a to z, then aa, ab, ..."""
+    """Return `count` names: a to z, then aa, ab and so on."""
     letters = string.ascii_lowercase
     return [*letters, *map("".join, itertools.product(letters, repeat=2))][:count]
 
 
 def as_toml(settings: dict[str, dict[str, Any]]) -> str:
-    """Write settings as TOML. Of plain values what is JSON is TOML, too."""
+    """Format settings as TOML. The JSON form of a plain value is also valid TOML."""
     text = ""
     for section, keys in settings.items():
         plain = {key: value for key, value in keys.items() if not isinstance(value, dict)}

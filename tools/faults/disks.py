@@ -1,4 +1,4 @@
-"""Faults of disks: full, lost, or taking nothing more."""
+"""Disk faults: full, failing and lost disks."""
 
 from typing import Annotated, ClassVar
 
@@ -17,7 +17,7 @@ class FullDisk(Fault):
     needs: ClassVar[Need | None] = "mounts"
     ends_nodes: ClassVar[bool] = True
 
-    left_mib: Amounts = field(default_factory=lambda: [0, 40, 72])  # free: one of them is drawn
+    left_mib: Amounts = field(default_factory=lambda: [0, 40, 72])  # Free space, chosen at random from this list.
 
     def strike(self, targets: Targets) -> ActiveFault:
         if not may_mount():
@@ -31,7 +31,7 @@ class FullDisk(Fault):
 
 
 class StuckDisk(Fault):
-    """No file of a node grows (RLIMIT_FSIZE), as on a disk that fails: the node may end, and is started again."""
+    """Limits file growth (RLIMIT_FSIZE) to imitate a failing disk. The node is restarted if it exits."""
 
     ends_nodes: ClassVar[bool] = True
 
@@ -42,15 +42,16 @@ class StuckDisk(Fault):
 
 
 class LostDisk(Fault):
-    """kill -9 and an empty folder. A second one only once the first has all back: W-1 lost copies are survivable.
+    """Kills a node and empties its data directory.
 
-    A fallback that lost what it held for others does not get it back. So where there are fallbacks, a second one may be
-    one too many until the replicas have been made equal.
+    Only W-1 lost copies are survivable, so the fault is skipped until the previous victim has recovered. A fallback
+    does not recover lost hints. In a cluster with fallbacks, a second loss can therefore lose data until the replicas
+    have converged.
     """
 
     nodes_min: ClassVar[int] = 3
 
-    most: Annotated[int, Meta(ge=1)] = 1  # in a run
+    most: Annotated[int, Meta(ge=1)] = 1  # Maximum number of lost disks per run.
 
     def strike(self, targets: Targets) -> ActiveFault:
         cluster = targets.cluster

@@ -1,4 +1,4 @@
-"""What all kinds of faults have in common."""
+"""Base types for faults."""
 
 import random
 from collections.abc import Callable
@@ -15,27 +15,27 @@ Share = Annotated[float, Meta(ge=0, le=1)]
 
 
 class FaultSkipped(Exception):
-    """The fault cannot strike here and now; the message says why."""
+    """The fault cannot currently be injected. The message states the reason."""
 
 
 class ActiveFault(Struct):
-    """A fault that has struck and goes on."""
+    """An injected fault that has not been cleared."""
 
-    what: str  # for people
+    what: str  # Human-readable description.
     end: Callable[[], None] = lambda: None
-    down: str = ""  # the node that all others ought to call down meanwhile
-    links: list[ImpairedLink] = []  # as long as it lasts
+    down: str = ""  # The node that all other nodes should mark down.
+    links: list[ImpairedLink] = []  # Impaired for the duration of the fault.
 
 
 class Targets(Struct):
-    """What the faults of one step choose their victims from."""
+    """Victim selection for the faults of one step."""
 
     cluster: ChaosCluster
     chance: random.Random
-    taken: set[str]  # nodes that are struck in this step already
+    taken: set[str]  # Nodes already chosen in this step.
 
     def victim(self) -> str:
-        """A node that is not struck yet; one is always left in peace. Raises: FaultSkipped."""
+        """Choose an unaffected node, always sparing at least one. Raises: FaultSkipped."""
         free = [name for name in self.cluster.names if name not in self.taken]
         if len(free) < 2:
             raise FaultSkipped("no node is left to strike")
@@ -49,10 +49,10 @@ class Fault(Struct, forbid_unknown_fields=True, kw_only=True):
 
     nodes_min: ClassVar[int] = 2
     needs: ClassVar[Need | None] = None
-    ends_nodes: ClassVar[bool] = False  # a node may end by itself
+    ends_nodes: ClassVar[bool] = False  # Whether the fault may cause a node to exit.
 
     weight: Positive = 1.0
 
     def strike(self, targets: Targets) -> ActiveFault:
-        """Begin the fault. Raises: FaultSkipped."""
+        """Inject the fault. Raises: FaultSkipped."""
         raise NotImplementedError

@@ -1,4 +1,4 @@
-"""Faults of links: cut, slow or lossy. All links go through the relay then."""
+"""Network faults: cut, slow and lossy links."""
 
 from typing import ClassVar, Literal
 
@@ -9,13 +9,13 @@ from faults.fault import ActiveFault, Fault, NotNegative, Positive, Share, Targe
 
 
 class LinkFault(Fault):
-    """A fault of links: they go through the relay."""
+    """A network fault, which requires all links to pass through the relay."""
 
     needs: ClassVar[Need | None] = "relay"
 
 
 class CutFault(LinkFault):
-    """A fault that cuts links: nothing comes through and nobody is told, or connections are reset."""
+    """Cuts links, either by silently blocking traffic or by resetting connections."""
 
     how: Literal["silent", "refused", "either"] = "silent"
 
@@ -24,9 +24,9 @@ class CutFault(LinkFault):
 
 
 class Cut(CutFault):
-    """Two nodes, or a client and a node, do not reach each other."""
+    """Cuts the link between two nodes, or between a client and a node."""
 
-    clients: Share = 0.3  # how often it is a client and a node
+    clients: Share = 0.3  # Probability of choosing a client's link.
 
     def strike(self, targets: Targets) -> ActiveFault:
         one, other = self.pair(targets)
@@ -41,7 +41,7 @@ class Cut(CutFault):
 
 
 class OneWayCut(Cut):
-    """What one sends does not reach the other; the other way it does."""
+    """Cuts a link in one direction."""
 
     def strike(self, targets: Targets) -> ActiveFault:
         one, other = targets.chance.sample(self.pair(targets), 2)
@@ -50,7 +50,7 @@ class OneWayCut(Cut):
 
 
 class Isolation(CutFault):
-    """A node is cut from all others; clients still reach it."""
+    """Isolates a node from its peers. Clients can still reach the node."""
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, cut = targets.victim(), self.cut(targets)
@@ -60,7 +60,7 @@ class Isolation(CutFault):
 
 
 class DeafNode(CutFault):
-    """What clients send to a node does not arrive before the end, long after they have turned elsewhere."""
+    """Blocks client requests to a node until the fault ends, long after the clients have retried elsewhere."""
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, cut = targets.victim(), self.cut(targets)
@@ -69,7 +69,7 @@ class DeafNode(CutFault):
 
 
 class Halves(CutFault):
-    """The nodes are cut in two, and the clients with them."""
+    """Partitions the nodes and clients into two halves."""
 
     bridges: ClassVar[int] = 0  # nodes that both halves see
 
@@ -78,7 +78,7 @@ class Halves(CutFault):
         bridge, names = names[: self.bridges], names[self.bridges :]
         middle = (len(names) + 1) // 2
         one, other = names[:middle], names[middle:]
-        clients = _shuffled(targets, targets.cluster.network.clients)  # dealt out to the two sides
+        clients = _shuffled(targets, targets.cluster.network.clients)  # Assigned alternately to the two sides.
         sides = (one, other), (clients[::2], other), (clients[1::2], one)
         between = f"- {bridge[0]} -" if bridge else "|"
         what = f"{'bridge' if bridge else 'halves'} {_listed(one)} {between} {_listed(other)} ({cut.cut})"
@@ -86,7 +86,7 @@ class Halves(CutFault):
 
 
 class Bridge(Halves):
-    """The nodes are cut in two, but for one that both halves see; it and the clients of both see each other too."""
+    """Partitions the network into two halves, except for one node that all nodes and clients can reach."""
 
     nodes_min: ClassVar[int] = 3
     bridges: ClassVar[int] = 1
@@ -97,7 +97,7 @@ class SlowLinks(LinkFault):
 
     latency_ms: tuple[NotNegative, NotNegative] = (20.0, 200.0)
     jitter_ms: NotNegative = 20.0
-    bytes_per_s: NotNegative = 0.0  # of each connection; 0: as fast as it goes
+    bytes_per_s: NotNegative = 0.0  # Limit per connection. If zero, bandwidth is unlimited.
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, latency_ms = targets.victim(), round(targets.chance.uniform(*self.latency_ms), 1)
@@ -106,9 +106,9 @@ class SlowLinks(LinkFault):
 
 
 class LossyLinks(LinkFault):
-    """All links of a node reset and stall at random: what loss looks like over TCP."""
+    """Resets and stalls a node's links at random, which is how packet loss appears over TCP."""
 
-    resets_per_s: NotNegative = 0.2  # of each connection
+    resets_per_s: NotNegative = 0.2  # Per connection.
     stalls_per_s: NotNegative = 1.0
     stall_ms: Positive = 200.0
 
@@ -119,7 +119,7 @@ class LossyLinks(LinkFault):
 
 
 def _all_links(victim: str, targets: Targets, impairment: Impairment) -> list[ImpairedLink]:
-    """The links between a node and all other nodes and clients."""
+    """Return the impaired links between `victim` and all other nodes and clients."""
     everybody = [*targets.cluster.names, *targets.cluster.network.clients]
     return both_ways([victim], [name for name in everybody if name != victim], impairment)
 

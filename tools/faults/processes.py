@@ -1,4 +1,4 @@
-"""Faults of whole processes and of their clocks."""
+"""Process and clock faults."""
 
 from typing import Annotated, ClassVar
 
@@ -9,7 +9,7 @@ from faults.fault import ActiveFault, Fault, Positive, Share, Targets
 
 
 class Kill(Fault):
-    """kill -9; started again at the end."""
+    """Kills a node with SIGKILL and restarts it when the fault ends."""
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, cluster = targets.victim(), targets.cluster
@@ -18,7 +18,7 @@ class Kill(Fault):
 
 
 class Restart(Fault):
-    """SIGTERM; started again at the end."""
+    """Stops a node with SIGTERM and restarts it when the fault ends."""
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, cluster = targets.victim(), targets.cluster
@@ -27,7 +27,7 @@ class Restart(Fault):
 
 
 class Pause(Fault):
-    """SIGSTOP; SIGCONT at the end."""
+    """Pauses a node with SIGSTOP and resumes it when the fault ends."""
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, cluster = targets.victim(), targets.cluster
@@ -36,7 +36,7 @@ class Pause(Fault):
 
 
 class Blink(Fault):
-    """SIGSTOP for less than makes a node down, again and again until the end."""
+    """Pauses a node repeatedly, each time too briefly for the node to be marked down."""
 
     stopped_s: Positive = 0.5
     every_s: Positive = 1.5
@@ -55,7 +55,7 @@ class ClockShift(Fault):
     needs: ClassVar[Need | None] = "clocks"
 
     offset_ms: tuple[ClockOffset, ClockOffset] = (100.0, 3_000.0)
-    ahead: Share = 0.5  # how often it is ahead
+    ahead: Share = 0.5  # Probability that the clock is ahead.
 
     def strike(self, targets: Targets) -> ActiveFault:
         victim, cluster, chance = targets.victim(), targets.cluster, targets.chance

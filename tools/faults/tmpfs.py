@@ -1,7 +1,7 @@
-"""Disks that can be filled: one small tmpfs for the data folder of each node, made as small as what it holds.
+"""A tmpfs for each node's data directory, which can be shrunk to imitate a full disk.
 
-To mount them the tool starts itself anew in a mount namespace of its own (and a user namespace, unless it is root), so
-nothing is left mounted however it ends.
+The tool re-executes itself in a private mount namespace (and a user namespace, unless it runs as root), so no mount
+outlives the tool.
 """
 
 import os
@@ -12,26 +12,26 @@ from pathlib import Path
 
 from zdynamo.devtools.local_cluster import ClusterFailed
 
-SIZE_MIB = 512  # memory that a node's disk may take
-FREE_MIN_MIB = 128  # storage.disk_free_min of these nodes: below, client puts are refused
-MARK = "CHAOS_MAY_MOUNT"  # in the environment of a tool that runs in its own mount namespace
+SIZE_MIB = 512  # Capacity of each tmpfs.
+FREE_MIN_MIB = 128  # storage.disk_free_min. With less free space, nodes reject client puts.
+MARK = "CHAOS_MAY_MOUNT"  # Environment variable set inside the private mount namespace.
 UNSHARE_SECONDS = 5.0
 
 
 class SmallDisks:
-    """The disks of all nodes. Leaving the mount namespace of this process unmounts what is left."""
+    """The disks of all nodes. Remaining mounts disappear with the process's mount namespace."""
 
     def __init__(self) -> None:
         self._folders: dict[str, Path] = {}
 
     def mount(self, name: str, folder: Path) -> None:
-        """Put the folder of a node on a disk of its own. Raises: ClusterFailed."""
+        """Mount a tmpfs on a node's data directory. Raises: ClusterFailed."""
         folder.mkdir(parents=True, exist_ok=True)
         _mount("-t", "tmpfs", "-o", f"size={SIZE_MIB}m", "tmpfs", str(folder))
         self._folders[name] = folder
 
     def fill(self, name: str, left_mib: int) -> None:
-        """Shrink the disk to what it holds and so much more."""
+        """Shrink the node's disk until about `left_mib` MiB are free."""
         used_mib = -(-shutil.disk_usage(self._folders[name]).used // 2**20)
         self._resize(name, used_mib + left_mib)
 
@@ -57,7 +57,7 @@ def may_mount() -> bool:
 
 
 def start_again_to_mount() -> None:
-    """Start the tool anew where it may mount. Returns only if there is no such place."""
+    """Re-execute the tool in a private mount namespace. Return only if no namespace can be created."""
     for flags in (["--mount"], ["--user", "--map-root-user", "--mount"]):
         command = ["unshare", *flags, "--propagation", "private"]
         try:

@@ -1,7 +1,7 @@
-"""Garbage for each port of a node: random bytes, and valid frames of every message broken in many ways.
+"""Garbage for each port of a node: random bytes and mutations of valid frames.
 
-`client_frames`, `peer_frames` and `gossip_frames` are endless. A frame that happens to be a whole and true membership
-message of this very cluster is left out: that would be a forgery and not garbage (links are not authenticated yet).
+`client_frames`, `peer_frames` and `gossip_frames` are infinite. Frames that happen to be valid membership messages for
+the cluster are omitted. They would be forgeries, which a cluster without a key cannot detect.
 """
 
 import itertools
@@ -45,7 +45,7 @@ FORGERIES = (Hello, Table, PaxosMessage, LayoutStatusResponse)
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
 READY = b"\x04\x1b\x05READY\x0bSocket-Type\x00\x00\x00\x06DEALER"
 HUGE_FRAME = b"\x02" + (2**40).to_bytes(8, "big")
-LARGE_FRAME = b"\x02" + (10 * 2**20).to_bytes(8, "big")  # may be legal, but it never comes
+LARGE_FRAME = b"\x02" + (10 * 2**20).to_bytes(8, "big")  # A plausible length whose payload never arrives.
 OPENINGS = (b"", b"GET / HTTP/1.1\r\n\r\n", GREETING[:11], GREETING, GREETING + READY + HUGE_FRAME,
             GREETING + READY + LARGE_FRAME, GREETING + b"\x04\xff" * 20)  # fmt: skip
 
@@ -68,7 +68,7 @@ def client_frames(topology: Topology, chance: random.Random) -> Iterator[bytes]:
 
 
 def peer_frames(topology: Topology, chance: random.Random) -> Iterator[bytes]:
-    """Garbage for peer ports: from a stranger, a member, another cluster; to this node and to nobody."""
+    """Yield garbage for peer ports from an unknown node, a member and another cluster, with and without a recipient."""
     member, to = (view.record for view in topology.members[:2])
     stranger = chance.randbytes(8).hex()
     get = Get(chance.randbytes(16), topology.cluster, DEADLINE_MS, BUCKET, b"key")
@@ -109,12 +109,12 @@ def gossip_frames(topology: Topology, chance: random.Random) -> Iterator[bytes]:
 
 
 def tcp_opening(chance: random.Random) -> bytes:
-    """The first bytes of a raw TCP connection: noise, half a greeting, or a true one and what cannot be after it."""
+    """Return the first bytes of a TCP connection: noise, a partial greeting, or a greeting and invalid data."""
     return chance.choice(OPENINGS) + chance.randbytes(chance.randrange(500))
 
 
 def is_malformed(decode: Decode, frame: bytes) -> bool:
-    """Whether the border counts it as malformed."""
+    """Return True if a node would count the frame as malformed."""
     try:
         decode(frame)
     except Malformed:
@@ -154,7 +154,7 @@ def _extended(frame: bytes, chance: random.Random) -> bytes:
 
 
 def _huge(frame: bytes, chance: random.Random) -> bytes:
-    """Put in the length of something that is not there."""
+    """Insert a huge length prefix without its payload."""
     at = chance.randrange(len(frame))
     return frame[:at] + chance.choice(HUGE) + frame[at:]
 
