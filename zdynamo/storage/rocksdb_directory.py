@@ -22,6 +22,8 @@ LOG_FILES_MAX = 2
 TABLE_FORMAT = 6  # Pinned, so that a newer RocksDB cannot write tables that prevent a rollback.
 BLOOM_BITS = 10  # Bits per key: 99% of reads of absent keys need no data block.
 METADATA_BLOCK_BYTES = 4096  # Indexes and filters are partitioned, so that those of large files can be cached.
+DATA_BLOCK_BYTES = 4096  # RocksDB's default. A block is larger if its last value is.
+CLOCK_CACHE_BYTES_MAX = 8 * 2**30  # Above this size, each of an LRU cache's 64 shards has room for the largest value.
 BOOT_FILE = "BOOT"  # Contains the machine's boot ID from when the store was last opened.
 UNUSABLE = ("/LOCK:", "Permission denied", "Read-only file system", "No space left", "Too many open files")
 
@@ -102,7 +104,7 @@ def table_options(memory_bytes: int = MEMORY_BYTES_MIN) -> BlockBasedOptions:
     """Return the options with which table files are written and read."""
     blocks = BlockBasedOptions()
     blocks.set_format_version(TABLE_FORMAT)
-    blocks.set_block_cache(Cache(memory_bytes - WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES))
+    blocks.set_block_cache(_block_cache(memory_bytes - WRITE_BUFFERS_MAX * WRITE_BUFFER_BYTES))
     blocks.set_cache_index_and_filter_blocks(True)
     blocks.set_bloom_filter(BLOOM_BITS, False)
     blocks.set_index_type(BlockBasedIndexType.two_level_index_search())
@@ -110,6 +112,18 @@ def table_options(memory_bytes: int = MEMORY_BYTES_MIN) -> BlockBasedOptions:
     blocks.set_metadata_block_size(METADATA_BLOCK_BYTES)
     blocks.set_pin_top_level_index_and_filter(True)
     return blocks
+
+
+def _block_cache(capacity: int) -> Cache:
+    """Return a cache that retains the block of a large value, which reads of neighbouring keys also need.
+
+    An LRU cache drops a block that exceeds one shard (512 KiB by default), so every seek decompresses it again. A clock
+    cache evicts only on insertion, even if a block exceeds the capacity. It allocates its hash table at startup, which
+    is too costly for a very large cache.
+    """
+    if capacity > CLOCK_CACHE_BYTES_MAX:
+        return Cache(capacity)
+    return Cache.new_hyper_clock_cache(capacity, DATA_BLOCK_BYTES)
 
 
 def _recovery(*, rebooted: bool) -> DBRecoveryMode:
