@@ -138,7 +138,8 @@ class StorageSettings(Section):
 
     memory_bytes: Annotated[int, Meta(ge=32 * 2**20)] = 32 * 2**20
     """RocksDB memory budget in bytes. Write buffers use 24 MiB, and the rest caches data and index blocks. A higher
-    value reduces file reads. The operating system also caches the files."""
+    value reduces file reads. The operating system also caches the files. The cache can exceed its share by the size of
+    the large values read last."""
 
     reap_interval_ms: Annotated[int, Meta(ge=100)] = 10_000
     """Milliseconds between scans of a partition for tombstones and expired values, which are removed once every owner
