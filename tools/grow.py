@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Let a fourth node join three that hold all keys, without load and then with it.
+"""Measure a fourth node joining a filled three-node cluster, first without load and then under load.
 
-Nobody asks anything while the first one joins: that tells how many records a second it takes over. With four nodes at
-rest puts and gets are measured in turns of a second, as many in flight as given. The new node leaves again, another one
-joins in its place under the same load, and it is measured what clients keep of their throughput until that is done.
+The first join measures the transfer rate. The tool then measures baseline puts and gets on four nodes in one-second
+rounds. The new node leaves, and another node joins under the same load to measure client throughput during rebalancing.
 
-Exit 1 if the new node took fewer than 40,000 records a second, clients kept less than 70%, a request failed, it took
-more than ten minutes, or a node needed 100 MB more than before. With few keys a change takes longer than its data.
+Exits with 1 if the transfer rate was below 40,000 records per second, client throughput fell below 70%, a request
+failed, a rebalance took more than ten minutes, or a node's memory grew by more than 100 MB. With few keys, the fixed
+cost of a rebalance dominates the transfer time.
 
     tools/grow.py                          100,000 keys of 100 bytes, 64 requests in flight
     tools/grow.py --keys 1000000 --json
@@ -32,22 +32,22 @@ NODES = 3
 ASK_MS = 5_000
 RECORDS_S_MIN = 40_000
 MORE_BYTES_MAX = 100_000_000
-ALL_SECONDS = 600.0  # for one change
+ALL_SECONDS = 600.0  # Timeout for one rebalance.
 
 
 class Verdict(Struct, kw_only=True):
-    """How soon new nodes had their share, and what clients noticed of it."""
+    """Rebalancing times and their effect on clients."""
 
     keys: int
-    records: int = 0  # that the first one took over
-    taken_s: float = 0.0  # from when partitions began to change hands until it had them
-    idle_s: float = 0.0  # until nothing was left over
-    left_s: float = 0.0  # from the request until it had left
-    loaded_s: float = 0.0  # as `idle_s`, of the second one, under load
+    records: int = 0  # Records transferred to the first new node.
+    taken_s: float = 0.0  # From the start of rebalancing to the end of the transfer.
+    idle_s: float = 0.0  # From the start of rebalancing to the end of cleanup.
+    left_s: float = 0.0  # From the leave request to the node's exit.
+    loaded_s: float = 0.0  # Like `idle_s`, for the join under load.
     at_rest: Service = field(default_factory=Service)
     during: Service = field(default_factory=Service)
     kept: dict[str, float] = field(default_factory=dict)
-    more_bytes: dict[str, int] = field(default_factory=dict)  # that each old node needed at most
+    more_bytes: dict[str, int] = field(default_factory=dict)  # Peak memory growth of each original node.
     problems: list[str] = field(default_factory=list)
 
     @property
@@ -60,7 +60,7 @@ def main() -> int:
 
 
 def run(plan: Plan, folder: Path) -> Verdict:
-    """Let one node join, and leave, and another join under load. Raises: ClusterFailed, RequestError."""
+    """Measure a join, a leave and a join under load. Raises: ClusterFailed, RequestError."""
     verdict = Verdict(keys=plan.keys)
     with KillableCluster(nodes=NODES, folder=folder, memory=False) as cluster:
         cluster.start_and_open()
@@ -89,7 +89,7 @@ def run(plan: Plan, folder: Path) -> Verdict:
                 verdict.during = served(load, _until_done(cluster, verdict), plan, verdict.problems)
                 verdict.loaded_s = time.monotonic() - began
             after = served(load, turns_for(plan.seconds), plan, verdict.problems)
-        verdict.at_rest = verdict.at_rest.mean_with(after)  # machines change their speed meanwhile
+        verdict.at_rest = verdict.at_rest.mean_with(after)  # Averaging compensates for drift in machine speed.
     _judge(verdict)
     return verdict
 
@@ -108,7 +108,7 @@ def _memory_watched(nodes: list[NodeProcess], verdict: Verdict) -> Iterator[None
 
 
 def _joined(cluster: KillableCluster, name: str) -> Child:
-    """Start a node, and wait until partitions change hands."""
+    """Start a node and wait until rebalancing begins."""
     before = layout_at(cluster.children[0])
     assert before
     child = cluster.join(name)
@@ -117,7 +117,7 @@ def _joined(cluster: KillableCluster, name: str) -> Child:
 
 
 def _is_done(cluster: KillableCluster) -> bool:
-    """Whether all who run own their share, and hold nothing else."""
+    """Return True if every running node owns its share and stores no other partitions."""
     running = [child for child in cluster.children if child.ended is None]
     described = [description_of(child) for child in running]
     if any(each is None or each.counters.get("partitions.left_over") for each in described):

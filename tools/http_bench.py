@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""How many HTTP requests a second one node of three serves, and where the processor time of each goes.
+"""Measure the HTTP throughput of one node and the CPU time per request.
 
-So many keep-alive connections to the HTTP port of one node send the next request when the last is answered, from a raw
-asyncio protocol, so that the generator costs little. Starts three nodes with the memory store of its own. `idle` tells
-what a node and its HTTP process cost while nobody asks.
+Starts three in-memory nodes. Each keep-alive connection sends its next request when the previous response arrives. The
+generator uses a raw asyncio protocol to minimize its own CPU use. The `idle` line reports the idle CPU use of a node
+and its HTTP process, and their memory use after the run.
 
     tools/http_bench.py
     tools/http_bench.py --connections 64 --seconds 5 --rounds 3 --value-bytes 100 --json
@@ -25,33 +25,33 @@ from zdynamo.devtools.local_cluster import HOST, LocalCluster
 
 IDLE_SECONDS = 10.0
 KEYS = 10_000
-WARM_SECONDS = 0.5  # before counting
+WARM_SECONDS = 0.5  # Warm-up before each measurement.
 LENGTH = b"content-length: "
 
 
 class Row(Struct):
-    """One kind of request; microseconds of processor time are for each request."""
+    """Results for one kind of request. CPU times are in microseconds per request."""
 
     request: str
     errors: int
     ops_s: float
     p50_ms: float
     p99_ms: float
-    http_us: float  # of the HTTP process
-    nodes_us: float  # of the three nodes
+    http_us: float
+    nodes_us: float  # Sum over the three nodes.
     generator_us: float
 
 
 class Idle(Struct):
-    """A node and the HTTP process beside it, while nobody asks."""
+    """Resource usage of an idle node and its HTTP process."""
 
-    cpu_percent: float  # of one core
+    cpu_percent: float  # Percent of one core.
     node_mib: float
     http_mib: float
 
 
 class Connection(asyncio.Protocol):
-    """Sends the next request when an answer is complete."""
+    """Sends the next request when a response is complete."""
 
     def __init__(self, bench: "Bench", request: Callable[[int], bytes]) -> None:
         self._bench = bench
@@ -117,7 +117,7 @@ class Bench:
 
 
 def requests(value_bytes: int) -> dict[str, Callable[[int], bytes]]:
-    """By name, the request of each number."""
+    """Return functions that build an HTTP request from a sequence number, by request name."""
     body = b'{"Key":"key-%07d","Value":"' + b"x" * value_bytes + b'"}'
     head = b"POST /kvstore HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
     post = head % len(body % 0) + body
@@ -134,8 +134,8 @@ def requests(value_bytes: int) -> dict[str, Callable[[int], bytes]]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--connections", type=int, default=64)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each round")
-    parser.add_argument("--rounds", type=int, default=3, help="the median counts")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each round")
+    parser.add_argument("--rounds", type=int, default=3, help="number of rounds; the median is reported")
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
@@ -169,7 +169,7 @@ def measured(cluster: LocalCluster, options: argparse.Namespace) -> tuple[list[R
 
 
 def used(process: psutil.Process) -> float:
-    """Seconds of processor time."""
+    """Return the process's CPU time in seconds."""
     times = process.cpu_times()
     return float(times.user + times.system)
 

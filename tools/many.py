@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""What many keys a call bring: keys a second of get_many and put_many beside those of single calls, and of bare ZeroMQ.
+"""Compare the keys per second of get_many and put_many with single-key calls and with bare ZeroMQ.
 
-So many threads of one client keep one call each in flight, first with one key a call, then with many. Then the bare
-program (`tools/ceiling.py`) has 64 single ones in flight. All in turn, so that they see the same machine; the median of
-the rounds counts. Starts three nodes with the memory store of its own.
+Starts three in-memory nodes. Each thread of one client keeps one call in flight, first with one key per call and then
+with many. The baseline (`tools/ceiling.py`) has 64 single-key requests in flight. The three measurements alternate so
+that machine noise affects them equally, and the median is reported.
 
     tools/many.py
     tools/many.py --in-flight 4 16 --keys 100 --seconds 2 --json
@@ -29,8 +29,8 @@ from zdynamo.errors import RequestError, ZdynamoError
 
 BUCKET = "many"
 NAMES = 10_000  # different keys
-BARE_IN_FLIGHT = 64  # operations of the bare program
-FAR = 7_919  # coprime to it: threads do not walk over the keys together
+BARE_IN_FLIGHT = 64  # Concurrent requests of the baseline.
+FAR = 7_919  # Offset between threads. Coprime to NAMES, so that threads use different keys.
 
 
 class Row(Struct):
@@ -40,12 +40,12 @@ class Row(Struct):
     in_flight: int
     single_keys_s: float
     many_keys_s: float
-    of_bare: float  # the last one, divided by the single operations a second of the bare program
+    of_bare: float  # `many_keys_s` divided by the baseline's operations per second.
     errors: int
 
 
 class Comparison(Struct):
-    """All that was measured."""
+    """The results of a run."""
 
     results: list[Row]
 
@@ -55,7 +55,7 @@ class Comparison(Struct):
 
 
 class Bench:
-    """One client, and what its threads do."""
+    """Generates load from several threads that share one client."""
 
     def __init__(self, client: Client, keys: int, value_bytes: int) -> None:
         self.errors = 0
@@ -124,7 +124,7 @@ def measure(bench: Bench, op: str, in_flight: int, given: argparse.Namespace) ->
 
 
 def compare(given: argparse.Namespace) -> Comparison:
-    """Raises: ClusterFailed."""
+    """Start a cluster and measure both operations at each concurrency level. Raises: ClusterFailed."""
     with running_cluster("many") as cluster, Client(*cluster.addresses) as client:
         bench = Bench(client, given.keys, given.value_bytes)
         bench.fill()
@@ -139,11 +139,11 @@ def show(comparison: Comparison) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 4, 16], help="calls in flight")
-    parser.add_argument("--keys", type=int, default=100, help="of a call with many; default %(default)s")
-    parser.add_argument("--seconds", type=float, default=1.0, help="of a measurement; default %(default)s")
-    parser.add_argument("--rounds", type=int, default=5, help="of which the median counts; default %(default)s")
-    parser.add_argument("--value-bytes", type=int, default=100, help="of each value; default %(default)s")
-    parser.add_argument("--json", action="store_true", help="one JSON document")
+    parser.add_argument("--keys", type=int, default=100, help="keys per batch call; default %(default)s")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of a measurement; default %(default)s")
+    parser.add_argument("--rounds", type=int, default=5, help="number of rounds; default %(default)s")
+    parser.add_argument("--value-bytes", type=int, default=100, help="value size; default %(default)s")
+    parser.add_argument("--json", action="store_true", help="print JSON")
     given = parser.parse_args()
     return conclude(lambda: compare(given), show, as_json=given.json)
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""What keys take: bytes of memory for each key, and of disk; and whether a node under load grows.
+"""Measure memory and disk use per key, and memory growth under load.
 
-A node of its own, the only one that has the keys, is filled with `put_many`. With `--minutes` a program then goes on
-writing over these keys and reading them, and the memory at the end is set beside that after a tenth of the time.
+Starts a single node and fills it with `put_many`. With `--minutes`, the tool then overwrites and reads the keys, and
+compares memory use in the last tenth of that time with the second tenth.
 
     tools/memory.py                                          # a million keys in memory, then in RocksDB
     tools/memory.py --engines rocksdb --keys 10000000
@@ -27,22 +27,22 @@ from zdynamo.client import Client
 from zdynamo.console import note, show_json, show_table
 from zdynamo.errors import ZdynamoError
 
-A_CALL = 1_000  # keys
-CALLS = 4  # at a time, that fill a node
-LOOKS = 200  # at the memory of a node under load
-SETTLE_SECONDS = 3.0  # for what goes on behind the last write
+A_CALL = 1_000  # Keys per call.
+CALLS = 4  # Concurrent calls while filling the node.
+LOOKS = 200  # Memory samples under load.
+SETTLE_SECONDS = 3.0  # Wait for background work after the last write.
 
 
 class Row(Struct):
-    """One engine."""
+    """Results for one storage engine."""
 
     engine: str
     keys: int
     idle_mib: float  # before the first key
     full_mib: float
     memory_a_key: float  # bytes
-    disk_a_key: float | None  # bytes; None: it has no disk
-    growth_percent: float | None = None  # under load, from a tenth of the time to its end; None: not looked at
+    disk_a_key: float | None  # Bytes, or None for the memory engine.
+    growth_percent: float | None = None  # RSS growth under load, or None if not measured.
 
 
 def measure(engine: str, given: argparse.Namespace, console: Console) -> Row:
@@ -64,7 +64,7 @@ def measure(engine: str, given: argparse.Namespace, console: Console) -> Row:
 
 
 def put(client: Client, given: argparse.Namespace, start: int) -> None:
-    """Raises: ZdynamoError if one of them could not be stored."""
+    """Put A_CALL keys numbered from `start`. Raises: ZdynamoError if any put fails."""
     value = os.urandom(given.value_bytes)
     answers = client.put_many({f"key-{number:012d}": value for number in range(start, start + A_CALL)}, w=1)
     for answer in answers.values():
@@ -73,7 +73,7 @@ def put(client: Client, given: argparse.Namespace, start: int) -> None:
 
 
 def growth_percent(client: Client, node: NodeProcess, given: argparse.Namespace) -> float:
-    """Of the memory that the node has for most of the time, at the end beside the beginning."""
+    """Apply load and return the percent growth of the median RSS from the second tenth of the run to the last."""
     began = look_at = time.monotonic()
     seconds = given.minutes * 60
     samples: list[int] = []
@@ -93,10 +93,14 @@ def growth_percent(client: Client, node: NodeProcess, given: argparse.Namespace)
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--engines", default="memory,rocksdb", metavar="NAME[,NAME]", help="default %(default)s")
-    parser.add_argument("--keys", type=int, default=1_000_000, metavar="N", help="of 16 bytes; default %(default)s")
-    parser.add_argument("--value-bytes", type=int, default=100, metavar="N", help="of each value; default %(default)s")
-    parser.add_argument("--minutes", type=float, default=0.0, metavar="N", help="of load after that; default none")
-    parser.add_argument("--json", action="store_true", help="one JSON document")
+    parser.add_argument(
+        "--keys", type=int, default=1_000_000, metavar="N", help="number of 16-byte keys; default %(default)s"
+    )
+    parser.add_argument("--value-bytes", type=int, default=100, metavar="N", help="value size; default %(default)s")
+    parser.add_argument(
+        "--minutes", type=float, default=0.0, metavar="N", help="load duration after filling; default none"
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
     return parser.parse_args()
 
 

@@ -1,16 +1,16 @@
 #!/usr/bin/env python3
-"""Break rules on purpose, one at a time, and see which test catches each: proof that the tests hold the promises.
+"""Run mutation tests: break one rule at a time and report which test catches the change.
 
-Each mutation in mutations.toml is applied to a copy of the tree, and the tests that it names are run there until one
-fails. A mutation that all of them pass has SURVIVED: a test is missing. One whose text is not in the code any more does
-not apply: the list is out of date.
+Each mutation in mutations.toml is applied to a copy of the source tree, and its tests run until one fails. "SURVIVED"
+means that all tests passed, so a test is missing. "does not apply" means that the mutation's text does not occur
+exactly once in its file, so mutations.toml is out of date.
 
-    tools/mutate.py                      all of them, two at a time
-    tools/mutate.py hint pw              those with one of these words in their name
-    tools/mutate.py --list               name, promise and rule of each
+    tools/mutate.py                      all mutations, two at a time
+    tools/mutate.py hint pw              mutations whose name contains one of these words
+    tools/mutate.py --list               each mutation's name, guarantee and rule
     tools/mutate.py --jobs 4 --json
 
-Exit 0 if every one was caught, 1 if one survived, 2 if one does not apply or could not be run.
+Exits with 0 if all mutations were caught, 1 if one survived, and 2 if one does not apply or could not be run.
 """
 
 import argparse
@@ -37,10 +37,10 @@ from zdynamo.system.processes import end_as_interrupted
 ROOT = Path(__file__).parent.parent
 LIST = Path(__file__).parent / "mutations.toml"
 COPIED = ("zdynamo", "tests", "tools", "docs", "configs", "pyproject.toml", "README.md", "ARCHITECTURE.md")
-TEST_S = 60  # that one test has: a rule that is broken may make it wait for ever
-RUN_S = 600  # that all tests of a mutation have; beyond, nothing is known
+TEST_S = 60  # Timeout per test, because a mutation may cause a hang.
+RUN_S = 600  # Timeout for all tests of a mutation. Exceeding it is inconclusive.
 JOBS = 2
-SHOWN = 100  # characters of a test's name in the table; the JSON has all of it
+SHOWN = 100  # Maximum length of a test name in the table. JSON output is not truncated.
 FAILED = re.compile(r"^(?:FAILED|ERROR) (.+?)(?: - (.*))?$", re.MULTILINE)
 SUITE = "tests without a mutation"
 
@@ -48,41 +48,41 @@ Outcome = Literal["caught", "SURVIVED", "does not apply", "could not be run"]
 
 
 class Mutation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A rule, and how it is broken."""
+    """A rule and the text replacement that breaks it."""
 
     name: str
     rule: str  # one sentence
-    promise: str  # that rests on it
+    promise: str  # The guarantee that depends on the rule.
     file: str
     old: str
     new: str
     tests: tuple[str, ...]  # arguments for pytest
 
     def applied(self, root: Path) -> str | None:
-        """The text of the file with the rule broken; None unless the old text is in it exactly once."""
+        """Return the mutated text of the file, or None unless `old` occurs exactly once."""
         path = root / self.file
         text = path.read_text() if path.is_file() else ""
         return text.replace(self.old, self.new) if text.count(self.old) == 1 else None
 
 
 class Result(msgspec.Struct):
-    """What became of a mutation."""
+    """The outcome of testing one mutation."""
 
     name: str
     promise: str
     outcome: Outcome
-    by: str = ""  # the test that caught it, or what is wrong
+    by: str = ""  # The failing test, or an explanation of any other outcome.
     seconds: float = 0.0
 
 
 def load() -> list[Mutation]:
-    """All mutations."""
+    """Read all mutations from mutations.toml."""
     listed = tomllib.loads(LIST.read_text())["mutation"]
     return msgspec.convert(listed, list[Mutation])
 
 
 def check(mutation: Mutation, tree: Path) -> Result:
-    """Break the rule in that tree, run the tests, mend it."""
+    """Apply the mutation in `tree`, run its tests and restore the file."""
     result = Result(mutation.name, mutation.promise, "does not apply", f"not exactly once in {mutation.file}")
     mutated = mutation.applied(tree)
     if mutated is None:
@@ -99,7 +99,7 @@ def check(mutation: Mutation, tree: Path) -> Result:
 
 
 def run(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
-    """Until one fails."""
+    """Run the tests in `tree` until one fails. Return the outcome and the failing test or an explanation."""
     command = [sys.executable, "-m", "pytest", "-x", "-q", "--tb=no", "-p", "no:cacheprovider", f"--timeout={TEST_S}"]
     environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "1", "COLUMNS": "1000"}
     try:
@@ -119,7 +119,7 @@ def run(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
 
 @contextmanager
 def copies(count: int) -> Iterator[list[Path]]:
-    """So many copies of the tree."""
+    """Yield `count` temporary copies of the source tree."""
     with tempfile.TemporaryDirectory(prefix="zdynamo-mutate-") as folder:
         trees = [Path(folder) / str(number) for number in range(count)]
         for tree in trees:
@@ -134,12 +134,12 @@ def copies(count: int) -> Iterator[list[Path]]:
 
 
 def run_all(mutations: list[Mutation], jobs: int, seen: Callable[[Result], None]) -> list[Result]:
-    """The results in the order of the mutations; `seen` is told each when it is there."""
+    """Check mutations concurrently, calling `seen` as each completes. Return the results in input order."""
     with copies(jobs) as trees, ThreadPoolExecutor(jobs) as pool:
         free = list(trees)
 
         def one(mutation: Mutation) -> Result:
-            tree = free.pop()  # as many as there are threads
+            tree = free.pop()  # There is one tree per thread.
             try:
                 return check(mutation, tree)
             finally:
@@ -154,7 +154,7 @@ def run_all(mutations: list[Mutation], jobs: int, seen: Callable[[Result], None]
 
 
 def sound(mutations: list[Mutation]) -> Result:
-    """Whether the tests pass when nothing is broken; else nothing that fails says anything."""
+    """Run the tests on unmodified code, so that later failures are meaningful. The outcome is "caught" if all pass."""
     tests = sorted({test for mutation in mutations for test in mutation.tests})
     with copies(1) as (tree,):
         began = time.monotonic()
@@ -170,7 +170,7 @@ def chosen(words: list[str]) -> list[Mutation]:
 
 
 def judge(given: argparse.Namespace, mutations: list[Mutation]) -> list[Result]:
-    """With a progress bar on a terminal."""
+    """Run the unmodified tests unless --no-check is set, then check the mutations, showing progress."""
     with ProgressBar(len(mutations)) as progress:
         if not given.no_check:
             progress.say("the tests as they are")
@@ -188,12 +188,12 @@ def judge(given: argparse.Namespace, mutations: list[Mutation]) -> list[Result]:
 
 
 def short(by: str) -> str:
-    """The name of a test without its file and parameters; all else as it is."""
+    """Strip the file and parameters from a test ID and truncate it to SHOWN characters."""
     return by.rpartition("::")[2].partition("[")[0][:SHOWN]
 
 
 def positive(text: str) -> int:
-    """Raises: ArgumentTypeError."""
+    """Parse a positive integer. Raises: ArgumentTypeError."""
     if not text.isdecimal() or not int(text):
         raise argparse.ArgumentTypeError(f"{text} is not a number of 1 or more")
     return int(text)
@@ -201,16 +201,16 @@ def positive(text: str) -> int:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="WORD", help="only mutations with one of these in their name")
-    parser.add_argument("--jobs", type=positive, default=JOBS, metavar="N", help="at a time (default %(default)s)")
+    parser.add_argument("words", nargs="*", metavar="WORD", help="run only mutations whose name contains a WORD")
+    parser.add_argument("--jobs", type=positive, default=JOBS, metavar="N", help="parallel jobs (default %(default)s)")
     parser.add_argument("--no-check", action="store_true", help="do not run the tests without a mutation first")
     parser.add_argument("--list", action="store_true", help="show the rules and run nothing")
-    parser.add_argument("--json", action="store_true", help="the results as one JSON document")
+    parser.add_argument("--json", action="store_true", help="print the results as JSON")
     return parser.parse_args()
 
 
 def main() -> int:
-    end_as_interrupted()  # the copies of the code are removed
+    end_as_interrupted()  # Ensures that the temporary copies are removed.
     given = arguments()
     mutations = chosen(given.words)
     if not mutations:

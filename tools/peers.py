@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
-"""The same load on zdynamo and on those of its peers that this machine has: Redis or Valkey, and etcd.
+"""Run the same load on zdynamo and, if installed, on Redis or Valkey and etcd.
 
-Install those from your distribution, or from conda-forge. Each has three nodes, 10,000 keys and values of 100 bytes.
-Compare what promises alike:
+Install these systems from your distribution or from conda-forge. Each runs with three nodes, 10,000 keys and 100-byte
+values. Compare configurations with the same durability:
 
-    in memory, a put is done when two nodes have it    zdynamo, memory    Redis, WAIT 1
+    in memory at two nodes                             zdynamo, memory    Redis, WAIT 1
     on disk (fsync) at two nodes                       zdynamo, fsync     etcd, fsync
 
-They run one after the other, and the median of the rounds counts. The client shares the processors with them, so the
-table has what it takes for each operation. Data goes to a temporary folder (TMPDIR): have it on a disk, or an fsync
-costs nothing.
+The systems run sequentially, and the median of the rounds is reported. The client shares the CPUs with them, so the
+table includes its CPU time per operation. Data is stored under TMPDIR, which must be on a disk for fsync to have a
+realistic cost.
 
     tools/peers.py
     tools/peers.py --etcd ~/etcd/bin/etcd --in-flight 64 --rounds 5 --json
@@ -36,16 +36,16 @@ from rivals.system import NAMES, VALUE_BYTES, System, SystemFailed
 
 from zdynamo.console import note, show_table
 
-IN_FLIGHT_MAX = 256  # more, and etcd would have to be asked over several connections
+IN_FLIGHT_MAX = 256  # More would require several connections to etcd.
 
 Start = Callable[[], AbstractContextManager[System]]
 
 
 class Peer(Struct):
-    """One that the machine may have."""
+    """A baseline system that may be installed."""
 
     title: str
-    programs: tuple[str, ...]  # any of them
+    programs: tuple[str, ...]  # Alternative executable names.
     start: Callable[[str], AbstractContextManager[System]]
 
 
@@ -56,18 +56,18 @@ PEERS = {
 
 
 class Row(Struct):
-    """One system: medians of its rounds."""
+    """One system's results, as medians over its rounds."""
 
     op: str
     in_flight: int
     system: str
     ops_s: float
-    client_us: float  # of processor time, for each operation
+    client_us: float  # Client CPU time per operation.
     errors: int
 
 
 class Comparison(Struct):
-    """All that was measured."""
+    """The results of a run."""
 
     results: list[Row]
 
@@ -77,7 +77,7 @@ class Comparison(Struct):
 
 
 def present(paths: dict[str, str | None]) -> Iterator[tuple[str, Start]]:
-    """What can be compared here, by title; what cannot is said. `paths`: of peers, where they are not on PATH."""
+    """Yield each available system's title and start function, and report missing systems. `paths` overrides PATH."""
     yield "zdynamo, memory", partial(zdynamo, fsync=False)
     yield "zdynamo, fsync", partial(zdynamo, fsync=True)
     for name, peer in PEERS.items():
@@ -90,7 +90,7 @@ def present(paths: dict[str, str | None]) -> Iterator[tuple[str, Start]]:
 
 
 def measure(starts: dict[str, Start], levels: list[int], seconds: float, rounds: int) -> Comparison:
-    """Raises: ClusterFailed, WarmUpFailed, SystemFailed."""
+    """Measure every system at each concurrency level. Raises: ClusterFailed, WarmUpFailed, SystemFailed."""
     turns: dict[tuple[str, int, str], list[tuple[float, float, int]]] = {
         each: [] for each in product(("put", "get"), levels, starts)
     }
@@ -107,7 +107,7 @@ def measure(starts: dict[str, Start], levels: list[int], seconds: float, rounds:
 
 
 def turn(system: System, op: str, in_flight: int, seconds: float) -> tuple[float, float, int]:
-    """Operations a second, microseconds of the client for each, and errors."""
+    """Measure operations per second, client CPU microseconds per operation, and the number of errors."""
     began = time.process_time()
     measured = system.measure(op, in_flight, seconds)
     return measured.ops_s, 1e6 * (time.process_time() - began) / measured.requests, measured.errors
@@ -128,12 +128,14 @@ def show(comparison: Comparison) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 16, 64], metavar="N", help="requests at a time")
-    parser.add_argument("--seconds", type=float, default=3.0, metavar="N", help="of each turn; default %(default)s")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="of which the median counts")
+    parser.add_argument(
+        "--in-flight", type=int, nargs="+", default=[1, 16, 64], metavar="N", help="concurrent requests"
+    )
+    parser.add_argument("--seconds", type=float, default=3.0, metavar="N", help="per measurement; default %(default)s")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="number of rounds; the median is reported")
     for name, peer in PEERS.items():
         parser.add_argument(f"--{name}", metavar="PATH", help=f"{' or '.join(peer.programs)}, if not on PATH")
-    parser.add_argument("--json", action="store_true", help="one JSON document")
+    parser.add_argument("--json", action="store_true", help="print JSON")
     given = parser.parse_args()
     if not all(0 < level <= IN_FLIGHT_MAX for level in given.in_flight):
         parser.error(f"--in-flight takes 1 to {IN_FLIGHT_MAX}")

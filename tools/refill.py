@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
-"""Take the disk of one replica away under load, and see how it is filled again.
+"""Erase one replica's disk and measure its recovery under load.
 
-Three nodes with RocksDB hold all keys. Puts and gets are measured, as many in flight as given, in turns of a second.
-One node is killed (-9), its data folder is removed, it is started again, and the same load is measured until the node
-says that it has got back all its partitions. Then nobody writes, and it is waited until all hash trees are equal. At
-last the nodes are stopped and their stores are compared, byte by byte. Exit 1 if they differ, if the node did not get
-back everything in ten minutes, if a request failed, or if the foreground kept less than 70% of its throughput.
+Fills three RocksDB nodes and measures puts and gets in one-second rounds. Then kills one node (-9), deletes its data
+directory, restarts it and measures the same load until the node has recovered all partitions. Finally stops the load,
+waits until the Merkle trees are equal, stops the nodes and compares their records byte by byte. Exits with 1 if the
+records differ, recovery took more than ten minutes, a request failed, or client throughput fell below 70%.
 
-Turns of nodes that took more than 50 ms are counted beside how often a program that only reads the clock was held up
-for so long.
+Also counts event-loop iterations longer than 50 ms and, for comparison, equally long pauses of a control process that
+only reads the clock.
 
     tools/refill.py                        100,000 keys of 100 bytes, 16 requests in flight
     tools/refill.py --keys 10000 --json
@@ -35,21 +34,21 @@ from zdynamo.protocol.client import Repair, RepairProgress
 NODES = 3
 ASK_MS = 5_000
 DOWN_SECONDS = 20.0
-ALL_SECONDS = 600.0  # to get back everything
+ALL_SECONDS = 600.0  # Recovery timeout.
 
 
 class Verdict(Struct, kw_only=True):
-    """How soon the disk was refilled, and what clients noticed of it."""
+    """The recovery time and its effect on clients."""
 
     keys: int
     before: Service = field(default_factory=Service)
     during: Service = field(default_factory=Service)
     after: Service = field(default_factory=Service)
-    kept: dict[str, float] = field(default_factory=dict)  # of the throughput before
-    refilled_s: float = 0.0  # from the restart until the node is sure of all that it holds
+    kept: dict[str, float] = field(default_factory=dict)  # Fraction of the baseline throughput.
+    refilled_s: float = 0.0  # From the restart until no partition is recovering.
     equal_s: float = 0.0  # from the end of the load until all trees are equal
     records: dict[str, int] = field(default_factory=dict)  # in each store
-    long_turns: list[int] = field(default_factory=list)  # before, and during
+    long_turns: list[int] = field(default_factory=list)  # Before and during recovery.
     bare_pauses: list[int] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
 
@@ -68,7 +67,7 @@ def main() -> int:
 
 
 def run(plan: Plan, folder: Path) -> Verdict:
-    """Lose a disk under load, and compare all stores in the end. Raises: ClusterFailed."""
+    """Erase a disk, measure recovery under load and compare all stores. Raises: ClusterFailed."""
     verdict = Verdict(keys=plan.keys)
     with KillableCluster(nodes=NODES, folder=folder, memory=False) as cluster:
         cluster.start_and_open()
@@ -110,7 +109,7 @@ def _until_settled(child: Child, verdict: Verdict) -> Iterator[None]:
 
 
 def _is_like_the_others(child: Child) -> bool:
-    """Whether its trees are those of the other owners: a repair finds nothing."""
+    """Run a repair on the node and return True if it finds no differences."""
     progress = ask(child.address, lambda request: Repair(request, ""), RepairProgress, ASK_MS)
     while not progress.done:
         time.sleep(0.05)

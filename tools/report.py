@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Measures this machine, and writes docs/benchmarks/index.md with its plots: `make bench`, in about ten minutes.
+"""Benchmark this machine and write docs/benchmarks/index.md with its plots (`make bench`, about ten minutes).
 
-Beside bare pyzmq, on disk, beside Redis and etcd if they are installed, with five nodes, with larger values, and as the
-YCSB workloads A, B and C ask, always in turn, so that a machine that changes its speed changes both sides. Let it do
-nothing else meanwhile.
+The report covers bare pyzmq, both storage engines, Redis and etcd if installed, five nodes, larger values, and YCSB
+workloads A, B and C. Compared systems alternate so that changes in machine speed affect them equally. Use an otherwise
+idle machine.
 
     tools/report.py
     tools/report.py --only engines --folder /tmp/benchmarks
@@ -42,18 +42,18 @@ IN_FLIGHT = (1, 16, 64, 256)
 ROUNDS = 3
 KEYS = 10_000
 VALUE_BYTES = (100, 1_000, 10_000, 100_000, 1_000_000)
-LARGE = 10_000  # bytes from which fewer keys are used
-YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # with the share of gets
-ZIPFIAN = 0.99  # the exponent that YCSB has
-DRAWN = 200_000  # keys of a workload, which are asked for again and again
-WIDTH = 120  # characters of a line
+LARGE = 10_000  # Values of at least this many bytes use fewer keys.
+YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
+ZIPFIAN = 0.99  # YCSB's exponent.
+DRAWN = 200_000  # Length of a workload's repeating sequence of operations.
+WIDTH = 120  # Line width of the report.
 
 
 class Ycsb(LoadGenerator):
-    """Some keys far more often than others, gets and puts mixed."""
+    """Generates a mix of gets and puts over a Zipfian key distribution."""
 
     def begin(self, gets: float) -> None:
-        """`gets`: their share."""
+        """Generate the sequence of operations. `gets` is the share of reads."""
         chance = random.Random(1)
         weights = list(accumulate(1 / rank**ZIPFIAN for rank in range(1, len(self.names) + 1)))
         places = chance.choices(range(len(self.names)), cum_weights=weights, k=DRAWN)
@@ -64,16 +64,16 @@ class Ycsb(LoadGenerator):
 
 
 class Table(Struct):
-    """Rows under their names, a column for each number of requests in flight, or whatever else is varied."""
+    """A result table with named rows and one column per value of the varied parameter."""
 
     title: str
     about: str
-    over: str  # what the columns are
+    over: str  # Name of the varied parameter.
     columns: Sequence[object]
     rows: dict[str, list[float]]
-    decimals: int = 0  # of figures below 100
+    decimals: int = 0  # Applies to figures below 100.
     unit: str = ""
-    plot: str = ""  # its file; "": none
+    plot: str = ""  # File name. If empty, no plot is drawn.
 
     def shown(self, figure: float) -> str:
         return f"{figure:,.{self.decimals if figure < 100 else 0}f}{self.unit}"
@@ -89,7 +89,7 @@ class Table(Struct):
 
 
 class Report(Struct):
-    """All that was measured."""
+    """The results of a run."""
 
     tables: list[Table]
 
@@ -99,7 +99,7 @@ class Report(Struct):
 
 
 def measure(seconds: float, only: str = "") -> Report:
-    """All tables, or one. Raises: ClusterFailed."""
+    """Measure all tables, or the table named by `only`. Raises: ClusterFailed."""
     makers = [PARTS[only]] if only else list(PARTS.values())
     tables = []
     with ProgressBar(len(makers)) as bar:
@@ -208,7 +208,7 @@ PARTS = {
 def in_turn(
     clusters: dict[str, LoadGenerator], levels: Iterable[int], ops_s: Callable[[LoadGenerator, str, int], float]
 ) -> dict[str, list[float]]:
-    """The median of some rounds, in each of which every cluster has its turn."""
+    """Measure the clusters alternately and return the median throughput at each level, by operation and cluster."""
     rows: dict[str, list[float]] = {f"{op}s, {name}": [] for op in ("put", "get") for name in clusters}
     for level in levels:
         for op in ("put", "get"):
@@ -227,7 +227,7 @@ def _load(
     value_bytes: int = 100,
     keys: int = KEYS,
 ) -> L:
-    """For a cluster of its own, which has all keys."""
+    """Start and fill a new cluster, and return its load generator. `stack` closes both."""
     cluster = stack.enter_context(running_cluster("report", nodes=count, memory=memory))
     topology = topology_of(cluster.addresses[0], deadline_ms=5_000)
     load = kind(topology, keys=keys, value_bytes=value_bytes)
@@ -256,9 +256,9 @@ def write(report: Report, folder: Path) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
-    parser.add_argument("--only", choices=PARTS, default="", help="one table; the page has no other then")
-    parser.add_argument("--folder", type=Path, default=FOLDER, help="where index.md goes")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each measurement")
+    parser.add_argument("--only", choices=PARTS, default="", help="write a report with only this table")
+    parser.add_argument("--folder", type=Path, default=FOLDER, help="output directory")
     parser.add_argument("--json", action="store_true")
     given = parser.parse_args()
 

@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
-"""What does it cost a node to be a member of a cluster at rest, by its size, and how soon do all know of news?
+"""Measure a node's idle cost and the propagation time of membership changes, by cluster size.
 
-Bytes and times come from the simulator, where every node is there, with the settings that nodes have by default. Bytes
-are those that a node sends, and as many as it receives, without what ZeroMQ and TCP add; times are in networks that
-take 1 to 5 ms, for nodes that have time. Processor time and descriptors are those of one real node whose other
-members are simulated (`tools/harness/crowd.py`). The last row is calculated: what grows between the two largest
-clusters goes on to grow like that.
+Traffic and times come from simulating all nodes with default settings. Traffic is the bytes that a node sends (it
+receives as many), excluding ZeroMQ and TCP overhead. Times assume unloaded nodes and a network latency of 1 to 5 ms.
+CPU time and file descriptors are measured on one real node with simulated peers (`tools/harness/crowd.py`). The last
+row is extrapolated linearly from the two largest clusters.
 
     tools/scale.py
     tools/scale.py --members 10,30 --json
@@ -42,23 +41,23 @@ KINDS = {Ping: "pings", Pong: "pings", Table: "tables", CompareHashes: "comparis
 
 
 class Row(Struct):
-    """A node of a cluster of that size. 0: not measured."""
+    """Results for one cluster size, per node. Zero means not measured."""
 
     members: int
-    heartbeats_bytes_s: float = 0.0  # all by PUB/SUB
-    pings_bytes_s: float = 0.0  # and their answers
-    tables_bytes_s: float = 0.0  # of members and owners
-    comparisons_bytes_s: float = 0.0  # of what owners hold
-    others_bytes_s: float = 0.0  # rounds of removing what is deleted, and whatever else
-    join_known_ms: int = 0  # until all have a new member in their tables
-    loss_known_ms: int = 0  # until all call a member down whose machine has lost its power
-    join_bytes: int = 0  # that all together send beyond the usual until the new member has its share
-    cpu_percent: float = 0.0  # of a core
+    heartbeats_bytes_s: float = 0.0  # All PUB/SUB traffic.
+    pings_bytes_s: float = 0.0  # Includes pongs.
+    tables_bytes_s: float = 0.0  # Member tables and layouts.
+    comparisons_bytes_s: float = 0.0  # Anti-entropy.
+    others_bytes_s: float = 0.0  # Tombstone reaping and all other traffic.
+    join_known_ms: int = 0  # Time until all nodes list a new member.
+    loss_known_ms: int = 0  # Time until all nodes mark a member down after it loses power.
+    join_bytes: int = 0  # Extra traffic of all nodes until a new member owns its share.
+    cpu_percent: float = 0.0  # Percent of one core.
     descriptors: int = 0
 
 
 class CountingSimulation(Simulation):
-    """Counts the bytes of frames, each by the first of its messages."""
+    """Counts bytes sent, classifying each frame by its first message."""
 
     sent: Counter[str]
 
@@ -73,13 +72,13 @@ class CountingSimulation(Simulation):
 
 
 def timing_of(rarer: int) -> MembershipTiming:
-    """The usual, but for heartbeats and pings that are so many times as far apart."""
+    """Return the default timing with the heartbeat and ping intervals multiplied by `rarer`."""
     usual = MembershipTiming()
     return replace(usual, heartbeat_ms=usual.heartbeat_ms * rarer, ping_ms=usual.ping_ms * rarer)
 
 
 def simulate(row: Row, timing: MembershipTiming) -> None:
-    """Fill in what the simulator tells."""
+    """Simulate a cluster and store its traffic and propagation times in `row`."""
     simulation = CountingSimulation(seed=1, partitions=PARTITIONS, min_members=row.members)
     simulation.sent, simulation.timing = Counter(), timing
     names = [f"node{number}" for number in range(row.members)]
@@ -88,7 +87,7 @@ def simulate(row: Row, timing: MembershipTiming) -> None:
     simulation.run_until(lambda: _rests(simulation))
     simulation.run(REST_MS)
 
-    before, for_ms = simulation.sent.copy(), timing.exchange_ms  # in which everything comes about once
+    before, for_ms = simulation.sent.copy(), timing.exchange_ms  # Long enough for every periodic task to run.
     simulation.run(for_ms)
     usually = simulation.sent - before
     for kind in ("heartbeats", "others", *set(KINDS.values())):
@@ -115,7 +114,7 @@ def _rests(simulation: Simulation) -> bool:
 
 
 def run_real(row: Row, timing: MembershipTiming, seconds: float) -> None:
-    """Fill in what one node takes. Raises: ZdynamoError."""
+    """Measure a real node's CPU use and file descriptors and store them in `row`. Raises: ZdynamoError."""
     settings = {
         f"ZDYNAMO_MEMBERSHIP_{name.upper()}": str(getattr(timing, name)) for name in ("heartbeat_ms", "ping_ms")
     }
@@ -124,7 +123,7 @@ def run_real(row: Row, timing: MembershipTiming, seconds: float) -> None:
         Crowd(cluster.addresses[0], row.members - 1, timing) as crowd,
     ):
         [node], lines = processes_of(cluster), -1
-        while lines < (lines := node.log_lines):  # until it has nothing more to say of anybody
+        while lines < (lines := node.log_lines):  # Wait until the node stops logging membership changes.
             crowd.live(SETTLE_S)
         before = node.sample()
         crowd.live(seconds)
@@ -134,9 +133,9 @@ def run_real(row: Row, timing: MembershipTiming, seconds: float) -> None:
 
 
 def calculated(rows: list[Row], members: int) -> Row:
-    """For so many members, from the two largest clusters that were measured: a constant part, and one for each member.
+    """Extrapolate linearly from the two largest measured clusters to `members` nodes.
 
-    Not for comparisons, of which there are fewer again when each node owns few partitions, nor for times and joins.
+    Times and joins are omitted, as is anti-entropy traffic, which falls again when each node owns few partitions.
     """
     small, large = sorted(rows, key=lambda row: row.members)[-2:]
     row = Row(members)
@@ -167,14 +166,18 @@ def show(rows: list[Row], last: Row | None) -> None:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--members", default="10,100", metavar="N[,N...]", help="of the clusters; default %(default)s")
-    parser.add_argument("--to", type=int, default=1_000, metavar="N", help="calculate for so many; default %(default)s")
-    parser.add_argument("--seconds", type=float, default=5.0, metavar="N", help="of the real node; default %(default)s")
+    parser.add_argument("--members", default="10,100", metavar="N[,N...]", help="cluster sizes; default %(default)s")
     parser.add_argument(
-        "--rarer", type=int, default=1, metavar="N", help="heartbeats and pings N times as far apart as by default"
+        "--to", type=int, default=1_000, metavar="N", help="extrapolate to N nodes; default %(default)s"
     )
-    parser.add_argument("--no-simulation", action="store_true", help="only what the real node takes")
-    parser.add_argument("--json", action="store_true", help="one JSON document")
+    parser.add_argument(
+        "--seconds", type=float, default=5.0, metavar="N", help="CPU sampling time; default %(default)s"
+    )
+    parser.add_argument(
+        "--rarer", type=int, default=1, metavar="N", help="multiply the heartbeat and ping intervals by N"
+    )
+    parser.add_argument("--no-simulation", action="store_true", help="measure only the real node")
+    parser.add_argument("--json", action="store_true", help="print JSON")
     return parser.parse_args()
 
 

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Add elements to shared sets by read-merge-write while nodes are killed; every acknowledged one has to be there.
+"""Check that concurrent read-merge-write updates to shared sets survive node crashes.
 
-Several clients, each with a thread and connections of its own, add elements to the same few keys with `Client.update`;
-meanwhile one node after the other is killed (-9) and restarted. Concurrent additions leave siblings, which the next
-reader merges. At the end each set is read from all its replicas. Exit 1 if an acknowledged element is missing.
+Several clients, each with its own thread and connections, add elements to a few shared keys with `Client.update`, while
+nodes are killed (-9) and restarted one at a time. Concurrent additions create siblings, which the next reader merges.
+Finally each set is read from all replicas. Exits with 1 if an acknowledged element is missing or a set contains an
+element that was never added.
 
     tools/sets.py                        8 clients, 5,000 elements, 50 sets, three nodes with RocksDB
     tools/sets.py --elements 500 --json
@@ -27,12 +28,12 @@ from zdynamo.errors import RequestError
 
 DEADLINE_MS = 5_000
 DOWN_WITHIN_SECONDS = 15.0
-CALM_SECONDS = 0.5  # between the return of one node and the death of the next
+CALM_SECONDS = 0.5  # Delay between a restart and the next kill.
 COPIES = 3
 
 
 class Plan(Struct):
-    """How many clients add how many elements to how many sets."""
+    """The parameters of a run."""
 
     clients: int = 8
     elements: int = 5_000
@@ -42,7 +43,7 @@ class Plan(Struct):
 
 
 class Verdict(Struct):
-    """Which of the elements are there in the end."""
+    """The final set contents compared with the acknowledged additions."""
 
     seed: int
     acknowledged: int = 0
@@ -94,7 +95,7 @@ def added(element: str, items: list[str] | None) -> list[str]:
 
 
 def union(siblings: list[list[str]]) -> list[str]:
-    """The elements of any of them, sorted."""
+    """Return the sorted union of the siblings' elements."""
     return sorted({element for sibling in siblings for element in sibling})
 
 
@@ -164,8 +165,8 @@ def arguments() -> argparse.Namespace:
     plan = Plan()
     for name in ("clients", "elements", "sets", "nodes"):
         parser.add_argument(f"--{name}", type=int, default=getattr(plan, name), metavar="N", help="default %(default)s")
-    parser.add_argument("--seed", type=int, default=None, metavar="N", help="of the work; default: a random one")
-    parser.add_argument("--json", action="store_true", help="the verdict as one JSON document")
+    parser.add_argument("--seed", type=int, default=None, metavar="N", help="seed for load and kills; default: random")
+    parser.add_argument("--json", action="store_true", help="print the verdict as JSON")
     return parser.parse_args()
 
 

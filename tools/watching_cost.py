@@ -1,9 +1,8 @@
 #!/usr/bin/env python3
-"""What native traffic through a node loses while that node is watched: /metrics each second, and the page open.
+"""Measure the native-protocol throughput that a node loses to an open dashboard and one /metrics scrape per second.
 
-All requests of a closed loop go to one node of three, in rounds that take turns: nobody watches, somebody does. The
-watcher is a process of its own that scrapes and reads the page's events as they come; it draws nothing. Starts three
-nodes with the memory store of its own.
+Starts three in-memory nodes and sends a closed-loop load to one of them, in alternating rounds with and without
+monitoring. A separate process scrapes the metrics and reads the dashboard's event stream without rendering it.
 
     tools/watching_cost.py
     tools/watching_cost.py --rounds 5 --seconds 4 --in-flight 64 --json
@@ -37,7 +36,7 @@ OPS = ("put", "get")
 
 
 class Row(Struct):
-    """One operation: medians of its rounds."""
+    """One operation's results, as medians over its rounds."""
 
     op: str
     alone_ops_s: float
@@ -46,7 +45,7 @@ class Row(Struct):
 
 
 def watch(port: int) -> None:
-    """Until the process is ended, or the node says no."""
+    """Scrape metrics and read dashboard events until the process is killed or the event stream closes."""
     Thread(target=_scrape, args=[port], daemon=True).start()
     with urllib.request.urlopen(f"http://{HOST}:{port}/v1/events", timeout=60) as answer:
         for _ in answer:
@@ -100,7 +99,7 @@ def measure(cluster: LocalCluster, options: argparse.Namespace) -> list[Row]:
 
 
 def _row(op: str, alone: list[float], watched: list[float]) -> Row:
-    """The loss is the median of each round against the one before it: machines have good and bad minutes."""
+    """Summarize the rounds. The loss is the median over adjacent pairs of rounds, because machine speed drifts."""
     lost = statistics.median(1 - now / before for before, now in zip(alone, watched, strict=True))
     return Row(op, round(statistics.median(alone)), round(statistics.median(watched)), round(100 * lost, 1))
 
@@ -108,7 +107,7 @@ def _row(op: str, alone: list[float], watched: list[float]) -> Row:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=4.0, help="of each operation in each round")
+    parser.add_argument("--seconds", type=float, default=4.0, help="duration per operation and round")
     parser.add_argument("--in-flight", type=int, default=64)
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--json", action="store_true")

@@ -1,4 +1,4 @@
-"""Garbage on every port of a cluster: does it live, stay small, count, log little, and still serve?"""
+"""Sends garbage to every port and checks that nodes count it, keep serving, and bound their memory and logs."""
 
 import random
 import socket
@@ -22,12 +22,12 @@ from zdynamo.protocol.cluster import MemberRecord
 
 BURST = 200
 COUNTED_WITHIN_SECONDS = 30.0
-LINGER_MS = 10_000  # a node that takes nothing for so long is dead or stuck
-RSS_GROWTH_MAX = 32 * MIB  # from before the first frame; buffers that are made once are in it
-RSS_GROWTH_LATE_MAX = 8 * MIB  # in the second half: nothing may keep growing
-LOG_LINES_MAX = 30  # of a node, beside so many a second:
+LINGER_MS = 10_000  # A node that accepts no data for this long is dead or stuck.
+RSS_GROWTH_MAX = 32 * MIB  # Over the whole flood, including buffers that are allocated once.
+RSS_GROWTH_LATE_MAX = 8 * MIB  # Over the second half, to detect continuing growth.
+LOG_LINES_MAX = 30  # Allowance per node, in addition to the rate below.
 LOG_LINES_A_SECOND = 6
-SHARE_GOSSIP, SHARE_CLIENTS = 0.15, 0.45  # of the frames; 2% are connections of raw TCP, peers get the rest
+SHARE_GOSSIP, SHARE_CLIENTS = 0.15, 0.45  # Shares of all frames. Peer ports receive the remainder.
 SHARE_TCP = 0.02
 TCP_HELD_MAX = 50  # connections that stay half-open
 COUNTERS = ("requests.malformed", "requests.refused", "requests.foreign", "frames.malformed", "frames.foreign",
@@ -51,7 +51,7 @@ class GarbageVerdict(Struct):
     sent: dict[str, int]  # by port
     malformed_sent: int  # to client and peer ports
     malformed_counted: int
-    gossip_logged: int  # lines about gossip; the router thread logs and does not count
+    gossip_logged: int  # Log lines about malformed gossip, which the router thread does not count.
     nodes: list[NodeUnderGarbage]
     problems: list[str] = field(default_factory=list)
 
@@ -61,7 +61,7 @@ class GarbageVerdict(Struct):
 
 
 class GarbageFlood:
-    """Sends garbage to all ports of a cluster; a killed node's port serves to send it as gossip."""
+    """Sends garbage to all ports of a cluster. Gossip is published from a killed node's port."""
 
     def __init__(self, cluster: KillableCluster, frames: int, seed: int) -> None:
         self._cluster = cluster
@@ -112,7 +112,7 @@ class GarbageFlood:
         self._connect(members, tcp)
 
     def _send(self, frames: Iterator[bytes], addresses: list[str], decode: Decode) -> None:
-        """Send frames in bursts to each address in turn; answers are thrown away."""
+        """Send bursts of frames to the addresses in rotation, discarding the responses."""
         with zmq.Context() as context:
             dealers = [context.socket(zmq.DEALER) for _ in addresses]
             for dealer, address in zip(dealers, addresses, strict=True):
@@ -134,7 +134,7 @@ class GarbageFlood:
                 dealer.close()
 
     def _send_one(self, dealer: "zmq.Socket[bytes]", frame: bytes) -> None:
-        """Send one frame. Raises: ClusterFailed if the node takes no more."""
+        """Send one frame. Raises: ClusterFailed if the send times out."""
         try:
             dealer.send(frame)
         except zmq.Again:
@@ -143,7 +143,7 @@ class GarbageFlood:
             raise ClusterFailed("; ".join(dead) or f"{dealer.get_string(zmq.LAST_ENDPOINT)} takes no more") from None
 
     def _connect(self, members: list[MemberRecord], connections: int) -> None:
-        """Open raw TCP connections with noise, half a greeting, or a true greeting and what cannot be after it."""
+        """Open raw TCP connections and send noise, a partial greeting, or a greeting and invalid data."""
         held: list[socket.socket] = []
         try:
             for _ in range(connections):
@@ -152,7 +152,7 @@ class GarbageFlood:
                 host, _, port = place.rpartition(":")
                 opened = socket.create_connection((host, int(port)), timeout=5)
                 held.append(opened)
-                with suppress(OSError):  # it has hung up already
+                with suppress(OSError):  # The node has already closed the connection.
                     opened.sendall(tcp_opening(self._chance))
                 if len(held) > TCP_HELD_MAX:
                     held.pop(0).close()
@@ -161,7 +161,7 @@ class GarbageFlood:
                 opened.close()
 
     def _gossip(self, frames: int) -> None:
-        """Publish garbage at the address of a killed node, so that the others hear it; then the node comes back."""
+        """Kill a node, publish garbage to its subscribers from its gossip address, then restart the node."""
         victim, topology = self._cluster.children[-1], self._topology()
         record = next(view.record for view in topology.members if view.record.addresses.client == victim.address)
         others = [child for child in self._cluster.children if child is not victim]
@@ -193,7 +193,7 @@ class GarbageFlood:
         return {name: {counter: counters.get(counter, 0) for counter in COUNTERS} for name, counters in found.items()}
 
     def _wait_counted(self, before: dict[str, dict[str, int]]) -> dict[str, dict[str, int]]:
-        """Wait until the nodes have counted all that is malformed, or time is over; returns what they have counted."""
+        """Wait until the nodes have counted all malformed frames, or until a timeout. Return the counter increases."""
         give_up = time.monotonic() + COUNTED_WITHIN_SECONDS
         while True:
             now = self._counters()
@@ -204,7 +204,7 @@ class GarbageFlood:
             time.sleep(0.1)
 
     def _service(self) -> list[str]:
-        """Problems that clients and members have after the flood."""
+        """Check puts, gets and membership after the flood, and return the problems found."""
         problems = []
         for child in self._cluster.children:
             if child.ended is not None:

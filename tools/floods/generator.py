@@ -1,4 +1,4 @@
-"""A process that offers load at a fixed rate whatever the answers are: an open loop, straight to the owners."""
+"""An open-loop load process that sends puts directly to the owners at a fixed rate."""
 
 import os
 import time
@@ -16,23 +16,23 @@ BUCKET = "flood"
 KEYS = 5_000
 VALUE = os.urandom(100)
 DEADLINE_MS = 1000
-ROUND_SECONDS = 0.005  # what is due in this time travels together
-LATE_SECONDS = 2.0  # that answers may still come after the last request
+ROUND_SECONDS = 0.005  # Requests due within this interval are batched.
+LATE_SECONDS = 2.0  # Wait for responses after the last request.
 
 
 class OfferedLoad(Struct):
-    """What one generator has sent and heard."""
+    """One generator's request and response counts."""
 
     sent: int = 0
-    held_back: int = 0  # the connection took no more: TCP said stop
+    held_back: int = 0  # Requests not sent because of backpressure.
     answers: dict[str, int] = field(default_factory=dict)
-    retry_after_ms: list[int] = field(default_factory=list)  # lowest and highest told
+    retry_after_ms: list[int] = field(default_factory=list)  # Lowest and highest values received.
 
 
 def generate(topology: Topology, rate: float, seconds: float, batch: int, report: Connection) -> None:
-    """The whole life of the process: says `None` when it stops sending, and an `OfferedLoad` when it stops listening.
+    """Send `rate` puts per second, with up to `batch` requests per frame.
 
-    `batch`: requests that travel in one frame.
+    Sends None on `report` after the last request, and an OfferedLoad after waiting for late responses.
     """
     offered, answers, retries = OfferedLoad(), Counter[str](), set[int]()
     with zmq.Context() as context:
@@ -59,14 +59,14 @@ def generate(topology: Topology, rate: float, seconds: float, batch: int, report
 
 
 def _plan(topology: Topology) -> list[tuple[bytes, str]]:
-    """All keys, each with its first owner."""
+    """Return every key with its first owner."""
     keys = [b"flood-%d" % number for number in range(KEYS)]
     owners = topology.owners
     return [(key, owners[partition_of(BUCKET.encode(), key, len(owners))][0]) for key in keys]
 
 
 def _puts(cluster: str, plan: list[tuple[bytes, str]], first: int, count: int) -> dict[str, list[Put]]:
-    """The next puts, by the owner that they go to."""
+    """Create `count` puts numbered from `first`, grouped by owner."""
     puts: dict[str, list[Put]] = {}
     prefix = os.urandom(8)
     for number in range(first, first + count):

@@ -1,4 +1,4 @@
-"""More load than a cluster can serve: is memory flat, does it say *overloaded*, and is it itself again soon after?"""
+"""Overloads a cluster and checks for stable memory, `overloaded` responses and quick recovery."""
 
 import multiprocessing
 import time
@@ -20,40 +20,40 @@ from zdynamo.protocol.client import Topology
 IN_FLIGHT = 256
 CAPACITY_KEYS = 5_000
 SAMPLE_SECONDS = 1.0
-EARLY_SECONDS = 10.0  # buffers fill; from then on memory is flat
+EARLY_SECONDS = 10.0  # Time for buffers to fill. Afterwards memory must be stable.
 RSS_GROWTH_MAX = 16 * MIB
 PUMP_CORES_MAX = 0.6
-IDLE_CORES_MAX = 0.1  # of a node, when it is over
-PROBES = 200  # puts and gets, one after the other, for the normal latency
+IDLE_CORES_MAX = 0.1  # Per node, after the flood.
+PROBES = 200  # Sequential put and get pairs that measure the baseline latency.
 PROBE_DEADLINE_MS = 1000
-NORMAL_TIMES = 3.0  # a probe is normal up to so many times the p99 of before, or at least
+NORMAL_TIMES = 3.0  # A probe is normal up to this multiple of the baseline p99 or NORMAL_MS_MIN, whichever is larger.
 NORMAL_MS_MIN = 20.0
 NORMAL_IN_A_ROW = 20
 RECOVERED_WITHIN_SECONDS = 2.0
 GIVE_UP_SECONDS = 30.0
-QUIET_SECONDS = 3.0  # to see whether processor time goes back to nothing
+QUIET_SECONDS = 3.0  # Duration of the idle CPU measurement.
 
 
 class OverloadPlan(Struct):
     seconds: float = 60.0
     times: float = 4.0
     generators: int = 2
-    batch: int = 16  # requests a frame
-    capacity_s: float = 5.0  # of the measurement before
+    batch: int = 16  # Requests per frame.
+    capacity_s: float = 5.0  # Duration of the initial capacity measurement.
 
 
 class NodeUnderLoad(Struct):
     name: str
     alive: bool
     rss_before: int
-    rss_early: int  # highest in the first seconds
-    rss_peak: int  # highest later
+    rss_early: int  # Peak within EARLY_SECONDS.
+    rss_peak: int  # Peak after EARLY_SECONDS.
     rss_after: int
     cores: float
-    pump_cores: float  # of the thread that receives from peers in C
+    pump_cores: float  # Cores used by the receive thread.
     cores_after: float
-    threads: dict[str, float]  # cores that each kept busy while flooded
-    rss_mib: list[int]  # each second of the flood
+    threads: dict[str, float]  # Cores used by each thread during the flood.
+    rss_mib: list[int]  # One sample per second of the flood.
 
 
 class OverloadVerdict(Struct):
@@ -117,7 +117,7 @@ def _start(topology: Topology, rate: float, plan: OverloadPlan) -> list[tuple[Ba
 
 
 def _flood(spawned: list[tuple[BaseProcess, Connection]], plan: OverloadPlan, nodes: list[NodeProcess]) -> int:
-    """Sample until the last request is sent; returns how many samples each node has then."""
+    """Sample the nodes until the last request is sent. Return the number of samples per node."""
     give_up = time.monotonic() + plan.seconds + GIVE_UP_SECONDS
     for node in nodes:
         node.sample()
@@ -132,7 +132,7 @@ def _flood(spawned: list[tuple[BaseProcess, Connection]], plan: OverloadPlan, no
 
 
 def _ended(process: BaseProcess, ours: Connection) -> OfferedLoad:
-    """Wait for the end of a generator; returns what it has done. Raises: EOFError if it has died."""
+    """Wait for a generator to exit and return its report. Raises: EOFError if the generator crashed."""
     try:
         said: OfferedLoad | None = None
         while said is None:
@@ -145,7 +145,7 @@ def _ended(process: BaseProcess, ours: Connection) -> OfferedLoad:
 
 
 def _probe(client: Client) -> float:
-    """Milliseconds of a put and a get; infinite if one of them fails."""
+    """Time a put and a get in milliseconds. Return infinity if either fails."""
     began = time.perf_counter()
     try:
         client.put("probe", b"x", bucket="tools")
@@ -156,7 +156,7 @@ def _probe(client: Client) -> float:
 
 
 def _recover(client: Client, limit_ms: float) -> float:
-    """Seconds until the first of so many normal probes in a row; infinite if they do not come."""
+    """Return the seconds until the first of NORMAL_IN_A_ROW consecutive normal probes, or infinity on timeout."""
     began = time.monotonic()
     row: deque[float] = deque(maxlen=NORMAL_IN_A_ROW)
     while time.monotonic() < began + GIVE_UP_SECONDS:

@@ -16,18 +16,18 @@ ROOT = Path(__file__).parents[2]
 MARKDOWN = ROOT / "docs" / "metrics.md"
 DASHBOARD = ROOT / "configs" / "grafana" / "zdynamo.json"
 BEGIN, END = "<!-- made by tools/generate/metrics.py -->\n", "<!-- end -->\n"
-WIDTH, HEIGHT = 8, 7  # of a panel: three in a row of 24
+WIDTH, HEIGHT = 8, 7  # Panel size. Three panels fill a row of 24 units.
 
 NODE = 'instance=~"$node"'
 RATE = "[$__rate_interval]"
 
 
 class Panel(NamedTuple):
-    """A graph. Queries with the legend of each."""
+    """A Grafana graph. `queries` contains (expression, legend) pairs."""
 
     title: str
     about: str
-    unit: str  # as Grafana calls it
+    unit: str  # A Grafana unit ID.
     queries: tuple[tuple[str, str], ...]
 
 
@@ -158,7 +158,7 @@ def main() -> None:
 
 
 def table() -> str:
-    """Every metric, in Markdown."""
+    """Render the Markdown table of all metrics."""
     lines = ["| metric | type | labels | what it is |", "|---|---|---|---|"]
     for family in sorted(text_string_to_metric_families(exposition(*example()).decode()), key=lambda each: each.name):
         labels = sorted({label for sample in family.samples for label in sample.labels} - {"le"})
@@ -169,7 +169,7 @@ def table() -> str:
 
 
 def example() -> tuple[Topology, NodeDescription]:
-    """By a node that has something to tell of everything."""
+    """Return a topology and node description that produce every metric."""
     me = MemberRecord("a", 1, "a", 1, "", 0, Addresses("", "", "", ""), "", 1)
     constants = Constants(1, 3, 1, 1)
     layout = Layout(1, 0, "rest", (LayoutMember("a", "", 1),), ((0,),))
@@ -183,7 +183,7 @@ def example() -> tuple[Topology, NodeDescription]:
 
 
 def dashboard() -> str:
-    """For Grafana 10 and later, as JSON."""
+    """Render the dashboard JSON for Grafana 10 and later."""
     panels: list[dict[str, Any]] = []
     for row, (title, of_row) in enumerate(PANELS.items()):
         y = row * (HEIGHT + 1)

@@ -173,7 +173,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
 
 
 class Field(NamedTuple):
-    """One of a message, as the page tells of it."""
+    """The documentation of one message field."""
 
     name: str
     kind: str
@@ -182,7 +182,7 @@ class Field(NamedTuple):
 
 
 def vectors() -> str:
-    """All of it as JSON, one on a line: bytes as `{"hex": ...}`."""
+    """Render the test vectors as JSON, one per line, with bytes as `{"hex": ...}`."""
     named = {
         "requests": [vector(name, message) for name, message in REQUESTS],
         "answers": [vector(name, message) for name, message in ANSWERS],
@@ -222,7 +222,7 @@ def vector(name: str, message: ClientRequest | ClientAnswer) -> dict[str, Any]:
 
 
 def shown(part: Any) -> Any:
-    """As JSON can hold it."""
+    """Convert a decoded MessagePack value to a JSON-compatible value."""
     if isinstance(part, bytes):
         return {"hex": part.hex()}
     if isinstance(part, list):
@@ -233,7 +233,7 @@ def shown(part: Any) -> Any:
 
 
 def blocks() -> dict[str, str]:
-    """What stands on the page between its marks, by name."""
+    """Render the generated blocks of the protocol reference, by marker name."""
     return {
         "requests": "\n".join(section(kind) for kind in typing.get_args(ClientRequest)),
         "answers": "\n".join(section(kind) for kind in typing.get_args(ClientAnswer)),
@@ -264,7 +264,7 @@ def json_of(default: Any) -> str:
 
 
 def kind_of(hint: Any) -> str:
-    """A type, in the words of MessagePack."""
+    """Describe a type annotation in MessagePack terms."""
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Annotated:
         return "bin, 16 bytes" if inner[0] is bytes else kind_of(inner[0])
@@ -284,7 +284,7 @@ def kind_of(hint: Any) -> str:
 
 
 def parts() -> list[type]:
-    """What messages are made of, each once, in the order of the source."""
+    """Return the distinct structs nested in client messages, in source order."""
     known = {name: kind for module in (cluster, statistics, client) for name, kind in vars(module).items()}
     found: dict[str, type] = {}
     waiting = [*typing.get_args(ClientRequest), *typing.get_args(ClientAnswer)]
@@ -299,7 +299,7 @@ def parts() -> list[type]:
 
 
 def comments_of(name: str) -> dict[str, str]:
-    """What the source says behind each field of a message."""
+    """Return the trailing source comment of each field of the named class."""
     lines = "\n".join(source.read_text() for source in SOURCES).splitlines()
     for node in ast.parse("\n".join(lines)).body:
         if isinstance(node, ast.ClassDef) and node.name == name:
@@ -312,7 +312,7 @@ def comments_of(name: str) -> dict[str, str]:
 
 
 def page(before: str) -> str:
-    """The page with its blocks made anew."""
+    """Return the text `before` with its generated blocks updated."""
     for name, text in blocks().items():
         begin, end = f"<!-- {name}: made by tools/generate/protocol.py -->\n", f"<!-- end of {name} -->\n"
         head, found, rest = before.partition(begin)

@@ -1,6 +1,6 @@
-"""What `mkdocs.yml` needs beside settings: pages and files from outside `docs/`, and headings named as elsewhere.
+"""MkDocs hooks that add files from outside `docs/`, set heading anchors and reject external resources.
 
-Links in the repository work on a code host and in the site alike: `docs/options.md` links to `../configs/zdynamo.toml`,
+Links in the repository work both on a code host and in the site: `docs/options.md` links to `../configs/zdynamo.toml`,
 and `ARCHITECTURE.md` to `docs/decisions.md`.
 """
 
@@ -16,17 +16,17 @@ LINKED = re.compile(r"""<link\b[^>]*\bhref=["']?((?:https?:)?//[^"'\s>]+)""")
 
 
 def slug(heading: str, separator: str = "-") -> str:
-    """The anchor of a heading: lower case, without marks, a dash for each space."""
+    """Return a heading's anchor: lowercase, without punctuation, with `separator` for each space."""
     return re.sub(r"[^\w\- ]", "", heading.lower()).strip().replace(" ", separator)
 
 
 def in_site(markdown: str, page: str) -> str:
-    """Links as the site has them, where what lies beside `docs/` lies in it."""
+    """Rewrite links for the site, which merges the repository root with `docs/`."""
     return re.sub(r"\]\(docs/" if page in BESIDE else r"\]\(\.\./", "](", markdown)
 
 
 def loaded_from_elsewhere(html: str) -> list[str]:
-    """What a browser would fetch from another site."""
+    """Return the URLs of external resources that the HTML loads."""
     return LOADED.findall(html) + LINKED.findall(html)
 
 

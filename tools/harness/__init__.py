@@ -1,1 +1,1 @@
-"""What tools and tests share: clusters of processes that can be killed and asked, and how a tool ends."""
+"""Helpers shared by tools and tests: local clusters, measurements and result reporting."""

@@ -1,4 +1,4 @@
-"""A local cluster whose nodes can be killed and restarted one by one, and what is asked of each."""
+"""A local cluster whose nodes can be killed, restarted and queried individually."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -19,7 +19,7 @@ ASK_MS = 5_000
 
 
 class KillableCluster(LocalCluster):
-    """A cluster of processes that starts with the first `start` and ends with its context, or with this process."""
+    """A cluster of processes that runs from `start` until the context or this process exits."""
 
     def __init__(
         self, *, nodes: int, folder: Path, memory: bool, flags: tuple[str, ...] = (), http: bool = False
@@ -30,18 +30,18 @@ class KillableCluster(LocalCluster):
         return self
 
     def start_and_open(self) -> None:
-        """Start, and wait until all see each other and take data."""
+        """Start the nodes and wait until they see each other and accept requests."""
         self.start()
         self.wait_ready(READY_SECONDS)
 
     def restart(self, child: Child) -> None:
-        """With its folder, or empty if it has none, at its old address."""
+        """Start a node at its assigned address, using its data directory unless the cluster is in memory."""
         other = next(other for other in self.children if other is not child and other.ended is None)
         store = ["--memory"] if self._memory else ["--data", str(child.data)]
         child.start([*store, "--seed", other.address, f"--min-members={self._min_members}", *self._flags])
 
     def join(self, name: str) -> Child:
-        """Start one more node, which takes its share of the data over."""
+        """Start an additional node, which joins the cluster and receives its share of the data."""
         child = self._new_child(name)
         self.children.append(child)
         self.restart(child)
@@ -51,7 +51,7 @@ class KillableCluster(LocalCluster):
         return Child(name, free_ports(1), self.children[0].data.parent)
 
     def wait_down(self, victim: Child, within_seconds: float) -> float:
-        """Seconds until every other running node calls it down. Raises: ClusterFailed."""
+        """Wait until all other running nodes mark `victim` down. Return the elapsed seconds. Raises: ClusterFailed."""
         others = [child for child in self.children if child is not victim and child.ended is None]
         return wait_until(lambda: all(states_at(child).get(victim.name) == "down" for child in others), within_seconds)
 
@@ -60,9 +60,9 @@ class KillableCluster(LocalCluster):
 def running_cluster(
     tool: str, *, nodes: int = 3, memory: bool = True, http: bool = False, environment: Mapping[str, str] | None = None
 ) -> Iterator[KillableCluster]:
-    """One that is ready for requests, in a folder that is gone afterwards. Raises: ClusterFailed.
+    """Yield a ready cluster in a temporary directory. Raises: ClusterFailed.
 
-    `environment`: settings of its nodes.
+    `environment` contains additional environment variables for the nodes.
     """
     with (
         run_folder(tool) as folder,
@@ -75,7 +75,7 @@ def running_cluster(
 
 
 def kill(child: Child) -> None:
-    """kill -9, and wait until it is gone."""
+    """Send SIGKILL to the node and wait for it to exit."""
     assert child.process and child.process.stdin
     child.process.kill()
     child.process.wait()
@@ -83,13 +83,13 @@ def kill(child: Child) -> None:
 
 
 def leave(child: Child) -> None:
-    """Tell a node to hand over what it has; then it ends by itself. Raises: Refused, Unreachable."""
+    """Ask a node to transfer its data and exit. Raises: Refused, Unreachable."""
     me = topology_of(child.address, ASK_MS).answered_by
     ask(child.address, lambda request: ChangeMember(request, "", me, "leave"), MemberChanged, ASK_MS)
 
 
 def members_of(child: Child) -> tuple[MemberView, ...]:
-    """As this node lists them; none if it does not answer."""
+    """Return the members that the node reports, or an empty tuple if the request fails."""
     try:
         return topology_of(child.address, deadline_ms=500).members
     except RequestError:
@@ -97,12 +97,12 @@ def members_of(child: Child) -> tuple[MemberView, ...]:
 
 
 def states_at(child: Child) -> dict[str, str]:
-    """Name to state."""
+    """Return the member states that the node reports, by member name."""
     return {member.record.name: member.state for member in members_of(child)}
 
 
 def layout_at(child: Child) -> Layout | None:
-    """Who owns what, as this node sees it; None if it does not answer."""
+    """Return the node's layout, or None if the request fails."""
     try:
         return topology_of(child.address, deadline_ms=500).layout
     except RequestError:
@@ -110,7 +110,7 @@ def layout_at(child: Child) -> Layout | None:
 
 
 def owners_at(child: Child) -> set[str]:
-    """The names of all who own data, as this node sees it; none while partitions change hands."""
+    """Return the owner names that the node reports, or an empty set during rebalancing or if the request fails."""
     try:
         return owners_in(topology_of(child.address, deadline_ms=500))
     except RequestError:
@@ -118,13 +118,13 @@ def owners_at(child: Child) -> set[str]:
 
 
 def owners_in(topology: Topology) -> set[str]:
-    """The names of all who own data; none while partitions change hands."""
+    """Return the names of the nodes that own data, or an empty set during rebalancing."""
     owning = topology.layout.voters if topology.layout.step == "rest" else set()
     return {member.record.name for member in topology.members if member.record.id in owning}
 
 
 def description_of(child: Child) -> NodeDescription | None:
-    """None if it does not answer."""
+    """Return the node's status, or None if the request fails."""
     try:
         return ask(child.address, lambda request: DescribeNode(request, ""), NodeDescription, 500)
     except RequestError:
@@ -132,13 +132,13 @@ def description_of(child: Child) -> NodeDescription | None:
 
 
 def has_recovered(child: Child, *, after_loss: bool = False) -> bool:
-    """Whether none of its partitions is recovering. `after_loss`: and some have been."""
+    """Return True if no partition of the node is recovering. With `after_loss`, a recovery must have occurred."""
     described = description_of(child)
     return described is not None and described.counters.get("partitions.recovering", None if after_loss else 0) == 0
 
 
 def wait_until(holds: Callable[[], bool], within_seconds: float = READY_SECONDS) -> float:
-    """Poll until it holds; the seconds that it took. Raises: ClusterFailed."""
+    """Poll until `holds` returns True, and return the elapsed seconds. Raises: ClusterFailed on timeout."""
     began = time.monotonic()
     while not holds():
         if time.monotonic() > began + within_seconds:

@@ -1,6 +1,6 @@
-"""Members that exist only for one real node: each talks to it over connections of its own, as if nothing ever happened.
+"""Simulated members that connect to one real node over separate connections.
 
-They say what members say in a cluster at rest, as often. They own no data, and know what the node knows.
+They send the messages of an idle cluster at the usual rates. They own no data and mirror the node's view.
 """
 
 import os
@@ -25,32 +25,32 @@ SOCKETS_EACH = 3
 
 
 class Crowd:
-    """Use as a context manager: it has joined then. It lives only while `live` runs."""
+    """Simulated members that join on entering the context and are responsive only while `live` runs."""
 
     def __init__(self, address: str, members: int, timing: MembershipTiming) -> None:
-        """`address`: the public one of the node, which is alone. Raises: Unreachable, Refused."""
+        """Create members for the single node at the client address `address`. Raises: Unreachable, Refused."""
         self._timing = timing
         self._topology = topology_of(address, deadline_ms=5_000)
         self._node = self._topology.members[0].record
         self._table = MemberTable([self._node])
         self._context = zmq.Context()
         self._context.set(zmq.MAX_SOCKETS, SOCKETS_EACH * members + 10)
-        self._from_node = self._context.socket(zmq.ROUTER)  # of all members
+        self._from_node = self._context.socket(zmq.ROUTER)  # Shared by all members.
         self._pubs, self._dealers, self._subs = (
             [self._context.socket(kind) for _ in range(members)] for kind in (zmq.PUB, zmq.DEALER, zmq.SUB)
         )
         self._members = [self._new_member(number) for number in range(members)]
         self._places = {member.id: place for place, member in enumerate(self._members)}
         self._began_s = time.monotonic()
-        self._said: dict[type, int] = {Heartbeat: 0, Ping: 0, Table: 0}  # how often, all of them together
+        self._said: dict[type, int] = {Heartbeat: 0, Ping: 0, Table: 0}  # Messages sent by all members, by type.
 
     def __enter__(self) -> Self:
         for dealer, sub in zip(self._dealers, self._subs, strict=True):
             dealer.connect(f"tcp://{self._node.addresses.peer}")
-            sub.subscribe(b"")  # nobody reads what comes: there is no news, and its queue is long enough
+            sub.subscribe(b"")  # Never read: the members need no gossip, and the queue is large enough.
             sub.connect(f"tcp://{self._node.addresses.gossip}")
         for place, member in enumerate(self._members):
-            self._table.merge([member])  # as the node is about to
+            self._table.merge([member])  # Mirror the node's next table update.
             self._greet(place, heard=0)
             self.live(JOINS_APART_S)
         return self
@@ -59,7 +59,7 @@ class Crowd:
         self._context.destroy(linger=0)
 
     def live(self, seconds: float) -> None:
-        """Do for so long what members do."""
+        """Send periodic messages and respond to the node for `seconds`."""
         until_s = time.monotonic() + seconds
         while time.monotonic() < until_s:
             self._from_node.poll(WAIT_MS)
@@ -79,7 +79,7 @@ class Crowd:
                     self._send(place, Table(self._table.records, self._topology.layout, answer=False))
 
     def _speak(self) -> None:
-        """What is due by now. Members take turns, so that it comes evenly."""
+        """Send the periodic messages that are due, staggered evenly over the members."""
         timing, layout = self._timing, self._topology.layout
         for place in self._due(Heartbeat, timing.heartbeat_ms):
             me = self._members[place]
@@ -87,17 +87,17 @@ class Crowd:
             self._pubs[place].send(codec.encode(heartbeat))
         for place in self._due(Ping, timing.ping_ms):
             self._send(place, Ping(self._said[Ping]))
-        for place in self._due(Table, timing.exchange_ms * len(self._members)):  # of all, one at a time asks this node
+        for place in self._due(Table, timing.exchange_ms * len(self._members)):  # One member per exchange interval.
             self._send(place, Table(self._table.records, layout, answer=True))
 
     def _due(self, kind: type, every_ms: int) -> list[int]:
-        """Whose turn has come to say this, if each says it so often."""
+        """Advance the schedule and return the indexes of members due to send `kind`, each once per `every_ms`."""
         count, said = len(self._members), self._said[kind]
         self._said[kind] = int((time.monotonic() - self._began_s) * 1_000 * count / every_ms)
         return [turn % count for turn in range(said, self._said[kind])]
 
     def _greet(self, place: int, heard: int) -> None:
-        """`heard`: the generation of the node that this member has a Hello of."""
+        """Send a Hello. `heard` is the node's generation if this member has received its Hello, otherwise 0."""
         me, node, constants = self._members[place], self._node, self._topology.constants
         hello = Hello(OLDEST_LEVEL, NEWEST_LEVEL, me, constants, heard, node.addresses.client)
         self._send(place, hello)
@@ -116,6 +116,6 @@ class Crowd:
 
 
 def _bound(socket: "zmq.Socket[Any]") -> str:
-    """At one more address, which is returned."""
+    """Bind the socket to an additional free port and return the address."""
     socket.bind(f"tcp://{HOST}:*")
     return socket.getsockopt_string(zmq.LAST_ENDPOINT).removeprefix("tcp://")

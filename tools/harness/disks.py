@@ -1,4 +1,4 @@
-"""What nodes that have stopped hold on their disks."""
+"""Reading the stores of stopped nodes."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ from zdynamo.storage.rocksdb import RocksStore
 
 
 def records_on(data: Path) -> dict[bytes, bytes]:
-    """The records in the folder of a stopped node by storage key, as others would be given them."""
+    """Return a stopped node's encoded records by storage key, without their node-local prefix."""
     store = RocksStore(data / "store", durability="never", disk_free_min=0)
     try:
         return {key: stored[BIRTH_BYTES:] for key, stored in store.scan(b"", OWN_KEYS)}

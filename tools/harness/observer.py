@@ -1,4 +1,4 @@
-"""What the nodes say of each other and of themselves, asked of all at once over connections that stay."""
+"""Concurrent topology and status queries to nodes over persistent connections."""
 
 import os
 import time
@@ -25,10 +25,10 @@ Answer = TypeVar("Answer", bound=ClientAnswer)
 
 
 class Observer:
-    """One connection to each node, until it is closed."""
+    """Queries nodes over one persistent connection each."""
 
     def __init__(self, addresses: Mapping[str, str]) -> None:
-        """`addresses`: by the name of the node."""
+        """Connect to the nodes. `addresses` maps node names to client addresses."""
         self._context: zmq.Context[Any] = zmq.Context()
         [self._credential] = own_credentials()
         self._dealers: dict[str, zmq.Socket[bytes]] = {}
@@ -39,7 +39,7 @@ class Observer:
         """Observe one more node."""
         dealer = self._dealers[name] = self._context.socket(zmq.DEALER)
         dealer.linger = 0
-        dealer.setsockopt(zmq.IMMEDIATE, 1)  # nothing waits in a queue for a node that is gone
+        dealer.setsockopt(zmq.IMMEDIATE, 1)  # Do not queue requests for a disconnected node.
         dealer.setsockopt(zmq.RECONNECT_IVL, 20)
         set_curve_client(dealer, self._credential.port_key)
         dealer.connect(f"tcp://{address}")
@@ -51,18 +51,18 @@ class Observer:
         self._context.destroy(0)
 
     def topologies(self, nodes: list[str]) -> dict[str, Topology]:
-        """By node that answers: the cluster as it sees it."""
+        """Return the topology reported by each responding node."""
         return self._ask(nodes, lambda request: DescribeCluster(request, ""), Topology)
 
     def states(self, nodes: list[str]) -> dict[str, dict[str, str]]:
-        """By node that answers: the state of each member, by name."""
+        """Return the member states reported by each responding node, by member name."""
         return {
             name: {member.record.name: member.state for member in topology.members}
             for name, topology in self.topologies(nodes).items()
         }
 
     def descriptions(self, nodes: list[str]) -> dict[str, NodeDescription]:
-        """Of the nodes that answer."""
+        """Return the status of each responding node."""
         return self._ask(nodes, lambda request: DescribeNode(request, ""), NodeDescription)
 
     def _ask(

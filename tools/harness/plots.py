@@ -1,4 +1,4 @@
-"""Plots for the docs, all in one look."""
+"""Consistently styled plots for the documentation."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -10,7 +10,7 @@ COLOURS = ("#2f6fd0", "#d17a0a", "#1f8f6c", "#a8479d")
 def draw_lines(
     path: Path, over: Sequence[Any], lines: Mapping[str, Sequence[float]], marker: str = "", **axis: Any
 ) -> None:
-    """An SVG file; the same figures give the same one. `axis`: as matplotlib's `Axes.set` has it."""
+    """Write a line plot as a reproducible SVG file. `axis` is passed to matplotlib's `Axes.set`."""
     from matplotlib import rc_context
     from matplotlib.figure import Figure
 

@@ -1,4 +1,4 @@
-"""How far a tool is: a bar on a terminal, nothing elsewhere."""
+"""A progress bar that appears only if stderr is a terminal."""
 
 import sys
 from typing import Self
@@ -8,7 +8,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 
 class ProgressBar:
-    """Use as a context manager, or nothing is shown."""
+    """A progress bar, visible only while used as a context manager."""
 
     def __init__(self, steps: int = 0) -> None:
         self._bars = Progress(
@@ -18,11 +18,11 @@ class ProgressBar:
         self._task = self._bars.add_task("", total=steps)
 
     def say(self, what: str) -> None:
-        """What goes on now."""
+        """Set the description of the current activity."""
         self._bars.update(self._task, description=what)
 
     def step(self) -> None:
-        """One step is done."""
+        """Advance the bar by one step."""
         self._bars.advance(self._task)
 
     def __enter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""What the operating system says of node processes: memory, processor time of each thread, lines of log."""
+"""Resource usage of node processes: memory, CPU time per thread and log lines."""
 
 import time
 from pathlib import Path
@@ -9,21 +9,21 @@ from msgspec import Struct
 from harness.cluster import KillableCluster
 
 THREADS = ("receive", "process", "send", "router")  # in the order in which a node starts them
-NATIVE = ("ZMQbg", "rocksdb")  # how the threads of libraries are named
+NATIVE = ("ZMQbg", "rocksdb")  # Name prefixes of library threads.
 MIB = 2**20
 
 
 class Sample(Struct):
-    """One node at one moment."""
+    """A snapshot of one node's resource usage."""
 
     at_s: float
     rss_bytes: int
-    cpu_s: float  # so far, all threads
+    cpu_s: float  # Cumulative, over all threads.
     threads_cpu_s: dict[str, float]
 
 
 class NodeProcess:
-    """The process of one node, and the samples that were taken of it."""
+    """A node's process and its resource samples."""
 
     def __init__(self, name: str, pid: int, log: Path | None = None) -> None:
         self.name = name
@@ -42,19 +42,19 @@ class NodeProcess:
         return taken
 
     def forget_peak(self) -> int:
-        """Begin to look for the most memory that it takes; returns what it has now."""
+        """Reset the peak RSS and return the current RSS in bytes."""
         Path(f"/proc/{self._process.pid}/clear_refs").write_text("5")
         return self.peak_bytes
 
     @property
     def peak_bytes(self) -> int:
-        """The most memory that it has had since then."""
+        """The peak RSS since the last `forget_peak`."""
         status = Path(f"/proc/{self._process.pid}/status").read_text()
         return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 
     @property
     def descriptors(self) -> int:
-        """Files and connections that it has open."""
+        """The number of open file descriptors."""
         return int(self._process.num_fds())
 
     @property
@@ -62,7 +62,7 @@ class NodeProcess:
         return self.log.read_bytes().count(b"\n") if self.log else 0
 
     def _threads(self) -> dict[str, float]:
-        """Processor seconds of the node's own threads: the last that Python has started."""
+        """Return CPU seconds by thread name. The most recently started Python threads are assumed to be THREADS."""
         own: list[float] = []
         native: dict[str, float] = {}
         for thread in sorted(self._process.threads(), key=lambda thread: thread.id):
@@ -83,7 +83,7 @@ def processes_of(cluster: KillableCluster) -> list[NodeProcess]:
 
 
 def cores_used(before: Sample, after: Sample) -> float:
-    """Cores kept busy between the two."""
+    """Return the average number of cores used between two samples."""
     return (after.cpu_s - before.cpu_s) / max(0.001, after.at_s - before.at_s)
 
 

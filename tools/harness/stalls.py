@@ -1,4 +1,4 @@
-"""Turns of nodes that took long, beside how long a program that only reads the clock was held up meanwhile."""
+"""Counts slow event-loop iterations of nodes, and pauses of a control process that only reads the clock."""
 
 import time
 from collections.abc import Sequence
@@ -10,18 +10,18 @@ from zdynamo.devtools.local_cluster import Child
 from zdynamo.system.processes import end_with_parent
 
 LONG_US = 50_000
-PAUSE_S = 0.001  # between looks at the clock
+PAUSE_S = 0.001  # Delay between clock reads.
 
 
 class StallCounter:
-    """Counts both, from one `taken` to the next."""
+    """Counts slow iterations and control-process pauses between calls of `taken`."""
 
     def __init__(self, children: Sequence[Child]) -> None:
         self._children = children
         spawn = get_context("spawn")
         self._held_up = spawn.Value("L", 0)
         self._clock = spawn.Process(target=_read_the_clock, args=(self._held_up,), daemon=True)
-        self._before: dict[int, int] = {}  # by process
+        self._before: dict[int, int] = {}  # Previous counts, by process ID.
         self._held_up_before = 0
 
     def __enter__(self) -> Self:
@@ -33,7 +33,7 @@ class StallCounter:
         self._clock.kill()
 
     def taken(self) -> tuple[int, int]:
-        """Turns over 50 ms, of all nodes, and pauses over 50 ms of the bare program."""
+        """Return the numbers of node iterations and control-process pauses over 50 ms since the last call."""
         pids = {child.process.pid: child for child in self._children if child.process}
         counts = {pid: _long_turns(child, self._before.get(pid, 0)) for pid, child in pids.items()}
         turns = sum(count - self._before.get(pid, 0) for pid, count in counts.items())
@@ -44,7 +44,7 @@ class StallCounter:
 
 
 def _long_turns(child: Child, before: int) -> int:
-    """Since it was started; as many as before if it does not answer."""
+    """Count the node's slow iterations since startup. Return `before` if the node does not respond."""
     described = description_of(child)
     if described is None:
         return before

@@ -1,4 +1,4 @@
-"""How a tool ends: its verdict, for people or as JSON, and an exit code that says whether it holds."""
+"""Verdict output, exit codes and working directories for tools."""
 
 import tempfile
 from collections.abc import Callable, Iterator
@@ -29,9 +29,9 @@ def conclude(
     told: Callable[[V], dict[str, Any]] = to_builtins,
     usage: tuple[type[ZdynamoError], ...] = (),
 ) -> int:
-    """Come to a verdict and show it; the exit code.
+    """Run `attempt`, print its verdict and return the exit code.
 
-    `told`: what the JSON document has beside `holds`. `usage`: errors of whoever has asked.
+    `told` builds the JSON fields other than `holds`. `usage` lists the exceptions that count as usage errors.
     """
     end_as_interrupted()
     try:
@@ -53,12 +53,12 @@ def conclude(
 
 
 class FolderUnusable(ZdynamoError):
-    """The folder to run in cannot be made, or holds something."""
+    """The working directory cannot be created or is not empty."""
 
 
 @contextmanager
 def run_folder(tool: str, keep: Path | None = None) -> Iterator[Path]:
-    """One that is gone afterwards, unless another is to be kept. Raises: FolderUnusable."""
+    """Yield the empty directory `keep` if given, otherwise a temporary directory. Raises: FolderUnusable."""
     if keep:
         try:
             keep.mkdir(parents=True, exist_ok=True)

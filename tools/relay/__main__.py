@@ -1,14 +1,13 @@
 """A TCP relay whose links can be cut, slowed and made lossy while they carry a cluster's traffic.
 
-A process with one thread. Its argument says where to listen (`relay.links.Setup`), each line on stdin what is wrong
-from now on (a list of `ImpairedLink`). When it has started, and when it has obeyed, it answers with an empty line, or
-with why it could not. It ends with stdin.
+The relay is a single-threaded process whose argument is a `relay.links.Setup`. Each line on stdin is a list of
+`ImpairedLink` that replaces the current impairments. The relay acknowledges startup and each update with an empty line,
+or prints an error. It exits when stdin closes.
 
-What is wrong with a link concerns the bytes from one place to another, whoever made the connection. Over a silent cut
-nothing moves, a new connection is held unopened, and the end of one is told to the other side when the cut has healed.
-The relay does not listen for a node that does not listen itself, so that a dead node turns connections down as it would
-without a relay. Kinder than a real network: what has stood still goes on the moment a cut heals, without TCP's pauses
-between tries.
+An impairment applies to one direction of traffic, regardless of which side connected. A silent cut delays data, new
+connections and disconnections until the cut heals. The relay stops listening for a node that is not listening, so a
+dead node refuses connections as it would without the relay. Unlike on a real network, traffic resumes immediately after
+a cut, without TCP's retransmission backoff.
 """
 
 import heapq
@@ -28,32 +27,32 @@ from relay.connections import Connection, Endpoint, Flow, is_gone
 from relay.links import ForwardedPort, ImpairedLink, Impairment, Setup
 
 CHUNK_BYTES = 256 * 1024  # read at a time
-BUFFER_BYTES = 1024 * 1024  # on their way in one direction of a connection; beyond, TCP pushes back
-RETRY_SECONDS = 0.05  # between looks whether a node listens again
-CONNECTIONS_MAX = 400  # beyond, those that are held for a cut make room, then new ones are turned away
+BUFFER_BYTES = 1024 * 1024  # Buffered per direction of a connection before TCP backpressure applies.
+RETRY_SECONDS = 0.05  # Interval between probes of a node that is not listening.
+CONNECTIONS_MAX = 400  # At this limit, connections waiting on a cut are evicted first, then new ones are rejected.
 STDIN = 0
 HEALTHY = Impairment()
 READ, WRITE = selectors.EVENT_READ, selectors.EVENT_WRITE
 
 
 class RelayServer:
-    """Owns all connections, and knows what is wrong with their links."""
+    """Forwards all connections and applies their links' impairments."""
 
     def __init__(self, setup: Setup) -> None:
-        """Raises: OSError if it cannot listen."""
+        """Listen on all forwarded ports. Raises: OSError."""
         self._sources = setup.sources
         self._chance = random.Random(setup.seed)
         self._impairments: dict[tuple[str, str], Impairment] = {}
-        self._connections: dict[Connection, tuple[str, ForwardedPort]] = {}  # by whom, and to where
+        self._connections: dict[Connection, tuple[str, ForwardedPort]] = {}  # Source name and destination.
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = count()
         self._selector = selectors.DefaultSelector()
-        self._listeners: dict[ForwardedPort, socket.socket] = {}  # of nodes that listen, too
+        self._listeners: dict[ForwardedPort, socket.socket] = {}  # Only for nodes that are listening.
         for port in setup.ports:
             self._listen(port)
 
     def run(self, orders: int = STDIN) -> None:
-        """Carry traffic until `orders` ends."""
+        """Forward traffic and apply updates from the file descriptor `orders` until end of file."""
         self._selector.register(orders, READ, None)
         unread = b""
         while True:
@@ -83,7 +82,7 @@ class RelayServer:
         answer()
 
     def _between(self, source: str, target: str) -> tuple[Impairment, Impairment]:
-        """What is wrong with the links there and back."""
+        """Return the impairments from `source` to `target` and in the reverse direction."""
         there, back = (source, target), (target, source)
         return self._impairments.get(there, HEALTHY), self._impairments.get(back, HEALTHY)
 
@@ -94,7 +93,7 @@ class RelayServer:
         self._selector.register(listener, READ, port)
 
     def _stop_listening(self, port: ForwardedPort) -> None:
-        """Turn connections down until the node listens again."""
+        """Refuse connections until the node listens again."""
         listener = self._listeners.pop(port, None)
         if listener:
             self._selector.unregister(listener)
@@ -117,11 +116,11 @@ class RelayServer:
 
     def _accept(self, port: ForwardedPort) -> None:
         listener = self._listeners.get(port)
-        if listener is None:  # closed in the same turn
+        if listener is None:  # Closed earlier in this loop iteration.
             return
         try:
             made, (host, _) = listener.accept()
-        except OSError:  # it is gone already
+        except OSError:  # The caller has already disconnected.
             return
         if len(self._connections) >= CONNECTIONS_MAX and not self._made_room():
             made.close()
@@ -140,7 +139,7 @@ class RelayServer:
         return held is not None
 
     def _go_on(self, connection: Connection) -> None:
-        """Do with a connection what its links demand now: end it, open it, carry what waits."""
+        """Close the connection, open it or forward its queued data, as its impairments require."""
         cuts = {flow.impairment.cut for flow in connection.flows}
         if "refused" in cuts:
             self._close(connection, reset=True)
@@ -153,7 +152,7 @@ class RelayServer:
                 return
             connection.held = False
             connection.far.socket.connect_ex(place_of(self._connections[connection][1].target))
-            connection.forth.blocked = True  # until it is writable, which it is when it is connected
+            connection.forth.blocked = True  # The socket becomes writable once connected.
         for flow in connection.flows:
             self._carry(flow)
 
@@ -185,7 +184,7 @@ class RelayServer:
         self._carry(flow)
 
     def _carry(self, flow: Flow) -> None:
-        """Send what may arrive by now, and plan when to go on."""
+        """Send the queued chunks that are due and schedule the next attempt."""
         if flow.connection.closed:
             return
         now = time.monotonic()
@@ -213,7 +212,7 @@ class RelayServer:
         self._watch(flow.sink)
 
     def _broken(self, flow: Flow) -> None:
-        """The sink is gone; the source hears of it unless nothing gets there."""
+        """Reset the connection after its sink fails, or close it later if the return path is cut or stalled."""
         back = flow.sink.incoming
         back.ended = True
         flow.queue.clear()
@@ -226,7 +225,7 @@ class RelayServer:
             self._watch(flow.sink)
 
     def _watch(self, end: Endpoint) -> None:
-        """Let the selector wait for what this socket is needed for."""
+        """Update the events that the selector monitors for this socket."""
         incoming, now = end.incoming, time.monotonic()
         held = incoming.connection.held
         reads = not held and not incoming.ended and incoming.queued < BUFFER_BYTES and incoming.moves(now)

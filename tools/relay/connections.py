@@ -1,4 +1,4 @@
-"""One connection through the relay: two sockets, and a flow each way that suffers from what is wrong with the link."""
+"""The state of a relayed connection: two sockets and one flow per direction."""
 
 import contextlib
 import random
@@ -19,20 +19,20 @@ class Flow:
         self.connection = connection
         self.source, self.sink = source, sink
         self.impairment = impairment
-        self.queue: deque[tuple[float, memoryview]] = deque()  # when it may arrive, and what
+        self.queue: deque[tuple[float, memoryview]] = deque()  # (delivery time, data)
         self.queued = 0
-        self.due_at = 0.0  # of the last in the queue: bytes never overtake each other
-        self.free_at = 0.0  # when the bandwidth is free for the next
+        self.due_at = 0.0  # Delivery time of the last queued chunk. Prevents reordering.
+        self.free_at = 0.0  # When bandwidth is available for the next chunk.
         self.stalled_until = 0.0
-        self.blocked = False  # the sink takes no more for now
-        self.ended = False  # the source has
-        self.wakes_at = 0.0  # a timer is set for then, if that is not past
+        self.blocked = False  # The sink is not writable.
+        self.ended = False  # The source has closed.
+        self.wakes_at = 0.0  # Time of the pending timer, if in the future.
 
     def moves(self, now: float) -> bool:
         return not self.impairment.cut and now >= self.stalled_until
 
     def arrival(self, size: int, now: float, chance: random.Random) -> float:
-        """When a chunk that is read now arrives."""
+        """Reserve bandwidth for a chunk of `size` bytes and return its delivery time."""
         impairment = self.impairment
         if impairment.bytes_per_s:
             self.free_at = max(now, self.free_at) + size / impairment.bytes_per_s
@@ -51,11 +51,11 @@ class Endpoint:
         self.socket = made
         self.mask = 0
         self.incoming: Flow  # from this socket
-        self.outgoing: Flow  # to it
+        self.outgoing: Flow  # to this socket
 
 
 class Connection:
-    """Two sockets and two flows. While it is `held`, the second is not connected yet: the link is cut."""
+    """Two sockets and two flows. While `held` is set, a cut has delayed connecting the far socket."""
 
     def __init__(self, near: socket.socket, forth: Impairment, back: Impairment) -> None:
         self.near = Endpoint(near)
@@ -81,7 +81,7 @@ class Connection:
 
 
 def is_gone(connected: socket.socket) -> bool:
-    """Whether the other side has closed it."""
+    """Return True if the peer has closed the connection."""
     poller = select.poll()
     poller.register(connected, select.POLLRDHUP)
     return bool(poller.poll(0))

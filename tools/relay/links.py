@@ -1,4 +1,4 @@
-"""What may be wrong with a link, and what the relay process is told, as JSON."""
+"""Link impairments and the relay's JSON configuration."""
 
 from collections.abc import Iterable
 from itertools import product
@@ -8,22 +8,21 @@ from msgspec import Struct
 
 
 class Impairment(Struct, frozen=True, forbid_unknown_fields=True):
-    """What is wrong with a link in one direction; the default is nothing."""
+    """The faults of one direction of a link. The default is a healthy link."""
 
     cut: Literal["", "silent", "refused"] = ""
-    """`silent`: bytes stand still and new connections hang, as when packets are dropped. `refused`: connections are
-    reset, and new ones too."""
+    """`silent` blocks data and new connections, like dropped packets. `refused` resets all connections."""
     latency_ms: float = 0.0
-    jitter_ms: float = 0.0  # on top, evenly from 0
-    bytes_per_s: float = 0.0  # of each connection; 0: as fast as it goes
-    resets_per_s: float = 0.0  # on average, of each connection
+    jitter_ms: float = 0.0  # Upper bound of a uniformly distributed extra delay.
+    bytes_per_s: float = 0.0  # Limit per connection. If zero, bandwidth is unlimited.
+    resets_per_s: float = 0.0  # Mean rate per connection.
     stalls_per_s: float = 0.0
-    stall_ms: float = 0.0  # how long nothing moves: what a lost packet costs until it is sent again
+    stall_ms: float = 0.0  # Duration of a stall, which models the retransmission of a lost packet.
 
     def __add__(self, other: "Impairment") -> "Impairment":
-        """Both impairments at once, on the same link."""
+        """Combine two impairments of the same link."""
         return Impairment(
-            cut=min(self.cut, other.cut) or max(self.cut, other.cut),  # refused beats silent beats nothing
+            cut=min(self.cut, other.cut) or max(self.cut, other.cut),  # "refused" takes precedence over "silent".
             latency_ms=self.latency_ms + other.latency_ms,
             jitter_ms=self.jitter_ms + other.jitter_ms,
             bytes_per_s=min(filter(None, (self.bytes_per_s, other.bytes_per_s)), default=0.0),
@@ -34,7 +33,7 @@ class Impairment(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ImpairedLink(Struct, frozen=True):
-    """A link in one direction, between two nodes or a client and a node, and what is wrong with it."""
+    """An impaired one-way link between two nodes or between a client and a node."""
 
     source: str
     target: str
@@ -53,18 +52,18 @@ class Setup(Struct, frozen=True):
     """The argument of the relay process."""
 
     ports: list[ForwardedPort]
-    sources: dict[str, str]  # by host, the name of who connects from it
+    sources: dict[str, str]  # Node or client name, by source host.
     seed: int = 0
 
 
 def both_ways(some: Iterable[str], others: Iterable[str], impairment: Impairment) -> list[ImpairedLink]:
-    """The links between two groups, in both directions."""
+    """Return the impaired links between two groups, in both directions."""
     pairs = list(product(some, others))
     return [ImpairedLink(*pair, impairment) for pair in [*pairs, *((other, one) for one, other in pairs)]]
 
 
 def merged(links: Iterable[ImpairedLink]) -> list[ImpairedLink]:
-    """Join what is wrong with the same link: each is in the result once."""
+    """Combine the impairments of duplicate links so that each link appears once."""
     found: dict[tuple[str, str], Impairment] = {}
     for link in links:
         found[link.source, link.target] = found.get((link.source, link.target), Impairment()) + link.impairment

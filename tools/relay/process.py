@@ -1,7 +1,7 @@
-"""The relay process, and the addresses that it needs: it has to know both ends of every connection.
+"""Control of the relay process, and the addresses by which the relay identifies both ends of a connection.
 
-So each node listens at a loopback address of its own and connects from it; what it advertises is an address of the
-relay. Each client connects from an address of its own as well.
+Each node listens on and connects from a separate loopback address, and advertises an address of the relay. Each client
+also connects from a separate address.
 """
 
 import random
@@ -15,14 +15,14 @@ import msgspec
 from relay.links import ForwardedPort, ImpairedLink, Setup, merged
 from zdynamo.devtools.local_cluster import ClusterFailed
 
-PORT = 7400  # of every node: each has a host of its own
+PORT = 7400  # The same for all nodes, because their hosts differ.
 PORTS = 3  # for clients, peers and gossip
 NODES_MAX = 100
 STOP_SECONDS = 2.0
 
 
 class LoopbackNetwork:
-    """The addresses of one run: a /24 of loopback, drawn at random so that runs do not meet."""
+    """The addresses of one run: a loopback /24, chosen at random to avoid collisions between runs."""
 
     def __init__(self, nodes: list[str], clients: int) -> None:
         assert len(nodes) <= NODES_MAX, f"at most {NODES_MAX} nodes, not {len(nodes)}"
@@ -31,19 +31,19 @@ class LoopbackNetwork:
         self.clients = [f"client-{number}" for number in range(clients)]
 
     def node(self, name: str) -> str:
-        """The host that the node listens at and connects from."""
+        """Return the host that the node listens on and connects from."""
         return f"{self.prefix}.{1 + self.nodes.index(name)}"
 
     def advertised(self, name: str) -> str:
-        """The host that others reach the node at: the relay."""
+        """Return the relay host that the node advertises."""
         return f"{self.prefix}.{101 + self.nodes.index(name)}"
 
     def client(self, name: str) -> str:
-        """The host that the client connects from."""
+        """Return the host that the client connects from."""
         return f"{self.prefix}.{201 + self.clients.index(name)}"
 
     def setup(self, seed: int) -> Setup:
-        """What the relay process has to know."""
+        """Build the relay's configuration."""
         ports = [
             ForwardedPort(name, f"{self.advertised(name)}:{port}", f"{self.node(name)}:{port}")
             for name in self.nodes
@@ -54,16 +54,16 @@ class LoopbackNetwork:
 
 
 class RelayProcess:
-    """The relay beside the cluster; it ends when this process does."""
+    """The relay subprocess, which exits with its parent."""
 
     def __init__(self, setup: Setup) -> None:
-        """Raises: ClusterFailed if it cannot listen."""
+        """Start the relay. Raises: ClusterFailed if the relay cannot listen."""
         self.process = subprocess.Popen(
             [sys.executable, "-m", "relay", msgspec.json.encode(setup).decode()],
             cwd=Path(__file__).parents[1],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            process_group=0,  # Ctrl-C is for us
+            process_group=0,  # Only the parent receives Ctrl-C.
         )
         try:
             self._wait_answer()
@@ -72,7 +72,7 @@ class RelayProcess:
             raise
 
     def impair(self, links: Iterable[ImpairedLink]) -> None:
-        """Make these links bad from now on, and no others. Raises: ClusterFailed."""
+        """Impair the given links and restore all other links. Raises: ClusterFailed."""
         assert self.process.stdin
         try:
             self.process.stdin.write(msgspec.json.encode(merged(links)) + b"\n")
@@ -92,7 +92,7 @@ class RelayProcess:
         self.process.stdout.close()
 
     def _wait_answer(self) -> None:
-        """Wait until the relay has obeyed. Raises: ClusterFailed."""
+        """Wait for the relay's acknowledgement. Raises: ClusterFailed."""
         assert self.process.stdout
         answer = self.process.stdout.readline().decode()
         if answer != "\n":

@@ -1,1 +1,1 @@
-"""zdynamo and its peers, each started on this machine, with a client that costs little beside it."""
+"""Local clusters of zdynamo and the baseline systems, each with a low-overhead benchmark client."""

@@ -15,10 +15,10 @@ ANSWER_BYTES_MIN = {"put": 1, "get": len(VALUE)}
 
 
 class Etcd(Connection):
-    """Speaks gRPC with the leader."""
+    """A gRPC connection to the etcd leader."""
 
     def __init__(self, leader: int, other: int) -> None:
-        """Ports. `other`: of the member that is read back from."""
+        """Connect to the port `leader`. `other` is the port of the member that `read_back` queries."""
         names = [name.encode() for name in NAMES]
         messages = {"put": [message_of(name, VALUE) for name in names], "get": [message_of(name) for name in names]}
         super().__init__(leader, messages)
@@ -48,7 +48,7 @@ class Etcd(Connection):
 
 
 def told(port: int, path: str, body: bytes | None = None) -> str:
-    """What a member answers over HTTP; nothing if it cannot yet."""
+    """Return the body of a member's HTTP response, or an empty string if the request fails."""
     try:
         with urlopen(f"http://{HOST}:{port}/{path}", body, timeout=5) as answer:
             return str(answer.read(), "utf-8")
@@ -58,7 +58,7 @@ def told(port: int, path: str, body: bytes | None = None) -> str:
 
 @contextmanager
 def etcd(program: str) -> Iterator[Etcd]:
-    """One that has all keys. Raises: ClusterFailed, SystemFailed."""
+    """Start and fill an etcd cluster, and yield a connection. Raises: ClusterFailed, SystemFailed."""
     ports = free_node_ports()
     cluster = ",".join(f"{port}=http://{HOST}:{port + 1}" for port in ports)
     commands = [

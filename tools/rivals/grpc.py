@@ -1,32 +1,32 @@
-"""The little of HTTP/2 that gRPC needs where one message answers another; bytes alone, no socket.
+"""The subset of HTTP/2 required for unary gRPC calls, without I/O.
 
-Python's own gRPC would take more of the processors than a store does. Headers are the same each time, so they are
-encoded once, and of answers only the heads of frames are read.
+The Python gRPC library would use more CPU than the measured store. This client encodes its constant request headers
+once and parses only the frame headers of responses.
 """
 
 from collections.abc import Iterator, Sequence
 from struct import Struct
 
-HEAD = Struct(">IBI")  # of a frame: its length and its kind; flags; the stream, which is one call
+HEAD = Struct(">IBI")  # Frame header: length and type, flags, stream ID. Each call uses one stream.
 DATA, HEADERS, RESET, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
 END_STREAM = ACK = 1
 END_HEADERS = 4
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-WINDOW_BYTES = 2**14  # received, after which the server is told that it may send as many again
+WINDOW_BYTES = 2**14  # Bytes received before a WINDOW_UPDATE is sent.
 
 
 class Calls:
-    """Those of one connection."""
+    """The gRPC calls of one connection."""
 
     def __init__(self) -> None:
         self.due = PREFACE + frame(SETTINGS, 0, 0, b"")  # to be sent
         self._stream = 1
         self._received = bytearray()
         self._window_used = 0
-        self._answered: set[int] = set()  # streams that have brought enough, and are not at their end
+        self._answered: set[int] = set()  # Open streams that have received a long enough response.
 
     def begin(self, head: tuple[bytes, bytes], messages: Sequence[bytes]) -> None:
-        """`head`: made by `head_of` for messages of that length."""
+        """Queue one call per message in `due`. `head` comes from `head_of` and must match the message length."""
         headers, data = head
         parts = [self.due]
         for message in messages:
@@ -36,7 +36,10 @@ class Calls:
         self.due = b"".join(parts)
 
     def take(self, received: bytes, answer_bytes_min: int) -> tuple[int, int]:
-        """How many calls have ended with an answer that long, and how many without: a failure has headers alone."""
+        """Process received bytes and return the numbers of calls that succeeded and failed.
+
+        A call succeeds if its response has at least `answer_bytes_min` bytes. A gRPC failure has only headers.
+        """
         self._received += received
         done = failed = end = 0
         for kind, flags, stream, begin, end in frames_in(self._received):
@@ -62,7 +65,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def frames_in(received: bytearray) -> Iterator[tuple[int, int, int, int, int]]:
-    """Of each that is complete its kind, flags and stream, and where its payload begins and ends."""
+    """Yield (type, flags, stream ID, payload start, payload end) for each complete frame."""
     begin = HEAD.size
     while begin <= len(received):
         length_and_kind, flags, stream = HEAD.unpack_from(received, begin - HEAD.size)
@@ -74,9 +77,10 @@ def frames_in(received: bytearray) -> Iterator[tuple[int, int, int, int, int]]:
 
 
 def head_of(host: str, path: str, message_bytes: int) -> tuple[bytes, bytes]:
-    """What stands before the stream in both frames of a call; the headers are before that of the second.
+    """Return the constant bytes that precede the stream IDs of a call's HEADERS and DATA frames.
 
-    Each header is a number in the table of HPACK (RFC 7541, appendix A), or literal.
+    The second part starts with the HEADERS payload. Each header is a literal or an index into the HPACK static table
+    (RFC 7541, appendix A).
     """
     headers = (
         b"\x83\x86"  # :method POST, :scheme http
@@ -91,12 +95,12 @@ def head_of(host: str, path: str, message_bytes: int) -> tuple[bytes, bytes]:
 
 
 def message_of(*fields: bytes) -> bytes:
-    """In protobuf: the first field has number 1, and so on."""
+    """Encode a gRPC message whose protobuf fields are numbered from 1."""
     encoded = b"".join(bytes([number << 3 | 2]) + short(field) for number, field in enumerate(fields, 1))
     return b"\x00" + len(encoded).to_bytes(4, "big") + encoded  # not compressed
 
 
 def short(text: bytes) -> bytes:
-    """With its length before it, which is one byte both in protobuf and in HPACK."""
+    """Prefix `text` with a one-byte length, which is valid in both protobuf and HPACK."""
     assert len(text) < 127
     return bytes([len(text)]) + text

@@ -1,4 +1,4 @@
-"""zdynamo, three nodes: a put is done when two of the three owners have it, a get when two have answered."""
+"""A three-node zdynamo cluster with N=3 and R=W=2."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,7 +12,7 @@ from zdynamo.devtools.load import BUCKET, LoadGenerator
 
 
 class Zdynamo:
-    """The load generator of `zdynamo bench`, beside one cluster."""
+    """Adapts the load generator of `zdynamo bench` to the System protocol."""
 
     def __init__(self, cluster: KillableCluster, load: LoadGenerator) -> None:
         self._cluster = cluster
@@ -29,7 +29,10 @@ class Zdynamo:
 
 @contextmanager
 def zdynamo(*, fsync: bool) -> Iterator[Zdynamo]:
-    """One that has all keys, in memory, or on disk before a put is done. Raises: ClusterFailed, WarmUpFailed."""
+    """Start and fill a cluster, in memory or with fsync before each acknowledgement.
+
+    Raises: ClusterFailed, WarmUpFailed.
+    """
     environment = {"ZDYNAMO_STORAGE_DURABILITY": "always"} if fsync else {}
     with running_cluster("peers", memory=not fsync, environment=environment) as cluster:
         topology = topology_of(cluster.addresses[0], deadline_ms=5_000)

@@ -1,6 +1,6 @@
 """Redis or Valkey, a primary with two replicas, all in memory: a put is done when a replica has it as well.
 
-Puts that travel together are followed by one `WAIT`, which speaks for all of them; gets go to the primary.
+Each batch of puts is followed by one `WAIT`, which confirms the whole batch. Gets go to the primary.
 """
 
 import socket
@@ -11,12 +11,12 @@ from rivals.system import NAMES, VALUE, Connection, free_node_ports, running
 from zdynamo.devtools.local_cluster import HOST
 
 WAIT = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$4\r\n5000\r\n"  # for one replica, up to 5 s
-REPLICATED = (b":1\r\n", b":2\r\n")  # what it says then
+REPLICATED = (b":1\r\n", b":2\r\n")  # Successful replies to WAIT.
 VALUE_FOLLOWS = b"$%d\r\n" % len(VALUE)
 
 
 class Redis(Connection):
-    """Speaks RESP with the primary."""
+    """A RESP connection to the primary."""
 
     def __init__(self, port: int) -> None:
         names = [name.encode() for name in NAMES]
@@ -42,12 +42,12 @@ class Redis(Connection):
 
 
 def replies_in(received: bytes) -> int:
-    """Each is a line, or two if it is a value."""
+    """Count complete replies. A value occupies two lines, and any other reply one."""
     return received.count(b"\r\n") - received.count(VALUE_FOLLOWS)
 
 
 def successes(replies: bytes, put: bool) -> int:
-    """How many puts both nodes have, or how many gets have found the value."""
+    """Count the puts that were replicated, or the gets that returned the value."""
     if put:
         return replies.count(b"+OK\r\n") if replies.endswith(REPLICATED) else 0
     return replies.count(VALUE)
@@ -58,7 +58,7 @@ def _command(*words: bytes) -> bytes:
 
 
 def told(port: int, line: str) -> bytes:
-    """What a node answers to a line of text; nothing if it does not run yet."""
+    """Send an inline command and return the reply, or empty bytes if the connection fails."""
     try:
         with socket.create_connection((HOST, port), timeout=5) as connection:
             connection.sendall(f"{line}\r\nQUIT\r\n".encode())
@@ -69,7 +69,7 @@ def told(port: int, line: str) -> bytes:
 
 @contextmanager
 def redis(program: str) -> Iterator[Redis]:
-    """One that has all keys. Raises: ClusterFailed, SystemFailed."""
+    """Start and fill a primary with two replicas, and yield a connection. Raises: ClusterFailed, SystemFailed."""
     primary, *replicas = free_node_ports()
     usual = [program, "--bind", HOST, "--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0", "--port"]
     follow = ["--replicaof", HOST, str(primary)]

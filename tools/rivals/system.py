@@ -1,4 +1,4 @@
-"""What each system is asked, how that is counted, and processes that end when we do."""
+"""The workload, measurement loop and process management shared by the compared systems."""
 
 import os
 import socket
@@ -21,18 +21,18 @@ from zdynamo.errors import ZdynamoError
 KEYS = 10_000
 NAMES = [f"key-{number:07}" for number in range(KEYS)]
 VALUE_BYTES = 100
-VALUE = os.urandom(VALUE_BYTES // 2).hex().encode()  # text, without the line breaks that Redis ends its answers with
+VALUE = os.urandom(VALUE_BYTES // 2).hex().encode()  # Hex avoids the line breaks that delimit Redis replies.
 FILL_IN_FLIGHT = 64
-SILENT_SECONDS = 10.0  # after which no answer is expected any more
+SILENT_SECONDS = 10.0  # Response timeout.
 RECEIVE_BYTES = 2**18
 
 
 class SystemFailed(ZdynamoError):
-    """One of the systems does not run, or does not do what it is compared for."""
+    """A compared system failed to start or to serve the workload."""
 
 
 class Turn(Struct):
-    """What came of one operation for some seconds."""
+    """The result of one measurement."""
 
     ops_s: float  # successes
     requests: int
@@ -40,27 +40,27 @@ class Turn(Struct):
 
 
 class System(Protocol):
-    """One that runs, and has all keys."""
+    """A running system that stores all benchmark keys."""
 
     def measure(self, op: str, in_flight: int, seconds: float) -> Turn:
-        """Keep so many puts or gets going."""
+        """Measure puts or gets for `seconds`, with `in_flight` concurrent requests."""
 
     def read_back(self, name: str) -> bytes:
-        """The value of that key, asked for in another way."""
+        """Read a key independently of the benchmark connection."""
 
 
 class Connection(ABC):
-    """A closed loop over one TCP connection, on which requests do not wait for the answers to others."""
+    """A closed-loop load generator that pipelines requests over one TCP connection."""
 
     def __init__(self, port: int, requests: dict[str, list[bytes]]) -> None:
-        """`requests`: of each operation, for each key, encoded."""
+        """Connect to `port`. `requests` maps each operation to one encoded request per key."""
         self._socket = socket.create_connection((HOST, port), SILENT_SECONDS)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._requests = {op: each * 2 for op, each in requests.items()}  # a slice may go on with the first key
+        self._requests = {op: each * 2 for op, each in requests.items()}  # Doubled so that slices can wrap around.
         self._next = 0
 
     def __enter__(self) -> Self:
-        """Put every key, then read every key: the warm-up. Raises: SystemFailed when none can be put or read."""
+        """Warm up by writing and reading every key. Raises: SystemFailed if all puts or all gets fail."""
         for op in ("put", "get"):
             if not self._run(op, FILL_IN_FLIGHT, requests=KEYS).ops_s:
                 raise SystemFailed(f"{type(self).__name__}: not one {op} could be done")
@@ -73,7 +73,7 @@ class Connection(ABC):
         return self._run(op, in_flight, seconds=seconds)
 
     def _run(self, op: str, in_flight: int, *, seconds: float = inf, requests: float = inf) -> Turn:
-        """Ask until time is up, or that often, and wait for the last answers."""
+        """Send requests until either limit is reached, then wait for the remaining responses."""
         asked = done = failed = 0
         began = now = time.perf_counter()
         while (more := now - began < seconds and asked < requests) or done + failed < asked:
@@ -87,11 +87,11 @@ class Connection(ABC):
 
     @abstractmethod
     def _send(self, op: str, requests: Sequence[bytes]) -> None:
-        """All at once."""
+        """Send the requests as one batch."""
 
     @abstractmethod
     def _answers(self) -> tuple[int, int]:
-        """Wait for some: how many have succeeded, and how many have failed."""
+        """Wait for responses and return the numbers of successes and failures."""
 
     def _receive(self) -> bytes:
         try:
@@ -104,16 +104,16 @@ class Connection(ABC):
 
 
 def free_node_ports() -> list[int]:
-    """One for each of three nodes, which may use the next one too. Raises: ClusterFailed."""
+    """Return a free port for each of three nodes, which may also use port + 1. Raises: ClusterFailed."""
     first = free_ports(3)
     return [first + PORTS_PER_NODE * node for node in range(3)]
 
 
 @contextmanager
 def running(commands: Sequence[Sequence[str]], ready: Callable[[], bool]) -> Iterator[None]:
-    """A process for each, in a temporary folder. They are killed afterwards: nobody needs their data any more.
+    """Run each command in a temporary directory and wait for `ready`. Kill the processes when the context exits.
 
-    Raises: SystemFailed when one has ended, or time is up, before they are ready.
+    Raises: SystemFailed if a process exits or startup times out.
     """
     with run_folder("peers") as folder, ExitStack() as stack:
         logs = [folder / str(number) / "log" for number in range(len(commands))]
@@ -130,7 +130,7 @@ def running(commands: Sequence[Sequence[str]], ready: Callable[[], bool]) -> Ite
 
 @contextmanager
 def _process(command: Sequence[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """One that writes into the folder of its log. Ctrl-C is for us, not for it."""
+    """Run a command in its log's directory, in a separate process group that does not receive Ctrl-C."""
     log.parent.mkdir()
     with log.open("wb") as output:
         process = subprocess.Popen(
