@@ -1,9 +1,9 @@
-# A node, a gateway or any other verb of zdynamo. From the root of the repository:
+# Image for a node, a gateway or any other zdynamo command. Build it from the repository root:
 #
 #     docker build -f configs/deploy/Dockerfile -t zdynamo .
 
 FROM python:3.13-slim AS build
-# Such as [otel], for traces.
+# Optional extras, such as [otel] for tracing.
 ARG EXTRAS=
 WORKDIR /source
 COPY pyproject.toml constraints.txt README.md LICENSE ./
@@ -19,7 +19,7 @@ ENV ZDYNAMO_NODE_DATA=/data
 VOLUME /data
 USER 10001:10001
 WORKDIR /data
-# For clients, for requests between nodes, for gossip, for HTTP.
+# Client, peer, gossip and HTTP ports.
 EXPOSE 7400 7401 7402 7403
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["zdynamo", "health"]

@@ -1,8 +1,8 @@
-# The cluster of compose.yml with a key. Make it first: zdynamo keygen configs/deploy/cluster.key; then:
+# Adds a cluster key to compose.yml. Run zdynamo keygen configs/deploy/cluster.key, and then:
 #
 #     docker compose -f configs/deploy/compose.yml -f configs/deploy/compose.key.yml up
 #
-# The user of the containers has to be able to read it (chmod 644, in a folder that is yours alone). Prometheus needs a
+# The container user must be able to read the key (chmod 644, in a private directory). Prometheus needs a
 # token too: authorization.credentials_file in its scrape_configs.
 
 x-secured: &secured

@@ -1,9 +1,9 @@
-# Three nodes on one machine, with Prometheus and Grafana, to try things. From the root of the repository:
+# Three nodes on one machine, with Prometheus and Grafana, for evaluation. Run from the repository root:
 #
 #     docker compose -f configs/deploy/compose.yml up --build
 #
 # HTTP is at http://localhost:7403, 7413 and 7423, Prometheus at http://localhost:9090, Grafana at http://localhost:3000.
-# Other clients run inside the network, where the names of the nodes mean something:
+# Native clients must run inside the network, where the node names resolve:
 #
 #     docker compose -f configs/deploy/compose.yml exec a zdynamo put greeting hello
 
@@ -22,11 +22,11 @@ x-node: &node
 
 x-environment: &environment
   ZDYNAMO_NODE_BIND: "*"
-  # Links are not encrypted: the network of this file is for these containers alone, and ports are open to this machine.
+  # Traffic is unencrypted. The network is private, and ports are published only on loopback.
   ZDYNAMO_NODE_INSECURE: "true"
-  # The first founds the cluster if no other answers; so all may have the same list.
+  # All nodes share this list. The first seed bootstraps the cluster if no other responds.
   ZDYNAMO_CLUSTER_SEEDS: a:7400,b:7400,c:7400
-  # No data before all three are there: each key then has three copies from the first on.
+  # Accept writes only after all three nodes have joined, so that every key has three replicas.
   ZDYNAMO_CLUSTER_MIN_MEMBERS: "3"
   ZDYNAMO_LOG_FORMAT: json
 

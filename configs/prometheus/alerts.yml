@@ -1,4 +1,4 @@
-# What to be told about a zdynamo cluster, and what to do: docs/troubleshooting.md. Page: act now; ticket: act today.
+# Alerts for zdynamo; see docs/troubleshooting.md. Act on a page immediately, and on a ticket the same day.
 # The job in prometheus.yml is called zdynamo.
 
 groups:
@@ -9,8 +9,8 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: Start it again. With an empty disk it gets its data from the others, at the same address.
+          summary: "{{ $labels.instance }} does not respond"
+          action: Restart the node. If its disk is lost, start it empty at the same address to recover its data.
 
       # These two rules use no metric that a node serves, so they also fire when every node is down.
       - alert: ZdynamoNodesGone
@@ -34,15 +34,15 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} members are down: keys with two owners among them may be short of R or W"
-          action: Start them again, one is enough to begin with.
+          summary: "{{ $value }} members are down: keys with two failed owners may miss their quorum"
+          action: Restart the members. Restore at least one immediately.
 
       - alert: ZdynamoMemberUnreachable
         expr: max by (instance) (zdynamo_members{state="unreachable"}) > 0
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} does not reach a member that others reach"
+          summary: "{{ $labels.instance }} cannot reach a member that other nodes can reach"
           action: Check the link between the two machines.
 
       - alert: ZdynamoQuorumMissed
@@ -50,7 +50,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} requests a second end without a quorum"
+          summary: "{{ $value }} requests per second miss their quorum"
           action: Run zdynamo status to see which members are down.
 
       - alert: ZdynamoClockWrong
@@ -66,7 +66,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} turns {{ $value }} requests a second away"
+          summary: "{{ $labels.instance }} rejects {{ $value }} requests per second"
           action: Slow down clients, or use more machines.
 
       - alert: ZdynamoDiskNearlyFull
@@ -82,8 +82,8 @@ groups:
         for: 30m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} still lacks records of {{ $value }} partitions"
-          action: Keep the other nodes up; zdynamo status says how far it is.
+          summary: "{{ $labels.instance }} is still recovering {{ $value }} partitions"
+          action: Keep the other nodes up. Run zdynamo status to see the progress.
 
       - alert: ZdynamoReplicasDiffer
         expr: zdynamo_partitions_differing_seconds > 600
@@ -96,15 +96,15 @@ groups:
         expr: max by (instance, target_name) (zdynamo_hints_held_seconds) > 3600
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has held records for {{ $labels.target_name }} for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} has stored hints for {{ $labels.target_name }} for {{ $value | humanizeDuration }}"
           action: Start {{ $labels.target_name }}, or replace it.
 
       - alert: ZdynamoHintsRefused
         expr: increase(zdynamo_hints_refused_total[10m]) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} holds as many records for a member as it may"
-          action: Bring the member back; what was not held is made up by repair.
+          summary: "{{ $labels.instance }} has reached the hint limit for a member"
+          action: Restart the member. Anti-entropy repairs the writes that have no hint.
 
       - alert: ZdynamoConfigurationsDiffer
         expr: max by (instance) (zdynamo_buckets_differ) > 0 or max by (instance) (zdynamo_views_differ) > 0
@@ -119,7 +119,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} sees records refused"
+          summary: "{{ $labels.instance }} reports refused records"
           action: Check for a full disk; otherwise record.refused in the log has the reason.
 
       - alert: ZdynamoLoopBusy
@@ -127,5 +127,5 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "the process loop of {{ $labels.instance }} is at work all the time"
-          action: It takes no more requests than now. Spread clients over all nodes, or use more machines.
+          summary: "the event loop of {{ $labels.instance }} is saturated"
+          action: Spread clients over all nodes, or add nodes.

@@ -1,4 +1,4 @@
-# Scrapes every node each five seconds, for Prometheus 2.40 and later. Replace the targets: HOST:HTTP_PORT of each node.
+# Scrapes every node at five-second intervals (Prometheus 2.40 or later). Set each target to a node's HOST:HTTP_PORT.
 
 global:
   scrape_interval: 5s

@@ -1,5 +1,5 @@
-# A backup of the cluster each night, into a volume of its own: kubectl apply -n NAMESPACE -f backup.yaml.
-# It takes a secret: kubectl create secret generic zdynamo-backup --from-literal=token="$(zdynamo token backup
+# Nightly backup to a dedicated volume: kubectl apply -n NAMESPACE -f backup.yaml.
+# Requires a secret: kubectl create secret generic zdynamo-backup --from-literal=token="$(zdynamo token backup
 # --key cluster.key --read '*')"
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -25,7 +25,7 @@ spec:
       backoffLimit: 2
       template:
         metadata:
-          # The network policy of the nodes lets it in.
+          # The nodes' NetworkPolicy admits pods with this label.
           labels: {app: zdynamo-backup, zdynamo-client: "true"}
         spec:
           restartPolicy: Never

@@ -1,6 +1,6 @@
-# Three nodes on Kubernetes: kubectl apply -n NAMESPACE -f zdynamo.yaml. What to change first: docs/deploy.md.
+# Three nodes on Kubernetes: kubectl apply -n NAMESPACE -f zdynamo.yaml. See docs/deploy.md for the required edits.
 
-# Names for the pods, zdynamo-0.zdynamo and so on: the addresses by which the nodes know each other.
+# Stable DNS names, such as zdynamo-0.zdynamo, that the nodes advertise.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ spec:
     - {name: gossip, port: 7402}
     - {name: http, port: 7403}
 ---
-# One address for HTTP, of whichever nodes are ready.
+# Balances HTTP requests over the ready nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,7 +28,7 @@ spec:
   ports:
     - {name: http, port: 7403, targetPort: http}
 ---
-# One node at a time may be drained away.
+# Allows one eviction at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -39,7 +39,7 @@ spec:
   selector:
     matchLabels: {app: zdynamo}
 ---
-# Only pods with this label may connect. It takes a network plugin that knows policies.
+# Only pods with this label may connect. The network plugin must enforce policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -63,11 +63,11 @@ metadata:
   labels: {app: zdynamo}
 spec:
   serviceName: zdynamo
-  # More may be added at any time. Before there are fewer, the last has to leave: zdynamo leave.
+  # Raise at any time. Before lowering, run zdynamo leave for the last pod.
   replicas: 3
-  # All at once: the cluster takes data when all are there.
+  # Start pods in parallel, because none is ready until all have joined.
   podManagementPolicy: Parallel
-  # An upgrade goes pod by pod, each when the one before is ready.
+  # Update one pod at a time, waiting for each to become ready.
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 10
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
@@ -117,18 +117,18 @@ spec:
             # From the secret zdynamo-key: kubectl create secret generic zdynamo-key --from-file=cluster.key
             - name: ZDYNAMO_SECURITY_KEYS
               value: /etc/zdynamo/key/cluster.key
-            # For HTTP alone, which is not encrypted without a certificate; probes and other pods use it.
+            # Allows plain HTTP for probes and other pods. All other traffic is encrypted.
             - name: ZDYNAMO_NODE_INSECURE
               value: "true"
-            # Where Kubernetes gives pods the zone of their machine as a label; empty elsewhere, which does no harm.
+            # The pod's zone label, if Kubernetes sets one. An empty zone is valid.
             - name: ZDYNAMO_NODE_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            # The first founds the cluster if no other answers; so all may have the same list.
+            # All nodes share this list. The first seed bootstraps the cluster if no other responds.
             - name: ZDYNAMO_CLUSTER_SEEDS
               value: "zdynamo-0.zdynamo.$(POD_NAMESPACE).svc:7400,\
                 zdynamo-1.zdynamo.$(POD_NAMESPACE).svc:7400,\
                 zdynamo-2.zdynamo.$(POD_NAMESPACE).svc:7400"
-            # As many as replicas at first.
+            # The initial value of replicas.
             - name: ZDYNAMO_CLUSTER_MIN_MEMBERS
               value: "3"
             - name: ZDYNAMO_LOG_FORMAT
@@ -138,7 +138,7 @@ spec:
             - {name: peers, containerPort: 7401}
             - {name: gossip, containerPort: 7402}
             - {name: http, containerPort: 7403}
-          # A node that opens a large store does not answer for a while.
+          # Allows time to open a large store.
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 5
