@@ -63,7 +63,7 @@ nav:
       - systemd, Docker, Kubernetes: deploy.md
       - Options: options.md
       - Limits: limits.md
-      - The page: page.md
+      - Dashboard: page.md
       - Metrics: metrics.md
       - Logs: logs.md
       - Traces: tracing.md
