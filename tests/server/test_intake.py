@@ -1,10 +1,14 @@
 """Received messages are limited by the node, because a full ZeroMQ receive queue can abort the process."""
 
+from contextlib import closing
+
 import zmq
+from msgspec.structs import replace
 from support.nodes import LoneNode, get, put
 
 from server.clusters import own_context
-from zdynamo.protocol.pieces import split
+from zdynamo.client.io.connection import Connection
+from zdynamo.protocol.pieces import STALL_MS, WINDOW_BYTES, split
 from zdynamo.server.net.client_links import ClientLinks, charge_age
 from zdynamo.server.net.intake import MESSAGE_BYTES, Intake
 from zdynamo.server.net.sockets import border
@@ -46,3 +50,28 @@ def test_time_in_transit_counts_against_the_deadline():
     (timely,), (refusal,) = charge_age([get(1, deadline_ms=1000), put(2, deadline_ms=400)], age_ms=400, waited_ms=0)
 
     assert (timely.deadline_ms, refusal.request) == (600, put(2).request)
+
+
+def test_an_upload_above_the_value_limit_reaches_admission():
+    node = LoneNode().node
+    frame = bytes(2 * node.limits.value_bytes_max)
+    with own_context() as context, border(context, zmq.ROUTER) as socket:
+        links = ClientLinks(socket, node)
+
+        received = [links.receive(b"client", piece, 0)[0] for piece in split(frame, 2**20)]
+
+    assert len(received[-1]) == len(frame)
+
+
+def test_a_client_sends_again_after_a_window_of_pieces_is_dropped():
+    with own_context() as context, border(context, zmq.ROUTER) as socket:
+        socket.bind("inproc://stalled")
+        with closing(Connection(context, "node", "inproc://stalled")) as connection:
+            connection.send([replace(put(1, deadline_ms=60_000), value=bytes(2 * WINDOW_BYTES))], may_send_pieces=True)
+            while socket.poll(0):
+                socket.recv_multipart()
+            connection._sender.progress_at_ms -= STALL_MS
+
+            connection.send([get(2)], may_send_pieces=True)
+
+            assert socket.poll(10_000)

@@ -19,6 +19,7 @@ from zdynamo.protocol.peer import Forward, Frame, PeerMessage
 from zdynamo.protocol.pieces import (
     DIRECT_BYTES_MAX,
     PIECE_BYTES,
+    STALL_MS,
     PieceAck,
     PieceReceiver,
     PieceSender,
@@ -27,7 +28,6 @@ from zdynamo.protocol.pieces import (
 )
 
 FRAME_BYTES_MAX = 2**33  # Above any record that the store can contain, and independent of the configured limits.
-STALL_MS = 5_000  # Without an acknowledgement for this long, the frames queued for a peer are dropped.
 PARTIAL_KEPT_MS = 60_000  # Without a further piece for this long, an incomplete frame is dropped.
 
 

@@ -23,6 +23,7 @@ PIECE_BYTES = 64 * 2**10
 WINDOW_BYTES = 4 * 2**20  # Maximum of unacknowledged bytes. Further pieces wait at the sender.
 WINDOW_PIECES = 512  # The same limit for small pieces.
 DIRECT_BYTES_MAX = 256 * 2**10  # With more unanswered bytes on a connection, small frames are sent as pieces too.
+STALL_MS = 5_000  # After this time without an acknowledgement, a sender discards its frames.
 CLOCK_DRIFT = 0.001  # The largest difference in rate between two monotonic clocks that frame ages allow for.
 NO_EXPIRY = 2**63
 

@@ -128,6 +128,8 @@ class Connection:
     def send(self, messages: list[ClientRequest], *, may_send_pieces: bool = False) -> bool:
         """Send requests in order. Return False if the connection has just broken and they are lost."""
         sender = self._sender
+        if sender.queue and now_ms() - sender.progress_at_ms >= pieces.STALL_MS:  # The node dropped a whole window.
+            sender = self._sender = pieces.PieceSender()
         for requests in cut([*map(self._signed, messages)]):
             frame = codec.encode(requests)
             self._unanswered_bytes += REQUEST_BYTES + len(frame)

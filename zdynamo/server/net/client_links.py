@@ -16,6 +16,7 @@ from zdynamo.protocol.pieces import ANNOUNCE_MS, PIECE_BYTES, Piece, PieceReceiv
 from zdynamo.server.threads.channels import NOW, Socket, send_parts
 
 REQUEST_OVERHEAD_BYTES = 2 * 2**20  # By this much a client's frame may exceed `limits.value_bytes_max`.
+ASSEMBLED_BYTES_MAX = 64 * 2**20 + REQUEST_OVERHEAD_BYTES  # Any node's limit fits, so admission can send its refusal.
 INCOMPLETE_BYTES_MAX = 256 * 2**20  # Of all incomplete requests. Beyond this, the least recently active is dropped.
 TRACKED_BYTES = 16 * 2**10  # Smaller frames are not counted: the socket's limit on queued messages bounds them.
 PIECES_MAX = 256  # Per response. A larger response uses larger pieces, so that all fit in the socket's queue.
@@ -45,7 +46,7 @@ class ClientLinks:
         piece = decode_piece(encoded)
         if not isinstance(piece, Piece):
             raise Malformed("clients do not acknowledge pieces")
-        receiver = self._receivers.get(client) or PieceReceiver(self._limits.value_bytes_max + REQUEST_OVERHEAD_BYTES)
+        receiver = self._receivers.get(client) or PieceReceiver(ASSEMBLED_BYTES_MAX)
         self._discard(client)
         frame = receiver.add(piece, now_ms)
         self._receivers[client] = receiver
