@@ -114,6 +114,12 @@ def test_a_variable_that_would_be_misread_is_refused(name, text, cause):
         load(None, {name: text}, {})
 
 
+@pytest.mark.parametrize("name", ["KEY_FILE", "DATA_DIR", "CONFIG_FILE", "SEED_NODES"])
+def test_a_guessed_variable_name_is_refused(name):
+    with pytest.raises(ConfigError, match="names no setting"):
+        load(None, {f"ZDYNAMO_{name}": "x"}, {})
+
+
 def test_unrelated_variables_are_ignored():
     unrelated = dict.fromkeys(("ZDYNAMO_VERSION", "ZDYNAMO_HOME", "ZDYNAMO_IMAGE"), "x")
 

@@ -58,6 +58,26 @@ def test_a_key_that_resembles_list_syntax_survives_a_round_trip(run, db, key):
     assert run("delete", "-", "--bucket=odd", stdin=listing.encode()).stdout == "1 key deleted\n"
 
 
+def test_a_dump_of_a_bucket_does_not_delete_from_the_default_bucket(run, db):
+    db.put("twin", 1)
+    db.put("twin", 2, bucket="twins")
+    dump = run("dump", "--bucket=twins").stdout.encode()
+
+    assert "--bucket" in run("delete", "-", stdin=dump).stderr
+    assert run("delete", "-", "--bucket=twins", stdin=dump).stdout == "1 key deleted\n"
+    assert db.get("twin").value == 1
+
+
+def test_concatenated_lists_may_each_have_a_byte_order_mark(run, db):
+    db.put("second", 1)
+
+    assert run("delete", "-", stdin="\ufeffabsent\n\ufeffsecond\n".encode()).stdout == "1 key deleted, 1 not found\n"
+
+
+def test_utf16_without_a_byte_order_mark_is_reported(run):
+    assert "UTF-16" in run("delete", "-", stdin="k1\n".encode("utf-16-le")).stderr
+
+
 def test_whitespace_around_a_key_is_reported(run):
     assert "line 2 has surrounding whitespace" in run("delete", "-", stdin=b"k1\nk2 \n").stderr
 

@@ -94,14 +94,21 @@ def json_line(key: bytes) -> bytes:
     return json.dumps({"key": json_value(key)}).encode() + b"\n"
 
 
-def key_in(line: bytes) -> bytes:
-    """Return the key in a line without its line ending, or b"" for the cursor line of a listing. Raises: ValueError."""
+def key_in(line: bytes, bucket: str) -> bytes:
+    """Return the key in a line without its line ending, or b"" for the cursor line of a listing.
+
+    Raises:
+        ValueError: The line is invalid, or a key of a named bucket would be applied to the default bucket.
+    """
     key = line
     if match := JSON_LINE.match(line):
         try:
-            key = b"" if match[1] == b"cursor" else key_of(msgspec.json.decode(line, type=KeyLine).key)
+            parsed = KeyLine("") if match[1] == b"cursor" else msgspec.json.decode(line, type=KeyLine)
         except msgspec.MsgspecError as error:
             raise ValueError(str(error)) from None
+        if bucket == DEFAULT_BUCKET != parsed.bucket:
+            raise ValueError(f"the key belongs to the bucket {parsed.bucket!r}: select that bucket with --bucket")
+        key = key_of(parsed.key)
     if len(key) > KEY_BYTES_MAX:
         raise ValueError(f"the key has {len(key)} bytes, more than any cluster allows: write one key per line")
     return key

@@ -132,8 +132,9 @@ def _resembles_setting(name: str) -> bool:
     """Return True if a variable is probably a misspelt setting, rather than unrelated like ZDYNAMO_VERSION."""
     sections = Config.__struct_fields__
     keys = ["config", *(key for section in sections for key in kinds(section))]
-    return bool(
-        get_close_matches(name.partition("_")[0], sections, cutoff=0.75) or get_close_matches(name, keys, cutoff=0.8)
+    word = name.partition("_")[0]
+    return bool(get_close_matches(word, sections, cutoff=0.75)) or any(
+        get_close_matches(each, keys, cutoff=0.8) for each in (name, word)
     )
 
 

@@ -86,7 +86,7 @@ def read_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, byt
             if size > line_bytes_max + len(b"\r\n"):
                 raise ValueError(f"line {number} has more than {line_bytes_max} bytes")
             if part.endswith(b"\n"):
-                line = b"".join(parts).rstrip(b"\r\n")
+                line = b"".join(parts).rstrip(b"\r\n").removeprefix(codecs.BOM_UTF8)  # Files may be concatenated.
                 parts, size = [], 0
                 if line and not line.isspace():
                     yield number, line

@@ -28,7 +28,7 @@ LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consis
 def get_lines(client: "Client", **options: Any) -> None:
     """Get each key listed on standard input, and print the results as JSON Lines."""
     absent = failed = 0
-    for page in _pages():
+    for page in _pages(options["bucket"]):
         for key, found in client.get_many(page, **options).items():
             line: dict[str, object] = {"key": json_value(key)}
             try:
@@ -69,7 +69,7 @@ def merge_siblings(found: Value) -> list[Any]:
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
     """Delete each key listed on standard input, and report how many existed."""
     deleted = absent = failed = 0
-    for page in _pages():
+    for page in _pages(options["bucket"]):
         for key, answer in client.delete_many(page, **options).items():
             problem = {"error": str(answer)} if isinstance(answer, ZdynamoError) else {}
             failed, deleted, absent = failed + bool(problem), deleted + (answer is True), absent + (answer is False)
@@ -110,9 +110,9 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, a
         print(f"{counted(deleted, 'key')} deleted")
 
 
-def _pages() -> Iterator[list[bytes]]:
+def _pages(bucket: str) -> Iterator[list[bytes]]:
     """Yield the keys of standard input in batches. Raises: typer.BadParameter."""
-    keys = filter(None, starmap(_key, read_lines(standard_input("KEY"), LINE_BYTES_MAX)))
+    keys = filter(None, starmap(partial(_key, bucket), read_lines(standard_input("KEY"), LINE_BYTES_MAX)))
     try:
         while page := list(islice(keys, AT_ONCE)):
             yield page
@@ -120,11 +120,13 @@ def _pages() -> Iterator[list[bytes]]:
         raise typer.BadParameter(f"standard input is not a list of keys: {error}", param_hint="KEY") from None
 
 
-def _key(number: int, line: bytes) -> bytes:
+def _key(bucket: str, number: int, line: bytes) -> bytes:
     try:
-        key = key_in(line)
+        key = key_in(line, bucket)
     except (ValueError, RecursionError) as error:
         raise typer.BadParameter(f"line {number} of standard input: {error}", param_hint="KEY") from None
     if key == line != line.strip():
         note(f"line {number} has surrounding whitespace, which counts as part of the key: remove it if unintended")
+    if number == 1 and b"\0" in line:
+        note("line 1 contains NUL bytes: if the list is UTF-16 without a byte order mark, save it as UTF-8")
     return key
