@@ -9,7 +9,7 @@ from support.processes import all_own
 from support.programs import in_text, zdynamo
 
 from zdynamo import Client
-from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.devtools.local_cluster import free_ports, node_names
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,9 @@ def test_a_lone_survivor_is_dumped_and_backed_up_and_its_backup_becomes_a_cluste
     assert json.loads(run("dump", "-r1", node=survivor).stdout)["key"] == "greeting"
     assert len(list(tmp_path.glob("backups/*/manifest.json"))) == 2
     assert "partial" in run("restore", "backups", "--check").stdout
-    assert "partial" in run("restore", "backups", "--data=restored").stderr
+    complete, partial = sorted(path.parent for path in tmp_path.glob("backups/*/manifest.json"))
+    assert complete.name in run("restore", "backups", "--data=restored", code=1).stderr
+    assert "partial" in run("restore", str(partial), "--data=restored").stderr
 
     with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(1)}") as restored:
         wait_until(lambda: [member["state"] for member in restored.json("members")].count("down") == 2)
@@ -74,3 +76,14 @@ def test_the_last_backup_is_restored_after_the_clock_was_set_back_and_rejoining_
     assert json.loads(restored.stdout)["backup"] == last
     assert "deleted since then can return" in restored.stderr
     assert not any((tmp_path / name).stat().st_mode & 0o007 for name in ("backups", "rejoining", "db1"))
+
+
+def test_a_local_cluster_restarts_without_the_node_that_left(tmp_path):
+    flags = (f"--data={tmp_path / 'data'}", f"--port={free_ports(4)}")
+    with local("--nodes=4", *flags) as cluster:
+        cluster.json("put", "greeting", "hello")
+        assert cluster.run("leave", "b").returncode == 0
+        wait_until(lambda: node_names(tmp_path / "data", None) == ["a", "c", "d"])
+
+    with local(*flags) as cluster:
+        assert cluster.json("get", "greeting")["value"] == "hello"

@@ -22,6 +22,7 @@ import msgspec
 
 from zdynamo.admin.rpc import topology_of
 from zdynamo.errors import RequestError, ZdynamoError
+from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.system.processes import command
 
 HOST = "127.0.0.1"
@@ -215,26 +216,30 @@ def node_names(folder: Path, count: int | None) -> list[str]:
     """Return the names of the nodes to run in a directory: the existing ones, then new ones up to `count`.
 
     If `count` is None, return all existing nodes, or three new ones. Nodes with the default names keep their positions,
-    and therefore their ports, so that a node whose directory was deleted is rebuilt.
+    and therefore their ports, so that a node whose directory was deleted is rebuilt. Removed nodes are skipped.
     """
     existing = sorted(path.parent.name for path in folder.glob(f"*/{IDENTITY}"))
-    letters = list(string.ascii_lowercase)
+    records = [record for name in existing for record in _saved_members(folder / name)]
+    removed_ids = {record.id for record in records if record.status == "removed"}
+    members = {record.name for record in records if record.id not in removed_ids}
+    removed = {record.name for record in records if record.name in existing} - members
+    existing = [name for name in existing if name not in removed]
+    letters = [name for name in string.ascii_lowercase if name not in removed]
     if not existing:
         return letters[: count or DEFAULT_COUNT]
-    defaults = letters[: count or _saved_member_count(folder / existing[0])]
+    defaults = letters[: count or len(members) or DEFAULT_COUNT]
     if set(existing) <= set(defaults):
         return defaults
     return [*existing, *(name for name in letters if name not in existing)][: count or len(existing)]
 
 
-def _saved_member_count(data: Path) -> int:
+def _saved_members(data: Path) -> list[MemberRecord]:
     from zdynamo.compat.membership_file import decode_membership
 
     try:
-        _, saved = decode_membership((data / IDENTITY).read_bytes(), data)
+        return list(decode_membership((data / IDENTITY).read_bytes(), data)[1].records)
     except (msgspec.DecodeError, ValueError):  # The node reports the damage when it starts.
-        return DEFAULT_COUNT
-    return sum(record.status != "removed" for record in saved.records) or DEFAULT_COUNT
+        return []
 
 
 def check_folders(names: Sequence[str], folder: Path) -> None:

@@ -17,6 +17,7 @@ from zdynamo.errors import ConfigError
 from zdynamo.server.log import Log
 from zdynamo.server.net.sockets import own_ip_address
 from zdynamo.system.addresses import joined
+from zdynamo.system.processes import signal_name
 
 PAUSE_S = 0.2  # Initial restart delay. It doubles after each restart.
 PAUSE_MAX_S = 10.0
@@ -134,4 +135,4 @@ def _close(process: "subprocess.Popen[bytes]") -> None:
 
 
 def _how(code: int) -> str:
-    return f"killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
+    return f"killed by {signal_name(-code)}" if code < 0 else f"ended with {code}"

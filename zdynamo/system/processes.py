@@ -117,3 +117,8 @@ def collect_seldom() -> None:
     """Reduce garbage collection after startup. Messages are numerous, short-lived and free of reference cycles."""
     gc.freeze()
     gc.set_threshold(50_000)
+
+
+def signal_name(number: int) -> str:
+    """Return a name such as SIGKILL. Real-time signals have only a number."""
+    return next((each.name for each in signal.Signals if each == number), f"signal {number}")

@@ -130,13 +130,17 @@ def restore(
 
     Example: zdynamo restore /backups --data restored; zdynamo local --data restored
     """
-    from zdynamo.backup.manifest import read_manifest
+    from zdynamo.backup.manifest import backups_in, read_manifest
 
     if rejoin and not name:
         raise WrongUsage("--rejoin is for one node, so name it: a whole cluster begins anew")
     if name and not (rejoin or begins or check_only):
         raise WrongUsage("say which cluster the node is to begin: --as WORD, the same for all its nodes; or --rejoin")
     path, manifest = read_manifest(folder)
+    if manifest.partial and path != folder and not check_only:
+        complete = next((each for each, other in backups_in(folder) if not other.partial), None)
+        hint = f", or {complete} for the newest complete backup" if complete else ""
+        raise BackupError(f"the newest backup is partial: name {path} to restore it{hint}")
     nodes = [manifest.member(name)] if name else manifest.there
     document = {"backup": str(path), "made_at": manifest.made_at, "nodes": [node.name for node in nodes]}
     if manifest.partial:
@@ -148,7 +152,7 @@ def restore(
     else:
         if rejoin:
             note(REJOIN_WARNING)
-        targets = [data if name else data / node.name for node in nodes]
+        targets = [data] if name else _directories(data, nodes)
         cluster = manifest.cluster.id if rejoin else manifest.new_cluster(begins)
         _restore(path, manifest, dict(zip(targets, nodes, strict=True)), cluster, force=force)
         document["folders"] = [str(target) for target in targets]
@@ -174,13 +178,19 @@ def _check(path: Path, manifest: "Manifest", nodes: "list[MemberRecord]") -> Non
             update(advance=manifest.size_of([node]))
 
 
+def _directories(parent: Path, nodes: "list[MemberRecord]") -> list[Path]:
+    """Return a data directory named after each node, or raise BackupError."""
+    from zdynamo.backup.manifest import is_name
+
+    if len({node.name for node in nodes if is_name(node.name)}) < len(nodes):
+        raise BackupError("the node names are not unique directory names: restore one by one, by their ids")
+    return [parent / node.name for node in nodes]
+
+
 def _restore(path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]", cluster: str, *, force: bool) -> None:
     """Validate every target directory, then restore the nodes. Raise BackupError or WrongUsage on failure."""
-    from zdynamo.backup.manifest import is_name
     from zdynamo.backup.restore import restore as restore_nodes
 
-    if (len(nodes) < len(manifest.there) and len(nodes) > 1) or not all(is_name(node.name) for node in nodes.values()):
-        raise BackupError("names of nodes are alike, or no names of folders: restore one by one, by their ids")
     for target in nodes:
         _make_sure(target, force=force)
     with progress_bar("restoring", len(nodes)) as update:

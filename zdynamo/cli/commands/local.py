@@ -16,7 +16,7 @@ import typer
 from zdynamo.cli.options import JsonOption, path_parser
 from zdynamo.console import as_usage, note, show_json
 from zdynamo.errors import ConfigError
-from zdynamo.system.processes import program
+from zdynamo.system.processes import program, signal_name
 
 if TYPE_CHECKING:
     from zdynamo.devtools.local_cluster import Child, LocalCluster
@@ -132,7 +132,7 @@ def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> 
         for child, code in cluster.ended():
             if child.name not in reported:
                 reported.add(child.name)
-                how = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"ended with {code}"
+                how = f"was killed by {signal_name(-code)}" if code < 0 else f"ended with {code}"
                 reason = f": {child.last_words()}" if code > 0 else ""
                 hint = "" if memory else f"; to have it back: {_start_command(child, flags)}"
                 note(f"node {child.name} ({child.address}) {how}{reason} (log: {child.log}){hint}")
