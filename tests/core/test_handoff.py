@@ -9,6 +9,8 @@ from zdynamo.core.events import Effect, LogEvent, PeerUnreachable, Tick, ViewCha
 from zdynamo.core.handoff.replay import AGAIN_MS, ANSWER_MS, LOOKED_MAX, LOOKED_REST_MS, WINDOW, WINDOW_BYTES
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.replica.replica import BIRTH_BYTES
+from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.storage.memory import MemoryStore
@@ -381,3 +383,21 @@ def test_a_hint_is_kept_while_all_owners_of_its_key_are_removed():
     node.after(AGAIN_MS)
 
     assert list(node.held) == [node.others[0]]
+
+
+def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacity():
+    before, after = (layout_owned_by(*[owners] * 15, "ade", number=at) for at, owners in ((1, "abc"), (2, "bcd")))
+    node = LoneNode(view("e", "abcd", layout=before, down="a"), limits=NodeLimits(hint_count_max=LOOKED_MAX))
+    for number in range(3 * LOOKED_MAX):
+        key = node.key(b"%d" % number)
+        if partition_of_storage_key(key) < 15:
+            node.hears("c", StoreHint(number, 1000, 1, 0, key, RECORD, ("ab"[number % 2],)))
+    node.step(ViewChanged(view("e", "abcd", layout=after, number=2, down="a")))
+    assert sorted(node.node.replica.hints.held) == ["a", "b"]
+
+    for _ in range(200):
+        node.monotonic_ms += AGAIN_MS
+        for target, message in sent(node.step(Tick()), ReplayHint):
+            node.hears(target, ReplicaStored(message.request))
+
+    assert node.node.replica.hints.held == {}

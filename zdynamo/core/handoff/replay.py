@@ -82,6 +82,7 @@ class Handoff:
         self._held_since_ms: dict[NodeId, int] = {}  # Since when each target has had hints at every check.
         self._layout = 0
         self._revised_to: tuple[NodeId, bytes] | None = None  # The retargeting cursor, or None if no scan is needed.
+        self._needs_rescan = False  # The current scan has passed a hint that it could not retarget.
 
     def view_changed(self, placement: Placement, now: Now) -> None:
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
@@ -164,18 +165,19 @@ class Handoff:
         """Scan the next batch of hints, and retarget those whose target no longer owns the key."""
         assert self._revised_to is not None
         first, after = self._revised_to
-        looked, waits = 0, False
+        looked = 0
         for target in sorted(target for target in self._hints.held if target >= first):
             for key in list(islice(self._hints.keys(target, after if target == first else b""), LOOKED_MAX)):
                 self._revised_to = target, key
                 owners = [owner for owner in placement.writers_of(key) if owner in placement.members]
                 if target not in owners and not self._hold_for(owners, target, key, placement):
-                    waits = True
+                    self._needs_rescan = True
                 looked += 1
             if looked >= LOOKED_MAX:
                 self._timer.by(now.monotonic_ms + LOOKED_REST_MS)
                 return
-        self._revised_to = ("", b"") if waits else None
+        self._revised_to = ("", b"") if self._needs_rescan else None
+        self._needs_rescan = False
 
     def _hold_for(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
         """Retarget a hint to the owners. Return False and keep the hint if there is no owner or no capacity."""
