@@ -1,6 +1,7 @@
 """A pipe that wakes a polling thread. Unlike a ZeroMQ socket, it can be shared between threads."""
 
 import os
+from collections.abc import Callable
 
 DRAIN_BYTES = 4096
 
@@ -29,7 +30,8 @@ class Waker:
         """Drain the pipe. Call this before checking for work, so that no wake-up is lost."""
         os.read(self.fd, DRAIN_BYTES)
 
-    def __del__(self) -> None:
-        if self._pid == os.getpid():  # A forked child may have closed and reused the descriptors.
-            os.close(self.fd)
-            os.close(self._far_end)
+    def __del__(self, getpid: Callable[[], int] = os.getpid, close: Callable[[int], None] = os.close) -> None:
+        """Close the pipe. The functions are bound early, because interpreter shutdown clears module globals."""
+        if self._pid == getpid():  # A forked child may have closed and reused the descriptors.
+            close(self.fd)
+            close(self._far_end)
