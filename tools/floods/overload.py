@@ -183,7 +183,7 @@ def _judged(node: NodeProcess, flood_samples: int) -> NodeUnderLoad:
         rss_peak=max(late, default=max(early)),
         rss_after=end.rss_bytes,
         cores=cores_used(flood[0], flood[-1]),
-        pump_cores=threads.get("receive", 0.0),
+        pump_cores=threads["receive"],
         cores_after=cores_used(quiet, end),
         threads={name: round(cores, 3) for name, cores in threads.items()},
         rss_mib=[sample.rss_bytes // MIB for sample in flood],

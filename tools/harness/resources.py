@@ -8,8 +8,6 @@ from msgspec import Struct
 
 from harness.cluster import KillableCluster
 
-THREADS = ("receive", "process", "send", "router")  # in the order in which a node starts them
-NATIVE = ("ZMQbg", "rocksdb")  # Name prefixes of library threads.
 MIB = 2**20
 
 
@@ -62,20 +60,15 @@ class NodeProcess:
         return self.log.read_bytes().count(b"\n") if self.log else 0
 
     def _threads(self) -> dict[str, float]:
-        """Return CPU seconds by thread name. The most recently started Python threads are assumed to be THREADS."""
-        own: list[float] = []
-        native: dict[str, float] = {}
-        for thread in sorted(self._process.threads(), key=lambda thread: thread.id):
+        """Return CPU seconds by thread name. An unnamed thread counts toward the thread that started it."""
+        seconds: dict[str, float] = {}
+        for thread in self._process.threads():
             try:
                 name = Path(f"/proc/{self._process.pid}/task/{thread.id}/comm").read_text().strip()
             except OSError:
                 continue
-            seconds = thread.user_time + thread.system_time
-            if name.startswith(NATIVE):
-                native[name] = native.get(name, 0.0) + seconds
-            else:
-                own.append(seconds)
-        return dict(zip(THREADS, own[-len(THREADS) :], strict=False)) | native
+            seconds[name] = seconds.get(name, 0.0) + thread.user_time + thread.system_time
+        return seconds
 
 
 def processes_of(cluster: KillableCluster) -> list[NodeProcess]:

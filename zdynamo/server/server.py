@@ -294,6 +294,8 @@ class Server:
 
 def _run(name: str, body: Callable[[], None], ending: Socket) -> None:
     """Run a thread's body, and report its exit and any error on `ending`."""
+    with suppress(OSError):  # On Linux, top and profilers show this name.
+        Path("/proc/thread-self/comm").write_bytes(name.encode())
     problem, left = "", b""
     try:
         body()
