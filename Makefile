@@ -30,7 +30,7 @@ lint: $(INSTALLED)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# docs/benchmarks/, from what this machine does: ten minutes in which it has nothing else to do
+# docs/reference/benchmarks.md, from what this machine does: ten minutes in which it has nothing else to do
 bench: $(INSTALLED)
 	$(BIN)/python tools/report.py
 
@@ -39,15 +39,15 @@ docs: $(DOCS_INSTALLED)
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 	@echo "the documentation is in site/index.html"
 
-# configs/zdynamo.toml and docs/options.md, from zdynamo/config/options.py
+# configs/zdynamo.toml and docs/reference/configuration.md, from zdynamo/config/options.py
 options: $(INSTALLED)
 	$(BIN)/python tools/generate/options.py
 
-# the table of docs/metrics.md and configs/grafana/zdynamo.json, from zdynamo/http/routes/metrics.py and tools/generate/metrics.py
+# the table of docs/reference/metrics.md and configs/grafana/zdynamo.json, from zdynamo/http/routes/metrics.py and tools/generate/metrics.py
 metrics: $(INSTALLED)
 	$(BIN)/python tools/generate/metrics.py
 
-# docs/vectors.json and the tables of docs/protocol.md, from zdynamo/protocol/ and tools/generate/protocol.py
+# docs/vectors.json and the tables of docs/reference/protocol.md, from zdynamo/protocol/ and tools/generate/protocol.py
 protocol: $(INSTALLED)
 	$(BIN)/python tools/generate/protocol.py
 

@@ -47,35 +47,34 @@ validation:
 
 nav:
   - Home: index.md
-  - Begin:
-      - Quick start: quickstart.md
-      - Consistency: consistency.md
-  - Use:
-      - Python clients: client.md
-      - HTTP: http.md
-      - Command line: command-line.md
-      - Clusters for tests: pytest.md
-  - Run:
-      - Operations: operations.md
-      - Upgrade: upgrade.md
-      - Compatibility: compatibility.md
-      - Security: security.md
-      - systemd, Docker, Kubernetes: deploy.md
-      - Options: options.md
-      - Limits: limits.md
-      - Dashboard: page.md
-      - Metrics: metrics.md
-      - Logs: logs.md
-      - Traces: tracing.md
-      - Troubleshooting: troubleshooting.md
-  - Inside:
-      - Architecture: ARCHITECTURE.md
-      - Internals: internals.md
-      - Benchmarks: benchmarks/index.md
-      - Client protocol: protocol.md
-      - Decisions: decisions.md
-      - Terms: terms.md
-      - Simulation: testing.md
-      - Chaos: chaos.md
-      - Contributing: CONTRIBUTING.md
-      - Changelog: CHANGELOG.md
+  - quickstart.md
+  - consistency.md
+  - Guide:
+      - guide/python.md
+      - guide/http.md
+      - guide/cli.md
+      - guide/testing.md
+  - Operations:
+      - operations/deploy.md
+      - operations/scale-and-replace.md
+      - operations/upgrade.md
+      - operations/security.md
+      - operations/monitoring.md
+      - operations/troubleshooting.md
+  - Reference:
+      - reference/configuration.md
+      - reference/metrics.md
+      - reference/logs.md
+      - reference/protocol.md
+      - reference/limits.md
+      - reference/compatibility.md
+      - reference/glossary.md
+      - reference/benchmarks.md
+  - Design:
+      - design/internals.md
+      - design/decisions.md
+      - design/verification.md
+  - Project:
+      - ARCHITECTURE.md
+      - CONTRIBUTING.md
+      - CHANGELOG.md

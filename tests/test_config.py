@@ -259,12 +259,12 @@ def test_loopback_needs_no_permission(host: str) -> None:
         (
             "ZDYNAMO_NODE_PROT",
             "1",
-            "ZDYNAMO_NODE_PROT names no setting: the form is ZDYNAMO_SECTION_KEY, see docs/options.md",
+            "ZDYNAMO_NODE_PROT names no setting: the form is ZDYNAMO_SECTION_KEY, see docs/reference/configuration.md",
         ),
         (
             "ZDYNAMO_DATA",
             "x",
-            "ZDYNAMO_DATA names no setting: the form is ZDYNAMO_SECTION_KEY, see docs/options.md",
+            "ZDYNAMO_DATA names no setting: the form is ZDYNAMO_SECTION_KEY, see docs/reference/configuration.md",
         ),
     ],
 )

@@ -23,7 +23,9 @@ def test_the_commented_file_is_what_the_code_makes_it(generator: dict[str, Any])
 
 
 def test_the_reference_is_what_the_code_makes_it(generator: dict[str, Any]) -> None:
-    assert (ROOT / "docs" / "options.md").read_text() == generator["markdown"](), "run `make options`"
+    assert (ROOT / "docs" / "reference" / "configuration.md").read_text() == generator["markdown"](), (
+        "run `make options`"
+    )
 
 
 def test_the_commented_file_holds_exactly_the_defaults() -> None:
@@ -39,7 +41,7 @@ def test_the_commented_bucket_is_one_with_the_defaults(tmp_path: Path) -> None:
 
 
 def test_the_buckets_that_the_reference_shows_are_taken(tmp_path: Path) -> None:
-    example = re.search("```toml\n(.*?)```", (ROOT / "docs" / "options.md").read_text(), re.DOTALL)
+    example = re.search("```toml\n(.*?)```", (ROOT / "docs" / "reference" / "configuration.md").read_text(), re.DOTALL)
     path = tmp_path / "node.toml"
     path.write_text(example[1] if example else "")
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Benchmark this machine and write docs/benchmarks/index.md with its plots (`make bench`, about ten minutes).
+"""Benchmark this machine and write docs/reference/benchmarks.md with its plots (`make bench`, about ten minutes).
 
 The report covers bare pyzmq, both storage engines, Redis and etcd if installed, five nodes, larger values, and YCSB
 workloads A, B and C. Compared systems alternate so that changes in machine speed affect them equally. Use an otherwise
@@ -37,7 +37,7 @@ from zdynamo.devtools.load import LoadGenerator, Measurement
 
 L = TypeVar("L", bound=LoadGenerator)
 
-FOLDER = Path(__file__).parents[1] / "docs" / "benchmarks"
+FOLDER = Path(__file__).parents[1] / "docs" / "reference"
 IN_FLIGHT = (1, 16, 64, 256)
 ROUNDS = 3
 KEYS = 10_000
@@ -251,7 +251,7 @@ def write(report: Report, folder: Path) -> None:
         if table.plot:
             over = [str(column) for column in table.columns]
             draw_lines(folder / table.plot, over, table.rows, "o", xlabel=table.over, ylim=(0, None))
-    (folder / "index.md").write_text("\n".join(lines).rstrip() + "\n")
+    (folder / "benchmarks.md").write_text("\n".join(lines).rstrip() + "\n")
 
 
 def main() -> int:
@@ -264,7 +264,7 @@ def main() -> int:
 
     def show(report: Report) -> None:
         write(report, given.folder)
-        print(f"written: {given.folder / 'index.md'}")
+        print(f"written: {given.folder / 'benchmarks.md'}")
 
     return conclude(lambda: measure(given.seconds, given.only), show, as_json=given.json)
 

@@ -1,4 +1,4 @@
-# Alerts for zdynamo; see docs/troubleshooting.md. Act on a page immediately, and on a ticket the same day.
+# Alerts for zdynamo; see docs/operations/troubleshooting.md. Act on a page immediately, and on a ticket the same day.
 # The job in prometheus.yml is called zdynamo.
 
 groups:

@@ -14,7 +14,7 @@ SNAPSHOTS = Path(__file__).with_name("interface")
 GENERATOR = Path(__file__).parents[2] / "tools" / "generate" / "interface.py"
 BOUND = re.compile(r"(.* [<>]=) (\S+)")
 KEYS_ARGUMENT = r"Client\.keys position 0 "  # Its meanings are tested in test_shims.py.
-# The conflicts in docs/compatibility.md. This table never grows.
+# The conflicts in docs/reference/compatibility.md. This table never grows.
 CONFLICTS = {
     "0.1": [
         KEYS_ARGUMENT,
@@ -55,7 +55,7 @@ def test_the_interface_contains_the_interface_of_every_release():
         if not any(re.search(conflict, fact) for conflict in CONFLICTS.get(release, ()))
     ]
 
-    assert not broken, "restore these, or add aliases (docs/compatibility.md):\n" + "\n".join(broken)
+    assert not broken, "restore these, or add aliases (docs/reference/compatibility.md):\n" + "\n".join(broken)
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The examples of docs/http.md: each command is run by a shell, and what it prints is compared; `...` is anything."""
+"""Run the commands in docs/guide/http.md and compare their output; `...` matches anything."""
 
 import re
 import shutil
@@ -9,7 +9,7 @@ from support.served import served
 
 from zdynamo.testkit.cluster import InProcessCluster
 
-PAGE = Path(__file__).parent.parent.parent / "docs" / "http.md"
+PAGE = Path(__file__).parent.parent.parent / "docs" / "guide" / "http.md"
 BLOCK = re.compile(r"```bash\n(.*?)```", re.DOTALL)
 HEADER_BY_NAME = (7, 84)  # the curl that knows %header{...}
 

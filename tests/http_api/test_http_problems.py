@@ -84,7 +84,9 @@ def test_every_code_of_an_error_is_documented() -> None:
     root = Path(__file__).parents[2]
     code = "".join(path.read_text() for path in (root / "zdynamo" / "http").rglob("*.py"))
     raised = set(re.findall(r"(?:Problem|_later)\(\s*\d+,\s*\"(\w+)\"", code))
-    documented = set(re.findall(r"`(\w+)`", (root / "docs" / "http.md").read_text().partition("## Errors")[2]))
+    documented = set(
+        re.findall(r"`(\w+)`", (root / "docs" / "guide" / "http.md").read_text().partition("## Errors")[2])
+    )
 
     assert len(raised) > 20
     assert raised - documented == set()

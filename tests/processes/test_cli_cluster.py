@@ -18,7 +18,7 @@ from support.screens import LEAVE_SCREEN, terminal
 
 from zdynamo.devtools.local_cluster import ClusterFailed, check_ports, free_ports
 
-COMMAND_LINE = Path(__file__).parent.parent.parent / "docs" / "command-line.md"
+COMMAND_LINE = Path(__file__).parent.parent.parent / "docs" / "guide" / "cli.md"
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""What docs/operations.md says of backups and replacements, done on real nodes."""
+"""What docs/operations/scale-and-replace.md says of backups and replacements, done on real nodes."""
 
 import shutil
 from pathlib import Path

@@ -12,7 +12,7 @@ from zdynamo.devtools.local_cluster import Child
 
 pytestmark = pytest.mark.slow
 
-FOUND_WITHIN_SECONDS = 5.0  # on a busy machine; the measured figure is in docs/decisions.md
+FOUND_WITHIN_SECONDS = 5.0  # on a busy machine; the measured figure is in docs/design/decisions.md
 DOWN_WITHIN_SECONDS = 3.0
 
 

@@ -67,7 +67,7 @@ def test_the_page_of_benchmarks_has_a_table_with_all_that_was_measured(tmp_path:
     report.write(measured, tmp_path)
 
     assert measured.holds
-    assert "| workload | A | B | C |" in (tmp_path / "index.md").read_text()
+    assert "| workload | A | B | C |" in (tmp_path / "benchmarks.md").read_text()
 
 
 @pytest.mark.slow

@@ -13,7 +13,9 @@ BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/consistency.md", "docs/client.md", "docs/testing.md"])
+@pytest.mark.parametrize(
+    "page", ["README.md", "docs/consistency.md", "docs/guide/python.md", "docs/design/verification.md"]
+)
 def test_the_examples_do_what_they_say(page: str, zdynamo_cluster: InProcessCluster) -> None:
     blocks = BLOCK.findall((ROOT / page).read_text())
     names: dict[str, object] = {"zdynamo_cluster": zdynamo_cluster}

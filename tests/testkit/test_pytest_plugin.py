@@ -1,4 +1,4 @@
-"""The plugin as pytest runs it: markers, seeds, what a failure says, and the examples of docs/pytest.md.
+"""The plugin as pytest runs it: markers, seeds, what a failure says, and the examples of docs/guide/testing.md.
 
 Each test writes tests of its own.
 """
@@ -14,7 +14,7 @@ import zdynamo.testkit.simulated  # noqa: F401 - pytester forgets what is first 
 
 pytest_plugins = ["pytester"]
 
-PAGE = Path(__file__).parent.parent.parent / "docs" / "pytest.md"
+PAGE = Path(__file__).parent.parent.parent / "docs" / "guide" / "testing.md"
 FILE = re.compile(r"```python\n# (\w+)\.py\n(.*?)```", re.DOTALL)
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the table of `docs/metrics.md` and `configs/grafana/zdynamo.json`; a test compares them with the code."""
+"""Generate the table of `docs/reference/metrics.md` and `configs/grafana/zdynamo.json`."""
 
 import json
 from pathlib import Path
@@ -13,7 +13,7 @@ from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember,
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes
 
 ROOT = Path(__file__).parents[2]
-MARKDOWN = ROOT / "docs" / "metrics.md"
+MARKDOWN = ROOT / "docs" / "reference" / "metrics.md"
 DASHBOARD = ROOT / "configs" / "grafana" / "zdynamo.json"
 BEGIN, END = "<!-- made by tools/generate/metrics.py -->\n", "<!-- end -->\n"
 WIDTH, HEIGHT = 8, 7  # Panel size. Three panels fill a row of 24 units.

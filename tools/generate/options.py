@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes `configs/zdynamo.toml` and `docs/options.md` from `zdynamo/config/options.py`; a test compares them."""
+"""Generate `configs/zdynamo.toml` and `docs/reference/configuration.md` from `zdynamo/config/options.py`."""
 
 import ast
 import itertools
@@ -16,7 +16,7 @@ from zdynamo.config.options import BUCKETS, BucketSettings, Config, kinds
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "zdynamo" / "config" / "options.py"
 TOML = ROOT / "configs" / "zdynamo.toml"
-MARKDOWN = ROOT / "docs" / "options.md"
+MARKDOWN = ROOT / "docs" / "reference" / "configuration.md"
 WIDTH = 110
 
 TOML_HEAD = """\
@@ -28,7 +28,7 @@ MARKDOWN_HEAD = """\
 # Options
 
 This page lists every node option with its default. Set options in a TOML file (`zdynamo start --config FILE`, see
-[configs/zdynamo.toml](../configs/zdynamo.toml)) or, except for buckets, in the environment; `zdynamo start --help`
+[configs/zdynamo.toml](../../configs/zdynamo.toml)) or, except for buckets, in the environment; `zdynamo start --help`
 lists the options that are also flags. The order of precedence is flags, environment, file, defaults.
 
 Commands such as `get` and `members` read comma-separated member addresses from `ZDYNAMO_NODES` unless `--node`

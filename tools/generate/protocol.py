@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes `docs/vectors.json` and the tables of `docs/protocol.md` from `zdynamo/protocol/`; a test compares them."""
+"""Generate `docs/vectors.json` and the tables of `docs/reference/protocol.md` from `zdynamo/protocol/`."""
 
 import ast
 import inspect
@@ -72,7 +72,7 @@ from zdynamo.security.tokens import Grant, credentials_of, token_for
 
 ROOT = Path(__file__).parents[2]
 VECTORS = ROOT / "docs" / "vectors.json"
-PAGE = ROOT / "docs" / "protocol.md"
+PAGE = ROOT / "docs" / "reference" / "protocol.md"
 CLIENT = ROOT / "docs" / "examples" / "minimal_client.py"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "client")]
 
@@ -316,7 +316,7 @@ def page(before: str) -> str:
     for name, text in blocks().items():
         begin, end = f"<!-- {name}: made by tools/generate/protocol.py -->\n", f"<!-- end of {name} -->\n"
         head, found, rest = before.partition(begin)
-        assert found and end in rest, f"docs/protocol.md has no place for {name}"
+        assert found and end in rest, f"docs/reference/protocol.md has no place for {name}"
         before = f"{head}{begin}\n{text}\n{end}{rest.partition(end)[2]}"
     return before
 

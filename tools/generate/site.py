@@ -1,7 +1,6 @@
 """MkDocs hooks that add files from outside `docs/`, set heading anchors and reject external resources.
 
-Links in the repository work both on a code host and in the site: `docs/options.md` links to `../configs/zdynamo.toml`,
-and `ARCHITECTURE.md` to `docs/decisions.md`.
+Pages use repository-relative links, which work on a code host. The hooks rewrite them for the site.
 """
 
 import re
@@ -9,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
-BESIDE = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
+ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
 FOLDERS = ("configs",)
 LOADED = re.compile(r"""<(?:script|img|iframe|source)\b[^>]*\bsrc=["']?((?:https?:)?//[^"'\s>]+)""")
 LINKED = re.compile(r"""<link\b[^>]*\bhref=["']?((?:https?:)?//[^"'\s>]+)""")
@@ -22,7 +21,10 @@ def slug(heading: str, separator: str = "-") -> str:
 
 def in_site(markdown: str, page: str) -> str:
     """Rewrite links for the site, which merges the repository root with `docs/`."""
-    return re.sub(r"\]\(docs/" if page in BESIDE else r"\]\(\.\./", "](", markdown)
+    if page in ROOT_PAGES:
+        return markdown.replace("](docs/", "](")
+    to_docs = "](" + "../" * page.count("/")
+    return markdown.replace(to_docs + "../", to_docs)
 
 
 def loaded_from_elsewhere(html: str) -> list[str]:
@@ -39,7 +41,7 @@ def on_files(files: Any, config: Any) -> Any:
     from mkdocs.structure.files import File
 
     paths = [path for folder in FOLDERS for path in sorted((ROOT / folder).rglob("*")) if path.is_file()]
-    for path in [*(ROOT / name for name in BESIDE), *paths]:
+    for path in [*(ROOT / name for name in ROOT_PAGES), *paths]:
         files.append(File.generated(config, str(path.relative_to(ROOT)), abs_src_path=str(path)))
     return files
 

@@ -124,7 +124,7 @@ def _from_environment(environment: Mapping[str, str]) -> Iterator[Override]:
             if not _resembles_setting(name.removeprefix(ENVIRONMENT_PREFIX).lower()):
                 continue
             form = f"{ENVIRONMENT_PREFIX}SECTION_KEY"
-            raise ConfigError(f"{name} names no setting: the form is {form}, see docs/options.md")
+            raise ConfigError(f"{name} names no setting: the form is {form}, see docs/reference/configuration.md")
         yield _override(name, section, key, text)
 
 

@@ -1,7 +1,7 @@
 """Client requests and their responses.
 
 Class docstrings and trailing field comments here, in `cluster.py` and in `statistics.py` are copied to
-`docs/protocol.md`.
+`docs/reference/protocol.md`.
 """
 
 from typing import Annotated, Literal

@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes: kubectl apply -n NAMESPACE -f zdynamo.yaml. See docs/deploy.md for the required edits.
+# Three nodes on Kubernetes: kubectl apply -n NAMESPACE -f zdynamo.yaml. See docs/operations/deploy.md for the required edits.
 
 # Stable DNS names, such as zdynamo-0.zdynamo, that the nodes advertise.
 apiVersion: v1

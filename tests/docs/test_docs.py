@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 BESIDE = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")
 PAGES = [*(ROOT / name for name in BESIDE), *sorted((ROOT / "docs").rglob("*.md"))]
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
@@ -70,7 +70,7 @@ def test_headings_of_a_page_have_anchors_of_their_own(site: dict[str, Any]) -> N
 def test_every_page_is_in_the_navigation_once() -> None:
     nav = nav_of(yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"])
 
-    missing = {str(page.relative_to(ROOT / "docs")) for page in PAGES if page.parent == ROOT / "docs"} - set(nav)
+    missing = {str(page.relative_to(ROOT / "docs")) for page in PAGES if page.parent != ROOT} - set(nav)
     assert missing == set(), "add it to nav in mkdocs.yml"
     assert len(nav) == len(set(nav))
     assert [name for name in nav if not any((folder / name).exists() for folder in (ROOT / "docs", ROOT))] == []
@@ -80,8 +80,8 @@ def test_links_are_the_same_in_the_site(site: dict[str, Any]) -> None:
     assert site["in_site"]("see [this](docs/http.md#errors), [that](LICENSE)", "ARCHITECTURE.md") == (
         "see [this](http.md#errors), [that](LICENSE)"
     )
-    assert site["in_site"]("see [this](http.md), [that](../configs/a.toml)", "options.md") == (
-        "see [this](http.md), [that](configs/a.toml)"
+    assert site["in_site"]("see [this](../index.md), [that](../../configs/a.toml)", "guide/http.md") == (
+        "see [this](../index.md), [that](../configs/a.toml)"
     )
 
 

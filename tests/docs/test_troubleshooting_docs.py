@@ -1,4 +1,4 @@
-"""The messages and events that docs/troubleshooting.md explains are those that the code has."""
+"""The messages and events that docs/operations/troubleshooting.md explains are those that the code has."""
 
 import ast
 import re
@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
-PAGE = (ROOT / "docs" / "troubleshooting.md").read_text()
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text()
 HEADINGS = re.findall(r"^### (.+)$", PAGE, re.MULTILINE)
 OWN_WORDS = re.compile(r"[A-Z]")  # a heading of the page's own; a message begins in lower case, or with what differs
 PIECE_MIN = 4  # characters that say something
@@ -44,11 +44,15 @@ def test_there_are_enough_of_them() -> None:
     assert len([heading for heading in HEADINGS if not OWN_WORDS.match(heading)]) > 20
 
 
-@pytest.mark.parametrize("page", ["troubleshooting.md", "operations.md", "deploy.md"])
+@pytest.mark.parametrize("page", ["troubleshooting.md", "scale-and-replace.md", "deploy.md"])
 def test_every_event_and_setting_that_is_named_exists(page: str) -> None:
-    text = (ROOT / "docs" / page).read_text()
-    events = set(re.findall(r"^\| `([a-z.\d_]+)` \| \w+ \|", (ROOT / "docs" / "logs.md").read_text(), re.MULTILINE))
-    settings = re.findall(r"^## \[(\w+)\]$|^\| `(\w+)` \|", (ROOT / "docs" / "options.md").read_text(), re.MULTILINE)
+    text = (ROOT / "docs" / "operations" / page).read_text()
+    events = set(
+        re.findall(r"^\| `([a-z.\d_]+)` \| \w+ \|", (ROOT / "docs" / "reference" / "logs.md").read_text(), re.MULTILINE)
+    )
+    settings = re.findall(
+        r"^## \[(\w+)\]$|^\| `(\w+)` \|", (ROOT / "docs" / "reference" / "configuration.md").read_text(), re.MULTILINE
+    )
     known, section = set(events), ""
     for named, key in settings:
         section = named or section

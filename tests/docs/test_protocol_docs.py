@@ -1,4 +1,4 @@
-"""docs/protocol.md and its test vectors say what the code says."""
+"""docs/reference/protocol.md and its test vectors say what the code says."""
 
 import ast
 import json
@@ -16,7 +16,7 @@ from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 VECTORS = json.loads((ROOT / "docs" / "vectors.json").read_text())
 DECODE = {"requests": codec.decode_requests, "answers": codec.decode_answers}
 KINDS = {"requests": ClientRequest, "answers": ClientAnswer}
@@ -39,7 +39,7 @@ def of_json(part: Any) -> Any:
 
 
 def test_the_page_is_what_the_code_makes_it(generator: dict[str, Any]) -> None:
-    page = (ROOT / "docs" / "protocol.md").read_text()
+    page = (ROOT / "docs" / "reference" / "protocol.md").read_text()
 
     assert page == generator["page"](page), "run `make protocol`"
 
@@ -102,7 +102,7 @@ def test_what_may_be_left_out_and_what_may_be_added() -> None:
 
 
 def test_the_number_of_requests_in_a_frame_stands_on_the_page() -> None:
-    assert f"{codec.REQUESTS_MAX:,} requests" in (ROOT / "docs" / "protocol.md").read_text()
+    assert f"{codec.REQUESTS_MAX:,} requests" in (ROOT / "docs" / "reference" / "protocol.md").read_text()
 
 
 def test_fields_with_a_default_come_last(generator: dict[str, Any]) -> None:

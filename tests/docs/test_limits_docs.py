@@ -6,7 +6,7 @@ from pathlib import Path
 from zdynamo.config.loading import load
 from zdynamo.config.options import Config, kinds
 
-PAGE = (Path(__file__).parents[1] / "docs" / "limits.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "limits.md").read_text()
 
 
 def test_every_configurable_limit_is_listed_with_its_default():

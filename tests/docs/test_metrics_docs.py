@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from zdynamo.core.admin.request_metrics import OUTCOMES
 from zdynamo.http.routes.metrics import exposition
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +36,7 @@ def queries() -> list[str]:
 
 
 def test_the_table_is_what_the_code_makes_it(generator: dict[str, Any]) -> None:
-    _, _, rest = (ROOT / "docs" / "metrics.md").read_text().partition(generator["BEGIN"])
+    _, _, rest = (ROOT / "docs" / "reference" / "metrics.md").read_text().partition(generator["BEGIN"])
 
     assert rest == generator["table"]() + generator["END"], "run `make metrics`"
 
@@ -58,7 +58,7 @@ def test_every_query_of_the_dashboard_names_series_and_labels_that_exist(generat
 
 
 def test_queries_in_the_docs_name_series_that_exist(generator: dict[str, Any]) -> None:
-    head = (ROOT / "docs" / "metrics.md").read_text().partition(generator["BEGIN"])[0]
+    head = (ROOT / "docs" / "reference" / "metrics.md").read_text().partition(generator["BEGIN"])[0]
     series = series_of(generator) | dict.fromkeys(("zdynamo_request_duration_seconds",))
 
     assert set(re.findall(r"zdynamo_[a-z_]+", head)) <= series.keys()

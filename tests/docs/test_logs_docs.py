@@ -1,4 +1,4 @@
-"""The catalogue in docs/logs.md has every event that the code logs, at its level, and no other."""
+"""The catalogue in docs/reference/logs.md has every event that the code logs, at its level, and no other."""
 
 import ast
 import re
@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 FOLDERS = ("core", "server", "cli", "http")
 SOURCES = [path for folder in FOLDERS for path in sorted((ROOT / "zdynamo" / folder).rglob("*.py"))]
 ROW = re.compile(r"^\| `([a-z.\d_]+)` \| (\w+) \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)
@@ -56,7 +56,7 @@ def events_of(path: Path) -> set[Event]:
 
 def catalogue() -> dict[str, str]:
     """Name to level."""
-    rows = ROW.findall((ROOT / "docs" / "logs.md").read_text())
+    rows = ROW.findall((ROOT / "docs" / "reference" / "logs.md").read_text())
     assert len(rows) == len({name for name, *_ in rows}), "an event stands there twice"
     return {name: level for name, level, _, _ in rows}
 
