@@ -3,7 +3,7 @@
 from typing import Literal
 
 from scenarios.scenes import all_own, ask, cluster, delete, get, held_values, owners, put, request_id, values
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, DescribeCluster, Topology
 from zdynamo.simulation.backups import begin_anew
 from zdynamo.simulation.disk import SimulatedStore
@@ -84,3 +84,31 @@ def test_a_cluster_that_has_grown_begins_anew_without_a_doubt_though_a_node_is_n
 
     assert {name for _, name, noted in simulation.notes if noted.name == "partitions.recovering"} == {"d"}
     assert [values(get(simulation, name, key)) for name in "abc" for key in (b"k", b"never")] == [{b"v"}, set()] * 3
+
+
+def topology_at(simulation, name):
+    return ask(simulation, name, DescribeCluster(request_id(), ""))
+
+
+def test_a_backup_of_an_isolated_node_is_incomplete_even_if_every_write_needs_all_replicas():
+    simulation = cluster()
+    simulation.network.isolate("a", "bc")
+    simulation.run(10_000)
+
+    topologies = [topology_at(simulation, name) for name in "ab"]
+
+    missing = [needed(each, {node.id for node in holders(each)}, w=3) for each in topologies]
+    assert missing == [["b", "c"], []]
+
+
+def test_a_peer_reveals_that_a_participant_of_a_backup_was_replaced():
+    simulation = cluster()
+    participants = holders(topology_at(simulation, "a"))
+    assert not is_outdated(participants, topology_at(simulation, "b"))
+
+    simulation.kill("a")
+    simulation.run(5_000)
+    simulation.start("d", "b", replaces=simulation.disks["a"].kept.node)
+    simulation.run_until(lambda: simulation.all_see("bcd"))
+
+    assert is_outdated(participants, topology_at(simulation, "b"))

@@ -32,13 +32,15 @@ from zdynamo.backup.manifest import (
 )
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, needed
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
 from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
     Checkpoint,
     CheckpointPart,
     CheckpointStepped,
+    DescribeCluster,
     ReadCheckpoint,
+    Topology,
 )
 from zdynamo.protocol.cluster import CheckpointFile, MemberRecord, NodeId
 from zdynamo.storage.verify import verify_checkpoint
@@ -199,6 +201,7 @@ class _BackupWriter:
                 await asyncio.gather(*(self._step(node, "hold") for node in there))
                 await asyncio.sleep(FLUSH_SECONDS)
                 made = await asyncio.gather(*(self._step(node, "make") for node in there))
+                topologies = await asyncio.gather(*map(self._topology_of, there))
             except RequestError as error:
                 await self._drop(there)
                 if not isinstance(error, Refused):
@@ -206,15 +209,18 @@ class _BackupWriter:
                 reason = str(error)
                 continue
             cluster = backed_up(self._id, topology)
-            if cluster.is_current(await self._client.topology()):
+            if all(cluster.is_current(each) and not is_outdated(there, each) for each in topologies):
                 return cluster, there, made, bool(missing)
-            reason = "the layout or the feature level changed during every attempt"
+            reason = "a member, the layout or the feature level changed during every attempt"
         raise BackupError(f"no checkpoints of all nodes could be made at the same time: {reason}")
 
     async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> Files:
         """Run one checkpoint step on a node and return the files that it lists, or raise RequestError."""
         outcome = await self._client.ask(Checkpoint(UNSENT, "", self._id, step), at=node.addresses.client)
         return answer_of(outcome, CheckpointStepped).files
+
+    async def _topology_of(self, node: MemberRecord) -> Topology:
+        return answer_of(await self._client.ask(DescribeCluster(UNSENT, ""), at=node.addresses.client), Topology)
 
     async def _drop(self, nodes: list[MemberRecord]) -> None:
         await asyncio.gather(*(self._step(node, "drop") for node in nodes), return_exceptions=True)

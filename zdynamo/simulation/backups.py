@@ -10,9 +10,9 @@ from typing import Literal
 
 from zdynamo.core.admin import checkpoints
 from zdynamo.core.buckets.catalog import Buckets
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, needed
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, ClientAnswer, DescribeCluster, Topology
-from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.cluster import Bucket, MemberRecord
 from zdynamo.protocol.internal import View
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.node import SimulatedNode
@@ -31,7 +31,7 @@ class SimulatedBackup:
         self._of = ""  # The cluster ID. A node that loses its disk may bootstrap another cluster.
         self._apart_ms = 0
         self._cluster: BackedUpCluster | None = None
-        self._there: list[str] = []
+        self._participants: list[MemberRecord] = []
         self._waiting: set[str] = set()  # Participants that have not completed the current step.
         self._stores: dict[str, SimulatedStore] = {}
         self.began_ms = self.ended_ms = 0  # All checkpoints were created within this interval.
@@ -49,8 +49,8 @@ class SimulatedBackup:
         simulation = self._simulation
         if self.made:
             return
-        for name in self._there:  # Drop the checkpoints of the failed attempt.
-            simulation.request(name, self._request("drop"), lambda told: None)
+        for node in self._participants:  # Drop the checkpoints of the failed attempt.
+            simulation.request(node.name, self._request("drop"), lambda told: None)
         self._id = f"{self._random.getrandbits(64):016x}"
         self._stores = {}
         self._apart_ms = self._random.choice(APART_MS)
@@ -73,16 +73,16 @@ class SimulatedBackup:
     def _hold(self, id: str, told: ClientAnswer) -> None:
         if id != self._id or not isinstance(told, Topology) or told.cluster != self._of:
             return
-        nodes, there = self._simulation.nodes, holders(told)
-        self._there = sorted(member.name for member in there)
-        whole = {each.id for each in there if each.name in nodes and _is_whole(nodes[each.name])}
+        nodes = self._simulation.nodes
+        self._participants = sorted(holders(told), key=lambda node: node.name)
+        whole = {each.id for each in self._participants if each.name in nodes and _is_whole(nodes[each.name])}
         if not needed(told, whole, min(rules.w for rules in _rules(self._simulation))):
             self._cluster = backed_up(id, told)
             self._ask_all("hold")
 
     def _ask_all(self, step: Literal["hold", "make"]) -> None:
         simulation = self._simulation
-        self._waiting = set(self._there)
+        self._waiting = {node.name for node in self._participants}
         for name in sorted(self._waiting):
             request = self._request(step)
             done = partial(self._done, self._id, step, name)
@@ -106,11 +106,17 @@ class SimulatedBackup:
             self._ask_all("make")
         else:
             self.ended_ms = simulation.time_ms
-            self._describe(name, partial(self._end, id))
+            for node in self._participants:
+                self._waiting.add(node.name)
+                self._describe(node.name, partial(self._end, id, node.name))
 
-    def _end(self, id: str, told: ClientAnswer) -> None:
+    def _end(self, id: str, name: str, told: ClientAnswer) -> None:
         assert self._cluster is not None
-        self.made = id == self._id and isinstance(told, Topology) and self._cluster.is_current(told)
+        if id != self._id or not isinstance(told, Topology):
+            return
+        if self._cluster.is_current(told) and not is_outdated(self._participants, told):
+            self._waiting.remove(name)
+            self.made = not self._waiting
 
 
 def _is_whole(node: SimulatedNode) -> bool:

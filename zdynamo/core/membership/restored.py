@@ -1,6 +1,6 @@
 """The cluster state of a node that is restored from a backup. Any member's topology is enough to build it."""
 
-from collections.abc import Set
+from collections.abc import Iterable, Set
 
 from msgspec import Struct
 
@@ -48,6 +48,15 @@ def backed_up(backup: str, topology: Topology) -> BackedUpCluster:
     return BackedUpCluster(backup, topology.cluster, topology.constants, members, topology.layout, topology.level)
 
 
+def is_outdated(participants: Iterable[MemberRecord], topology: Topology) -> bool:
+    """Return True if the topology shows that a participant of a backup has restarted or has been replaced.
+
+    A replaced node that wakes up appears healthy, but lacks the writes that its replacement has acknowledged.
+    """
+    generations = {member.record.id: member.record.generation for member in topology.members}
+    return any(generations.get(node.id, 0) > node.generation for node in participants)
+
+
 def holders(topology: Topology) -> list[MemberRecord]:
     """Return the live members of the layout, which may store data."""
     holding = {member.id for member in topology.layout.members}
@@ -58,8 +67,10 @@ def needed(topology: Topology, whole: Set[NodeId], w: int) -> list[str]:
     """Return the names of the missing members if a backup without them could lose an acknowledged write.
 
     `whole` contains the members that are up and have all their data. The check spans the entire layout instead of each
-    partition's owners, because fallbacks also acknowledge writes.
+    partition's owners, because fallbacks also acknowledge writes. A minority never suffices, whatever W is: the other
+    members may have removed or replaced those nodes without their knowledge.
     """
     names = {member.record.id: member.record.name for member in topology.members}
     away = sorted(names.get(member.id, member.id) for member in topology.layout.members if member.id not in whole)
-    return away if len(away) >= w else []
+    is_minority = 2 * len(holders(topology)) < len(topology.layout.members)
+    return away if len(away) >= w or is_minority else []
