@@ -22,6 +22,7 @@ from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, 
 from zdynamo.protocol.client import (
     Absent,
     ClientRequest,
+    Compact,
     DescribeCluster,
     DescribeNode,
     Done,
@@ -35,6 +36,7 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberView
+from zdynamo.protocol.levels import NEWEST, level_required
 
 CLIENT = b"client.."
 A, B, C, D = (f"tcp://{name}:7400" for name in "abcd")
@@ -626,3 +628,24 @@ def test_a_large_put_is_sent_although_the_topology_was_refused():
     (send,) = core.step(Answered(A, Refused(question(1), "the token has expired", denied="token")), 0)
 
     assert send.message.request == put.id
+
+
+def test_a_request_above_the_clusters_feature_level_is_refused_without_being_sent():
+    core = core_that_knows(A)
+
+    at_first = core.step(compact := call(Compact(bytes(16), "", True), 1_000), 0)
+    effects = core.step(Answered(A, topology(question(2), A)), 1)
+
+    assert at_first == [asked(A, 2)]
+    assert effects == [Complete(compact, Refused(compact.id, level_required("compact", 2)))]
+
+
+def test_a_request_is_sent_if_the_upgrade_was_finalized_after_the_last_topology():
+    core = core_that_knows(A)
+    compact = submitted(core, Compact(bytes(16), "", True), 5_000)
+
+    repeated = core.step(Tick(), 1_000)
+    effects = core.step(Answered(A, replace(topology(question(3), A), level=NEWEST)), 1_001)
+
+    assert repeated == [asked(A, 3)]
+    assert effects == [Send(A, Compact(compact.id, "one", True))]

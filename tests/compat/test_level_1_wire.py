@@ -12,6 +12,7 @@ from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.levels import MESSAGE_LEVELS, FeatureLevel
 from zdynamo.protocol.peer import Frame, PeerMessage
+from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.simulation.runs import RandomRun, RunPlan
 
 GOLDEN = json.loads(Path(__file__).with_name("wire_0_2.json").read_text())
@@ -87,8 +88,9 @@ def test_released_enums_have_no_new_values():
 
 def test_every_new_message_has_a_feature_level():
     added = {name for name, struct in CURRENT.items() if struct.tag is not None} - RELEASED.keys()
+    gated = [each.__name__ for kind, row in REQUEST_TYPES.items() if row.level > 1 for each in (kind, *row.responses)]
 
-    assert added - FINALIZING == {name for name in MESSAGE_LEVELS if name in CURRENT}
+    assert added - FINALIZING == {name for name in {*MESSAGE_LEVELS, *gated} - RELEASED.keys() if name in CURRENT}
 
 
 def records_in(message: Struct):

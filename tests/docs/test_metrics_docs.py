@@ -10,8 +10,8 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from zdynamo.core.admin.request_metrics import OUTCOMES
 from zdynamo.http.routes.metrics import exposition
+from zdynamo.protocol.request_types import OUTCOME_NAMES
 
 ROOT = Path(__file__).parents[2]
 
@@ -77,7 +77,7 @@ def test_every_alert_names_series_labels_and_outcomes_that_exist(generator: dict
         assert named and set(named) <= series.keys(), rule["alert"]
         assert labels <= set.intersection(*(series[name] for name in named)), rule["alert"]
         outcomes = {outcome for some in re.findall(r'outcome=~?"([^"]*)"', rule["expr"]) for outcome in some.split("|")}
-        assert outcomes <= set(OUTCOMES.values()), rule["alert"]
+        assert outcomes <= set(OUTCOME_NAMES.values()), rule["alert"]
         assert rule["annotations"].keys() == {"summary", "action"}
 
 

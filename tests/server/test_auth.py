@@ -24,8 +24,9 @@ from zdynamo.protocol.client import (
     Repair,
     Touch,
 )
+from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.security.tokens import credentials_of
-from zdynamo.server.auth import ALLOWED_MAX, NEEDS, Authorizer
+from zdynamo.server.auth import ALLOWED_MAX, Authorizer
 
 ID = bytes(16)
 NOW_S = 1_800_000_000
@@ -70,7 +71,7 @@ def allowed(authorizer: Authorizer, text: str) -> set[type]:
 
 
 def test_every_request_that_there_is_needs_something() -> None:
-    assert set(NEEDS) == set(typing.get_args(ClientRequest)) == set(REQUESTS)
+    assert set(REQUEST_TYPES) == set(typing.get_args(ClientRequest)) == set(REQUESTS)
 
 
 @pytest.mark.parametrize(

@@ -8,40 +8,14 @@ from opentelemetry.trace import Span, SpanKind, TracerProvider
 
 from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import DeadlinePassed, DriverEnded, NoNodeReached, NothingSent
-from zdynamo.protocol.client import (
-    Absent,
-    ConditionFailed,
-    DataRequest,
-    Delete,
-    Done,
-    Found,
-    Get,
-    OutcomeUnknown,
-    Overloaded,
-    Put,
-    QuorumNotMet,
-    Refused,
-    Touch,
-)
+from zdynamo.protocol.client import DataRequest
+from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.traces import NOT_SAMPLED
 from zdynamo.tracing.spans import FAILED, REQUESTS, end, of_key, trace_of
 
-NAMES: dict[type, str] = {
-    Get: "zdynamo.client.get",
-    Put: "zdynamo.client.put",
-    Delete: "zdynamo.client.delete",
-    Touch: "zdynamo.client.touch",
-}
 MANY = "zdynamo.client.many"
 OUTCOMES: dict[type, str] = {
-    Found: "found",
-    Absent: "absent",
-    Done: "done",
-    ConditionFailed: "condition_failed",
-    QuorumNotMet: "quorum_not_met",
-    OutcomeUnknown: "outcome_unknown",
-    Overloaded: "overloaded",
-    Refused: "refused",
+    **OUTCOME_NAMES,
     DeadlinePassed: "deadline_exceeded",
     NoNodeReached: "unreachable",
     NothingSent: "overloaded",
@@ -67,7 +41,8 @@ class CallSpans:
             ]
         elif isinstance(submission, Call) and isinstance(submission.request, DataRequest):
             request = submission.request
-            context = self._begin(submission, NAMES[type(request)], of_key(request.bucket, request.key))
+            name = f"zdynamo.client.{REQUEST_TYPES[type(request)].name}"
+            context = self._begin(submission, name, of_key(request.bucket, request.key))
             submission.request = replace(request, trace=context)
 
     def withdraw(self, submission: Submission[Any]) -> None:

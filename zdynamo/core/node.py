@@ -76,8 +76,9 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.cluster import Bucket, NodeId
 from zdynamo.protocol.internal import MembershipMessage
-from zdynamo.protocol.levels import NEWEST_LEVEL, level_of, level_required
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import Frame, PeerMessage
+from zdynamo.protocol.request_types import REQUEST_TYPES
 
 STOPPING = "this node is stopping: ask another"
 ANSWERS = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed, peer.Inspected)
@@ -400,8 +401,8 @@ class Node:
         if isinstance(request, DataRequest):
             deadline_ms = request.deadline_ms - waited_ms
             return self._requests.admit(client, request, placement, now, deadline_ms=deadline_ms)
-        if level_of(request) > placement.level:
-            return [Reply(client, Refused(request.request, level_required("this request", level_of(request))))]
+        if error := REQUEST_TYPES[type(request)].level_error(placement.level):
+            return [Reply(client, Refused(request.request, error))]
         if isinstance(request, FinalizeUpgrade):
             return finalize_upgrade(client, request, placement, self._handshakes)
         if isinstance(request, DescribeCluster):

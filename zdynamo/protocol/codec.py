@@ -6,6 +6,8 @@ A message with a tag or enum value of a later release is skipped, and the rest o
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import reduce
+from operator import or_
 from typing import Annotated, Any, TypeVar
 
 import msgspec
@@ -15,6 +17,7 @@ from zdynamo.protocol.client import ClientAnswer, ClientRequest, Refused, Reques
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import Frame, PeerMessage
+from zdynamo.protocol.request_types import REQUEST_TYPES
 
 T = TypeVar("T")
 Octets = Any  # bytes or `zmq.Frame`, whose type stubs omit the buffer protocol
@@ -42,8 +45,10 @@ class _RequestHeader(msgspec.Struct, array_like=True):
     request: RequestId
 
 
+_KnownRequest: Any = reduce(or_, REQUEST_TYPES)  # A request without a row is refused as unknown.
+
 _encoder = msgspec.msgpack.Encoder()
-_requests = msgspec.msgpack.Decoder(Annotated[list[ClientRequest], msgspec.Meta(max_length=REQUESTS_MAX)])
+_requests = msgspec.msgpack.Decoder(Annotated[list[_KnownRequest], msgspec.Meta(max_length=REQUESTS_MAX)])
 _answers = msgspec.msgpack.Decoder(list[ClientAnswer])
 _frame = msgspec.msgpack.Decoder(Frame)
 _view = msgspec.msgpack.Decoder(View)
@@ -51,7 +56,7 @@ _gossip: msgspec.msgpack.Decoder[Gossip] = msgspec.msgpack.Decoder(Gossip)
 _raw_messages = msgspec.msgpack.Decoder(RawMessages)
 _raw_frame = msgspec.msgpack.Decoder(_RawFrame)
 _request_header = msgspec.msgpack.Decoder(_RequestHeader)
-_request: msgspec.msgpack.Decoder[ClientRequest] = msgspec.msgpack.Decoder(ClientRequest)
+_request: msgspec.msgpack.Decoder[ClientRequest] = msgspec.msgpack.Decoder(_KnownRequest)
 _answer: msgspec.msgpack.Decoder[ClientAnswer] = msgspec.msgpack.Decoder(ClientAnswer)
 _peer_message: msgspec.msgpack.Decoder[PeerMessage] = msgspec.msgpack.Decoder(PeerMessage)
 

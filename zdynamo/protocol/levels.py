@@ -15,11 +15,9 @@ STRIPPING_LEVEL = 2  # Expired values lose their bodies. Release 0.2 would never
 EPOCH_LEVEL = 2  # A replacement node starts a new epoch; see `protocol/epochs.py`.
 PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 
-# The level that introduced each message, by class name. Messages that are not listed belong to level 1.
-MESSAGE_LEVELS: dict[str, int] = {
-    "Compact": 2,
-    "CompactionProgress": 2,
-}
+# The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
+# The levels of client requests are in `protocol/request_types.py`.
+MESSAGE_LEVELS: dict[str, int] = {}
 
 
 class FeatureLevel(Struct, array_like=True, frozen=True):

@@ -1,49 +1,16 @@
 """Token authorization. The node that receives a client request checks it; the core has no notion of permissions."""
 
 from collections.abc import Collection, Iterable
-from typing import Literal
 
 from zdynamo.core.peers.clock_monitor import MEASURING
 from zdynamo.keyspace import BUCKET_BYTES_MAX
-from zdynamo.protocol.client import (
-    ChangeMember,
-    Checkpoint,
-    ClientRequest,
-    Compact,
-    Delete,
-    DescribeCluster,
-    DescribeNode,
-    Explain,
-    FinalizeUpgrade,
-    Get,
-    ListKeys,
-    Put,
-    ReadCheckpoint,
-    Refused,
-    Repair,
-    Touch,
-)
+from zdynamo.protocol.client import ClientRequest, Refused
+from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.security.keys import Keyring
 from zdynamo.security.tokens import ALL, Grant, grant_of
 
 ALLOWED_MAX = 4_096  # Cached authorizations. The cache is cleared when it is full.
 FOR_EVER = 2**63
-NEEDS: dict[type[ClientRequest], Literal["any", "read", "write", "read all", "write all"]] = {
-    DescribeCluster: "any",
-    DescribeNode: "any",
-    Get: "read",
-    ListKeys: "read",
-    Explain: "read",
-    Put: "write",
-    Delete: "write",
-    Touch: "write",
-    Checkpoint: "read all",
-    ReadCheckpoint: "read all",
-    Compact: "write all",
-    Repair: "write all",
-    ChangeMember: "write all",
-    FinalizeUpgrade: "write all",
-}
 
 
 class Authorizer:
@@ -100,7 +67,7 @@ class Authorizer:
 
 def _against(grant: Grant, request: ClientRequest) -> str:
     """Return the reason why the grant forbids the request, or an empty string if it permits the request."""
-    needs = NEEDS[type(request)]
+    needs = REQUEST_TYPES[type(request)].permission
     if needs == "any":
         return ""
     if needs == "read all":

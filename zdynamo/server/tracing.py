@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.trace import Span, SpanKind
 
-from zdynamo.core.admin.request_metrics import OUTCOMES
 from zdynamo.core.coordinator.pending import Origin
 from zdynamo.core.events import Effect, Reply, Send
 from zdynamo.keyspace import hash_of_storage_key
@@ -20,13 +19,10 @@ from zdynamo.protocol.client import (
     ClientAnswer,
     ClientRequest,
     DataRequest,
-    Delete,
     Found,
-    Get,
     OutcomeUnknown,
     Put,
     QuorumNotMet,
-    Touch,
     WriteRequest,
 )
 from zdynamo.protocol.cluster import NodeId
@@ -41,6 +37,7 @@ from zdynamo.protocol.peer import (
     StoreHint,
     StoreReplica,
 )
+from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.traces import is_context, is_sampled
 from zdynamo.tracing.spans import (
     ATTEMPT,
@@ -63,12 +60,6 @@ OPEN_MAX = 4_096  # Maximum number of open spans. Further requests are not trace
 LOOK_MS = 1_000  # Interval between scans for expired spans.
 DEADLINE_MS_MAX = 60_000  # Maximum lifetime of a span, regardless of the request's deadline.
 
-REQUESTS: dict[type, str] = {
-    Get: "zdynamo.get",
-    Put: "zdynamo.put",
-    Delete: "zdynamo.delete",
-    Touch: "zdynamo.touch",
-}
 REPLICAS: dict[type, str] = {
     StoreReplica: "zdynamo.replica.store",
     FetchReplica: "zdynamo.replica.fetch",
@@ -195,7 +186,7 @@ class Tracer:
                 about[W] = request.w
         if not isinstance(request, Put) and request.r:
             about[R] = request.r
-        return self._open(asker, REQUESTS[type(request)], about, trace, deadline_ms, now_ms)
+        return self._open(asker, f"zdynamo.{REQUEST_TYPES[type(request)].name}", about, trace, deadline_ms, now_ms)
 
     def _open(
         self, asker: RequestKey | ReplicaKey, name: str, about: Attributes, trace: bytes, deadline_ms: int, now_ms: int
@@ -229,7 +220,7 @@ class Tracer:
         opened = self._spans.pop(asker, None)
         if opened is not None:
             _describe(opened.span, answer)
-            end(opened.span, OUTCOMES.get(type(answer)) or REPLICA_OUTCOMES.get(type(answer), UNANSWERED))
+            end(opened.span, OUTCOME_NAMES.get(type(answer)) or REPLICA_OUTCOMES.get(type(answer), UNANSWERED))
 
     def _end_unanswered(self, until_ms: float) -> None:
         """End the spans that expire at or before `until_ms`."""

@@ -14,7 +14,7 @@ from zdynamo.console import FAILED, note, one_line, progress_bar, short_bytes, s
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import Compact, CompactionProgress, Topology
 from zdynamo.protocol.cluster import MemberRecord, MemberView
-from zdynamo.protocol.levels import MESSAGE_LEVELS, level_required
+from zdynamo.protocol.request_types import REQUEST_TYPES
 
 POLL_S = 0.2
 NOTE_S = 5.0  # Interval between progress lines when standard error is not a terminal.
@@ -47,8 +47,8 @@ def compact(
     """
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
-    if topology.level.active < (level := MESSAGE_LEVELS["Compact"]):
-        raise Refused(level_required("zdynamo compact", level))
+    if error := REQUEST_TYPES[Compact].level_error(topology.level.active):
+        raise Refused(f"zdynamo {error}")
     results = [(member, _compact(member, topology.cluster, timeout_ms)) for member in _select(target, topology)]
     if as_json:
         show_json([member_document(member) | structs.asdict(result) for member, result in results])

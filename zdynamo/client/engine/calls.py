@@ -4,7 +4,7 @@ Timestamps are milliseconds on a monotonic clock.
 """
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, get_args
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,33 +12,21 @@ from msgspec.structs import replace
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.client.engine.routing import Link
 from zdynamo.protocol.client import (
-    Checkpoint,
     ClientRequest,
     ConditionFailed,
-    DescribeCluster,
-    DescribeNode,
     OutcomeUnknown,
     Overloaded,
     Put,
     QuorumNotMet,
-    ReadCheckpoint,
     Refused,
-    WriteRequest,
 )
+from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
 MARGIN_MS = 50  # A node's deadline is shortened by 10%, up to this much, so that its response arrives in time.
 NODE_DEADLINE_MS_MAX = 60_000  # The longest deadline that a node accepts. The client enforces longer ones.
 
 T = TypeVar("T")
 Denial = QuorumNotMet | OutcomeUnknown | Overloaded | Refused | ConditionFailed
-WITHOUT_DEADLINE = frozenset((DescribeCluster, DescribeNode, Checkpoint, ReadCheckpoint))
-WRITES = frozenset(get_args(WriteRequest))
-WORDS: dict[object, str] = {
-    Overloaded: "overloaded",
-    QuorumNotMet: "quorum not met",
-    OutcomeUnknown: "outcome unknown",
-    ConditionFailed: "condition failed",
-}
 
 # Receives the outcome on the driver's thread. May return an event-loop wake-up, called once per driver iteration.
 Completion = Callable[[Any], Callable[[], None] | None]
@@ -84,7 +72,7 @@ class Call(Submission[T], Generic[T], eq=False):
 
     @property
     def is_write(self) -> bool:
-        return type(self.request) in WRITES
+        return REQUEST_TYPES[type(self.request)].permission == "write"
 
     def leave(self) -> None:
         """Detach the call from its current node and record that node as tried."""
@@ -95,7 +83,7 @@ class Call(Submission[T], Generic[T], eq=False):
     def message(self, cluster: str, now_ms: int, wall_ms: Callable[[], int] | None) -> ClientRequest:
         """Return the message for the next attempt. Only the retry of a put reads the wall clock."""
         request = self.request
-        if type(request) in WITHOUT_DEADLINE:
+        if type(request) not in REQUESTS_WITH_DEADLINE:
             return replace(request, request=self.id, cluster=cluster)
         left_ms = self.due_ms - now_ms
         left_ms = min(NODE_DEADLINE_MS_MAX, max(1, left_ms - min(MARGIN_MS, left_ms // 10)))
@@ -121,7 +109,7 @@ class Call(Submission[T], Generic[T], eq=False):
             return OutcomeUnknown(self.id, last.needed, last.got)
         if isinstance(last, ConditionFailed):
             return OutcomeUnknown(self.id, 1, 0)
-        words = last.reason if isinstance(last, Refused) else WORDS.get(type(last), "")
+        words = last.reason if isinstance(last, Refused) else OUTCOME_NAMES.get(type(last), "").replace("_", " ")
         return DeadlinePassed(self.deadline_ms, self.attempts, words)
 
 

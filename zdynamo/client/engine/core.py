@@ -9,7 +9,7 @@ write with an unanswered earlier attempt is never reported as a definite failure
 
 from collections.abc import Callable, Iterable
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Batch, Call, Denial
 from zdynamo.client.engine.events import (
@@ -33,31 +33,20 @@ from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
 from zdynamo.protocol.client import (
     OTHER_CLUSTER,
-    Absent,
-    CheckpointPart,
-    CheckpointStepped,
     ClientRequest,
-    CompactionProgress,
     DescribeCluster,
     DescribeNode,
-    Done,
-    Explained,
-    FinalizeStarted,
-    Found,
     Get,
-    KeysListed,
-    MemberChanged,
-    NodeDescription,
     OutcomeUnknown,
     Overloaded,
     Put,
     QuorumNotMet,
     Refused,
-    RepairProgress,
     Topology,
 )
 from zdynamo.protocol.levels import PIECES_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
+from zdynamo.protocol.request_types import REQUEST_TYPES, SUCCESS_RESPONSES
 from zdynamo.system.addresses import endpoint
 
 IN_FLIGHT_MAX = 10_000  # Above this many calls, or IN_FLIGHT_BYTES_MAX of values, new calls fail as overloaded.
@@ -76,10 +65,6 @@ HEDGED_SHARE = 0.1  # Maximum fraction of gets that are hedged, to limit the ext
 HEDGES_SAVED_MAX = 10.0
 TRY_AGAIN_MS = 5  # Minimum remaining time for a retry.
 
-FINAL = (
-    Found, Absent, Done, NodeDescription, KeysListed, Explained, RepairProgress, MemberChanged,
-    CheckpointStepped, CheckpointPart, FinalizeStarted, CompactionProgress,
-)  # fmt: skip
 OWN_REQUESTS = (1 << 63) + 1  # The first request counter for the core's internal requests.
 
 
@@ -188,6 +173,9 @@ class ClientCore:
             self._hedges = min(HEDGES_SAVED_MAX, self._hedges + HEDGED_SHARE)
         self._calls[call.id] = call
         self._bytes_in_flight += len(request.value) if type(request) is Put else 0
+        if REQUEST_TYPES[type(request)].level > self._limits.level and self._limits.known:
+            self._limits.known = False  # The upgrade may have been finalized since the last topology.
+            return self._refresh(now_ms) + self._route(call, now_ms)
         return self._route(call, now_ms)
 
     def _cancelled(self, event: Cancelled, _: int) -> list[Effect]:
@@ -208,15 +196,15 @@ class ClientCore:
         link.heard_at_ms = now_ms
         link.silent = False
         call = self._calls.get(answer.request)
-        if isinstance(answer, FINAL):
-            return self._finish(call, answer) if call else []
         if isinstance(answer, Topology):
             link.cluster = answer.cluster
             return self._learned(answer, call, now_ms)
+        if type(answer) in SUCCESS_RESPONSES:
+            return self._finish(call, answer) if call else []
         if call is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
             self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
             return self._route_parked(now_ms)
-        return self._denied(call, link, answer, now_ms) if call else []
+        return self._denied(call, link, cast("Denial", answer), now_ms) if call else []
 
     def _progressed(self, event: Progressed, now_ms: int) -> list[Effect]:
         if link := self._routes.links.get(event.address):
@@ -270,12 +258,13 @@ class ClientCore:
         if self.topology is None and not call.attempts and self._routes.unreached:
             return self._finish(call)
         self.timers.wake(call, min(call.due_ms, now_ms + NOBODY_MS))
-        return self._refresh(now_ms) if self.topology is None and now_ms >= self._refresh_at_ms else []
+        needs_topology = self.topology is None or not self._limits.known
+        return self._refresh(now_ms) if needs_topology and now_ms >= self._refresh_at_ms else []
 
     def _route(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Send the call to the best node, or park it until a node is available. Never send after the deadline.
 
-        A large request stays parked until the cluster's limits are known.
+        A large request, or one that needs a newer feature level, stays parked until the cluster's limits are known.
         """
         if now_ms >= call.due_ms:
             return self._finish(call)
@@ -427,7 +416,7 @@ class ClientCore:
         if self._cluster in ("", topology.cluster) or (not self._is_pinned and self._routes.is_successor(topology)):
             self._cluster = topology.cluster
             self._refresh_at_ms = now_ms + REFRESH_MS
-            self._limits.learn(topology.limits)
+            self._limits.learn(topology)
             self.may_send_pieces = topology.level.active >= PIECES_LEVEL
             effects += [Disconnect(link.address) for link in self._routes.learn(topology) if link.opened]
             effects += self._open(self._routes.unopened())

@@ -1,7 +1,9 @@
-"""The cluster's size limits, which the client checks before sending a request."""
+"""The cluster's size limits and feature level, which the client checks before sending a request."""
 
-from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, ListKeys, Put
+from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, ListKeys, Put, Topology
+from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
+from zdynamo.protocol.request_types import REQUEST_TYPES
 
 DEFAULTS = ClientLimits(key_bytes_max=4096, value_bytes_max=8 * 2**20)  # Used if the cluster reports no limits.
 
@@ -14,13 +16,15 @@ class Limits:
     def __init__(self, in_flight_bytes_max: int) -> None:
         """Set provisional limits. A value above `in_flight_bytes_max` is refused whatever the cluster accepts."""
         self.known = False
+        self.level = OLDEST_LEVEL
         self._in_flight_bytes_max = in_flight_bytes_max
         self._key_bytes_max = DEFAULTS.key_bytes_max
         self._value_bytes_max = DIRECT_BYTES_MAX
 
-    def learn(self, limits: ClientLimits | None) -> None:
-        """Apply the cluster's limits, or the defaults if `limits` is None."""
-        told = limits or DEFAULTS
+    def learn(self, topology: Topology | None) -> None:
+        """Apply the cluster's limits. Without a topology, use the defaults and let the nodes check the level."""
+        told = (topology.limits if topology else None) or DEFAULTS
+        self.level = topology.level.active if topology else NEWEST_LEVEL
         self._key_bytes_max, self._value_bytes_max = told.key_bytes_max, told.value_bytes_max
         self.known = True
 
@@ -30,6 +34,8 @@ class Limits:
 
     def excess(self, request: ClientRequest) -> str:
         """Return an error message if the request exceeds a limit, or an empty string."""
+        if (row := REQUEST_TYPES[type(request)]).level > self.level:
+            return row.level_error(self.level)
         if type(request) is ListKeys and len(request.prefix) > self._key_bytes_max:
             return f"the prefix has {len(request.prefix)} bytes: use at most {self._key_bytes_max}"
         if not isinstance(request, KEYED):

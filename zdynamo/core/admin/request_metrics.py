@@ -10,26 +10,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from zdynamo.protocol import client
+from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.statistics import Histogram, RequestCounts
 
-KINDS: dict[type, str] = {
-    client.Get: "get",
-    client.Put: "put",
-    client.Delete: "delete",
-    client.Touch: "touch",
-    client.ListKeys: "list",
-}
-OUTCOMES: dict[type, str] = {
-    client.Found: "found",
-    client.Absent: "absent",
-    client.Done: "done",
-    client.KeysListed: "listed",
-    client.ConditionFailed: "condition_failed",
-    client.QuorumNotMet: "quorum_not_met",
-    client.OutcomeUnknown: "outcome_unknown",
-    client.Overloaded: "overloaded",
-    client.Refused: "refused",
-}
 UNTIMED = ("overloaded", "refused")  # Immediate rejections would make a failing node look fast.
 WAITING_MAX = 10_000  # Pending requests to track. Beyond this, the oldest is assumed dropped and is not counted.
 
@@ -68,7 +51,9 @@ class RequestStatistics:
 
     def __init__(self) -> None:
         self.siblings = 0  # Reads that returned more than one value.
-        self._kinds = {kind: Kind(defaultdict(int), DurationRecorder()) for kind in KINDS}
+        self._kinds = {
+            kind: Kind(defaultdict(int), DurationRecorder()) for kind, row in REQUEST_TYPES.items() if row.serves_data
+        }
         self._waiting: dict[bytes, tuple[Kind, int]] = {}  # By request ID, oldest first.
 
     def taken(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
@@ -85,7 +70,7 @@ class RequestStatistics:
         """Record the outcome and latency of each response being sent."""
         for answer in answers:
             found = self._waiting.pop(answer.request, None)
-            outcome = OUTCOMES.get(type(answer))
+            outcome = OUTCOME_NAMES.get(type(answer))
             if found is None or outcome is None:  # A client may also have reused an ID for another request type.
                 continue
             kind, began_us = found
@@ -98,6 +83,6 @@ class RequestStatistics:
     def requests(self) -> tuple[RequestCounts, ...]:
         """Return the statistics of every request type, including types with no requests."""
         return tuple(
-            RequestCounts(KINDS[kind], dict(counted.outcomes), counted.durations.histogram())
+            RequestCounts(REQUEST_TYPES[kind].name, dict(counted.outcomes), counted.durations.histogram())
             for kind, counted in self._kinds.items()
         )

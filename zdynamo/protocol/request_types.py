@@ -1,0 +1,56 @@
+"""The request table: what nodes and clients need to know about each type of client request."""
+
+from typing import Literal, NamedTuple
+
+from msgspec import Struct
+
+from zdynamo.protocol import client
+from zdynamo.protocol.levels import OLDEST_LEVEL, level_required
+
+
+class RequestType(NamedTuple):
+    """One row of the request table."""
+
+    name: str  # The name in metrics, spans and error messages.
+    permission: Literal["any", "read", "write", "read all", "write all"]  # On the request's bucket, or on all buckets.
+    responses: tuple[type[Struct], ...]  # The responses that report success.
+    serves_data: bool = False  # The request is counted in the request metrics, and refused if the clock is skewed.
+    level: int = OLDEST_LEVEL  # The feature level that the cluster must have reached.
+
+    def level_error(self, active_level: int) -> str:
+        """Return the reason why a cluster at this feature level cannot serve the request, or an empty string."""
+        return level_required(self.name, self.level) if self.level > active_level else ""
+
+
+REQUEST_TYPES: dict[type[Struct], RequestType] = {
+    client.Get: RequestType("get", "read", (client.Found, client.Absent), serves_data=True),
+    client.Put: RequestType("put", "write", (client.Done,), serves_data=True),
+    client.Delete: RequestType("delete", "write", (client.Done,), serves_data=True),
+    client.Touch: RequestType("touch", "write", (client.Done,), serves_data=True),
+    client.ListKeys: RequestType("list", "read", (client.KeysListed,), serves_data=True),
+    client.Explain: RequestType("explain", "read", (client.Explained,)),
+    client.DescribeCluster: RequestType("describe_cluster", "any", (client.Topology,)),
+    client.DescribeNode: RequestType("describe_node", "any", (client.NodeDescription,)),
+    client.Checkpoint: RequestType("checkpoint", "read all", (client.CheckpointStepped,)),
+    client.ReadCheckpoint: RequestType("read_checkpoint", "read all", (client.CheckpointPart,)),
+    client.Repair: RequestType("repair", "write all", (client.RepairProgress,)),
+    client.ChangeMember: RequestType("change_member", "write all", (client.MemberChanged,)),
+    client.FinalizeUpgrade: RequestType("finalize_upgrade", "write all", (client.FinalizeStarted,)),
+    client.Compact: RequestType("compact", "write all", (client.CompactionProgress,), level=2),
+}
+
+SUCCESS_RESPONSES = frozenset(response for row in REQUEST_TYPES.values() for response in row.responses)
+REQUESTS_WITH_DEADLINE = frozenset(kind for kind in REQUEST_TYPES if "deadline_ms" in kind.__struct_fields__)
+
+# The name of each response to a request that serves data, in metrics and spans.
+OUTCOME_NAMES: dict[type, str] = {
+    client.Found: "found",
+    client.Absent: "absent",
+    client.Done: "done",
+    client.KeysListed: "listed",
+    client.ConditionFailed: "condition_failed",
+    client.QuorumNotMet: "quorum_not_met",
+    client.OutcomeUnknown: "outcome_unknown",
+    client.Overloaded: "overloaded",
+    client.Refused: "refused",
+}
