@@ -30,7 +30,7 @@ from harness.progress import ProgressBar
 
 from zdynamo.console import show_json, show_table
 from zdynamo.core.ring.assignment import next_owners
-from zdynamo.core.ring.ring import draw
+from zdynamo.core.ring.ring import rendezvous_hash
 from zdynamo.protocol.cluster import LayoutMember, NodeId
 
 N, PARTITIONS, TOKENS = 3, 256, 100
@@ -70,7 +70,7 @@ def zdynamo_tables(ids: Sequence[NodeId]) -> Placement:
 
 def random_tokens(ids: Sequence[NodeId]) -> Placement:
     """Place keys by random tokens. The tokens of all nodes, including future members, delimit the slices."""
-    tokens = sorted((draw(node, token), node) for node in ids for token in range(TOKENS))
+    tokens = sorted((rendezvous_hash(node, token), node) for node in ids for token in range(TOKENS))
     ends = [end for end, _ in tokens]
     widths = [(end - start) % HASHES / HASHES for start, end in zip([ends[-1], *ends], ends, strict=False)]
     ring = [node for _, node in tokens]
@@ -90,7 +90,7 @@ def next_distinct(ring: Sequence[NodeId], present: Collection[NodeId]) -> Owners
 
 def rendezvous(ids: Sequence[NodeId]) -> Placement:
     def highest(nodes: int, partition: int) -> tuple[NodeId, ...]:
-        return tuple(nlargest(N, ids[:nodes], key=lambda node: draw(node, partition)))
+        return tuple(nlargest(N, ids[:nodes], key=lambda node: rendezvous_hash(node, partition)))
 
     owners = ([highest(nodes, partition) for partition in range(PARTITIONS)] for nodes in NODES)
     return Placement([1 / PARTITIONS] * PARTITIONS, owners)

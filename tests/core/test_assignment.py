@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zdynamo.core.ring.assignment import due_shares, next_owners
+from zdynamo.core.ring.assignment import next_owners, target_shares
 from zdynamo.protocol.cluster import LayoutMember, NodeId
 
 PARTITIONS = 256
@@ -46,7 +46,7 @@ def moved(before: Owners, after: Owners) -> int:
 def fewest_moves(before: Owners, after: Members) -> int:
     """What has to move by the shares alone: all that members hold who have gone, or what others are short of."""
     had = loads(before)
-    dues = due_shares(after, PARTITIONS, min(3, len(after)))
+    dues = target_shares(after, PARTITIONS, min(3, len(after)))
     short = sum(max(0, floor(due) - had[member.id]) for member, due in zip(after, dues, strict=True))
     return max(short, sum(had.values()) - sum(had[member.id] for member in after))
 
@@ -68,7 +68,7 @@ def test_after_every_change_owners_are_distinct_in_as_many_zones_as_there_are_an
     assert {len(set(group)) for group in owned} == {copies}
     assert {len({zones[owner] for owner in group}) for group in owned} == {min(copies, len(set(zones.values())))}
     load = loads(owned)
-    dues = due_shares(of, 64, copies)
+    dues = target_shares(of, 64, copies)
     assert all(floor(due) <= load[member.id] <= ceil(due) for member, due in zip(of, dues, strict=True))
 
 
@@ -146,7 +146,7 @@ def test_each_member_shares_partitions_with_all_others() -> None:
 def dues_of(*given: tuple[str, int]) -> list[int]:
     """Of three copies, in the order given."""
     of = members(*given)
-    by_id = {member.id: due for member, due in zip(of, due_shares(of, 240, 3), strict=True)}
+    by_id = {member.id: due for member, due in zip(of, target_shares(of, 240, 3), strict=True)}
     return [round(by_id[node(i)]) for i in range(len(given))]
 
 

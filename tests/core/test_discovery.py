@@ -6,8 +6,8 @@ from support.memberships import LoneMembership
 from support.nodes import layout_of
 
 from zdynamo.core.events import LogEvent
-from zdynamo.core.membership.discovery import OCCUPIED_MS, UNNAMED_MS, Discovery, Join
-from zdynamo.core.membership.events import AskSeed, Profile, SeedAnswered, StopNode
+from zdynamo.core.membership.discovery import OCCUPIED_MS, UNKNOWN_TARGET_MS, Discovery, Join
+from zdynamo.core.membership.events import Profile, QuerySeed, SeedResponded, StopNode
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
@@ -44,7 +44,7 @@ def asked_at(node: Discovery, until_ms: int, every_ms: int = 50) -> list[int]:
     return [
         now_ms
         for now_ms in range(0, until_ms, every_ms)
-        if any(isinstance(effect, AskSeed) for effect in node.ask(now_ms))
+        if any(isinstance(effect, QuerySeed) for effect in node.query_seeds(now_ms))
     ]
 
 
@@ -55,15 +55,15 @@ def test_seeds_are_asked_at_once_and_then_ever_more_seldom_up_to_a_limit() -> No
 
 
 def test_all_seeds_are_asked_but_not_this_node_itself() -> None:
-    effects = discovery("a:1", "s:1", "t:1").ask(0)
+    effects = discovery("a:1", "s:1", "t:1").query_seeds(0)
 
-    assert effects == [AskSeed("s:1"), AskSeed("t:1")]
+    assert effects == [QuerySeed("s:1"), QuerySeed("t:1")]
 
 
 def test_seeds_that_do_not_answer_are_said_with_how_long_and_again_now_and_then() -> None:
     node = discovery("s:1", "t:1")
 
-    said = [effect for ms in range(0, 10_000, 50) for effect in node.ask(ms) if isinstance(effect, LogEvent)]
+    said = [effect for ms in range(0, 10_000, 50) for effect in node.query_seeds(ms) if isinstance(effect, LogEvent)]
 
     assert {effect.name for effect in said} == {"seeds.unanswered"}
     assert said[0] == LogEvent("seeds.unanswered", {"seeds": ["s:1", "t:1"], "for_ms": 1500}, "warning")
@@ -71,7 +71,7 @@ def test_seeds_that_do_not_answer_are_said_with_how_long_and_again_now_and_then(
 
 
 def test_a_node_without_seeds_has_nobody_to_ask() -> None:
-    assert [effect for ms in range(0, 5_000, 50) for effect in discovery().ask(ms)] == []
+    assert [effect for ms in range(0, 5_000, 50) for effect in discovery().query_seeds(ms)] == []
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_only_who_has_no_seeds_or_is_the_first_of_them_founds_and_listens_before
 ) -> None:
     node = discovery(*seeds, found=found)
 
-    allowed = [now_ms for now_ms in range(0, 60_000, 50) if node.may_found(now_ms)]
+    allowed = [now_ms for now_ms in range(0, 60_000, 50) if node.may_bootstrap(now_ms)]
 
     assert allowed[:1] == ([] if founds_at_ms is None else [founds_at_ms])
 
@@ -100,10 +100,10 @@ def test_only_who_has_no_seeds_or_is_the_first_of_them_founds_and_listens_before
 def test_who_gave_up_its_cluster_asks_the_node_for_which_it_did_and_founds_no_more() -> None:
     node = discovery()
 
-    node.begin_again("b:1")
+    node.restart("b:1")
 
-    assert node.ask(60_000)[0] == AskSeed("b:1")
-    assert not node.may_found(60_000)
+    assert node.query_seeds(60_000)[0] == QuerySeed("b:1")
+    assert not node.may_bootstrap(60_000)
 
 
 ALONE = topology(("b", "alive"), min_members=3)
@@ -126,13 +126,13 @@ FORMED = replace(ALONE, layout=first_layout(LAYOUT.members, CONSTANTS, 2))
 def test_a_cluster_without_data_is_left_for_another_in_one_direction_only(
     seeds: tuple[str, ...], members: int, theirs: Topology, expected: bool
 ) -> None:
-    assert discovery(*seeds).gives_way("cluster of mine", members, theirs) == expected
+    assert discovery(*seeds).should_yield("cluster of mine", members, theirs) == expected
 
 
 def test_a_cluster_with_other_settings_is_not_one_to_give_way_to() -> None:
     told = replace(FORMED, constants=replace(CONSTANTS, partitions=64))
 
-    assert not discovery().gives_way("cluster of mine", 1, told)
+    assert not discovery().should_yield("cluster of mine", 1, told)
 
 
 def test_a_cluster_without_a_member_at_this_address_takes_the_node_in() -> None:
@@ -156,7 +156,7 @@ def test_only_a_member_that_is_there_and_down_can_be_replaced() -> None:
 
     assert not any(waited)
     assert alive.decide(seen, 1_000 + OCCUPIED_MS) == [
-        StopNode("member c answers at c:1: only one that is down can be replaced")
+        StopNode("member c is running at c:1: stop that member before replacing it")
     ]
 
 
@@ -172,16 +172,16 @@ def test_a_member_whom_nobody_knows_cannot_be_replaced() -> None:
     node = discovery("b:1", replaces="x")
     seen = topology(("b", "alive"))
 
-    waited = [node.decide(seen, ms) for ms in range(100, 100 + UNNAMED_MS, 100)]
+    waited = [node.decide(seen, ms) for ms in range(100, 100 + UNKNOWN_TARGET_MS, 100)]
 
     assert not any(waited)
-    assert node.decide(seen, 100 + UNNAMED_MS) == [
+    assert node.decide(seen, 100 + UNKNOWN_TARGET_MS) == [
         StopNode("no member has the name, address or id x: see zdynamo members")
     ]
 
 
 def test_who_is_to_replace_a_member_never_founds_a_cluster() -> None:
-    assert not discovery(replaces="c", found=True).may_found(60_000)
+    assert not discovery(replaces="c", found=True).may_bootstrap(60_000)
 
 
 def test_of_two_members_that_were_at_this_address_the_one_that_owns_data_is_replaced() -> None:
@@ -218,7 +218,7 @@ def test_a_member_at_this_address_that_is_not_down_is_waited_for_and_then_the_no
     refused = node.decide(seen, 1_000 + OCCUPIED_MS)
 
     assert not any(waited)
-    assert refused == [StopNode("a:1 is the address of member a, which answers: give this node another address")]
+    assert refused == [StopNode("a:1 is the address of member a, which is running: use another address")]
 
 
 def test_the_time_in_which_nobody_answers_speaks_for_no_member_at_this_address() -> None:
@@ -239,13 +239,13 @@ def test_a_member_at_this_address_that_is_called_down_while_waiting_is_replaced(
 def test_while_it_waits_for_the_member_at_its_address_a_node_asks_often_and_does_not_found() -> None:
     node = discovery("a:1", "b:1")
     for ms in range(0, 8_000, 50):
-        node.ask(ms)
+        node.query_seeds(ms)
 
     node.decide(topology(("a", "alive")), 8_000)
 
-    assert AskSeed("b:1") in node.ask(8_100)
-    assert AskSeed("b:1") in node.ask(8_300)
-    assert not node.may_found(60_000)
+    assert QuerySeed("b:1") in node.query_seeds(8_100)
+    assert QuerySeed("b:1") in node.query_seeds(8_300)
+    assert not node.may_bootstrap(60_000)
 
 
 @pytest.mark.parametrize(
@@ -255,7 +255,7 @@ def test_while_it_waits_for_the_member_at_its_address_a_node_asks_often_and_does
         ({"n": 5}, "cluster.n is 3 here and 5 in the cluster: set it to 5"),
         (
             {"hash_version": 2},
-            "this zdynamo places keys by hash version 1, the cluster by 2: run the version of zdynamo that it runs",
+            "the key hash version is 1 here and 2 in the cluster: install the cluster's zdynamo release",
         ),
     ],
 )
@@ -295,7 +295,7 @@ def test_who_takes_a_place_asks_all_who_are_there_and_goes_by_the_newest_layout(
 
     asked = node.decide(old, 100)
 
-    assert asked == [AskSeed("d:1")]
+    assert asked == [QuerySeed("d:1")]
     assert node.decide(new, 101) == Join(new, old.members[1].record)
 
 
@@ -310,8 +310,8 @@ def test_a_node_joins_the_cluster_of_its_seed_even_if_a_copy_responds_first():
     node = LoneMembership(seeds=("b:1",), partitions=256)
     copy = replace(topology(("a", "down"), ("b", "down")), cluster="copy")
 
-    node.step(SeedAnswered("x:1", copy))
-    node.step(SeedAnswered("b:1", topology(("a", "down"), ("b", "alive"))))
+    node.step(SeedResponded("x:1", copy))
+    node.step(SeedResponded("b:1", topology(("a", "down"), ("b", "alive"))))
 
     assert node.cluster == "cluster"
 
@@ -321,9 +321,9 @@ def test_a_node_joins_the_cluster_of_its_seed_even_if_a_copy_responds_first():
 def test_a_greeting_counts_only_if_every_seed_is_empty(seeds, reason, follows):
     node = discovery(*seeds)
 
-    node.on_answer("b:1", Refused(bytes(16), reason, retry=True))
+    node.on_response("b:1", Refused(bytes(16), reason, retry=True))
 
-    assert (AskSeed("x:1") in node.on_greeting("x:1", "", 0)) == follows
+    assert (QuerySeed("x:1") in node.on_greeting("x:1", "", 0)) == follows
     assert node.may_join(topology(("a", "down"), ("b", "down"), ("x", "alive")), "") == follows
 
 
@@ -332,7 +332,7 @@ def test_the_first_seed_creates_no_cluster_while_another_cluster_greets_it():
 
     node.on_greeting("x:1", "", 1_500)
 
-    assert (node.may_found(3_499), node.may_found(3_500)) == (False, True)
+    assert (node.may_bootstrap(3_499), node.may_bootstrap(3_500)) == (False, True)
 
 
 def test_a_replacement_ignores_the_newer_layout_of_another_cluster():

@@ -8,10 +8,10 @@ from support.nodes import LoneNode, answers, member, request_id, view
 from zdynamo.core.buckets.catalog import table_digest
 from zdynamo.core.events import LogEvent, Tick
 from zdynamo.core.membership.divergence import (
-    AGAIN_MS,
     BUCKETS_REMEDY,
-    VIEWS_LASTING_MS,
+    VIEWS_GRACE_MS,
     VIEWS_REMEDY,
+    WARN_INTERVAL_MS,
     Divergence,
 )
 from zdynamo.core.membership.events import MembershipEffect, NewView, Publish
@@ -42,7 +42,7 @@ class WithB(LoneMembership):
 
 
 def lasting() -> Divergence:
-    return Divergence("views", VIEWS_REMEDY, VIEWS_LASTING_MS)
+    return Divergence("views", VIEWS_REMEDY, VIEWS_GRACE_MS)
 
 
 def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> None:
@@ -50,12 +50,12 @@ def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> No
 
     told = {
         now_ms: views.heartbeat(member("b"), differs=True, now_ms=now_ms)
-        for now_ms in range(1_000, 1_000 + VIEWS_LASTING_MS + AGAIN_MS + 200, 200)
+        for now_ms in range(1_000, 1_000 + VIEWS_GRACE_MS + WARN_INTERVAL_MS + 200, 200)
     }
 
     assert {now_ms: noted for now_ms, noted in told.items() if noted} == {
-        1_000 + VIEWS_LASTING_MS: VIEWS_DIFFER,
-        1_000 + VIEWS_LASTING_MS + AGAIN_MS: VIEWS_DIFFER,
+        1_000 + VIEWS_GRACE_MS: VIEWS_DIFFER,
+        1_000 + VIEWS_GRACE_MS + WARN_INTERVAL_MS: VIEWS_DIFFER,
     }
     assert views.members == {"b"}
 
@@ -63,18 +63,18 @@ def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> No
 def test_differences_that_end_in_between_do_not_add_up() -> None:
     views = lasting()
     views.heartbeat(member("b"), differs=True, now_ms=0)
-    views.heartbeat(member("b"), differs=False, now_ms=VIEWS_LASTING_MS - 1)
+    views.heartbeat(member("b"), differs=False, now_ms=VIEWS_GRACE_MS - 1)
 
-    assert views.heartbeat(member("b"), differs=True, now_ms=VIEWS_LASTING_MS) is None
+    assert views.heartbeat(member("b"), differs=True, now_ms=VIEWS_GRACE_MS) is None
     assert views.members == set()
 
 
 def test_the_end_of_a_lasting_difference_is_told() -> None:
     views = lasting()
-    for now_ms in (0, VIEWS_LASTING_MS):
+    for now_ms in (0, VIEWS_GRACE_MS):
         views.heartbeat(member("b"), differs=True, now_ms=now_ms)
 
-    ended = views.heartbeat(member("b"), differs=False, now_ms=VIEWS_LASTING_MS + 1)
+    ended = views.heartbeat(member("b"), differs=False, now_ms=VIEWS_GRACE_MS + 1)
 
     assert ended == LogEvent("views.agree", FIELDS)
     assert views.members == set()
@@ -84,7 +84,7 @@ def test_heartbeats_with_another_table_of_members_for_long_make_a_new_view_that_
     a = WithB()
 
     told: list[MembershipEffect] = []
-    for _ in range(0, VIEWS_LASTING_MS + 1, 200):
+    for _ in range(0, VIEWS_GRACE_MS + 1, 200):
         told += a.heartbeat("b", table_digest=OTHER)
         a.ms += 200
     differing = a.view.views_differ

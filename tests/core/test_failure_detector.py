@@ -5,11 +5,11 @@ from support.memberships import LoneMembership, noted
 from support.nodes import member
 
 from zdynamo.core.events import LogEvent, Send, Tick
-from zdynamo.core.membership.detector.failure_detector import INDIRECT_PINGS_MAX, TOLD_MAX
-from zdynamo.core.membership.detector.flap_damping import CRASHES_MS
+from zdynamo.core.membership.detector.failure_detector import INDIRECT_PINGS_MAX, REPORTED_SUSPECTS_MAX
+from zdynamo.core.membership.detector.flap_damping import RESTART_WINDOW_MS
 from zdynamo.core.membership.detector.suspicion import RELAYS_MAX
 from zdynamo.core.membership.events import MembershipEffect, NewView, Publish
-from zdynamo.core.membership.gossip import BEAT_APART_MS
+from zdynamo.core.membership.gossip import HEARTBEAT_GAP_MIN_MS
 from zdynamo.protocol.cluster import MemberState, NodeId
 from zdynamo.protocol.gossip import Heartbeat
 from zdynamo.protocol.internal import PathLost
@@ -275,7 +275,7 @@ def test_a_probe_of_a_stranger_or_about_one_is_not_carried_out() -> None:
 def test_a_suspicion_is_told_at_once_with_the_incarnation_that_is_known() -> None:
     a = Cluster("b", "c", "d")
     a.heartbeat("b", incarnation=4)
-    a.ms += BEAT_APART_MS
+    a.ms += HEARTBEAT_GAP_MIN_MS
 
     a.loses("b")
     told = heartbeats(a.tick())
@@ -291,7 +291,7 @@ def test_suspicions_told_are_bounded() -> None:
 
     told = heartbeats(a.run(300))
 
-    assert {len(each.suspects) for each in told} == {TOLD_MAX}
+    assert {len(each.suspects) for each in told} == {REPORTED_SUSPECTS_MAX}
 
 
 def test_a_member_that_has_not_answered_yet_is_no_suspicion_to_tell_of() -> None:
@@ -308,7 +308,7 @@ def test_a_member_that_has_not_answered_yet_is_no_suspicion_to_tell_of() -> None
 
 def test_who_hears_that_it_is_suspected_raises_its_incarnation_says_so_at_once_and_pings_the_accuser() -> None:
     a = Cluster("b", "c")
-    a.ms += BEAT_APART_MS
+    a.ms += HEARTBEAT_GAP_MIN_MS
 
     effects = a.heartbeat("b", suspects=((a.id, 0),))
 
@@ -319,7 +319,7 @@ def test_who_hears_that_it_is_suspected_raises_its_incarnation_says_so_at_once_a
 
 def test_an_accusation_of_an_earlier_incarnation_raises_it_no_further() -> None:
     a = Cluster("b", "c")
-    a.ms += BEAT_APART_MS
+    a.ms += HEARTBEAT_GAP_MIN_MS
     a.heartbeat("b", suspects=((a.id, 0),))
 
     again = [a.heartbeat(node, suspects=((a.id, told),)) for node, told in (("b", 0), ("c", 0), ("c", 2**60))]
@@ -330,10 +330,10 @@ def test_an_accusation_of_an_earlier_incarnation_raises_it_no_further() -> None:
 
 def test_however_many_accuse_there_is_a_pause_between_two_heartbeats() -> None:
     a = Cluster("b", "c")
-    a.ms += BEAT_APART_MS
+    a.ms += HEARTBEAT_GAP_MIN_MS
 
     told = [heartbeats(a.heartbeat("b", suspects=((a.id, incarnation),))) for incarnation in range(5)]
-    soon = heartbeats(a.run(BEAT_APART_MS))
+    soon = heartbeats(a.run(HEARTBEAT_GAP_MIN_MS))
 
     assert [[each.incarnation for each in beats] for beats in told] == [[1], [], [], [], []]
     assert [each.incarnation for each in soon] == [5]
@@ -341,7 +341,7 @@ def test_however_many_accuse_there_is_a_pause_between_two_heartbeats() -> None:
 
 def test_what_an_earlier_process_said_of_suspicions_does_not_count() -> None:
     a = Cluster("b", "c")
-    a.ms += BEAT_APART_MS
+    a.ms += HEARTBEAT_GAP_MIN_MS
 
     effects = a.heartbeat("b", generation=0, incarnation=9, suspects=((a.id, 0),))
 
@@ -439,7 +439,7 @@ def test_a_crash_loop_is_noted_and_called_down() -> None:
         a.rumor(member("b", version=generation, generation=generation))
     effects = a.run(100, answering=("b", "c"))
     early = a.state("b")
-    a.run(CRASHES_MS, answering=("b", "c"))
+    a.run(RESTART_WINDOW_MS, answering=("b", "c"))
 
     assert noted(a.effects).count("member.down") == 1
     assert noted(effects) == ["member.flapping"]

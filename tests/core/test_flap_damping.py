@@ -2,7 +2,7 @@
 
 import pytest
 
-from zdynamo.core.membership.detector.flap_damping import CRASHES_MS, FORGIVEN_MS, FlapDamping, steady_ms
+from zdynamo.core.membership.detector.flap_damping import FAILURE_WINDOW_MS, RESTART_WINDOW_MS, FlapDamping, steady_ms
 
 
 @pytest.mark.parametrize(
@@ -18,7 +18,7 @@ def test_the_first_fall_costs_nothing_and_each_further_one_more() -> None:
 
     times = []
     for number in range(5):
-        flaps.fell(number * 100)
+        flaps.on_failure(number * 100)
         times.append(flaps.steady_ms(number * 100))
 
     assert times == [0, 1_000, 2_000, 4_000, 8_000]
@@ -27,17 +27,17 @@ def test_the_first_fall_costs_nothing_and_each_further_one_more() -> None:
 def test_a_fall_is_forgiven_after_a_quiet_while() -> None:
     flaps = FlapDamping()
     for _ in range(3):
-        flaps.fell(1_000)
+        flaps.on_failure(1_000)
 
-    assert [flaps.steady_ms(1_000 + ms) for ms in (FORGIVEN_MS - 1, FORGIVEN_MS)] == [2_000, 0]
+    assert [flaps.steady_ms(1_000 + ms) for ms in (FAILURE_WINDOW_MS - 1, FAILURE_WINDOW_MS)] == [2_000, 0]
 
 
 def test_another_process_does_not_answer_for_the_falls_of_the_one_before() -> None:
     flaps = FlapDamping()
     for _ in range(5):
-        flaps.fell(1_000)
+        flaps.on_failure(1_000)
 
-    flaps.restarted(1_000)
+    flaps.on_restart(1_000)
 
     assert flaps.steady_ms(1_000) == 0
 
@@ -47,9 +47,9 @@ def test_restarts_cost_nothing_unless_they_are_a_crash_loop() -> None:
 
     slowly, quickly = [], []
     for number in range(6):
-        slow.restarted(number * CRASHES_MS // 3)
-        slowly.append(slow.steady_ms(number * CRASHES_MS // 3))
-        fast.restarted(number * 500)
+        slow.on_restart(number * RESTART_WINDOW_MS // 3)
+        slowly.append(slow.steady_ms(number * RESTART_WINDOW_MS // 3))
+        fast.on_restart(number * 500)
         quickly.append(fast.steady_ms(number * 500))
 
     assert slowly == [0, 0, 0, 0, 0, 0]
@@ -59,6 +59,6 @@ def test_restarts_cost_nothing_unless_they_are_a_crash_loop() -> None:
 def test_a_crash_loop_is_forgiven_when_it_has_ended() -> None:
     flaps = FlapDamping()
     for number in range(6):
-        flaps.restarted(number)
+        flaps.on_restart(number)
 
-    assert flaps.steady_ms(CRASHES_MS + 6) == 0
+    assert flaps.steady_ms(RESTART_WINDOW_MS + 6) == 0

@@ -4,8 +4,8 @@ from msgspec.structs import replace
 from support.memberships import WALL_MS, LoneMembership
 from support.nodes import member
 
-from zdynamo.core.membership.events import AskSeed, SeedAnswered, StopNode
-from zdynamo.core.membership.id_conflict import ANSWER_MS
+from zdynamo.core.membership.events import QuerySeed, SeedResponded, StopNode
+from zdynamo.core.membership.id_conflict import RESPONSE_MS
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import MemberView
 
@@ -13,7 +13,7 @@ from zdynamo.protocol.cluster import MemberView
 def conflict_seen(a: LoneMembership, process_id: str = "another") -> Topology:
     """What a process says of itself that others have twice told to use this node's id."""
     told = [a.rumor(member(a.id, version=version, process_id=process_id)) for version in (2, 4)]
-    assert [AskSeed(f"{a.id}:client") in effects for effects in told] == [False, True]
+    assert [QuerySeed(f"{a.id}:client") in effects for effects in told] == [False, True]
     itself = MemberView(member(a.id, version=5, process_id=process_id), "alive", 0.0)
     return Topology(bytes(16), a.cluster, a.id, a.view.constants, (itself,), None, 1, 1)
 
@@ -22,10 +22,12 @@ def test_of_two_processes_with_one_id_the_later_asks_the_other_and_stops_and_nam
     a = LoneMembership()
     answer = conflict_seen(a)
 
-    effects = a.step(SeedAnswered("x:1", answer))
+    effects = a.step(SeedResponded("x:1", answer))
 
     assert effects == [
-        StopNode("a node with the same id is alive at x:1: was the data folder copied, or this node replaced?")
+        StopNode(
+            "another node with this ID is running at x:1: this data directory is a copy, or this node was replaced"
+        )
     ]
 
 
@@ -34,12 +36,12 @@ def test_a_conflict_that_only_others_tell_of_stops_nobody() -> None:
     answer = conflict_seen(a)
     refused = Refused(bytes(16), "this node is of another cluster")
 
-    somebody_else = a.step(SeedAnswered("x:1", replace(answer, answered_by="b")))
-    this_node_itself = a.step(SeedAnswered("x:1", replace(answer, members=(MemberView(a.me, "alive", 0.0),))))
-    nobody = a.step(SeedAnswered("x:1", refused))
+    somebody_else = a.step(SeedResponded("x:1", replace(answer, answered_by="b")))
+    this_node_itself = a.step(SeedResponded("x:1", replace(answer, members=(MemberView(a.me, "alive", 0.0),))))
+    nobody = a.step(SeedResponded("x:1", refused))
 
     assert not any(isinstance(effect, StopNode) for effect in somebody_else + this_node_itself + nobody)
-    a.ms += ANSWER_MS
+    a.ms += RESPONSE_MS
     a.rumor(member(a.id, version=6, process_id="another"))
     assert a.me.version == 7
 

@@ -17,20 +17,20 @@ def test_an_answered_ping_is_told_to_whoever_asked() -> None:
     made.begin("b", IndirectPing(9, "x", 300), number=6, now_ms=1_000)
     made.begin("b", IndirectPing(10, "y", 300), number=7, now_ms=1_000)
 
-    told = made.ponged("x", 6)
+    told = made.on_pong("x", 6)
 
     assert told == [Send("a", IndirectPong(1, "x", True, False)), Send("b", IndirectPong(9, "x", True, False))]
-    assert made.ponged("x", 6) == []
+    assert made.on_pong("x", 6) == []
 
 
 def test_an_answer_to_an_earlier_ping_proves_nothing() -> None:
-    assert relayed().ponged("x", 4) == []
+    assert relayed().on_pong("x", 4) == []
 
 
 def test_a_ping_without_an_answer_is_told_when_the_time_is_over() -> None:
     made = relayed()
 
-    early, late, again = (made.overdue(now_ms, stalled=False) for now_ms in (1_299, 1_300, 1_301))
+    early, late, again = (made.expire(now_ms, stalled=False) for now_ms in (1_299, 1_300, 1_301))
 
     assert (early, late, again) == ([], [Send("a", IndirectPong(1, "x", False, False))], [])
 
@@ -39,7 +39,7 @@ def test_who_stood_still_says_so_and_gives_the_target_that_time_too() -> None:
     made = relayed()
 
     made.shift(500)
-    early, late = (made.overdue(now_ms, stalled=True) for now_ms in (1_799, 1_800))
+    early, late = (made.expire(now_ms, stalled=True) for now_ms in (1_799, 1_800))
 
     assert (early, late) == ([], [Send("a", IndirectPong(1, "x", False, True))])
 
@@ -53,5 +53,5 @@ def test_they_are_bounded() -> None:
 
 
 def test_nobody_makes_us_wait_for_ever_or_backwards() -> None:
-    assert relayed(wait_ms=2**60).dues_ms == [1_000 + WAIT_MAX_MS]
-    assert relayed(wait_ms=-(2**60)).dues_ms == [1_000]
+    assert relayed(wait_ms=2**60).deadlines_ms == [1_000 + WAIT_MAX_MS]
+    assert relayed(wait_ms=-(2**60)).deadlines_ms == [1_000]

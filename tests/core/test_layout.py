@@ -6,11 +6,11 @@ from msgspec.structs import replace
 
 from zdynamo.core.ring.layout import (
     at_rest,
+    build_layout,
     change_to,
     first_layout,
-    is_genuine,
-    signed_layout,
-    turned_back,
+    is_valid_layout,
+    roll_back,
     with_reads_moved,
     without,
 )
@@ -51,10 +51,10 @@ def test_first_the_old_owners_answer_reads_then_the_new_ones_and_then_those_alon
 
 
 def test_a_change_that_is_given_up_leaves_the_owners_as_they_were() -> None:
-    given_up = turned_back(range(4), TAKING)
+    given_up = roll_back(range(4), TAKING)
 
     assert (given_up.number, given_up.step, given_up.owners) == (3, "rest", FIRST.owners)
-    assert is_genuine(given_up, CONSTANTS)
+    assert is_valid_layout(given_up, CONSTANTS)
 
 
 def test_where_only_some_partitions_are_to_stay_the_others_go_on_changing_hands() -> None:
@@ -62,11 +62,11 @@ def test_where_only_some_partitions_are_to_stay_the_others_go_on_changing_hands(
     taking = change_to([A, B, C, D], first_layout([A, B, C], constants), constants)
     stays, *changing = (at for at, new in enumerate(taking.others) if new)
 
-    later = turned_back({stays}, taking)
+    later = roll_back({stays}, taking)
 
     assert (later.number, later.step, later.owners) == (3, "taking", taking.owners)
     assert [at for at, new in enumerate(later.others) if new] == changing != []
-    assert is_genuine(later, constants)
+    assert is_valid_layout(later, constants)
 
 
 def test_a_change_moves_only_what_the_newcomer_is_due() -> None:
@@ -82,7 +82,7 @@ def test_a_change_moves_only_what_the_newcomer_is_due() -> None:
 def test_where_nobody_has_anything_to_take_over_the_next_layout_is_at_rest_at_once() -> None:
     heavier = replace(A, weight=2), replace(B, weight=4), replace(C, weight=2)
 
-    assert change_to(heavier, FIRST, CONSTANTS) == signed_layout(2, "rest", heavier, PLACES)
+    assert change_to(heavier, FIRST, CONSTANTS) == build_layout(2, "rest", heavier, PLACES)
 
 
 def test_who_owns_nothing_any_more_stays_in_the_layout_until_it_is_taken_out() -> None:
@@ -97,11 +97,11 @@ def test_who_owns_nothing_any_more_stays_in_the_layout_until_it_is_taken_out() -
 @pytest.mark.parametrize(
     "other",
     [
-        signed_layout(2, "rest", FIRST.members, PLACES),
-        signed_layout(1, "taking", FIRST.members, PLACES),
-        signed_layout(1, "rest", (A, replace(B, weight=3), C), PLACES),
-        signed_layout(1, "rest", FIRST.members, PLACES[::-1]),
-        signed_layout(1, "rest", FIRST.members, PLACES, PLACES),
+        build_layout(2, "rest", FIRST.members, PLACES),
+        build_layout(1, "taking", FIRST.members, PLACES),
+        build_layout(1, "rest", (A, replace(B, weight=3), C), PLACES),
+        build_layout(1, "rest", FIRST.members, PLACES[::-1]),
+        build_layout(1, "rest", FIRST.members, PLACES, PLACES),
     ],
     ids=["number", "step", "weight", "owners", "other owners"],
 )
@@ -114,17 +114,17 @@ def test_a_layout_survives_the_wire(layout: Layout) -> None:
     read = msgpack.decode(msgpack.encode(layout), type=Layout)
 
     assert read == layout
-    assert is_genuine(read, CONSTANTS)
+    assert is_valid_layout(read, CONSTANTS)
 
 
 def owned(*last: int) -> Layout:
     """The first, with another set of owners of the last partition."""
-    return signed_layout(1, "rest", FIRST.members, (*PLACES[:-1], last))
+    return build_layout(1, "rest", FIRST.members, (*PLACES[:-1], last))
 
 
 def taken(*last: int) -> Layout:
     """One in which these are to own the last partition."""
-    return signed_layout(2, "taking", FIRST.members, PLACES, ((), (), (), last))
+    return build_layout(2, "taking", FIRST.members, PLACES, ((), (), (), last))
 
 
 @pytest.mark.parametrize(
@@ -133,19 +133,19 @@ def taken(*last: int) -> Layout:
         replace(FIRST, number=2),
         replace(FIRST, places=PLACES[::-1]),
         replace(TAKING, step="leaving"),
-        signed_layout(0, "rest", FIRST.members, PLACES),
-        signed_layout(1, "rest", (B, A, C), PLACES),
-        signed_layout(1, "rest", (A, A, C), PLACES),
-        signed_layout(1, "rest", (replace(A, weight=0), B, C), PLACES),
-        signed_layout(1, "rest", FIRST.members, PLACES[:-1]),
+        build_layout(0, "rest", FIRST.members, PLACES),
+        build_layout(1, "rest", (B, A, C), PLACES),
+        build_layout(1, "rest", (A, A, C), PLACES),
+        build_layout(1, "rest", (replace(A, weight=0), B, C), PLACES),
+        build_layout(1, "rest", FIRST.members, PLACES[:-1]),
         owned(),
         owned(0, 1, 2),
         owned(0, 0),
         owned(0, 3),
         owned(0, -1),
-        signed_layout(2, "rest", FIRST.members, PLACES, ((), (), (), (0, 1))),
-        signed_layout(2, "taking", FIRST.members, PLACES),
-        signed_layout(2, "taking", FIRST.members, PLACES, ((0, 1),)),
+        build_layout(2, "rest", FIRST.members, PLACES, ((), (), (), (0, 1))),
+        build_layout(2, "taking", FIRST.members, PLACES),
+        build_layout(2, "taking", FIRST.members, PLACES, ((0, 1),)),
         taken(0, 1, 2),
         taken(0, 0),
         taken(0, 3),
@@ -157,4 +157,4 @@ def taken(*last: int) -> Layout:
     ],
 )  # fmt: skip
 def test_a_layout_that_is_not_whole_is_noticed(forged: Layout) -> None:
-    assert not is_genuine(forged, CONSTANTS)
+    assert not is_valid_layout(forged, CONSTANTS)

@@ -11,7 +11,7 @@ from zdynamo.core.events import Now, Send
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, Profile, SavedMembership
 from zdynamo.core.membership.layout_paxos import RECALL_MS, LayoutPaxos
-from zdynamo.core.ring.layout import NUMBER_MAX, signed_layout
+from zdynamo.core.ring.layout import NUMBER_MAX, build_layout
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Constants, Layout, MemberView, NodeId
@@ -54,7 +54,7 @@ class Voters:
         self.start(name, self.random.choice(copies[-20:]))
 
     def begin(self, name: NodeId, cluster: ClusterState) -> None:
-        cluster.renew()
+        cluster.increment_version()
         self.clusters[name], self.agreements[name], self.told[name] = cluster, LayoutPaxos(cluster), set()
         self.carry_out(name, [Persist(cluster.saved)])
         self.tell_all(name, answer=True)
@@ -95,7 +95,7 @@ class Voters:
         layout = self.clusters[name].layout
         assert layout is not None
         places = tuple(tuple(self.random.sample(owners, len(owners))) for owners in layout.places)
-        proposed = signed_layout(layout.number + 1, "rest", layout.members, places)
+        proposed = build_layout(layout.number + 1, "rest", layout.members, places)
         self.carry_out(name, self.agreements[name].propose(proposed))
 
     def tick(self, name: NodeId) -> None:
@@ -112,7 +112,7 @@ class Voters:
             if not among:
                 return
             sender, to, message = self.on_the_way.pop(self.random.choice(among))
-            self.hears(to, sender, message)
+            self.on_message(to, sender, message)
         raise AssertionError("they do not come to an end")
 
     def deliver(self) -> None:
@@ -125,20 +125,20 @@ class Voters:
         if chance > 0.1:
             self.on_the_way.pop(place)
         if chance < 0.9:
-            self.hears(to, sender, message)
+            self.on_message(to, sender, message)
 
     def hears(self, name: NodeId, sender: NodeId, message: Message) -> None:
         cluster, agreement = self.clusters[name], self.agreements[name]
         if not isinstance(message, Table):
-            self.carry_out(name, agreement.hears(sender, message))
+            self.carry_out(name, agreement.on_message(sender, message))
             return
         for record in message.members:
             if record.id == name and cluster.contradicts(record):
-                cluster.outdo(record)
-                cluster.renew()
+                cluster.refute(record)
+                cluster.increment_version()
         cluster.table.merge(record for record in message.members if record.id != name)
-        cluster.take_layout(message.layout)
-        agreement.told(sender)
+        cluster.adopt_layout(message.layout)
+        agreement.on_peer_table()
         self.told[name].add(sender)
         answer = [Send(sender, cluster.table_for(sender, answer=False))] if message.answer else []
         self.carry_out(name, [Persist(cluster.saved), *answer])
@@ -150,7 +150,7 @@ class Voters:
             elif isinstance(effect, Send):
                 self.on_the_way.append((name, effect.to, effect.message))  # type: ignore[arg-type]
         decided = self.agreements[name].decided
-        if decided is not None and self.clusters[name].take_layout(decided):
+        if decided is not None and self.clusters[name].adopt_layout(decided):
             self.decided.setdefault(decided.number, set()).add(decided)
             self.carry_out(name, [Persist(self.clusters[name].saved)])
             self.tell_all(name, answer=False)
@@ -211,9 +211,11 @@ def test_a_vote_that_is_refused_is_not_taken_for_one_about_a_later_proposal() ->
     voters = Voters("abc", 1)
     voters.talk("abc")
     a, process = voters.agreements["a"], voters.clusters["b"].me.process_id
-    a.hears("b", LayoutPrepare(2, Ballot(2, process)))
+    a.on_message("b", LayoutPrepare(2, Ballot(2, process)))
 
-    effects = a.hears("b", LayoutAccept(Ballot(1, process), signed_layout(2, "rest", LAYOUT.members, LAYOUT.places)))
+    effects = a.on_message(
+        "b", LayoutAccept(Ballot(1, process), build_layout(2, "rest", LAYOUT.members, LAYOUT.places))
+    )
 
     assert effects == []
 
@@ -237,7 +239,7 @@ def talk_without_gossip(voters, *groups):
         while mail := next((each for each in voters.on_the_way if {*each[:2]} <= {*names}), None):
             voters.on_the_way.remove(mail)
             if not isinstance(mail[2], Table):
-                voters.hears(mail[1], mail[0], mail[2])
+                voters.on_message(mail[1], mail[0], mail[2])
 
 
 @pytest.mark.parametrize("forgets", [Voters.lose_disk, Voters.restore])

@@ -3,9 +3,9 @@
 import pytest
 from support.nodes import member
 
-from zdynamo.core.membership.detector.flap_damping import CRASHES_MS
+from zdynamo.core.membership.detector.flap_damping import RESTART_WINDOW_MS
 from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outcome
-from zdynamo.core.membership.detector.liveness import ASK_AGAIN_MS, Liveness
+from zdynamo.core.membership.detector.liveness import REPROBE_MS, Liveness
 from zdynamo.core.membership.detector.suspicion import FIRST_CONTACT_MS, Relays
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.cluster import MemberState
@@ -34,9 +34,9 @@ class Watched:
         end_ms = self.ms + for_ms
         while True:
             if self.beats and self.ms >= self._beat_ms:
-                self.liveness.heartbeat(0, 0, self.ms)
+                self.liveness.on_heartbeat(0, 0, self.ms)
                 self._beat_ms = self.ms + TIMING.heartbeat_ms
-            self.look()
+            self.tick()
             beat_ms = self._beat_ms if self.beats else end_ms + 1
             due_ms = min(self.liveness.next_due_ms(self.ms), beat_ms)
             assert due_ms > self.ms
@@ -50,11 +50,11 @@ class Watched:
         number = len(self.pings) + 1
         before = self.liveness.state
         heard_ms = self.ms if self.heard_ms is None else self.heard_ms
-        actions = self.liveness.look(
+        actions = self.liveness.tick(
             multiplier=self.multiplier,
             relays=self.relays,
             next_ping=number,
-            process_heard_ms=heard_ms,
+            process_active_at_ms=heard_ms,
             now_ms=self.ms,
         )
         if "probe" in actions:
@@ -64,11 +64,11 @@ class Watched:
         if "ping" in actions:
             self.pings.append(self.ms)
             if self.answers:
-                self.pong(number)
+                self.on_pong(number)
 
     def pong(self, number: int | None = None) -> None:
         before = self.liveness.state
-        self.liveness.pong(number or len(self.pings), self.ms)
+        self.liveness.on_pong(number or len(self.pings), self.ms)
         if self.liveness.state != before:
             self.states.append((self.ms, self.liveness.state))
 
@@ -76,7 +76,7 @@ class Watched:
         relays = [str(number) for number in range(len(outcomes))]
         probe = self.liveness.probe = IndirectProbe(1, frozenset(relays), self.ms + wait_ms)
         for relay, outcome in zip(relays, outcomes, strict=True):
-            probe.answered(relay, 1, outcome)
+            probe.on_response(relay, 1, outcome)
 
     def falls_silent(self) -> "Watched":
         self.beats = self.answers = False
@@ -110,9 +110,9 @@ def alive(**options: object) -> Watched:
 def test_a_member_is_suspect_until_it_answers_its_first_ping() -> None:
     watched = Watched(answers=False)
 
-    watched.look()
+    watched.tick()
     before = watched.state
-    watched.pong()
+    watched.on_pong()
 
     assert (watched.pings, before, watched.state) == ([0], "suspect", "alive")
 
@@ -170,7 +170,7 @@ def test_heartbeats_do_not_save_a_member_whose_data_path_is_dead() -> None:
 def test_a_member_whose_connection_is_lost_is_suspect_and_pinged_at_once_and_soon_down() -> None:
     watched = alive().falls_silent()
 
-    watched.liveness.path_lost("lost", 1, watched.ms)
+    watched.liveness.on_path_lost("lost", 1, watched.ms)
     state = watched.state
     watched.run(500)
 
@@ -181,10 +181,10 @@ def test_a_member_whose_connection_is_lost_is_suspect_and_pinged_at_once_and_soo
 def test_a_lost_connection_weighs_more_than_silence_but_counts_once() -> None:
     watched = alive().falls_silent().run(800)
 
-    watched.liveness.path_lost("lost", 9, watched.ms)
+    watched.liveness.on_path_lost("lost", 9, watched.ms)
     for _ in range(5):
         watched.run(100)
-        watched.liveness.path_lost("lost", 99, watched.ms)
+        watched.liveness.on_path_lost("lost", 99, watched.ms)
 
     assert [(ms, state) for ms, state in watched.states if state == "down"] == [(11_100, "down")]
 
@@ -193,7 +193,7 @@ def test_timeouts_make_a_member_suspect_that_clears_it_with_a_pong_and_is_left_a
     watched = alive()
 
     for _ in range(70):
-        watched.liveness.path_lost("timeouts", len(watched.pings) + 1, watched.ms)
+        watched.liveness.on_path_lost("timeouts", len(watched.pings) + 1, watched.ms)
         watched.run(100)
 
     assert watched.states == [(10_000, "alive"), (15_000, "alive")]
@@ -214,7 +214,7 @@ def test_nobody_is_given_up_before_the_own_process_thread_has_said_anything() ->
 def test_who_is_down_already_is_not_suspected_again() -> None:
     watched = alive().falls_silent().run(2_000)
 
-    watched.liveness.path_lost("lost", 1, watched.ms)
+    watched.liveness.on_path_lost("lost", 1, watched.ms)
 
     assert watched.state == "down"
 
@@ -224,12 +224,12 @@ def test_a_pong_from_before_the_suspicion_proves_nothing() -> None:
     watched = alive()
     watched.run(600)
     earlier = len(watched.pings)
-    watched.falls_silent().liveness.path_lost("lost", earlier + 1, watched.ms)
+    watched.falls_silent().liveness.on_path_lost("lost", earlier + 1, watched.ms)
 
-    watched.pong(earlier)
+    watched.on_pong(earlier)
     before = watched.state
     watched.run(10)
-    watched.pong()
+    watched.on_pong()
 
     assert (before, watched.state) == ("suspect", "alive")
 
@@ -238,10 +238,10 @@ def test_a_pong_from_before_the_suspicion_does_not_raise_the_dead_either() -> No
     watched = alive()
     watched.run(600)
     earlier = len(watched.pings)
-    watched.falls_silent().liveness.path_lost("lost", earlier + 1, watched.ms)
+    watched.falls_silent().liveness.on_path_lost("lost", earlier + 1, watched.ms)
     watched.run(1_000)
 
-    watched.pong(earlier)
+    watched.on_pong(earlier)
 
     assert watched.state == "down"
 
@@ -249,9 +249,9 @@ def test_a_pong_from_before_the_suspicion_does_not_raise_the_dead_either() -> No
 def test_only_an_answered_ping_brings_a_member_back() -> None:
     watched = alive().falls_silent().run(5_000)
 
-    watched.liveness.heartbeat(7, 0, watched.ms)
+    watched.liveness.on_heartbeat(7, 0, watched.ms)
     after_heartbeat = watched.state
-    watched.pong()
+    watched.on_pong()
 
     assert (after_heartbeat, watched.state) == ("down", "alive")
 
@@ -261,14 +261,14 @@ def test_a_node_that_stood_still_itself_blames_nobody() -> None:
 
     watched.ms += 60_000
     watched.liveness.shift(60_000)
-    watched.look()
+    watched.tick()
 
     assert watched.states == []
 
 
 def test_a_node_that_stood_still_while_it_suspected_somebody_waits_as_long_as_before() -> None:
     watched = alive().falls_silent()
-    watched.liveness.path_lost("lost", 1, watched.ms)
+    watched.liveness.on_path_lost("lost", 1, watched.ms)
     watched.run(200)
 
     watched.ms += 5_000
@@ -290,7 +290,7 @@ def test_a_node_that_is_not_well_is_more_patient(multiplier: float, expected_ms:
 
 def test_a_member_that_says_that_it_stood_still_is_given_that_time() -> None:
     watched = alive()
-    watched.liveness.heartbeat(0, 500, watched.ms)
+    watched.liveness.on_heartbeat(0, 500, watched.ms)
 
     watched.falls_silent().run(4_000)
 
@@ -301,7 +301,7 @@ def test_a_member_that_says_that_it_stood_still_is_given_that_time() -> None:
 
 def test_no_member_can_say_that_it_stands_still_for_ever() -> None:
     watched = alive()
-    watched.liveness.heartbeat(0, 2**60, watched.ms)
+    watched.liveness.on_heartbeat(0, 2**60, watched.ms)
 
     watched.falls_silent().run(4_000)
 
@@ -312,10 +312,10 @@ def test_a_higher_incarnation_clears_a_suspicion_of_silence_once_but_is_no_proof
     watched = alive().falls_silent().run(1_200)
     suspected_ms = watched.states[0][0]
 
-    watched.liveness.heartbeat(1, 0, watched.ms)
+    watched.liveness.on_heartbeat(1, 0, watched.ms)
     state = watched.state
     watched.run(100)
-    watched.liveness.heartbeat(2, 0, watched.ms)
+    watched.liveness.on_heartbeat(2, 0, watched.ms)
     watched.run(1_000)
 
     assert state == "suspect"
@@ -325,7 +325,7 @@ def test_a_higher_incarnation_clears_a_suspicion_of_silence_once_but_is_no_proof
 def test_the_same_incarnation_clears_nothing() -> None:
     watched = alive().falls_silent().run(1_200)
 
-    watched.liveness.heartbeat(0, 0, watched.ms)
+    watched.liveness.on_heartbeat(0, 0, watched.ms)
     watched.run(300)
 
     assert watched.state == "down"
@@ -333,10 +333,10 @@ def test_the_same_incarnation_clears_nothing() -> None:
 
 def test_no_incarnation_explains_a_lost_connection() -> None:
     watched = alive().falls_silent()
-    watched.liveness.path_lost("lost", 1, watched.ms)
+    watched.liveness.on_path_lost("lost", 1, watched.ms)
 
     watched.run(200)
-    watched.liveness.heartbeat(1, 0, watched.ms)
+    watched.liveness.on_heartbeat(1, 0, watched.ms)
     watched.run(150)
 
     assert watched.states == [(10_300, "down")]
@@ -348,7 +348,7 @@ def test_a_member_that_others_reach_is_unreachable_and_alive_when_it_answers() -
 
     watched.run(2_000)
     cut = watched.state
-    watched.pong()
+    watched.on_pong()
 
     assert (cut, watched.state) == ("unreachable", "alive")
 
@@ -359,10 +359,10 @@ def test_the_others_are_asked_again_about_who_was_given_up() -> None:
     watched.run(1_500)
     asked = len(watched.probes)
 
-    watched.run(ASK_AGAIN_MS)
+    watched.run(REPROBE_MS)
     again = watched.probes[asked:]
     watched.relays_say("missed")
-    watched.run(ASK_AGAIN_MS)
+    watched.run(REPROBE_MS)
 
     assert watched.state == "down"
     assert len(again) == 1
@@ -400,7 +400,7 @@ def test_a_restarted_member_is_alive_with_its_first_pong() -> None:
         watched.fall_and_rise()
     watched.falls_silent().run(2_000)
 
-    watched.liveness.changed(member("b", generation=2), watched.ms)
+    watched.liveness.on_record(member("b", generation=2), watched.ms)
     watched.answers = True
     watched.run(10)
 
@@ -409,10 +409,10 @@ def test_a_restarted_member_is_alive_with_its_first_pong() -> None:
 
 def test_a_new_version_of_the_record_by_the_same_process_is_no_restart() -> None:
     watched = alive()
-    watched.liveness.heartbeat(5, 0, watched.ms)
+    watched.liveness.on_heartbeat(5, 0, watched.ms)
 
     for version in range(2, 22):
-        watched.liveness.changed(member("b", version=version), watched.ms)
+        watched.liveness.on_record(member("b", version=version), watched.ms)
 
     assert (watched.state, watched.liveness.incarnation) == ("alive", 5)
 
@@ -423,7 +423,7 @@ def test_a_crash_loop_is_down_until_it_has_been_steady() -> None:
     states = []
     for number in range(5):
         watched.run(500)
-        watched.liveness.changed(member("b", generation=2 + number), watched.ms)
+        watched.liveness.on_record(member("b", generation=2 + number), watched.ms)
         states.append(watched.state)
     watched.run(1_500)
     early = watched.state
@@ -437,7 +437,7 @@ def test_restarts_one_after_the_other_are_no_crash_loop() -> None:
     watched = alive()
 
     for number in range(10):
-        watched.run(CRASHES_MS // 3 + 1)
-        watched.liveness.changed(member("b", generation=2 + number), watched.ms)
+        watched.run(RESTART_WINDOW_MS // 3 + 1)
+        watched.liveness.on_record(member("b", generation=2 + number), watched.ms)
 
         assert watched.state == "alive"

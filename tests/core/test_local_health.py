@@ -3,8 +3,8 @@
 import pytest
 
 from zdynamo.core.membership.detector.local_health import (
-    CALM_MS,
     RECENT_MS,
+    RECOVERY_MS,
     SCORE_MAX,
     STALL_MS,
     STALLS_MAX,
@@ -16,7 +16,7 @@ from zdynamo.core.membership.detector.local_health import (
     ("late_ms", "stalled_ms"), [(0, 0), (20, 0), (STALL_MS, 0), (STALL_MS + 1, 101), (9_000, 9_000)]
 )
 def test_a_little_late_is_nothing_unusual(late_ms: int, stalled_ms: int) -> None:
-    assert LocalHealth().woken(late_ms, 10_000) == stalled_ms
+    assert LocalHealth().on_wakeup(late_ms, 10_000) == stalled_ms
 
 
 def test_each_stall_makes_it_more_patient_up_to_a_bound() -> None:
@@ -24,7 +24,7 @@ def test_each_stall_makes_it_more_patient_up_to_a_bound() -> None:
 
     multipliers = []
     for _ in range(SCORE_MAX + 2):
-        health.woken(200, 10_000)
+        health.on_wakeup(200, 10_000)
         multipliers.append(health.multiplier(10_000))
 
     assert multipliers == [1.5, 2.0, 2.5, 3.0, 3.0, 3.0]
@@ -33,17 +33,17 @@ def test_each_stall_makes_it_more_patient_up_to_a_bound() -> None:
 def test_patience_returns_to_what_it_was_step_by_step() -> None:
     health = LocalHealth()
     for _ in range(3):
-        health.woken(200, 10_000)
+        health.on_wakeup(200, 10_000)
 
-    multipliers = [health.multiplier(10_000 + steps * CALM_MS) for steps in (0, 1, 2, 3, 9)]
+    multipliers = [health.multiplier(10_000 + steps * RECOVERY_MS) for steps in (0, 1, 2, 3, 9)]
 
     assert multipliers == [2.5, 2.0, 1.5, 1.0, 1.0]
 
 
 def test_a_stall_is_told_for_a_while() -> None:
     health = LocalHealth()
-    health.woken(300, 10_000)
-    health.woken(500, 10_400)
+    health.on_wakeup(300, 10_000)
+    health.on_wakeup(500, 10_400)
 
     told = [health.stalled_ms(now_ms) for now_ms in (10_400, 10_000 + RECENT_MS + 1, 10_400 + RECENT_MS + 1)]
 
@@ -54,6 +54,6 @@ def test_of_very_many_stalls_only_some_are_remembered() -> None:
     health = LocalHealth()
 
     for number in range(10 * STALLS_MAX):
-        health.woken(101, 10_000 + number)
+        health.on_wakeup(101, 10_000 + number)
 
     assert health.stalled_ms(10_400) == STALLS_MAX * 101

@@ -115,7 +115,7 @@ def test_a_later_start_is_remembered_against_a_record_that_replaced_it_until_a_g
     table.merge([member("a", generation=8, version=52, process_id="old")])
 
     assert [record.process_id for record in told] == ["old", "later"]
-    assert not table.may_be_old_copy("a")
+    assert not table.may_be_stale("a")
     assert [record.process_id for record in table.records_for("a")] == ["old"]
 
 

@@ -7,18 +7,18 @@ from support.nodes import layout_of, member
 
 from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import (
-    AskSeed,
     NewView,
     Persist,
     Publish,
+    QuerySeed,
     SavedMembership,
-    SeedAnswered,
+    SeedResponded,
     StopNode,
 )
-from zdynamo.core.membership.gossip import CATCH_UPS_MAX, EXCHANGE_AGAIN_MS
+from zdynamo.core.membership.gossip import CATCH_UPS_MAX, EXCHANGE_GAP_MIN_MS
 from zdynamo.core.membership.member_table import MEMBERS_MAX
 from zdynamo.core.membership.validation import LEAP_MAX
-from zdynamo.core.ring.layout import signed_layout
+from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Refused, Topology
@@ -30,7 +30,7 @@ BIGGEST = 2**64 - 1
 
 
 def numbered(layout: Layout, number: int) -> Layout:
-    return signed_layout(number, "rest", layout.members, layout.places)
+    return build_layout(number, "rest", layout.members, layout.places)
 
 
 CONSTANTS = Constants(16, 3, HASH_VERSION, 1)
@@ -86,7 +86,7 @@ def test_of_many_members_that_know_something_else_a_few_are_asked_at_a_time() ->
     for beat in asked:
         for name in names:
             beat += [effect.to for effect in a.heartbeat(name, table_digest=2) if isinstance(effect, Send)]
-        a.ms += EXCHANGE_AGAIN_MS
+        a.ms += EXCHANGE_GAP_MIN_MS
 
     assert [len(beat) for beat in asked] == [CATCH_UPS_MAX, CATCH_UPS_MAX]
 
@@ -185,7 +185,7 @@ def test_a_layout_is_told_by_who_has_decided_it_and_by_nobody_else() -> None:
 
     restarted = LoneMembership(a.membership.cluster.saved)
     joined = LoneMembership(seeds=("s:1",))
-    joined.step(SeedAnswered("s:1", cluster_with_data("b", "c", "d")))
+    joined.step(SeedResponded("s:1", cluster_with_data("b", "c", "d")))
 
     assert layouts_told(a)[-1] == own == numbered(layout_of([a.id, "b"]), 2)
     assert a.view.layout.number == 4
@@ -316,16 +316,16 @@ def test_seeds_and_a_known_member_are_asked_again_when_all_other_members_are_dow
         a.ms += 50
         a.step(Tick())
 
-    asked = [effect for effect in a.effects if isinstance(effect, AskSeed)]
-    assert asked == [AskSeed("s:1", "cluster"), *[AskSeed("s:1", "cluster"), AskSeed("b:client", "cluster")] * 2]
+    asked = [effect for effect in a.effects if isinstance(effect, QuerySeed)]
+    assert asked == [QuerySeed("s:1", "cluster"), *[QuerySeed("s:1", "cluster"), QuerySeed("b:client", "cluster")] * 2]
 
 
 def test_a_node_that_belongs_to_a_cluster_never_ends_for_what_a_seed_says() -> None:
     a = LoneMembership(saved("a"), seeds=("s:1",))
     layout = numbered(layout_of("x"), 2)
 
-    refused = a.step(SeedAnswered("s:1", Refused(bytes(16), "this node is of cluster theirs")))
-    told = a.step(SeedAnswered("s:1", Topology(bytes(16), "theirs", "x", CONSTANTS, (), layout, 1, 1)))
+    refused = a.step(SeedResponded("s:1", Refused(bytes(16), "this node is of cluster theirs")))
+    told = a.step(SeedResponded("s:1", Topology(bytes(16), "theirs", "x", CONSTANTS, (), layout, 1, 1)))
 
     assert [type(effect) for effect in refused + told] == [LogEvent, LogEvent]
     assert noted(refused + told) == ["cluster.refused"] * 2
@@ -334,9 +334,9 @@ def test_a_node_that_belongs_to_a_cluster_never_ends_for_what_a_seed_says() -> N
 def test_a_node_that_its_seed_has_let_in_outlives_that_another_cluster_takes_the_address() -> None:
     a = LoneMembership(seeds=("s:1",))
     seed = MemberView(member("s"), "alive", 0.0)
-    a.step(SeedAnswered("s:1", Topology(bytes(16), "ours", "s", CONSTANTS, (seed,), layout_of("s"), 1, 1)))
+    a.step(SeedResponded("s:1", Topology(bytes(16), "ours", "s", CONSTANTS, (seed,), layout_of("s"), 1, 1)))
 
-    effects = a.step(SeedAnswered("s:1", Refused(bytes(16), "this node is of cluster theirs")))
+    effects = a.step(SeedResponded("s:1", Refused(bytes(16), "this node is of cluster theirs")))
 
     fields: dict[str, object] = {"seed": "s:1", "reason": "this node is of cluster theirs"}
     assert effects == [LogEvent("cluster.refused", fields, "warning")]
@@ -352,7 +352,7 @@ def test_who_leaves_his_cluster_for_another_forgets_its_members() -> None:
     a = LoneMembership(min_members=3)
     a.rumor(member("b"))
 
-    a.step(SeedAnswered("s:1", cluster_with_data("s")))
+    a.step(SeedResponded("s:1", cluster_with_data("s")))
     of_b = a.heartbeat("b")
     a.ms += 100
     later = a.step(Tick())
@@ -365,6 +365,6 @@ def test_who_leaves_his_cluster_for_another_forgets_its_members() -> None:
 def test_a_cluster_that_is_full_does_not_end_the_node_that_joins_it() -> None:
     a = LoneMembership(seeds=("s:1",))
 
-    a.step(SeedAnswered("s:1", cluster_with_data(*(f"x{number}" for number in range(MEMBERS_MAX)))))
+    a.step(SeedResponded("s:1", cluster_with_data(*(f"x{number}" for number in range(MEMBERS_MAX)))))
 
     assert a.me in a.records

@@ -6,7 +6,7 @@ from support.records import record
 
 from zdynamo.core.replica.partitions import TAKES_OVER, TOOK_OVER, Partitions, Transfer
 from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, POWER_CUT
-from zdynamo.core.ring.layout import at_rest, signed_layout, with_reads_moved
+from zdynamo.core.ring.layout import at_rest, build_layout, with_reads_moved
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.protocol.cluster import Layout
@@ -182,7 +182,7 @@ def test_what_was_given_counts_under_the_next_layout_where_the_same_are_to_own_a
         partitions[partition].keep_transfer("a", Transfer(whole=True))
 
     others = tuple(new[::-1] if at == changes else new for at, new in enumerate(TAKING.others))
-    further = signed_layout(TAKING.number + 1 + skipped, "taking", TAKING.members, TAKING.places, others)
+    further = build_layout(TAKING.number + 1 + skipped, "taking", TAKING.members, TAKING.places, others)
     partitions.adopt(seen_by("d", further), None if restarted else TAKER)
 
     assert partitions[stays].transfers == ({"a": Transfer(whole=True)} if counts else {})

@@ -5,7 +5,7 @@ from support.nodes import PARTITIONS, layout_changing, layout_of, member
 
 from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import SavedMembership, StopNode
-from zdynamo.core.membership.rebalancer import GIVE_UP_MS, STEADY_MS
+from zdynamo.core.membership.rebalancer import ROLLBACK_MS, STABLE_MS
 from zdynamo.core.ring.layout import with_reads_moved
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.cluster import Constants
@@ -52,12 +52,12 @@ class Founder(LoneMembership):
 def test_members_that_join_one_after_the_other_are_one_change() -> None:
     a = Founder()
     a.rumor(member("b"))
-    a.run(STEADY_MS // 2, "b")
+    a.run(STABLE_MS // 2, "b")
     a.rumor(member("c"))
 
-    a.run(STEADY_MS // 2, "b", "c")
+    a.run(STABLE_MS // 2, "b", "c")
     early = a.decided
-    a.run(STEADY_MS, "b", "c", lacking=1)
+    a.run(STABLE_MS, "b", "c", lacking=1)
 
     assert (early, a.decided) == ([], ["taking"])
     assert {len(owners) for owners in a.view.layout.other_owners} == {3}
@@ -67,9 +67,9 @@ def test_who_has_something_left_over_from_another_time_takes_nothing_over_yet() 
     a = Founder()
     a.rumor(member("b"))
 
-    a.run(3 * STEADY_MS, "b", left=1)
+    a.run(3 * STABLE_MS, "b", left=1)
     early = a.decided
-    a.run(STEADY_MS, "b")
+    a.run(STABLE_MS, "b")
 
     assert (early, a.decided[:1]) == ([], ["taking"])
 
@@ -78,9 +78,9 @@ def test_the_new_owners_answer_reads_when_they_have_all() -> None:
     a = Founder()
     a.rumor(member("b"))
 
-    a.run(5 * STEADY_MS, "b", lacking=1)
+    a.run(5 * STABLE_MS, "b", lacking=1)
     early = a.decided
-    a.run(STEADY_MS, "b")
+    a.run(STABLE_MS, "b")
 
     assert (early, a.decided) == (["taking"], ["taking", "leaving"])
 
@@ -88,9 +88,9 @@ def test_the_new_owners_answer_reads_when_they_have_all() -> None:
 def test_a_change_is_given_up_when_who_takes_over_is_down_for_long() -> None:
     a = Founder()
     a.rumor(member("b"))
-    a.run(3 * STEADY_MS, "b", lacking=1)
+    a.run(3 * STABLE_MS, "b", lacking=1)
 
-    a.run(2 * GIVE_UP_MS)
+    a.run(2 * ROLLBACK_MS)
 
     assert a.decided == ["taking", "rest"]
     assert a.view.layout.owners == ((a.id,),) * 16
@@ -99,10 +99,10 @@ def test_a_change_is_given_up_when_who_takes_over_is_down_for_long() -> None:
 def test_others_go_on_taking_over_when_one_of_them_is_down_for_long() -> None:
     a = Founder(n=1)
     a.rumor(member("b"), member("c"))
-    a.run(3 * STEADY_MS, "b", "c", lacking=1)
+    a.run(3 * STABLE_MS, "b", "c", lacking=1)
     before = {owner for owners in a.view.layout.other_owners for owner in owners}
 
-    a.run(2 * GIVE_UP_MS, "b", lacking=1)
+    a.run(2 * ROLLBACK_MS, "b", lacking=1)
 
     after = {owner for owners in a.view.layout.other_owners for owner in owners}
     assert (a.decided, before, after) == (["taking", "taking"], {"b", "c"}, {"b"})
@@ -112,7 +112,7 @@ def test_a_member_that_is_down_takes_nothing_over() -> None:
     a = Founder()
     a.rumor(member("b"))
 
-    a.run(10 * STEADY_MS)
+    a.run(10 * STABLE_MS)
 
     assert a.decided == []
 
@@ -120,9 +120,9 @@ def test_a_member_that_is_down_takes_nothing_over() -> None:
 def test_a_change_outlives_that_who_takes_over_is_down_for_a_while() -> None:
     a = Founder()
     a.rumor(member("b"), member("c"))
-    a.run(3 * STEADY_MS, "b", "c", lacking=1)
+    a.run(3 * STABLE_MS, "b", "c", lacking=1)
 
-    a.run(GIVE_UP_MS // 2, "b", lacking=1)
+    a.run(ROLLBACK_MS // 2, "b", lacking=1)
 
     assert a.decided == ["taking"]
 
@@ -130,9 +130,9 @@ def test_a_change_outlives_that_who_takes_over_is_down_for_a_while() -> None:
 def test_a_change_is_given_up_at_once_if_nothing_could_be_written_without_who_is_down() -> None:
     a = Founder()
     a.rumor(member("b"))
-    a.run(3 * STEADY_MS, "b", lacking=1)
+    a.run(3 * STABLE_MS, "b", lacking=1)
 
-    a.run(GIVE_UP_MS // 2)
+    a.run(ROLLBACK_MS // 2)
 
     assert a.decided == ["taking", "rest"]
 
@@ -142,7 +142,7 @@ def test_a_member_that_is_due_nothing_is_no_reason_for_another_layout() -> None:
     a = Founder(partitions=1, n=1)
     a.rumor(member("b"))
 
-    a.run(10 * STEADY_MS, "b")
+    a.run(10 * STABLE_MS, "b")
 
     assert a.decided in ([], ["rest"])
 
@@ -154,9 +154,9 @@ def test_old_owners_take_writes_until_too_few_are_unaware_for_a_read_to_find_onl
     records = tuple(member(node) for node in "bcd")
     a = Founder(SavedMembership("a", "cluster", 1, constants, records, leaving), seeds=("s:1",))
 
-    a.run(5 * STEADY_MS, "d")
+    a.run(5 * STABLE_MS, "d")
     early = a.proposed
-    a.run(5 * STEADY_MS, "b", "d")
+    a.run(5 * STABLE_MS, "b", "d")
 
     assert (early, a.proposed) == (False, True)
 
@@ -203,6 +203,6 @@ def test_a_ballot_that_nobody_can_have_come_to_is_not_heard() -> None:
     a.rumor(member("b"))
 
     a.hears("b", LayoutPrepare(2, Ballot(2**64 - 1, "b")))
-    a.run(3 * STEADY_MS, "b", lacking=1)
+    a.run(3 * STABLE_MS, "b", lacking=1)
 
     assert a.decided == ["taking"]

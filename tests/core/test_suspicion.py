@@ -5,8 +5,8 @@ import pytest
 from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outcome
 from zdynamo.core.membership.detector.suspicion import (
     Relays,
+    state_after_reprobe,
     state_of_suspect,
-    state_when_asked_again,
     timeout_min_ms,
     timeout_ms,
 )
@@ -21,7 +21,7 @@ def probe(*outcomes: Outcome, asked: int = 3, until_ms: int = 600) -> IndirectPr
     relays = [str(number) for number in range(asked)]
     made = IndirectProbe(7, frozenset(relays), until_ms)
     for relay, outcome in zip(relays, outcomes, strict=False):
-        made.answered(relay, 7, outcome)
+        made.on_response(relay, 7, outcome)
     return made
 
 
@@ -121,11 +121,11 @@ def test_the_state_when_nobody_was_asked(relays: Relays, waited_ms: int, expecte
 def test_who_was_given_up_is_judged_again(
     before: MemberState, outcomes: tuple[Outcome, ...], expected: MemberState
 ) -> None:
-    assert state_when_asked_again(before, THREE, probe(*outcomes)) == expected
+    assert state_after_reprobe(before, THREE, probe(*outcomes)) == expected
 
 
 def test_a_member_that_only_others_reached_is_down_when_there_are_no_others_left() -> None:
-    assert [state_when_asked_again("unreachable", relays, None) for relays in (THREE, CUT_OFF, NOBODY)] == [
+    assert [state_after_reprobe("unreachable", relays, None) for relays in (THREE, CUT_OFF, NOBODY)] == [
         "unreachable", "unreachable", "down",
     ]  # fmt: skip
 
@@ -133,8 +133,8 @@ def test_a_member_that_only_others_reached_is_down_when_there_are_no_others_left
 def test_only_who_was_asked_is_heard_and_only_once_and_only_about_that() -> None:
     made = probe("missed")
 
-    made.answered("a stranger", 7, "reached")
-    made.answered("1", 6, "reached")
-    made.answered("0", 7, "reached")
+    made.on_response("a stranger", 7, "reached")
+    made.on_response("1", 6, "reached")
+    made.on_response("0", 7, "reached")
 
     assert made.outcomes == {"0": "missed"}

@@ -135,7 +135,7 @@ def test_a_second_node_at_the_address_of_a_live_member_is_refused() -> None:
 
     simulation.run_until(lambda: bool(intruder.failed), 15_000)
 
-    assert intruder.failed == "c:client is the address of member c, which answers: give this node another address"
+    assert intruder.failed == "c:client is the address of member c, which is running: use another address"
 
 
 def test_a_node_with_data_of_another_cluster_stays_with_it_and_both_say_why() -> None:
@@ -209,7 +209,7 @@ def test_a_copy_of_a_running_nodes_disk_ends_with_the_later_one_naming_the_other
 
     assert (
         twin.failed
-        == "a node with the same id is alive at b:client: was the data folder copied, or this node replaced?"
+        == "another node with this ID is running at b:client: this data directory is a copy, or this node was replaced"
     )
     assert "b" in simulation.nodes
 
@@ -245,7 +245,7 @@ def test_the_old_folder_of_a_node_that_moved_ends_when_it_is_started_again() -> 
 
     assert (
         zombie.failed
-        == "a node with the same id is alive at b2:client: was the data folder copied, or this node replaced?"
+        == "another node with this ID is running at b2:client: this data directory is a copy, or this node was replaced"
     )
     assert "b2" in simulation.nodes
     assert [noted.name for _, name, noted in simulation.notes if name == "b2"].count("member.old_copy") == 1

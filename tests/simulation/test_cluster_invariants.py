@@ -28,7 +28,7 @@ def planted(simulation: Simulation, name: str, encoded: bytes) -> None:
 
 def test_a_node_that_ends_by_itself_is_found_though_it_is_started_again_unless_its_disk_has_failed() -> None:
     simulation = cluster()
-    for name, reason in (("a", DISK_FAILED), ("b", "a node with the same id is alive")):
+    for name, reason in (("a", DISK_FAILED), ("b", "another node with this ID is running")):
         simulation.nodes[name]._fail(reason)
         simulation.start(name)
 

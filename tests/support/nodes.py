@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Reply, Send, ViewChanged
 from zdynamo.core.node import Node
-from zdynamo.core.ring.layout import change_to, first_layout, signed_layout
+from zdynamo.core.ring.layout import build_layout, change_to, first_layout
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.timers import NEVER
@@ -93,7 +93,7 @@ def layout_owned_by(*partitions: Sequence[NodeId], number: int = 1) -> Layout:
     """Return an artificial layout with the given owners for each partition."""
     ids = sorted({owner for owners in partitions for owner in owners})
     places = tuple(tuple(map(ids.index, owners)) for owners in partitions)
-    return signed_layout(number, "rest", tuple(LayoutMember(id, "", 1) for id in ids), places)
+    return build_layout(number, "rest", tuple(LayoutMember(id, "", 1) for id in ids), places)
 
 
 def view(

@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from zdynamo.compat.formats import BACKUP_FORMATS, FormatHeader
 from zdynamo.core.membership.restored import BackedUpCluster
-from zdynamo.core.ring.layout import is_genuine
+from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.errors import BackupError, StoreDamaged
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 from zdynamo.storage.verify import verify_checkpoint
@@ -148,7 +148,7 @@ def _validate(manifest: Manifest) -> None:
         raise ValueError("its list of files is empty or has an invalid name")
     if len(manifest.there) != len(manifest.files):
         raise ValueError("it lists files of a node that is not a member")
-    if not is_genuine(manifest.cluster.layout, manifest.cluster.constants):
+    if not is_valid_layout(manifest.cluster.layout, manifest.cluster.constants):
         raise ValueError("its layout is invalid")
     if manifest_format(manifest.cluster, partial=manifest.partial) != manifest.format:
         raise ValueError("its feature level does not match its format")

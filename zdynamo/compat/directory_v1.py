@@ -16,7 +16,7 @@ from msgspec import Struct, msgpack
 
 from zdynamo.compat.ring_v1 import assign_owners
 from zdynamo.core.membership.events import SavedMembership
-from zdynamo.core.ring.layout import first_layout, signed_layout
+from zdynamo.core.ring.layout import build_layout, first_layout
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.protocol.cluster import Constants, Layout, LayoutMember, MemberRecord, NodeId
 from zdynamo.system.durable import rename_durably, sync_path, sync_tree, write_atomically
@@ -68,7 +68,7 @@ class MembershipV1(Struct, frozen=True):
         number, digest, members = self.layout
         if digest != xxhash.xxh3_64_intdigest(msgpack.encode((number, members))):
             raise ValueError("its layout does not match its digest")
-        return signed_layout(LAYOUT_NUMBER, "rest", members, assign_owners(members, constants.partitions, constants.n))
+        return build_layout(LAYOUT_NUMBER, "rest", members, assign_owners(members, constants.partitions, constants.n))
 
 
 def is_store_v1(store: Store) -> bool:

@@ -13,14 +13,14 @@ from typing import Literal, Protocol, TypeVar
 
 from zdynamo.core.events import FromRouter, LogEvent, Now, PeerUnreachable, Send, Tick
 from zdynamo.core.membership.events import (
-    AskSeed,
     MembershipEffect,
     MembershipEvent,
     NewView,
     Persist,
     Profile,
     Publish,
-    SeedAnswered,
+    QuerySeed,
+    SeedResponded,
     StopNode,
 )
 from zdynamo.core.membership.membership import Membership
@@ -155,7 +155,7 @@ class SimulatedNode:
 
     def take_seed_answer(self, address: str, answer: ClientAnswer) -> None:
         assert isinstance(answer, Topology | Refused)
-        self._router_takes(SeedAnswered(address, answer))
+        self._router_takes(SeedResponded(address, answer))
 
     def pause(self) -> None:
         """Pause the node, like SIGSTOP."""
@@ -345,7 +345,7 @@ class SimulatedNode:
         for effect in effects:
             match effect:
                 case Persist(saved):
-                    waits = self.disk.store.room == "none" and saved.may_wait_since(self.disk.kept)
+                    waits = self.disk.store.room == "none" and saved.can_defer_save(self.disk.kept)
                     kept = not waits or saved.vote == self.disk.kept.vote
                     if not waits:
                         self.disk.kept = saved
@@ -360,7 +360,7 @@ class SimulatedNode:
                     self._wake()
                 case Publish(message):
                     world.publish(self.name, message)
-                case AskSeed(address, cluster):
+                case QuerySeed(address, cluster):
                     world.ask(self.name, address, cluster)
                 case LogEvent():
                     world.note(self.name, effect)

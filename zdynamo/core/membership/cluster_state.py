@@ -6,7 +6,7 @@ from zdynamo.core.events import LogEvent, Now, Randomness
 from zdynamo.core.membership.events import Profile, SavedMembership, SavedVote
 from zdynamo.core.membership.member_table import MemberTable
 from zdynamo.core.membership.validation import LEAP_MAX, is_valid_record
-from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_genuine
+from zdynamo.core.ring.layout import NUMBER_MAX, first_layout, is_valid_layout
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, MemberStatus, NodeId
 from zdynamo.protocol.epochs import GENERATIONS_PER_EPOCH, is_replaced
@@ -68,13 +68,13 @@ class ClusterState:
         """True while the cluster waits for its initial members and accepts no data."""
         return self.layout is not None and self.layout.is_forming(self.constants)
 
-    def found(self, cluster: str) -> None:
+    def bootstrap(self, cluster: str) -> None:
         """Bootstrap a cluster in which this node owns every partition."""
         self.id, self.me = cluster, replace(self.me, status="member")
         self.layout = first_layout([self.me.in_layout], self.constants)
         self.level = self._bootstrap_level
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Abandon the current cluster, which must not have accepted any data."""
         self.id, self.table, self.layout, self.vote = "", MemberTable(), None, SavedVote()
         self.level = FeatureLevel()
@@ -106,21 +106,25 @@ class ClusterState:
         """Return True if a record with this node's ID belongs to its replacement."""
         return is_replaced(self.me.generation, by=claim.generation) and not self.is_rejoining
 
-    def take_layout(self, layout: Layout | None) -> bool:
+    def adopt_layout(self, layout: Layout | None) -> bool:
         """Adopt `layout` and clear the vote if the layout is valid and newer. Return True if it was adopted."""
         known = self.layout.number if self.layout else 0
-        if layout is None or not known < layout.number <= known + LEAP_MAX or not is_genuine(layout, self.constants):
+        if (
+            layout is None
+            or not known < layout.number <= known + LEAP_MAX
+            or not is_valid_layout(layout, self.constants)
+        ):
             return False
         self.layout, self.vote = layout, SavedVote()
         return True
 
-    def renew(self) -> MemberRecord:
+    def increment_version(self) -> MemberRecord:
         """Increment the version of this node's record, and return the record."""
         self.me = replace(self.me, version=self.me.version + 1)
         self.table.put(self.me)
         return self.me
 
-    def become(self, status: MemberStatus, *, keeps_replicas: bool = False) -> bool:
+    def change_status(self, status: MemberStatus, *, keeps_replicas: bool = False) -> bool:
         """Apply an operator's request to join or leave. Return True if it changes anything."""
         changed = (self.me.status, self.keeps_replicas) != (status, keeps_replicas)
         self.me, self.keeps_replicas = replace(self.me, status=status), keeps_replicas
@@ -134,17 +138,17 @@ class ClusterState:
         later_start = claim.process_id != me.process_id and claim.generation >= me.generation
         return claim != me and is_valid_record(claim, me) and (claim.version >= me.version or later_start)
 
-    def outdo(self, claim: MemberRecord) -> list[LogEvent]:
+    def refute(self, claim: MemberRecord) -> list[LogEvent]:
         """Raise this node's record above `claim`. A later generation proves that the data directory is stale."""
         me, generation = self.me, self.me.generation
-        noted: list[LogEvent] = []
+        events: list[LogEvent] = []
         if claim.process_id != me.process_id and claim.generation >= generation:  # a clock would prove nothing
-            told: dict[str, object] = {"generation": generation, "remembered": claim.generation}
-            noted.append(LogEvent("member.old_copy", told, "warning"))
+            fields: dict[str, object] = {"generation": generation, "remembered": claim.generation}
+            events.append(LogEvent("member.old_copy", fields, "warning"))
             generation = self.old_copy = claim.generation + 1
             self.votes_forgotten_to, self.vote = NUMBER_MAX, replace(self.vote, recalled=0)
         self.me = replace(me, version=max(me.version, claim.version), generation=generation)
-        return noted
+        return events
 
 
 def random_id(random: Randomness) -> str:

@@ -9,16 +9,18 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from zdynamo.core.events import LogEvent
-from zdynamo.core.membership.events import AskSeed, MembershipEffect, Profile, StopNode
+from zdynamo.core.membership.events import MembershipEffect, Profile, QuerySeed, StopNode
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import NOT_JOINED, Refused, Topology
 from zdynamo.protocol.cluster import Constants, MemberRecord, MemberView, NodeId
 
 RETRY_FIRST_MS = 100
-SAY_AFTER_MS = 1000  # Delay before the first warning about unresponsive seeds.
-ASK_ALL_MS = 1_000  # How long a replacement node waits for all live members to report their layouts.
-UNNAMED_MS = 3_000  # How long to wait for an unknown replacement target. The seed may have just joined or restarted.
+WARN_AFTER_MS = 1000  # Delay before the first warning about unresponsive seeds.
+SURVEY_MS = 1_000  # How long a replacement node waits for all live members to report their layouts.
+UNKNOWN_TARGET_MS = (
+    3_000  # How long to wait for an unknown replacement target. The seed may have just joined or restarted.
+)
 OCCUPIED_MS = 10_000  # How long to wait for the member being replaced to be marked down, excluding pauses.
 
 
@@ -46,14 +48,14 @@ class Discovery:
         self.seeds = tuple(seed for seed in profile.seeds if seed != mine)
         self._profile = profile
         self._timing = timing
-        self._founds = not profile.replaces and (not self.seeds or profile.seeds[0] == mine)
+        self._bootstraps = not profile.replaces and (not self.seeds or profile.seeds[0] == mine)
         self._since_ms = now_ms
         self._retry_ms = RETRY_FIRST_MS
-        self._ask_due_ms = now_ms
-        self._say_due_ms = now_ms + SAY_AFTER_MS
+        self._query_due_ms = now_ms
+        self._warn_due_ms = now_ms + WARN_AFTER_MS
         self._occupied_at_ms: int | None = None  # When the member being replaced was last reported as not down.
         self._occupied_ms = 0  # Total time waited for that member.
-        self._unnamed_since_ms: int | None = None  # When the replacement target was first reported as unknown.
+        self._unknown_since_ms: int | None = None  # When the replacement target was first reported as unknown.
         self._surveys: dict[tuple[str, NodeId], Survey] = {}  # By cluster and replaced member.
         self._seed_clusters: dict[str, str] = {}  # The cluster that each seed last reported; empty if it has none.
         self._listens_until_ms = now_ms + timing.listen_ms
@@ -62,15 +64,15 @@ class Discovery:
         """Query the seeds after a node of another cluster greeted this address, and that node too if it may count."""
         self._listens_until_ms = now_ms + self._timing.listen_ms
         addresses = (*self.seeds, address) if self._are_seeds_empty(own_cluster) else self.seeds
-        return [AskSeed(each) for each in dict.fromkeys(addresses)]
+        return [QuerySeed(each) for each in dict.fromkeys(addresses)]
 
-    def on_answer(self, address: str, answer: Topology | Refused) -> None:
+    def on_response(self, address: str, response: Topology | Refused) -> None:
         """Record the cluster of a seed."""
         if address not in self.seeds:
             return
-        if isinstance(answer, Topology):
-            self._seed_clusters[address] = answer.cluster
-        elif answer.reason == NOT_JOINED:
+        if isinstance(response, Topology):
+            self._seed_clusters[address] = response.cluster
+        elif response.reason == NOT_JOINED:
             self._seed_clusters[address] = ""
         else:
             self._seed_clusters.pop(address, None)
@@ -80,38 +82,38 @@ class Discovery:
         if topology.cluster in self._seed_clusters.values():
             return True
         lists_seed = any(member.record.addresses.client in self.seeds for member in topology.members)
-        return not self.seeds or (self._are_seeds_empty(own_cluster) and (self._founds or lists_seed))
+        return not self.seeds or (self._are_seeds_empty(own_cluster) and (self._bootstraps or lists_seed))
 
     def _are_seeds_empty(self, own_cluster: str) -> bool:
         """Return True if every seed is in no cluster or in `own_cluster`, which is still forming."""
         return all(self._seed_clusters.get(seed) in ("", own_cluster) for seed in self.seeds)
 
-    def begin_again(self, known: str) -> None:
+    def restart(self, known: str) -> None:
         """Restart discovery after abandoning an empty cluster, with the address `known` as the first seed."""
-        self._founds = False
+        self._bootstraps = False
         self.seeds = tuple(dict.fromkeys((known, *self.seeds)))
         self._occupied_at_ms, self._occupied_ms = None, 0
 
-    def may_found(self, now_ms: int) -> bool:
+    def may_bootstrap(self, now_ms: int) -> bool:
         """Return True if this node may create a cluster: no other has greeted it lately, or the operator insists."""
-        if not self._founds or self._occupied_at_ms is not None:
+        if not self._bootstraps or self._occupied_at_ms is not None:
             return False
         return self._profile.found or now_ms >= self._listens_until_ms
 
-    def ask(self, now_ms: int) -> list[MembershipEffect]:
+    def query_seeds(self, now_ms: int) -> list[MembershipEffect]:
         """Query every seed if the next attempt is due."""
-        if now_ms < self._ask_due_ms:
+        if now_ms < self._query_due_ms:
             return []
-        self._ask_due_ms = now_ms + self._retry_ms
+        self._query_due_ms = now_ms + self._retry_ms
         self._retry_ms = min(self._retry_ms * 2, self._timing.seed_retry_max_ms)
-        effects: list[MembershipEffect] = [AskSeed(seed) for seed in self.seeds]
-        if self.seeds and now_ms >= self._say_due_ms:
-            self._say_due_ms = now_ms + self._timing.seed_retry_max_ms
+        effects: list[MembershipEffect] = [QuerySeed(seed) for seed in self.seeds]
+        if self.seeds and now_ms >= self._warn_due_ms:
+            self._warn_due_ms = now_ms + self._timing.seed_retry_max_ms
             fields: dict[str, object] = {"seeds": list(self.seeds), "for_ms": now_ms - self._since_ms}
             effects.append(LogEvent("seeds.unanswered", fields, "warning"))
         return effects
 
-    def gives_way(self, mine: str, members: int, theirs: Topology) -> bool:
+    def should_yield(self, mine: str, members: int, theirs: Topology) -> bool:
         """Return True if this node should abandon its empty cluster and join `theirs`.
 
         `mine` and `members` are the ID and size of this node's cluster. A cluster that accepts data always wins. If two
@@ -120,14 +122,14 @@ class Discovery:
         if self.mismatch(theirs.constants):
             return False
         greater = (len(theirs.members), theirs.cluster) > (1, mine)
-        return not theirs.is_forming or (members == 1 and (greater or not self._founds))
+        return not theirs.is_forming or (members == 1 and (greater or not self._bootstraps))
 
     def mismatch(self, theirs: Constants) -> str:
         """Return an error message if this node's constants conflict with the cluster's, or else an empty string."""
         mine = self._profile.constants
         if mine.hash_version != theirs.hash_version:
-            versions = f"by hash version {mine.hash_version}, the cluster by {theirs.hash_version}"
-            return f"this zdynamo places keys {versions}: run the version of zdynamo that it runs"
+            versions = f"{mine.hash_version} here and {theirs.hash_version} in the cluster"
+            return f"the key hash version is {versions}: install the cluster's zdynamo release"
         for name in ("partitions", "n"):
             if getattr(mine, name) != getattr(theirs, name):
                 value = getattr(theirs, name)
@@ -140,50 +142,50 @@ class Discovery:
             return [StopNode(problem)]
         occupants = self._occupants(topology)
         if self._profile.replaces and len(occupants) != 1:
-            if self._unnamed_since_ms is None:
-                self._unnamed_since_ms = now_ms
-            if not occupants and now_ms - self._unnamed_since_ms < UNNAMED_MS:
+            if self._unknown_since_ms is None:
+                self._unknown_since_ms = now_ms
+            if not occupants and now_ms - self._unknown_since_ms < UNKNOWN_TARGET_MS:
                 return []
-            many = "several members have" if occupants else "no member has"
-            return [StopNode(f"{many} the name, address or id {self._profile.replaces}: see zdynamo members")]
+            subject = "several members have" if occupants else "no member has"
+            return [StopNode(f"{subject} the name, address or id {self._profile.replaces}: see zdynamo members")]
         occupant = occupants[0] if occupants else None
         if occupant is None or occupant.state == "down":
-            return Join(topology, None) if occupant is None else self._take_place(occupant.record, topology, now_ms)
+            return Join(topology, None) if occupant is None else self._replace_member(occupant.record, topology, now_ms)
         if self._occupied_at_ms is not None and occupant.state != "suspect":  # A suspect may already be dead.
             self._occupied_ms += min(now_ms - self._occupied_at_ms, 2 * RETRY_FIRST_MS)
         self._occupied_at_ms = now_ms
         if self._occupied_ms < OCCUPIED_MS:
             self._retry_ms = RETRY_FIRST_MS
-            self._ask_due_ms = min(self._ask_due_ms, now_ms + RETRY_FIRST_MS)
+            self._query_due_ms = min(self._query_due_ms, now_ms + RETRY_FIRST_MS)
             return []
         name, address = occupant.record.name, occupant.record.addresses.client
         if address != self._profile.addresses.client:
-            return [StopNode(f"member {name} answers at {address}: only one that is down can be replaced")]
-        return [StopNode(f"{address} is the address of member {name}, which answers: give this node another address")]
+            return [StopNode(f"member {name} is running at {address}: stop that member before replacing it")]
+        return [StopNode(f"{address} is the address of member {name}, which is running: use another address")]
 
-    def _take_place(self, replaced: MemberRecord, topology: Topology, now_ms: int) -> Join | list[MembershipEffect]:
+    def _replace_member(self, replaced: MemberRecord, topology: Topology, now_ms: int) -> Join | list[MembershipEffect]:
         """Query all live members before joining, because a seed's layout and member records may be outdated."""
         survey = self._surveys.setdefault((topology.cluster, replaced.id), Survey(now_ms, topology, replaced))
         survey.responded.add(topology.answered_by)
         if topology.layout.number >= survey.topology.layout.number:
             survey.topology = topology
         survey.replaced = max(replaced, survey.replaced, key=lambda record: (record.generation, record.version))
-        waits = [
+        pending = [
             member.record.addresses.client
             for member in survey.topology.members
             if member.state == "alive" and member.record.id not in survey.responded
         ]
-        if not waits or now_ms - survey.started_at_ms >= ASK_ALL_MS:
+        if not pending or now_ms - survey.started_at_ms >= SURVEY_MS:
             self._surveys.clear()
             return Join(survey.topology, survey.replaced)
-        return [AskSeed(address) for address in waits]
+        return [QuerySeed(address) for address in pending]
 
     def _occupants(self, topology: Topology) -> list[MemberView]:
         """Return the members that match the replacement target, or else the member at this node's address."""
         address, replaced = self._profile.addresses.client, self._profile.replaces
-        owning = {member.id for member in topology.layout.members}
+        in_layout = {member.id for member in topology.layout.members}
         at_address = [member for member in topology.members if member.record.addresses.client == address]
-        at_address.sort(key=lambda member: member.record.id not in owning)  # Prefer a member of the layout.
+        at_address.sort(key=lambda member: member.record.id not in in_layout)  # Prefer a member of the layout.
         named = [
             member
             for member in topology.members

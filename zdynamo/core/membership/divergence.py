@@ -8,24 +8,24 @@ from zdynamo.core.events import LogEvent
 from zdynamo.core.membership.events import log_fields
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 
-VIEWS_LASTING_MS = 10_000  # Twice the periodic exchange interval, by which time connected nodes have converged.
-VIEWS_REMEDY = "check the links between the two; if they are sound, start the one anew that differs from all others"
-BUCKETS_REMEDY = "compare [buckets] in their configuration files, and restart the one that is wrong"
-AGAIN_MS = 60_000  # Interval between warnings about the same member.
+VIEWS_GRACE_MS = 10_000  # Twice the periodic exchange interval, by which time connected nodes have converged.
+VIEWS_REMEDY = "check the network between the two nodes, then restart the node whose view differs from all others"
+BUCKETS_REMEDY = "compare [buckets] in both configuration files, then fix and restart the misconfigured node"
+WARN_INTERVAL_MS = 60_000  # Interval between warnings about the same member.
 
 
 class Divergence:
     """Tracks the members whose heartbeats carry a different digest from this node's."""
 
-    def __init__(self, subject: str, remedy: str, lasting_ms: int = 0) -> None:
-        """Prefix log events with `subject`, and ignore differences shorter than `lasting_ms`."""
+    def __init__(self, subject: str, remedy: str, grace_ms: int = 0) -> None:
+        """Prefix log events with `subject`, and ignore differences shorter than `grace_ms`."""
         self.members: set[NodeId] = set()
         self._subject = subject
         self._remedy = remedy
-        self._lasting_ms = lasting_ms
+        self._grace_ms = grace_ms
         self._due_ms: dict[NodeId, int] = {}  # when to warn of a member that differs
 
-    def heartbeat(self, record: MemberRecord, *, differs: bool, now_ms: int) -> LogEvent | None:
+    def on_heartbeat(self, record: MemberRecord, *, differs: bool, now_ms: int) -> LogEvent | None:
         """Record whether the member differs. Return a log event if a warning is due or the member has converged."""
         if not differs:
             self._due_ms.pop(record.id, None)
@@ -33,8 +33,8 @@ class Divergence:
                 return None
             self.members.remove(record.id)
             return LogEvent(f"{self._subject}.agree", log_fields(record))
-        if now_ms < self._due_ms.setdefault(record.id, now_ms + self._lasting_ms):
+        if now_ms < self._due_ms.setdefault(record.id, now_ms + self._grace_ms):
             return None
-        self._due_ms[record.id] = now_ms + AGAIN_MS
+        self._due_ms[record.id] = now_ms + WARN_INTERVAL_MS
         self.members.add(record.id)
         return LogEvent(f"{self._subject}.differ", log_fields(record, remedy=self._remedy), "warning")

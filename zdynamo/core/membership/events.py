@@ -57,7 +57,7 @@ class SavedMembership(Struct, frozen=True):
     is_rejoining: bool = False  # An operator restored this directory, so it may adopt a later replacement epoch.
     keeps_replicas: bool = False  # See `MemberStatusChange`.
 
-    def may_wait_since(self, before: "SavedMembership") -> bool:
+    def can_defer_save(self, before: "SavedMembership") -> bool:
         """Return True if saving may be deferred because only the member records or the vote changed.
 
         Gossip restores lost records, and a vote need not be durable until it is sent.
@@ -65,7 +65,7 @@ class SavedMembership(Struct, frozen=True):
         return replace(self, records=before.records, vote=before.vote) == before
 
 
-class SeedAnswered(Struct, frozen=True):
+class SeedResponded(Struct, frozen=True):
     """A seed returned its topology or refused the request."""
 
     address: str
@@ -84,7 +84,7 @@ class Publish(Struct, frozen=True):
     message: Gossip
 
 
-class AskSeed(Struct, frozen=True):
+class QuerySeed(Struct, frozen=True):
     """Request the topology of the node at a public address."""
 
     address: str
@@ -104,8 +104,8 @@ class StopNode(Struct, frozen=True):
     has_left: bool = False  # True if the node was decommissioned, which is not an error.
 
 
-MembershipEvent = Tick | Gossip | ToRouter | SeedAnswered
-MembershipEffect = Persist | Publish | Send | AskSeed | NewView | StopNode | LogEvent
+MembershipEvent = Tick | Gossip | ToRouter | SeedResponded
+MembershipEffect = Persist | Publish | Send | QuerySeed | NewView | StopNode | LogEvent
 
 
 def log_fields(record: MemberRecord, **more: object) -> dict[str, object]:

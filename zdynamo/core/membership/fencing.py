@@ -8,8 +8,8 @@ REPLACED = "this node was replaced"
 def removed_reason(me: MemberRecord) -> str:
     """Return the message of a node that an operator has removed."""
     return (
-        f"this node was removed from the cluster (zdynamo remove {me.name}): to have it back, start it with an empty "
-        "data folder, and it joins as a new one"
+        f"this node was removed from the cluster (zdynamo remove {me.name}): to rejoin as a new member, start it "
+        "with an empty data directory"
     )
 
 

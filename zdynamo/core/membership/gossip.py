@@ -9,8 +9,8 @@ from zdynamo.core.membership.events import Publish
 from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Heartbeat, Rumor
 
-BEAT_APART_MS = 50  # Minimum interval between heartbeats.
-EXCHANGE_AGAIN_MS = 200  # Minimum interval between table exchanges with one member.
+HEARTBEAT_GAP_MIN_MS = 50  # Minimum interval between heartbeats.
+EXCHANGE_GAP_MIN_MS = 200  # Minimum interval between table exchanges with one member.
 CATCH_UPS_MAX = 8  # Maximum catch-up exchanges in that interval. A few suffice, because updates spread quickly.
 
 
@@ -25,56 +25,56 @@ class Gossiper:
         self._detector = detector
         self._heartbeat_ms = heartbeat_ms
         self._buckets_digest = buckets_digest
-        self._beat_at_ms = now_ms - BEAT_APART_MS
-        self._told_suspects: set[NodeId] = set()  # The suspects and the incarnation in the last heartbeat.
-        self._told_incarnation = 0
+        self._heartbeat_at_ms = now_ms - HEARTBEAT_GAP_MIN_MS
+        self._reported_suspects: set[NodeId] = set()  # The suspects and the incarnation in the last heartbeat.
+        self._reported_incarnation = 0
         self._exchanged_at_ms: dict[NodeId, int] = {}
-        self._caught_up_at_ms: deque[int] = deque([-EXCHANGE_AGAIN_MS] * CATCH_UPS_MAX, maxlen=CATCH_UPS_MAX)
+        self._caught_up_at_ms: deque[int] = deque([-EXCHANGE_GAP_MIN_MS] * CATCH_UPS_MAX, maxlen=CATCH_UPS_MAX)
 
     def tick(self, now_ms: int) -> list[Publish]:
         """Publish a heartbeat if one is due or a member is newly suspected."""
         suspects = {member for member, _ in self._detector.suspects}
-        return self.heartbeat(now_ms) if now_ms >= self.heartbeat_due_ms or suspects - self._told_suspects else []
+        return self.heartbeat(now_ms) if now_ms >= self.heartbeat_due_ms or suspects - self._reported_suspects else []
 
     def refute(self, now_ms: int) -> list[Publish]:
         """Publish a heartbeat if this node has raised its incarnation to refute a suspicion."""
-        return self.heartbeat(now_ms) if self._detector.incarnation > self._told_incarnation else []
+        return self.heartbeat(now_ms) if self._detector.incarnation > self._reported_incarnation else []
 
     def heartbeat(self, now_ms: int) -> list[Publish]:
         """Publish a heartbeat now, or schedule it for the earliest time that the rate limit allows."""
-        if now_ms - self._beat_at_ms < BEAT_APART_MS:
-            self.heartbeat_due_ms = min(self.heartbeat_due_ms, self._beat_at_ms + BEAT_APART_MS)
+        if now_ms - self._heartbeat_at_ms < HEARTBEAT_GAP_MIN_MS:
+            self.heartbeat_due_ms = min(self.heartbeat_due_ms, self._heartbeat_at_ms + HEARTBEAT_GAP_MIN_MS)
             return []
-        self._beat_at_ms = now_ms
+        self._heartbeat_at_ms = now_ms
         self.heartbeat_due_ms = now_ms + self._heartbeat_ms
         cluster, detector = self._cluster, self._detector
-        self._told_suspects = {member for member, _ in detector.suspects}
-        self._told_incarnation = detector.incarnation
+        self._reported_suspects = {member for member, _ in detector.suspects}
+        self._reported_incarnation = detector.incarnation
         heartbeat = Heartbeat(
             cluster.id, cluster.me.id, cluster.me.process_id, *cluster.digests, self._buckets_digest,
             detector.incarnation, detector.suspects, detector.health.stalled_ms(now_ms), cluster.level,
         )  # fmt: skip
         return [Publish(heartbeat)]
 
-    def rumor(self, news: list[MemberRecord], decided: Layout | None = None) -> list[Publish]:
+    def rumor(self, updates: list[MemberRecord], decided: Layout | None = None) -> list[Publish]:
         """Broadcast changed records, and the layout `decided` if this node has just decided it.
 
         Layouts are large, so receivers do not relay them. A node that misses one notices the digest in later
         heartbeats.
         """
         cluster = self._cluster
-        return [Publish(Rumor(cluster.id, cluster.me.id, tuple(news), decided))] if news or decided else []
+        return [Publish(Rumor(cluster.id, cluster.me.id, tuple(updates), decided))] if updates or decided else []
 
     def exchange(self, member: NodeId, now_ms: int) -> list[Send]:
-        """Send this node's table to a member and request its table, at most once per `EXCHANGE_AGAIN_MS`."""
-        if now_ms - self._exchanged_at_ms.get(member, -EXCHANGE_AGAIN_MS) < EXCHANGE_AGAIN_MS:
+        """Send this node's table to a member and request its table, at most once per `EXCHANGE_GAP_MIN_MS`."""
+        if now_ms - self._exchanged_at_ms.get(member, -EXCHANGE_GAP_MIN_MS) < EXCHANGE_GAP_MIN_MS:
             return []
         self._exchanged_at_ms[member] = now_ms
         return [Send(member, self._cluster.table_for(member, answer=True))]
 
     def catch_up(self, member: NodeId, now_ms: int) -> list[Send]:
         """Exchange tables with a member whose digests differ, subject to `CATCH_UPS_MAX`."""
-        if now_ms - self._caught_up_at_ms[0] < EXCHANGE_AGAIN_MS:
+        if now_ms - self._caught_up_at_ms[0] < EXCHANGE_GAP_MIN_MS:
             return []
         exchange = self.exchange(member, now_ms)
         if exchange:

@@ -18,7 +18,7 @@ from zdynamo.core.events import Send
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.events import MembershipEffect, Persist, SavedVote
 from zdynamo.core.membership.validation import LEAP_MAX
-from zdynamo.core.ring.layout import is_genuine
+from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.protocol.cluster import Layout, NodeId, is_quorum
 from zdynamo.protocol.epochs import is_replaced
 from zdynamo.protocol.layouts import (
@@ -31,7 +31,7 @@ from zdynamo.protocol.layouts import (
     Recall,
 )
 
-NOBODY = Ballot()
+NO_BALLOT = Ballot()
 RECALL_MS = 1_000  # Interval between recall attempts.
 
 
@@ -41,7 +41,7 @@ class Proposal(Struct):
     number: int
     ballot: Ballot
     layout: Layout | None  # None during a recall.
-    heard: dict[NodeId, LayoutPromise] = {}
+    promises: dict[NodeId, LayoutPromise] = {}
     is_voting: bool = False  # A quorum has promised, so the layout is fixed for this ballot.
     votes: set[NodeId] = set()
 
@@ -56,8 +56,8 @@ class LayoutPaxos:
         self._attempts = 0  # The highest attempt number seen.
         self._recalls: set[Recall] = set()  # All were known before the current ballot began.
         self._recall_due_ms = 0
-        self._may_outbid = False  # One immediate retry per recall attempt, so that proposers cannot starve it.
-        self._told: set[NodeId] = set()  # Members whose tables this process has received.
+        self._may_retry = False  # One immediate retry per recall attempt, so that proposers cannot starve it.
+        self._has_peer_table = False
 
     @property
     def voters(self) -> set[NodeId]:
@@ -69,25 +69,25 @@ class LayoutPaxos:
             self._voters = layout, layout.voters
         return self._voters[1]
 
-    def told(self, member: NodeId) -> None:
+    def on_peer_table(self) -> None:
         """Record the receipt of a member's table, which would have revealed a stale data directory."""
-        self._told.add(member)
+        self._has_peer_table = True
 
     def propose(self, layout: Layout) -> list[MembershipEffect]:
         """Start a ballot for `layout`, unless a recall is pending. A layout with earlier votes takes precedence."""
-        return [] if self._has_forgotten else self._bid(layout)
+        return [] if self._may_have_lost_vote else self._prepare(layout)
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
         """Start or retry a recall if this node has lost its votes, before another voter can lose them too."""
         cluster = self._cluster
         assert cluster.layout is not None
         number = cluster.layout.number + 1
-        if not self._has_forgotten or now_ms < self._recall_due_ms:
+        if not self._may_have_lost_vote or now_ms < self._recall_due_ms:
             return []
-        self._recall_due_ms, self._may_outbid = now_ms + RECALL_MS, True
-        return self._bid(None) if self._others else self._recalled(number, NOBODY, NOBODY, None)
+        self._recall_due_ms, self._may_retry = now_ms + RECALL_MS, True
+        return self._prepare(None) if self._others else self._complete_recall(number, NO_BALLOT, NO_BALLOT, None)
 
-    def hears(self, sender: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
+    def on_message(self, sender: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
         """Handle a Paxos message. The caller then checks `decided`."""
         cluster = self._cluster
         assert cluster.layout is not None
@@ -96,25 +96,27 @@ class LayoutPaxos:
         if ballot.attempt > max(self._attempts, cluster.vote.promised.attempt) + LEAP_MAX:  # Could exhaust the numbers.
             return []
         if number != cluster.layout.number + 1:
-            asks = isinstance(message, LayoutPrepare | LayoutAccept) and number <= cluster.layout.number
-            return [Send(sender, cluster.table_for(sender, answer=False))] if asks and sender != cluster.me.id else []
+            is_behind = isinstance(message, LayoutPrepare | LayoutAccept) and number <= cluster.layout.number
+            return (
+                [Send(sender, cluster.table_for(sender, answer=False))] if is_behind and sender != cluster.me.id else []
+            )
         match message:
             case LayoutPromise() | LayoutAccepted() if self._is_replaced(sender, message.generation):
                 return []
             case LayoutPrepare():
-                return self._bid_heard(sender, message)
+                return self._on_prepare(sender, message)
             case LayoutPromise():
-                return self._promised(sender, message)
+                return self._on_promise(sender, message)
             case LayoutAccept():
-                return self._vote(sender, message)
+                return self._on_accept(sender, message)
             case LayoutAccepted():
-                return self._voted(sender, message)
+                return self._on_accepted(sender, message)
 
     def _is_replaced(self, voter: NodeId, generation: int) -> bool:
         return any(each.member == voter and is_replaced(generation, by=each.generation) for each in self._recalls)
 
     @property
-    def _has_forgotten(self) -> bool:
+    def _may_have_lost_vote(self) -> bool:
         """True if this node may have lost a vote on the next layout."""
         cluster = self._cluster
         assert cluster.layout is not None
@@ -135,12 +137,12 @@ class LayoutPaxos:
         """The other voters, excluding removed members."""
         return {record.id for record in self._cluster.others if record.id in self.voters}
 
-    def _is_whole(self, heard: dict[NodeId, LayoutPromise]) -> bool:
+    def _is_recall_complete(self, promises: dict[NodeId, LayoutPromise]) -> bool:
         """Return True if a recall is complete: all responded, or the intact responders intersect every majority."""
-        remember = sum(not each.forgot for each in heard.values())
-        return remember * 2 >= len(self.voters) or heard.keys() == self._others
+        intact = sum(not each.forgot for each in promises.values())
+        return intact * 2 >= len(self.voters) or promises.keys() == self._others
 
-    def _bid(self, layout: Layout | None) -> list[MembershipEffect]:
+    def _prepare(self, layout: Layout | None) -> list[MembershipEffect]:
         cluster = self._cluster
         assert cluster.layout is not None
         self._attempts = max(self._attempts, cluster.vote.promised.attempt) + 1
@@ -151,26 +153,26 @@ class LayoutPaxos:
         if layout is None:
             self._recalls.add(Recall(cluster.me.id, cluster.me.generation, cluster.me.process_id))
         self._proposal = Proposal(number, ballot, layout)
-        return self._tell_voters(LayoutPrepare(number, ballot, layout is None, cluster.me.generation))
+        return self._send_to_voters(LayoutPrepare(number, ballot, layout is None, cluster.me.generation))
 
-    def _tell_voters(self, message: LayoutPrepare | LayoutAccept) -> list[MembershipEffect]:
+    def _send_to_voters(self, message: LayoutPrepare | LayoutAccept) -> list[MembershipEffect]:
         effects: list[MembershipEffect] = []
         for voter in sorted(self.voters):
-            effects += self._tell(voter, message)
+            effects += self._send(voter, message)
         return effects
 
-    def _tell(self, to: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
+    def _send(self, to: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
         """Send a message, or handle it immediately if this node is the recipient."""
-        return self.hears(to, message) if to == self._cluster.me.id else [Send(to, message)]
+        return self.on_message(to, message) if to == self._cluster.me.id else [Send(to, message)]
 
     @property
-    def _remembers(self) -> bool:
+    def _is_vote_trusted(self) -> bool:
         """True if this node can trust its saved vote. It first needs a peer's table to rule out a stale disk."""
-        return not self._has_forgotten and (bool(self._told) or not self._others)
+        return not self._may_have_lost_vote and (self._has_peer_table or not self._others)
 
-    def _bid_heard(self, sender: NodeId, message: LayoutPrepare) -> list[MembershipEffect]:
+    def _on_prepare(self, sender: NodeId, message: LayoutPrepare) -> list[MembershipEffect]:
         cluster = self._cluster
-        if not self._remembers:
+        if not self._is_vote_trusted:
             return self._promise(sender, message, forgot=True) if message.recalls and sender != cluster.me.id else []
         return self._promise(sender, message, forgot=False)
 
@@ -183,10 +185,12 @@ class LayoutPaxos:
             recall = Recall(sender, message.generation, message.ballot.process_id)
             cluster.vote = replace(cluster.vote, recalls=_add_recalls(cluster.vote.recalls, [recall]))
         vote, generation = cluster.vote, cluster.me.generation
-        heard = LayoutPromise(message.number, vote.promised, vote.voted, vote.layout, forgot, generation, vote.recalls)
-        return [Persist(cluster.saved), *self._tell(sender, heard)]
+        reply = LayoutPromise(message.number, vote.promised, vote.voted, vote.layout, forgot, generation, vote.recalls)
+        return [Persist(cluster.saved), *self._send(sender, reply)]
 
-    def _recalled(self, number: int, promised: Ballot, voted: Ballot, layout: Layout | None) -> list[MembershipEffect]:
+    def _complete_recall(
+        self, number: int, promised: Ballot, voted: Ballot, layout: Layout | None
+    ) -> list[MembershipEffect]:
         """Complete a recall. A lost vote can concern at most the next number, or peers would know a later layout."""
         cluster = self._cluster
         cluster.votes_forgotten_to = min(cluster.votes_forgotten_to, number + 1)
@@ -196,43 +200,43 @@ class LayoutPaxos:
         self._proposal = None
         return [Persist(cluster.saved)]
 
-    def _promised(self, sender: NodeId, message: LayoutPromise) -> list[MembershipEffect]:
+    def _on_promise(self, sender: NodeId, message: LayoutPromise) -> list[MembershipEffect]:
         """Count a promise. With a quorum, request votes for the highest reported vote, or else for the proposal."""
         proposal = self._proposal
         self._attempts = max(self._attempts, message.promised.attempt)
-        if proposal is None or proposal.number != message.number or proposal.is_voting or sender in proposal.heard:
+        if proposal is None or proposal.number != message.number or proposal.is_voting or sender in proposal.promises:
             return []
         if not self._recalls.issuperset(message.recalls):
             self._recalls.update(message.recalls)
-            return self._bid(proposal.layout)
+            return self._prepare(proposal.layout)
         if message.promised != proposal.ballot:  # The voter promised another ballot.
-            again, self._may_outbid = self._may_outbid and proposal.layout is None, False
-            return self._bid(None) if again else []
-        proposal.heard[sender] = message
-        best = max(proposal.heard.values(), key=lambda heard: heard.voted)
+            retry, self._may_retry = self._may_retry and proposal.layout is None, False
+            return self._prepare(None) if retry else []
+        proposal.promises[sender] = message
+        best = max(proposal.promises.values(), key=lambda promise: promise.voted)
         if proposal.layout is None:
-            if not self._is_whole(proposal.heard):
+            if not self._is_recall_complete(proposal.promises):
                 return []
-            return self._recalled(message.number, proposal.ballot, best.voted, best.layout)
-        if not self._is_quorum(proposal.heard.keys()):
+            return self._complete_recall(message.number, proposal.ballot, best.voted, best.layout)
+        if not self._is_quorum(proposal.promises.keys()):
             return []
         proposal.is_voting = True
         proposal.layout = best.layout or proposal.layout
-        return self._tell_voters(LayoutAccept(proposal.ballot, proposal.layout))
+        return self._send_to_voters(LayoutAccept(proposal.ballot, proposal.layout))
 
-    def _vote(self, sender: NodeId, message: LayoutAccept) -> list[MembershipEffect]:
+    def _on_accept(self, sender: NodeId, message: LayoutAccept) -> list[MembershipEffect]:
         cluster, number = self._cluster, message.layout.number
-        if not self._remembers or not is_genuine(message.layout, cluster.constants):
+        if not self._is_vote_trusted or not is_valid_layout(message.layout, cluster.constants):
             return []
         if message.ballot < cluster.vote.promised:
             return []
         cluster.vote = replace(cluster.vote, promised=message.ballot, voted=message.ballot, layout=message.layout)
         return [
             Persist(cluster.saved),
-            *self._tell(sender, LayoutAccepted(number, message.ballot, cluster.me.generation)),
+            *self._send(sender, LayoutAccepted(number, message.ballot, cluster.me.generation)),
         ]
 
-    def _voted(self, sender: NodeId, message: LayoutAccepted) -> list[MembershipEffect]:
+    def _on_accepted(self, sender: NodeId, message: LayoutAccepted) -> list[MembershipEffect]:
         if self._proposal is not None and message.ballot == self._proposal.ballot:
             self._proposal.votes.add(sender)
         return []

@@ -23,31 +23,33 @@ class MemberTable:
 
     def __init__(self, records: Iterable[MemberRecord] = ()) -> None:
         self._by_id: dict[NodeId, MemberRecord] = {record.id: record for record in records}
-        self._outrun: dict[NodeId, MemberRecord] = {}  # Records superseded by a process without a higher generation.
-        self._sort()
+        self._superseded: dict[
+            NodeId, MemberRecord
+        ] = {}  # Records superseded by a process without a higher generation.
+        self._reindex()
 
     def merge(self, records: Iterable[MemberRecord]) -> list[MemberRecord]:
         """Merge records into the table, and return those that changed it."""
-        news: dict[NodeId, MemberRecord] = {}
-        room = MEMBERS_MAX - len(self.members)
+        updates: dict[NodeId, MemberRecord] = {}
+        capacity = MEMBERS_MAX - len(self.members)
         for record in records:
             known = self._by_id.get(record.id)
             joins = known is None and record.status != "removed"
-            newer = not joins or room > 0 if known is None else _rank(record) > _rank(known)
+            newer = not joins or capacity > 0 if known is None else _rank(record) > _rank(known)
             if newer and is_valid_record(record, known):
-                room -= joins
-                self._compare_starts(record)
-                self._by_id[record.id] = news[record.id] = record
-        if news:
-            for forgotten in self._forget():
-                news.pop(forgotten, None)
-            self._sort()
-        return list(news.values())
+                capacity -= joins
+                self._detect_stale_directory(record)
+                self._by_id[record.id] = updates[record.id] = record
+        if updates:
+            for evicted in self._evict_removed():
+                updates.pop(evicted, None)
+            self._reindex()
+        return list(updates.values())
 
-    def put(self, mine: MemberRecord) -> None:
+    def put(self, record: MemberRecord) -> None:
         """Store this node's own record unconditionally."""
-        self._by_id[mine.id] = mine
-        self._sort()
+        self._by_id[record.id] = record
+        self._reindex()
 
     def get(self, node: NodeId) -> MemberRecord | None:
         return self._by_id.get(node)
@@ -57,33 +59,33 @@ class MemberTable:
         known = self._by_id.get(record.id, record)
         return known.status == "removed" or is_replaced(record.generation, by=known.generation)
 
-    def may_be_old_copy(self, node: NodeId) -> bool:
+    def may_be_stale(self, node: NodeId) -> bool:
         """Return True if the node may be running on a stale data directory and must be notified."""
-        return node in self._outrun
+        return node in self._superseded
 
     def records_for(self, node: NodeId) -> tuple[MemberRecord, ...]:
         """Return all records, plus the superseded record that proves the node's data directory stale, if any."""
-        return (*self.records, self._outrun[node]) if node in self._outrun else self.records
+        return (*self.records, self._superseded[node]) if node in self._superseded else self.records
 
-    def _compare_starts(self, record: MemberRecord) -> None:
+    def _detect_stale_directory(self, record: MemberRecord) -> None:
         """Detect a stale data directory, which shows as a new process without a higher generation."""
-        known = self._outrun.get(record.id) or self._by_id.get(record.id)
+        known = self._superseded.get(record.id) or self._by_id.get(record.id)
         if known is None or record.generation > known.generation:
-            self._outrun.pop(record.id, None)
+            self._superseded.pop(record.id, None)
         elif record.process_id != known.process_id:
-            self._outrun[record.id] = known
+            self._superseded[record.id] = known
 
-    def _forget(self) -> list[NodeId]:
+    def _evict_removed(self) -> list[NodeId]:
         """Evict removed members beyond `REMOVED_MAX` in a deterministic order, and return their IDs."""
         removed = [record for record in self._by_id.values() if record.status == "removed"]
         latest_first = sorted(removed, key=lambda record: (record.started_ms, record.id), reverse=True)
-        forgotten = [record.id for record in latest_first[REMOVED_MAX:]]
-        for node in forgotten:
+        evicted = [record.id for record in latest_first[REMOVED_MAX:]]
+        for node in evicted:
             del self._by_id[node]
-            self._outrun.pop(node, None)
-        return forgotten
+            self._superseded.pop(node, None)
+        return evicted
 
-    def _sort(self) -> None:
+    def _reindex(self) -> None:
         self.records = tuple(self._by_id[node] for node in sorted(self._by_id))
         self.members = tuple(record for record in self.records if record.status != "removed")
         self.removed = tuple(record.id for record in self.records if record.status == "removed")

@@ -12,16 +12,16 @@ from zdynamo.core.events import LogEvent, Now, Randomness, Send, Tick, ToRouter
 from zdynamo.core.membership.cluster_state import ClusterState, random_id
 from zdynamo.core.membership.detector.failure_detector import FailureDetector, Findings
 from zdynamo.core.membership.discovery import Discovery, Join
-from zdynamo.core.membership.divergence import BUCKETS_REMEDY, VIEWS_LASTING_MS, VIEWS_REMEDY, Divergence
+from zdynamo.core.membership.divergence import BUCKETS_REMEDY, VIEWS_GRACE_MS, VIEWS_REMEDY, Divergence
 from zdynamo.core.membership.events import (
-    AskSeed,
     MembershipEffect,
     MembershipEvent,
     NewView,
     Persist,
     Profile,
+    QuerySeed,
     SavedMembership,
-    SeedAnswered,
+    SeedResponded,
     StopNode,
 )
 from zdynamo.core.membership.fencing import removed_reason, replaced_reason
@@ -31,7 +31,7 @@ from zdynamo.core.membership.layout_paxos import LayoutPaxos
 from zdynamo.core.membership.level_upgrade import LevelUpgrade
 from zdynamo.core.membership.rebalancer import Rebalancer
 from zdynamo.core.membership.validation import is_valid_record
-from zdynamo.core.ring.layout import is_genuine
+from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
@@ -49,7 +49,7 @@ from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Ping, Pong, Refusal, Table
 
 JOINING_MS = 50  # Tick interval until the node has a cluster.
-LOOK_MS = 250  # Maximum tick interval, which bounds the error in measuring a pause.
+TICK_MAX_MS = 250  # Maximum tick interval, which bounds the error in measuring a pause.
 LEAVING_MS = 500  # Delay between announcing this node's departure and stopping.
 PAUSE_MS = 1000  # Minimum pause of this node to log. The failure detector also allows for shorter pauses.
 
@@ -71,11 +71,11 @@ class Membership:
         self._discovery = Discovery(profile, timing, now.monotonic_ms)
         self._id_conflict = IdConflict()
         self._listens_until_ms = now.monotonic_ms + timing.listen_ms if saved.cluster else 0
-        self._agreement = LayoutPaxos(self.cluster)
-        self._rebalancer = Rebalancer(self.cluster, self._agreement, self.detector, profile.quorums, now.monotonic_ms)
+        self._paxos = LayoutPaxos(self.cluster)
+        self._rebalancer = Rebalancer(self.cluster, self._paxos, self.detector, profile.quorums, now.monotonic_ms)
         self._upgrade = LevelUpgrade(self.cluster)
         self._leaves_at_ms: int | None = None
-        self._views = Divergence("views", VIEWS_REMEDY, VIEWS_LASTING_MS)
+        self._views = Divergence("views", VIEWS_REMEDY, VIEWS_GRACE_MS)
         self._buckets = Divergence("buckets", BUCKETS_REMEDY)
         self._view_number = 0
         self._ticked_at_ms = self._stepped_at_ms = now.monotonic_ms
@@ -88,24 +88,24 @@ class Membership:
             return [Persist(cluster.saved)]
         if problem := cluster.fenced or self._discovery.mismatch(cluster.constants):
             return [StopNode(problem)]
-        return self._publish_me(now.monotonic_ms) + [self._ask(seed) for seed in self._discovery.seeds]
+        return self._announce_self(now.monotonic_ms) + [self._query_seed(seed) for seed in self._discovery.seeds]
 
     def step(self, event: MembershipEvent, now: Now) -> list[MembershipEffect]:
         now_ms = now.monotonic_ms
-        effects = self._woken(now_ms)
+        effects = self._account_for_pause(now_ms)
         match event:
             case Tick():
                 effects += self._tick(now_ms)
             case Heartbeat() | Rumor():
-                effects += self._gossip(event, now_ms)
+                effects += self._on_gossip(event, now_ms)
             case ToRouter(cluster, sender, message):
-                self.detector.process_heard_ms = now_ms
+                self.detector.process_active_at_ms = now_ms
                 if self.cluster.id and cluster == self.cluster.id:
-                    effects += self._news(sender, message, now_ms)
+                    effects += self._on_message(sender, message, now_ms)
                 else:
-                    effects += self._heard_stranger(message, now_ms)
-            case SeedAnswered(address, answer):
-                effects += self._seed_answered(address, answer, now_ms)
+                    effects += self._on_foreign_message(message, now_ms)
+            case SeedResponded(address, answer):
+                effects += self._on_seed_response(address, answer, now_ms)
         return effects
 
     @property
@@ -113,7 +113,7 @@ class Membership:
         """The monotonic time of the next `Tick`. A much later step indicates that this node was paused."""
         if not self.cluster.id:
             return self._ticked_at_ms + JOINING_MS
-        due_ms = min(self._gossiper.heartbeat_due_ms, self.detector.next_due_ms, self._ticked_at_ms + LOOK_MS)
+        due_ms = min(self._gossiper.heartbeat_due_ms, self.detector.next_due_ms, self._ticked_at_ms + TICK_MAX_MS)
         return due_ms if self._rebalancer.next_due_ms is None else min(due_ms, self._rebalancer.next_due_ms)
 
     def view(self, now_ms: int) -> View:
@@ -124,18 +124,18 @@ class Membership:
             self._view_number, cluster.id, cluster.constants, cluster.me, members, cluster.layout, cluster.table.digest,
             cluster.took_over, cluster.old_copy, self._among_members(self._buckets.members),
             self._among_members(self._views.members), cluster.table.removed,
-            self._listens(now_ms), cluster.level, cluster.keeps_replicas or cluster.me.status != "leaving",
+            self._is_listening(now_ms), cluster.level, cluster.keeps_replicas or cluster.me.status != "leaving",
         )  # fmt: skip
 
-    def _seed_answered(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
+    def _on_seed_response(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
         cluster = self.cluster
         if self._id_conflict.is_confirmed(answer, cluster.me.id):
             return [
                 StopNode(
-                    f"a node with the same id is alive at {address}: was the data folder copied, or this node replaced?"
+                    f"another node with this ID is running at {address}: this data directory is a copy, or this node was replaced"
                 )
             ]
-        self._discovery.on_answer(address, answer)
+        self._discovery.on_response(address, answer)
         if isinstance(answer, Refused):
             fields: dict[str, object] = {"seed": address, "reason": answer.reason}
             if cluster.id and not answer.retry:
@@ -147,12 +147,14 @@ class Membership:
             reason = f"no seed of this node belongs to cluster {answer.cluster}"
             return [LogEvent("cluster.refused", {"seed": address, "reason": reason}, "warning")]
         if cluster.id:
-            if not cluster.is_forming or not self._discovery.gives_way(cluster.id, len(cluster.table.members), answer):
-                reason = f"the seed is of cluster {answer.cluster}"
+            if not cluster.is_forming or not self._discovery.should_yield(
+                cluster.id, len(cluster.table.members), answer
+            ):
+                reason = f"the seed belongs to cluster {answer.cluster}"
                 return [LogEvent("cluster.refused", {"seed": address, "reason": reason}, "warning")]
-            cluster.give_up()
+            cluster.abandon()
             self.detector.forget_members()
-            self._discovery.begin_again(address)
+            self._discovery.restart(address)
         decided = self._discovery.decide(answer, now_ms)
         return self._join(address, decided, now_ms) if isinstance(decided, Join) else decided
 
@@ -176,21 +178,21 @@ class Membership:
 
     def _join(self, address: str, join: Join, now_ms: int) -> list[MembershipEffect]:
         cluster, topology = self.cluster, join.topology
-        if not is_genuine(topology.layout, topology.constants):
-            return [LogEvent("seed.refused", {"seed": address, "reason": "its layout is not whole"}, "warning")]
+        if not is_valid_layout(topology.layout, topology.constants):
+            return [LogEvent("seed.refused", {"seed": address, "reason": "invalid layout"}, "warning")]
         cluster.join(topology, join.replaced)
         fields: dict[str, object] = {"cluster": cluster.id, "seed": address, "took_over": cluster.took_over}
-        return [LogEvent("cluster.joined", fields), *self._publish_me(now_ms)]
+        return [LogEvent("cluster.joined", fields), *self._announce_self(now_ms)]
 
-    def _found(self, now_ms: int) -> list[MembershipEffect]:
-        self.cluster.found(random_id(self._random))
-        return [LogEvent("cluster.founded", {"cluster": self.cluster.id}), *self._publish_me(now_ms)]
+    def _bootstrap(self, now_ms: int) -> list[MembershipEffect]:
+        self.cluster.bootstrap(random_id(self._random))
+        return [LogEvent("cluster.founded", {"cluster": self.cluster.id}), *self._announce_self(now_ms)]
 
-    def _ask(self, address: str) -> AskSeed:
+    def _query_seed(self, address: str) -> QuerySeed:
         """Return a topology query. While this node's cluster is forming, other clusters may respond too."""
-        return AskSeed(address, "" if self.cluster.is_forming else self.cluster.id)
+        return QuerySeed(address, "" if self.cluster.is_forming else self.cluster.id)
 
-    def _heard_stranger(self, message: object, now_ms: int) -> list[MembershipEffect]:
+    def _on_foreign_message(self, message: object, now_ms: int) -> list[MembershipEffect]:
         """Pass a greeting from another cluster to discovery, if this node has no data yet."""
         mine = self._profile.addresses.client
         if (
@@ -201,59 +203,59 @@ class Membership:
             return self._discovery.on_greeting(message.member.addresses.client, self.cluster.id, now_ms)
         return []
 
-    def _gossip(self, message: Gossip, now_ms: int) -> list[MembershipEffect]:
+    def _on_gossip(self, message: Gossip, now_ms: int) -> list[MembershipEffect]:
         cluster = self.cluster
         if not cluster.id or message.cluster != cluster.id or message.id == cluster.me.id:
             return []
         if isinstance(message, Rumor):
             return [] if message.id in cluster.table.removed else self._merge(message.members, message.layout, now_ms)
         record = cluster.table.get(message.id)
-        return self._heartbeat(message, record, now_ms) if record and message.id in self.detector else []
+        return self._on_heartbeat(message, record, now_ms) if record and message.id in self.detector else []
 
-    def _heartbeat(self, message: Heartbeat, record: MemberRecord, now_ms: int) -> list[MembershipEffect]:
-        pings = self.detector.heartbeat(message, self.cluster.me.id, now_ms)
+    def _on_heartbeat(self, message: Heartbeat, record: MemberRecord, now_ms: int) -> list[MembershipEffect]:
+        pings = self.detector.on_heartbeat(message, self.cluster.me.id, now_ms)
         effects: list[MembershipEffect] = [*self._gossiper.refute(now_ms), *pings]
         self._upgrade.on_heartbeat(message)
         effects += self._adopt_level(message.level, now_ms)
         differs = (message.table_digest, message.layout_digest) != self.cluster.digests
-        noted = [self._views.heartbeat(record, differs=differs, now_ms=now_ms)]
+        events = [self._views.on_heartbeat(record, differs=differs, now_ms=now_ms)]
         if record.process_id == message.process_id:  # Ignore the member's earlier or later processes.
             mine, theirs = self._profile.buckets_digest, message.buckets_digest
-            noted.append(self._buckets.heartbeat(record, differs=0 != mine != theirs != 0, now_ms=now_ms))
-        if any(noted):
-            effects += [*filter(None, noted), self._new_view(now_ms)]
-        if self.cluster.table.may_be_old_copy(message.id):
+            events.append(self._buckets.on_heartbeat(record, differs=0 != mine != theirs != 0, now_ms=now_ms))
+        if any(events):
+            effects += [*filter(None, events), self._new_view(now_ms)]
+        if self.cluster.table.may_be_stale(message.id):
             return [*effects, *self._gossiper.exchange(message.id, now_ms)]
         return [*effects, *self._gossiper.catch_up(message.id, now_ms)] if differs else effects
 
-    def _news(self, sender: NodeId, message: object, now_ms: int) -> list[MembershipEffect]:
+    def _on_message(self, sender: NodeId, message: object, now_ms: int) -> list[MembershipEffect]:
         """Handle a message from a peer, or from the process thread if `sender` is this node."""
-        detector, mine = self.detector, sender == self.cluster.me.id
+        detector, is_local = self.detector, sender == self.cluster.me.id
         match message:
             case Hello():
                 return self._adopt_level(message.level, now_ms) + self._merge([message.member], None, now_ms)
-            case PrepareLevel(level) if mine:
+            case PrepareLevel(level) if is_local:
                 return self._adopt_level(FeatureLevel(prepared=level), now_ms)
             case Refusal() if record := self.cluster.table.get(sender):
-                return [self._ask(record.addresses.client)]  # The topology shows whether this node is fenced.
+                return [self._query_seed(record.addresses.client)]  # The topology shows whether this node is fenced.
             case Table():
-                return self._table(sender, message, now_ms)
+                return self._on_table(sender, message, now_ms)
             case MemberStatusChange():
-                return self._wished(message, now_ms)
-            case LayoutOutdated(member) if mine and member in detector:
+                return self._on_status_change(message, now_ms)
+            case LayoutOutdated(member) if is_local and member in detector:
                 return [*self._gossiper.exchange(member, now_ms)]
-            case LayoutStatusResponse() if mine or sender in detector:
-                return self._decide(self._rebalancer.told(sender, message, now_ms), now_ms)
+            case LayoutStatusResponse() if is_local or sender in detector:
+                return self._adopt_decided(self._rebalancer.on_report(sender, message, now_ms), now_ms)
             case LayoutPrepare() | LayoutPromise() | LayoutAccept() | LayoutAccepted() if sender in detector:
-                return self._decide(self._agreement.hears(sender, message), now_ms)
-            case PathLost(member, cause) if mine and member in detector:
-                return self._show(detector.path_lost(member, cause, now_ms), now_ms)
+                return self._adopt_decided(self._paxos.on_message(sender, message), now_ms)
+            case PathLost(member, cause) if is_local and member in detector:
+                return self._with_view(detector.on_path_lost(member, cause, now_ms), now_ms)
             case Pong() if sender in detector:
-                return self._show(detector.pong(sender, message, now_ms), now_ms)
+                return self._with_view(detector.on_pong(sender, message, now_ms), now_ms)
             case IndirectPing() if sender in detector:
-                return [*detector.indirect_ping(sender, message, now_ms)]
+                return [*detector.on_indirect_ping(sender, message, now_ms)]
             case IndirectPong() if sender in detector:
-                detector.indirect_pong(sender, message)
+                detector.on_indirect_pong(sender, message)
         return []
 
     def _adopt_level(self, level: FeatureLevel, now_ms: int) -> list[MembershipEffect]:
@@ -261,17 +263,17 @@ class Membership:
         if not self._upgrade.adopt(level):
             return []
         raised = LogEvent("level.raised", asdict(self.cluster.level))
-        return [*self._changed([], now_ms), raised, *self._gossiper.heartbeat(now_ms)]
+        return [*self._announce([], now_ms), raised, *self._gossiper.heartbeat(now_ms)]
 
-    def _wished(self, wish: MemberStatusChange, now_ms: int) -> list[MembershipEffect]:
+    def _on_status_change(self, change: MemberStatusChange, now_ms: int) -> list[MembershipEffect]:
         """Apply a removal or a change of this node's status. Forward any other change to the member concerned."""
-        cluster, member, status = self.cluster, wish.member, wish.status
+        cluster, member, status = self.cluster, change.member, change.status
         if member == cluster.me.id:
-            changed = status != "removed" and cluster.become(status, keeps_replicas=wish.keeps_replicas)
-            return self._publish_me(now_ms) if changed else []
+            changed = status != "removed" and cluster.change_status(status, keeps_replicas=change.keeps_replicas)
+            return self._announce_self(now_ms) if changed else []
         if member not in self.detector:
             return []
-        return self._remove(member, now_ms) if status == "removed" else [Send(member, wish)]
+        return self._remove(member, now_ms) if status == "removed" else [Send(member, change)]
 
     def _remove(self, member: NodeId, now_ms: int) -> list[MembershipEffect]:
         """Remove a member permanently, and notify all other members."""
@@ -280,29 +282,29 @@ class Membership:
         removed = replace(record, status="removed")
         return [*self._merge([removed], None, now_ms), *self._gossiper.exchange_with_all(now_ms)]
 
-    def _table(self, sender: NodeId, message: Table, now_ms: int) -> list[MembershipEffect]:
+    def _on_table(self, sender: NodeId, message: Table, now_ms: int) -> list[MembershipEffect]:
         effects = self._merge(message.members, message.layout, now_ms)
         if sender in self.detector:
-            self._agreement.told(sender)
+            self._paxos.on_peer_table()
             if message.answer:
                 effects.append(Send(sender, self.cluster.table_for(sender, answer=False)))
         return effects
 
     def _merge(self, records: Sequence[MemberRecord], layout: Layout | None, now_ms: int) -> list[MembershipEffect]:
         cluster, me = self.cluster, self.cluster.me.id
-        news = cluster.table.merge(record for record in records if record.id != me)
-        effects = [effect for record in records if record.id == me for effect in self._heard_of_myself(record, now_ms)]
-        newer = cluster.take_layout(layout)
+        updates = cluster.table.merge(record for record in records if record.id != me)
+        effects = [effect for record in records if record.id == me for effect in self._on_own_record(record, now_ms)]
+        newer = cluster.adopt_layout(layout)
         if newer:
-            self._rebalancer.layout_changed(now_ms)
-        if newer or news:
-            effects += self._changed(news, now_ms)
-        for record in news:
-            if cluster.table.may_be_old_copy(record.id):
+            self._rebalancer.on_layout_change(now_ms)
+        if newer or updates:
+            effects += self._announce(updates, now_ms)
+        for record in updates:
+            if cluster.table.may_be_stale(record.id):
                 effects += self._gossiper.exchange(record.id, now_ms)
         return effects
 
-    def _heard_of_myself(self, claim: MemberRecord, now_ms: int) -> list[MembershipEffect]:
+    def _on_own_record(self, claim: MemberRecord, now_ms: int) -> list[MembershipEffect]:
         """Handle a record with this node's ID: stop if it fences this node, and refute it if it is wrong."""
         cluster = self.cluster
         if claim.status == "removed" and is_valid_record(claim, cluster.me):
@@ -312,106 +314,108 @@ class Membership:
         if cluster.is_replaced_by(claim):
             return self._stop_permanently(replaced_reason(claim))
         if claim.process_id != cluster.me.process_id:
-            asked = self._id_conflict.sighted(claim, cluster.me, now_ms)
-            if asked is not None:
-                return [*asked]
-        return [*cluster.outdo(claim), *self._publish_me(now_ms)]
+            queries = self._id_conflict.on_record(claim, cluster.me, now_ms)
+            if queries is not None:
+                return [*queries]
+        return [*cluster.refute(claim), *self._announce_self(now_ms)]
 
-    def _publish_me(self, now_ms: int) -> list[MembershipEffect]:
-        me = self.cluster.renew()
+    def _announce_self(self, now_ms: int) -> list[MembershipEffect]:
+        me = self.cluster.increment_version()
         for record in self.cluster.others:
             if record.id not in self.detector:
-                self.detector.follow(record, now_ms)
-        return [*self._changed([me], now_ms), *self._gossiper.exchange_with_all(now_ms)]
+                self.detector.track(record, now_ms)
+        return [*self._announce([me], now_ms), *self._gossiper.exchange_with_all(now_ms)]
 
-    def _changed(self, news: list[MemberRecord], now_ms: int, decided: Layout | None = None) -> list[MembershipEffect]:
+    def _announce(
+        self, updates: list[MemberRecord], now_ms: int, decided: Layout | None = None
+    ) -> list[MembershipEffect]:
         """Persist, gossip and publish a table or layout change. `decided` is a layout that this node just decided."""
         effects: list[MembershipEffect] = [Persist(self.cluster.saved)]
-        for record in news:
-            self._rebalancer.member_changed(record.id)
+        for record in updates:
+            self._rebalancer.on_member_change(record.id)
             if record.id != self.cluster.me.id:
-                effects += self.detector.follow(record, now_ms)
-        return [*effects, *self._gossiper.rumor(news, decided), self._new_view(now_ms)]
+                effects += self.detector.track(record, now_ms)
+        return [*effects, *self._gossiper.rumor(updates, decided), self._new_view(now_ms)]
 
-    def _woken(self, now_ms: int) -> list[MembershipEffect]:
+    def _account_for_pause(self, now_ms: int) -> list[MembershipEffect]:
         """Account for a pause of this node before handling queued events, so that peers do not appear late."""
         late_ms = now_ms - max(self.next_due_ms, self._stepped_at_ms)
         self._stepped_at_ms = now_ms
-        stalled_ms = self.detector.woken(late_ms, now_ms)
+        stalled_ms = self.detector.on_wakeup(late_ms, now_ms)
         return [LogEvent("node.paused", {"gap_ms": stalled_ms}, "warning")] if stalled_ms >= PAUSE_MS else []
 
     def _tick(self, now_ms: int) -> list[MembershipEffect]:
         self._ticked_at_ms = now_ms
         if not self.cluster.id:
-            may_found = self._discovery.may_found(now_ms)
-            return self._found(now_ms) if may_found else self._discovery.ask(now_ms)
-        effects = self._show(self.detector.tick(now_ms), now_ms)
-        if self._listens_until_ms and not self._listens(now_ms):
+            may_bootstrap = self._discovery.may_bootstrap(now_ms)
+            return self._bootstrap(now_ms) if may_bootstrap else self._discovery.query_seeds(now_ms)
+        effects = self._with_view(self.detector.tick(now_ms), now_ms)
+        if self._listens_until_ms and not self._is_listening(now_ms):
             self._listens_until_ms = 0
             effects.append(self._new_view(now_ms))
-        if self.detector.doubts_process:
+        if self.detector.may_process_be_paused:
             effects.append(Send(self.cluster.me.id, Ping(0)))
         effects += self._adopt_level(self._upgrade.confirmed_level(), now_ms)
         effects += self._gossiper.tick(now_ms)
         if now_ms >= self._exchange_due_ms:
             self._exchange_due_ms = now_ms + self._timing.exchange_ms
-            effects += self._exchange_with_one(now_ms)
+            effects += self._exchange_with_random_member(now_ms)
         if self._rebalancer.has_left:
             return effects + self._leave(now_ms)
-        for member in self._rebalancer.gone():
+        for member in self._rebalancer.departed():
             effects += self._remove(member, now_ms)
-        effects += self._agreement.tick(now_ms)
-        return effects + self._decide(self._rebalancer.tick(now_ms), now_ms)
+        effects += self._paxos.tick(now_ms)
+        return effects + self._adopt_decided(self._rebalancer.tick(now_ms), now_ms)
 
     def _leave(self, now_ms: int) -> list[MembershipEffect]:
         """Announce this node's departure, and stop after `LEAVING_MS`."""
         if self._leaves_at_ms is None:
             self._leaves_at_ms = now_ms + LEAVING_MS
-            gone = [replace(self.cluster.me, status="removed")]
-            told: list[MembershipEffect] = [*self._gossiper.rumor(gone)]
+            departed = [replace(self.cluster.me, status="removed")]
+            announcements: list[MembershipEffect] = [*self._gossiper.rumor(departed)]
             assert self.cluster.layout is not None
-            table = Table(tuple(gone), self.cluster.layout, answer=False)
-            return told + [Send(each.id, table) for each in self.cluster.others]
+            table = Table(tuple(departed), self.cluster.layout, answer=False)
+            return announcements + [Send(each.id, table) for each in self.cluster.others]
         return self._stop_as_removed() if now_ms >= self._leaves_at_ms else []
 
-    def _listens(self, now_ms: int) -> bool:
+    def _is_listening(self, now_ms: int) -> bool:
         """Return True while a restarted sole owner waits for peers, in case its data directory predates them."""
         cluster = self.cluster
         return (
             now_ms < self._listens_until_ms and cluster.layout is not None and cluster.layout.voters <= {cluster.me.id}
         )
 
-    def _exchange_with_one(self, now_ms: int) -> list[MembershipEffect]:
+    def _exchange_with_random_member(self, now_ms: int) -> list[MembershipEffect]:
         """Exchange tables with a random member.
 
         If no member is reachable, also query the seeds, which may know a later generation of this node.
         """
         others = self.cluster.others
-        one = others[self._random.getrandbits(16) % len(others)] if others else None
-        effects: list[MembershipEffect] = [*self._gossiper.exchange(one.id, now_ms)] if one else []
+        peer = others[self._random.getrandbits(16) % len(others)] if others else None
+        effects: list[MembershipEffect] = [*self._gossiper.exchange(peer.id, now_ms)] if peer else []
         if self.detector.is_alone:
-            known = (*self._discovery.seeds, *((one.addresses.client,) if one else ()))
-            effects += [self._ask(address) for address in known]
+            known = (*self._discovery.seeds, *((peer.addresses.client,) if peer else ()))
+            effects += [self._query_seed(address) for address in known]
         return effects
 
-    def _show(self, findings: Findings, now_ms: int) -> list[MembershipEffect]:
+    def _with_view(self, findings: Findings, now_ms: int) -> list[MembershipEffect]:
         """Return the detector's effects. A changed view precedes the messages, because handshakes depend on it."""
-        noted = [finding for finding in findings if isinstance(finding, LogEvent)]
-        return [*noted, *([self._new_view(now_ms)] if noted else ()), *findings[len(noted) :]]
+        events = [finding for finding in findings if isinstance(finding, LogEvent)]
+        return [*events, *([self._new_view(now_ms)] if events else ()), *findings[len(events) :]]
 
-    def _decide(self, effects: list[MembershipEffect], now_ms: int) -> list[MembershipEffect]:
+    def _adopt_decided(self, effects: list[MembershipEffect], now_ms: int) -> list[MembershipEffect]:
         """Return `effects`, and also adopt and announce the proposed layout if a quorum has voted for it."""
-        cluster, decided = self.cluster, self._agreement.decided
-        if decided is None or not cluster.take_layout(decided):
+        cluster, decided = self.cluster, self._paxos.decided
+        if decided is None or not cluster.adopt_layout(decided):
             return effects
-        self._rebalancer.layout_changed(now_ms)
+        self._rebalancer.on_layout_change(now_ms)
         fields: dict[str, object] = {"number": decided.number, "step": decided.step, "members": len(decided.members)}
-        told = [
+        announcements = [
             LogEvent("layout.decided", fields),
-            *self._changed([], now_ms, decided),
+            *self._announce([], now_ms, decided),
             *self._gossiper.exchange_with_all(now_ms),
         ]
-        return effects + told
+        return effects + announcements
 
     def _new_view(self, now_ms: int) -> NewView:
         self._view_number += 1

@@ -13,7 +13,7 @@ from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.detector.failure_detector import FailureDetector
 from zdynamo.core.membership.events import MembershipEffect
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
-from zdynamo.core.ring.layout import at_rest, change_to, first_layout, turned_back, with_reads_moved, without
+from zdynamo.core.ring.layout import at_rest, change_to, first_layout, roll_back, with_reads_moved, without
 from zdynamo.core.ring.placement import NOT_THERE
 from zdynamo.core.ring.ring import Ring, ring_of
 from zdynamo.protocol.cluster import FIRST, Layout, LayoutMember, MemberRecord, MemberState, NodeId
@@ -57,12 +57,12 @@ class Obstacles:
         self.may_reduce_replicas.discard(member)
 
 
-ASK_MS = 100  # The interval between progress queries to a member with remaining work.
+QUERY_MS = 100  # The interval between progress queries to a member with remaining work.
 POLL_MS = 500  # The interval between queries to a member that is stuck, or whose leave waits.
-STEADY_MS = 1_000  # How long membership must be stable, so that concurrent joins become one change.
+STABLE_MS = 1_000  # How long membership must be stable, so that concurrent joins become one change.
 PROPOSE_MS = 1_000  # The interval between proposals of an undecided layout.
-TURN_MS = 5_000  # Time without progress after which the next owner takes over.
-GIVE_UP_MS = 60_000  # How long a receiving node may be down before its transfers are rolled back.
+TAKEOVER_MS = 5_000  # Time without progress after which the next owner takes over.
+ROLLBACK_MS = 60_000  # How long a receiving node may be down before its transfers are rolled back.
 
 Quorums = Sequence[tuple[int, int]]  # R and W of each bucket
 
@@ -71,60 +71,64 @@ class Rebalancer:
     """Plans a layout change, and proposes each step once its preconditions are met."""
 
     def __init__(
-        self, cluster: ClusterState, agreement: LayoutPaxos, detector: FailureDetector, quorums: Quorums, now_ms: int
+        self, cluster: ClusterState, paxos: LayoutPaxos, detector: FailureDetector, quorums: Quorums, now_ms: int
     ) -> None:
         self._cluster = cluster
-        self._agreement = agreement
+        self._paxos = paxos
         self._detector = detector
         n = cluster.constants.n
         self._w_min = min((w for _, w in quorums), default=n)
         self._quorums = [(r, w) for r, w in quorums if r + w > n]  # Only these guarantee fresh reads.
-        self._told: dict[NodeId, LayoutStatusResponse] = {}  # Progress reports under the current layout.
+        self._reports: dict[NodeId, LayoutStatusResponse] = {}  # Progress reports under the current layout.
         self._down_since_ms: dict[NodeId, int] = {}
         self._obstacles = Obstacles()
         self._planned_around: tuple[set[NodeId], set[NodeId]] = set(), set()  # The stuck and the stalled members.
         self._retained: list[MemberRecord] = []  # Leaving members that are needed to keep N replicas.
         self._poll_due_ms = now_ms
-        self._wanted: tuple[LayoutMember, ...] = ()
-        self._wanted_since_ms = now_ms
+        self._desired: tuple[LayoutMember, ...] = ()
+        self._desired_since_ms = now_ms
         self._progress_ms = now_ms  # When the layout or the desired owners last changed.
-        self._fitting: tuple[LayoutMember, ...] = ()  # Desired owners that need no change, though some own nothing.
-        self._plan: Layout | None = None  # Computed from `_wanted` and the current layout.
-        self._ask_due_ms = self._propose_due_ms = now_ms
+        self._satisfied: tuple[LayoutMember, ...] = ()  # Desired owners that need no change, though some own nothing.
+        self._plan: Layout | None = None  # Computed from `_desired` and the current layout.
+        self._query_due_ms = self._propose_due_ms = now_ms
         self._due_ms: int | None = None
 
-    def layout_changed(self, now_ms: int) -> None:
+    def on_layout_change(self, now_ms: int) -> None:
         """Discard the progress reports and the plan of the previous layout."""
-        self._told.clear()
-        self._plan, self._fitting = None, ()
-        self._progress_ms = self._ask_due_ms = self._propose_due_ms = now_ms
+        self._reports.clear()
+        self._plan, self._satisfied = None, ()
+        self._progress_ms = self._query_due_ms = self._propose_due_ms = now_ms
 
-    def member_changed(self, member: NodeId) -> None:
+    def on_member_change(self, member: NodeId) -> None:
         """Discard the member's reports, which may come from a previous process or request."""
         self._obstacles.forget(member)
-        self._told.pop(member, None)
+        self._reports.pop(member, None)
 
-    def told(self, member: NodeId, message: LayoutStatusResponse, now_ms: int) -> list[MembershipEffect]:
+    def on_report(self, member: NodeId, message: LayoutStatusResponse, now_ms: int) -> list[MembershipEffect]:
         if message.number != self._layout.number:
             return []
-        self._told[member] = message
+        self._reports[member] = message
         self._obstacles.on_report(member, message, now_ms)
         return self.tick(now_ms)
 
     @property
     def has_left(self) -> bool:
         """True if this node is leaving and has handed off all its data."""
-        return self._may_go(self._cluster.me)
+        return self._has_finished_leaving(self._cluster.me)
 
-    def gone(self) -> list[NodeId]:
+    def departed(self) -> list[NodeId]:
         """Return the members that finished leaving and stopped, but whose final announcement was lost."""
         others = self._cluster.others
-        return [each.id for each in others if self._may_go(each) and self._state(each.id) == "down"]
+        return [each.id for each in others if self._has_finished_leaving(each) and self._state(each.id) == "down"]
 
-    def _may_go(self, member: MemberRecord) -> bool:
+    def _has_finished_leaving(self, member: MemberRecord) -> bool:
         """Return True if the member is leaving, and the layout is at rest and no longer includes it."""
         layout = self._layout
-        return member.status == "leaving" and layout.step == "rest" and all(at.id != member.id for at in layout.members)
+        return (
+            member.status == "leaving"
+            and layout.step == "rest"
+            and all(each.id != member.id for each in layout.members)
+        )
 
     @property
     def next_due_ms(self) -> int | None:
@@ -135,14 +139,14 @@ class Rebalancer:
         """Query progress or propose the next layout, if this node drives the change."""
         self._due_ms = None
         if self._cluster.is_forming:
-            return self._form(now_ms)
-        self._look(now_ms)
-        if not self._has_turn(now_ms):
+            return self._assign_initial_owners(now_ms)
+        self._update_plan(now_ms)
+        if not self._is_driver(now_ms):
             return []
-        following, concerned = self._next(now_ms)
-        if following is not None:
-            return self._propose(following, now_ms)
-        return self._poll(now_ms) + (self._ask(concerned, now_ms) if concerned else [])
+        next_layout, pending = self._next_layout(now_ms)
+        if next_layout is not None:
+            return self._propose(next_layout, now_ms)
+        return self._poll(now_ms) + (self._query_progress(pending, now_ms) if pending else [])
 
     def _poll(self, now_ms: int) -> list[MembershipEffect]:
         """Ask stuck and retained members whether their obstacle still applies."""
@@ -153,39 +157,39 @@ class Rebalancer:
         return self._query(members)
 
     def _query(self, members: set[NodeId]) -> list[MembershipEffect]:
-        asked = LayoutStatusRequest(self._layout.number)
-        return [Send(member, asked) for member in sorted(members) if self._state(member) not in NOT_THERE]
+        request = LayoutStatusRequest(self._layout.number)
+        return [Send(member, request) for member in sorted(members) if self._state(member) not in NOT_THERE]
 
-    def _ask(self, concerned: set[NodeId], now_ms: int) -> list[MembershipEffect]:
+    def _query_progress(self, pending: set[NodeId], now_ms: int) -> list[MembershipEffect]:
         """Query the progress of the members that the next layout waits for."""
-        asks = now_ms >= self._ask_due_ms
-        if asks:
-            self._ask_due_ms = now_ms + ASK_MS
-        self._due_ms = self._ask_due_ms
-        return self._query(concerned) if asks else []
+        is_due = now_ms >= self._query_due_ms
+        if is_due:
+            self._query_due_ms = now_ms + QUERY_MS
+        self._due_ms = self._query_due_ms
+        return self._query(pending) if is_due else []
 
     @property
     def _layout(self) -> Layout:
         assert self._cluster.layout is not None
         return self._cluster.layout
 
-    def _form(self, now_ms: int) -> list[MembershipEffect]:
+    def _assign_initial_owners(self, now_ms: int) -> list[MembershipEffect]:
         """Assign all partitions in one step once enough members have joined. There is no data to move yet."""
         members = [record.in_layout for record in self._cluster.table.members if record.status == "member"]
-        if len(members) < self._cluster.constants.min_members or self._cluster.me.id not in self._agreement.voters:
+        if len(members) < self._cluster.constants.min_members or self._cluster.me.id not in self._paxos.voters:
             return []
         return self._propose(first_layout(members, self._cluster.constants, FIRST + 1), now_ms)
 
     def _propose(self, layout: Layout, now_ms: int) -> list[MembershipEffect]:
-        proposes = now_ms >= self._propose_due_ms
-        if proposes:
+        is_due = now_ms >= self._propose_due_ms
+        if is_due:
             self._propose_due_ms = now_ms + PROPOSE_MS
         self._due_ms = self._propose_due_ms
-        return self._agreement.propose(layout) if proposes else []
+        return self._paxos.propose(layout) if is_due else []
 
-    def _look(self, now_ms: int) -> None:
-        """Update the desired owners, and plan the change once they have been stable for `STEADY_MS`."""
-        layout, owners = self._layout, self._agreement.voters
+    def _update_plan(self, now_ms: int) -> None:
+        """Update the desired owners, and plan the change once they have been stable for `STABLE_MS`."""
+        layout, owners = self._layout, self._paxos.voters
         for record in self._cluster.table.members:
             if self._state(record.id) not in NOT_THERE:
                 if self._down_since_ms.pop(record.id, None) is not None:
@@ -194,50 +198,50 @@ class Rebalancer:
                 self._down_since_ms[record.id] = now_ms
                 self._plan = None
         if self._planned_around != (obstacles := (self._obstacles.stuck, set(self._obstacles.stalled))):
-            self._planned_around, self._plan, self._fitting = obstacles, None, ()
-        wanted = self._choose_owners()
-        if wanted != self._wanted:
-            self._wanted, self._wanted_since_ms = wanted, now_ms
+            self._planned_around, self._plan, self._satisfied = obstacles, None, ()
+        desired = self._choose_owners()
+        if desired != self._desired:
+            self._desired, self._desired_since_ms = desired, now_ms
             self._plan, self._progress_ms = None, now_ms
-        steady = now_ms - self._wanted_since_ms >= STEADY_MS
-        present = tuple(member for member in layout.members if member.id in owners)
-        if self._plan is None and layout.step == "rest" and steady and wanted not in ((), present, self._fitting):
-            plan = self._plan_change(wanted)
+        is_stable = now_ms - self._desired_since_ms >= STABLE_MS
+        current = tuple(member for member in layout.members if member.id in owners)
+        if self._plan is None and layout.step == "rest" and is_stable and desired not in ((), current, self._satisfied):
+            plan = self._plan_change(desired)
             if (plan.members, plan.places, plan.others) == (layout.members, layout.places, ()):
-                self._fitting = wanted
+                self._satisfied = desired
             else:
                 self._plan = plan
 
     def _choose_owners(self) -> tuple[LayoutMember, ...]:
         """Return the desired owners, including as many leaving members as are needed to keep N replicas."""
-        layout, owners, stuck = self._layout, self._agreement.voters, self._obstacles.stuck
+        layout, owners, stuck = self._layout, self._paxos.voters, self._obstacles.stuck
         in_layout = {member.id for member in layout.members}
-        taking_part = owners if layout.step == "rest" else in_layout
-        able = [
+        participants = owners if layout.step == "rest" else in_layout
+        eligible = [
             record
             for record in self._cluster.table.members
-            if record.id in taking_part or (self._state(record.id) == "alive" and record.id not in stuck)
+            if record.id in participants or (self._state(record.id) == "alive" and record.id not in stuck)
         ]
-        staying = [record for record in able if record.status == "member"]
+        staying = [record for record in eligible if record.status == "member"]
         retainable = in_layout - self._obstacles.may_reduce_replicas
-        leaving = [record for record in able if record.status == "leaving" and record.id in retainable]
+        leaving = [record for record in eligible if record.status == "leaving" and record.id in retainable]
         leaving.sort(key=lambda record: record.id not in owners)
         self._retained = leaving[: max(0, self._cluster.constants.n - len(staying))]
-        return tuple(record.in_layout for record in able if record.status == "member" or record in self._retained)
+        return tuple(record.in_layout for record in eligible if record.status == "member" or record in self._retained)
 
-    def _plan_change(self, wanted: tuple[LayoutMember, ...]) -> Layout:
+    def _plan_change(self, desired: tuple[LayoutMember, ...]) -> Layout:
         """Return the first layout of the change, without the moves that depend on a stuck member."""
         stuck = self._obstacles.stuck
-        plan = change_to(wanted, self._layout, self._cluster.constants, away=stuck.union(self._down_since_ms))
+        plan = change_to(desired, self._layout, self._cluster.constants, away=stuck.union(self._down_since_ms))
         blocked = _moves_involving(ring_of(plan), stuck, self._obstacles.stalled)
-        return turned_back(blocked, plan, plan.number) if blocked else plan
+        return roll_back(blocked, plan, plan.number) if blocked else plan
 
-    def _has_turn(self, now_ms: int) -> bool:
-        there = [voter for voter in sorted(self._agreement.voters) if self._state(voter) not in NOT_THERE]
+    def _is_driver(self, now_ms: int) -> bool:
+        available = [voter for voter in sorted(self._paxos.voters) if self._state(voter) not in NOT_THERE]
         me = self._cluster.me.id
-        return me in there and now_ms >= self._progress_ms + there.index(me) * TURN_MS
+        return me in available and now_ms >= self._progress_ms + available.index(me) * TAKEOVER_MS
 
-    def _next(self, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
+    def _next_layout(self, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
         """Return the next layout if it is ready. Otherwise return None and the members to wait for."""
         layout = self._layout
         if layout.step == "taking":
@@ -245,13 +249,13 @@ class Rebalancer:
         if layout.step == "leaving":
             return self._after_leaving(layout)
         if self._plan is not None:
-            if self._held_up(ring_of(self._plan)):
+            if self._moves_losing_quorum(ring_of(self._plan)):
                 return None, set()  # Wait until more of the new owners are up.
-            takers = _entering(ring_of(self._plan))
-            return self._when(self._plan, {taker for taker in takers if not self._has_nothing_left(taker)})
-        return self._without_leavers(layout)
+            receivers = _receivers(ring_of(self._plan))
+            return self._unless_waiting(self._plan, {node for node in receivers if not self._is_cleaned_up(node)})
+        return self._drop_former_owners(layout)
 
-    def _when(self, layout: Layout, waits_for: set[NodeId]) -> tuple[Layout | None, set[NodeId]]:
+    def _unless_waiting(self, layout: Layout, waits_for: set[NodeId]) -> tuple[Layout | None, set[NodeId]]:
         return (None, waits_for) if waits_for else (layout, set())
 
     def _after_taking(self, layout: Layout, now_ms: int) -> tuple[Layout | None, set[NodeId]]:
@@ -260,68 +264,70 @@ class Rebalancer:
         A stalled transfer might still recover, so it is rolled back only if another change is waiting.
         """
         ring = ring_of(layout)
-        takers = _entering(ring)
-        gone = takers - {member.id for member in self._wanted}
-        gone |= {taker for taker in takers if now_ms - self._down_since_ms.get(taker, now_ms) > GIVE_UP_MS}
-        busy = {member for member, told in self._told.items() if told.lacking}
+        receivers = _receivers(ring)
+        failed = receivers - {member.id for member in self._desired}
+        failed |= {node for node in receivers if now_ms - self._down_since_ms.get(node, now_ms) > ROLLBACK_MS}
+        busy = {member for member, report in self._reports.items() if report.lacking}
         stalled = self._obstacles.stalled & busy
         if stalled and not self._is_change_waiting(ring):
             stalled = set()
-        gone |= stalled | (self._obstacles.persistently_full(now_ms) & busy)
-        if stay := _moves_involving(ring, gone, stalled) | self._held_up(ring):
-            return turned_back(stay, layout), set()
+        failed |= stalled | (self._obstacles.persistently_full(now_ms) & busy)
+        if cancelled := _moves_involving(ring, failed, stalled) | self._moves_losing_quorum(ring):
+            return roll_back(cancelled, layout), set()
         members = {record.id for record in self._cluster.table.members}
-        concerned = takers | (_given_up(ring) & members)  # Removed members cannot hand off data.
-        return self._when(with_reads_moved(layout), {node for node in concerned if not self._has_all(node)})
+        pending = receivers | (_relinquishing(ring) & members)  # Removed members cannot hand off data.
+        return self._unless_waiting(
+            with_reads_moved(layout), {node for node in pending if not self._has_transferred(node)}
+        )
 
     def _is_change_waiting(self, ring: Ring) -> bool:
         """Return True if the desired owners differ from the result of the current change."""
-        after = {node for at, owners in enumerate(ring.owners) for node in ring.changing.get(at, owners)}
-        return self._wanted != tuple(member for member in self._layout.members if member.id in after)
+        after = {node for index, owners in enumerate(ring.owners) for node in ring.changing.get(index, owners)}
+        return self._desired != tuple(member for member in self._layout.members if member.id in after)
 
-    def _held_up(self, ring: Ring) -> set[int]:
+    def _moves_losing_quorum(self, ring: Ring) -> set[int]:
         """Return the moving partitions whose old owners can reach a write quorum but whose new owners cannot."""
         down = self._down_since_ms.keys()
-        found = set()
+        partitions = set()
         for partition, new in ring.changing.items():
             old = ring.owners[partition]
             w = min(self._w_min, len(new))
             if len(set(new) - down) < w and len(set(old) - down) >= min(self._w_min, len(old)):
-                found.add(partition)
-        return found
+                partitions.add(partition)
+        return partitions
 
     def _after_leaving(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
         """Complete the change once no stale read quorum can form among old owners that are unaware of it."""
         ring, waits_for = ring_of(layout), set[NodeId]()
         members = {record.id for record in self._cluster.table.members}  # Removed members serve no reads.
         for partition, before in ring.changing.items():
-            unaware = {owner for owner in before if owner in members and owner not in self._told}
+            unaware = {owner for owner in before if owner in members and owner not in self._reports}
             left = unaware.difference(ring.owners[partition])
-            copies = len(ring.owners[partition])
+            replicas = len(ring.owners[partition])
             for r, w in self._quorums:
-                if len(unaware) >= min(r, len(before)) and (left or min(r, copies) + min(w, copies) <= copies):
+                if len(unaware) >= min(r, len(before)) and (left or min(r, replicas) + min(w, replicas) <= replicas):
                     waits_for |= unaware
-        return self._when(at_rest(layout), waits_for)
+        return self._unless_waiting(at_rest(layout), waits_for)
 
-    def _without_leavers(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
+    def _drop_former_owners(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
         """Drop former owners from the layout once they have handed off all records and hints, or were removed."""
         members = {record.id for record in self._cluster.table.members}
-        leavers = {member.id for member in layout.members} - self._agreement.voters
-        leavers -= {member.id for member in self._wanted}
-        done = {leaver for leaver in leavers if leaver not in members or self._holds_nothing(leaver)}
-        return (without(done.__contains__, layout), set()) if done else (None, leavers)
+        former = {member.id for member in layout.members} - self._paxos.voters
+        former -= {member.id for member in self._desired}
+        done = {node for node in former if node not in members or self._is_drained(node)}
+        return (without(done.__contains__, layout), set()) if done else (None, former)
 
-    def _has_nothing_left(self, member: NodeId) -> bool:
-        told = self._told.get(member)
-        return told is not None and told.left == 0
+    def _is_cleaned_up(self, member: NodeId) -> bool:
+        report = self._reports.get(member)
+        return report is not None and report.left == 0
 
-    def _has_all(self, member: NodeId) -> bool:
-        told = self._told.get(member)
-        return told is not None and told.lacking == 0
+    def _has_transferred(self, member: NodeId) -> bool:
+        report = self._reports.get(member)
+        return report is not None and report.lacking == 0
 
-    def _holds_nothing(self, member: NodeId) -> bool:
-        told = self._told.get(member)
-        return told is not None and told.left == told.hints == 0
+    def _is_drained(self, member: NodeId) -> bool:
+        report = self._reports.get(member)
+        return report is not None and report.left == report.hints == 0
 
     def _state(self, member: NodeId) -> MemberState:
         record = self._cluster.table.get(member)
@@ -338,12 +344,12 @@ def _moves_involving(ring: Ring, receivers: set[NodeId], senders: set[NodeId]) -
     }
 
 
-def _entering(ring: Ring) -> set[NodeId]:
+def _receivers(ring: Ring) -> set[NodeId]:
     """Return the nodes that receive a partition."""
     return {node for partition, new in ring.changing.items() for node in set(new).difference(ring.owners[partition])}
 
 
-def _given_up(ring: Ring) -> set[NodeId]:
+def _relinquishing(ring: Ring) -> set[NodeId]:
     """Return the nodes that leave a partition whose replica count decreases."""
     return {
         node

@@ -26,27 +26,27 @@ Table = tuple[tuple[int, ...], ...]  # For each partition, indexes into the layo
 def first_layout(members: Iterable[LayoutMember], constants: Constants, number: int = FIRST) -> Layout:
     """Return the layout for a cluster without data. The order of `members` does not affect the result."""
     ordered = tuple(sorted(members))
-    return signed_layout(number, "rest", ordered, next_owners((), ordered, constants.partitions, constants.n))
+    return build_layout(number, "rest", ordered, next_owners((), ordered, constants.partitions, constants.n))
 
 
 def change_to(
-    wanted: Iterable[LayoutMember], layout: Layout, constants: Constants, away: Collection[NodeId] = ()
+    desired: Iterable[LayoutMember], layout: Layout, constants: Constants, away: Collection[NodeId] = ()
 ) -> Layout:
-    """Return the layout that starts moving ownership to `wanted`, given a layout at rest.
+    """Return the layout that starts moving ownership to `desired`, given a layout at rest.
 
     If no data has to move, the result is already at rest. Previous owners remain members, because they may still store
     records. `away` lists the members that cannot receive partitions now.
     """
-    ordered = tuple(sorted(wanted))
+    ordered = tuple(sorted(desired))
     chosen = next_owners(layout.owners, ordered, constants.partitions, constants.n, away)
     members = tuple(sorted({member.id: member for member in (*layout.members, *ordered)}.values()))
-    place = {member.id: at for at, member in enumerate(members)}
-    old = tuple(tuple(place[owner] for owner in owners) for owners in layout.owners)
-    new = tuple(tuple(place[ordered[at].id] for at in places) for places in chosen)
-    others = tuple(() if set(new[at]) == set(places) else new[at] for at, places in enumerate(old))
+    index_of = {member.id: index for index, member in enumerate(members)}
+    old = tuple(tuple(index_of[owner] for owner in owners) for owners in layout.owners)
+    new = tuple(tuple(index_of[ordered[index].id] for index in places) for places in chosen)
+    others = tuple(() if set(new[index]) == set(places) else new[index] for index, places in enumerate(old))
     if not any(others):
-        return signed_layout(layout.number + 1, "rest", members, new)
-    return signed_layout(layout.number + 1, "taking", members, old, others)
+        return build_layout(layout.number + 1, "rest", members, new)
+    return build_layout(layout.number + 1, "taking", members, old, others)
 
 
 def with_reads_moved(layout: Layout) -> Layout:
@@ -54,33 +54,33 @@ def with_reads_moved(layout: Layout) -> Layout:
     pairs = list(zip(layout.places, layout.others, strict=True))
     readers = tuple(other or places for places, other in pairs)
     others = tuple(places if other else () for places, other in pairs)
-    return signed_layout(layout.number + 1, "leaving", layout.members, readers, others)
+    return build_layout(layout.number + 1, "leaving", layout.members, readers, others)
 
 
 def at_rest(layout: Layout) -> Layout:
     """Return the layout that completes a change, keeping only the owners that serve reads."""
-    return signed_layout(layout.number + 1, "rest", layout.members, layout.places)
+    return build_layout(layout.number + 1, "rest", layout.members, layout.places)
 
 
-def turned_back(partitions: Collection[int], layout: Layout, number: int = 0) -> Layout:
+def roll_back(partitions: Collection[int], layout: Layout, number: int = 0) -> Layout:
     """Return the layout without the moves of these partitions. By default it has the next number."""
-    others = tuple(() if at in partitions else new for at, new in enumerate(layout.others))
+    others = tuple(() if index in partitions else new for index, new in enumerate(layout.others))
     number = number or layout.number + 1
     if not any(others):
-        return signed_layout(number, "rest", layout.members, layout.places)
-    return signed_layout(number, "taking", layout.members, layout.places, others)
+        return build_layout(number, "rest", layout.members, layout.places)
+    return build_layout(number, "taking", layout.members, layout.places, others)
 
 
-def without(gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
-    """Return the next layout, at rest, without the members selected by `gone`. They must own no partitions."""
-    kept = [at for at, member in enumerate(layout.members) if not gone(member.id)]
-    place = {before: at for at, before in enumerate(kept)}
-    members = tuple(layout.members[at] for at in kept)
-    table = tuple(tuple(place[at] for at in places) for places in layout.places)
-    return signed_layout(layout.number + 1, "rest", members, table)
+def without(is_gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
+    """Return the next layout, at rest, without the members selected by `is_gone`. They must own no partitions."""
+    kept = [index for index, member in enumerate(layout.members) if not is_gone(member.id)]
+    index_of = {before: index for index, before in enumerate(kept)}
+    members = tuple(layout.members[index] for index in kept)
+    table = tuple(tuple(index_of[index] for index in places) for places in layout.places)
+    return build_layout(layout.number + 1, "rest", members, table)
 
 
-def is_genuine(layout: Layout, constants: Constants) -> bool:
+def is_valid_layout(layout: Layout, constants: Constants) -> bool:
     """Return True if a received layout is well formed.
 
     Members must be sorted and unique, each replica set must have at most N distinct owners, and the digest must match.
@@ -95,11 +95,11 @@ def is_genuine(layout: Layout, constants: Constants) -> bool:
         and all(places and _are_distinct(places, len(ids), constants.n) for places in layout.places)
         and all(_are_distinct(places, len(ids), constants.n) for places in others)
         and (layout.step == "rest") == (not any(others))
-        and layout == signed_layout(layout.number, layout.step, layout.members, layout.places, layout.others)
+        and layout == build_layout(layout.number, layout.step, layout.members, layout.places, layout.others)
     )
 
 
-def signed_layout(
+def build_layout(
     number: int, step: LayoutStep, members: tuple[LayoutMember, ...], places: Table, others: Table = ()
 ) -> Layout:
     """Build a layout and compute its digest."""
@@ -107,5 +107,5 @@ def signed_layout(
     return Layout(number, digest, step, members, places, others)
 
 
-def _are_distinct(places: tuple[int, ...], members: int, copies: int) -> bool:
-    return len(places) == len({*places}) <= copies and all(0 <= place < members for place in places)
+def _are_distinct(places: tuple[int, ...], members: int, replicas: int) -> bool:
+    return len(places) == len({*places}) <= replicas and all(0 <= index < members for index in places)

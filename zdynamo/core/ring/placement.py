@@ -36,13 +36,13 @@ class Placement:
         self.readers = ring.owners  # Owners that serve reads, coordinate, and act as transfer sources.
         self.writers = ring.writers  # Owners that receive writes and take part in reaping.
         # Partitions for which this node serves reads.
-        self.read_here = frozenset(number for number, owning in enumerate(self.readers) if self.me in owning)
+        self.read_here = frozenset(number for number, owners in enumerate(self.readers) if self.me in owners)
         self.readers_up = self._others_up(self.readers)  # By partition, the other readers not known to be down.
         self.writers_up = self._others_up(self.writers) if ring.changing else self.readers_up  # Likewise for writers.
         self.peers = tuple(map(self._peers, range(self.partitions)))  # By partition, the other owners if all are up.
-        self.given_up = frozenset(filter(self._gives_up, self.changing))  # Partitions left without a successor.
+        self.given_up = frozenset(filter(self._relinquishes, self.changing))  # Partitions left without a successor.
         self.fences = self._fences(before)  # By partition, the oldest layout whose requests are accepted.
-        self.forming = _forming(view)  # Why the node does not serve data yet. Empty if it does.
+        self.forming = _forming_reason(view)  # Why the node does not serve data yet. Empty if it does.
 
     @property
     def is_first(self) -> bool:
@@ -86,7 +86,7 @@ class Placement:
         old, new = set(self.readers[partition]), set(self.changing.get(partition, ()))
         return list(zip(sorted(old - new), sorted(new - old), strict=False))
 
-    def _gives_up(self, partition: int) -> bool:
+    def _relinquishes(self, partition: int) -> bool:
         """Return True if this node is leaving the partition and no new owner replaces it."""
         if self.step != "taking" or partition not in self.read_here or self.me in self.changing[partition]:
             return False
@@ -95,8 +95,8 @@ class Placement:
     def _peers(self, partition: int) -> tuple[NodeId, ...]:
         """Return the other owners if this node is an owner, all are up and the partition is not moving, or else ()."""
         up = self.writers_up[partition]
-        usual = partition in self.read_here and len(up) + 1 == len(self.writers[partition])
-        return tuple(sorted(up)) if usual and partition not in self.changing else ()
+        all_up = partition in self.read_here and len(up) + 1 == len(self.writers[partition])
+        return tuple(sorted(up)) if all_up and partition not in self.changing else ()
 
     def _others_up(self, table: Owners) -> Owners:
         return tuple(
@@ -146,9 +146,9 @@ class Placement:
         return f"{OTHER_CLUSTER}{self.view.cluster}, the other of {cluster}: check the address"
 
 
-def _forming(view: View) -> str:
+def _forming_reason(view: View) -> str:
     if view.listens:
-        return "this node has started alone, and listens first whether other members know it"
+        return "this node restarted as the only owner and is waiting for contact from other members: retry shortly"
     if not view.layout.is_forming(view.constants):
         return ""
     joined, minimum = len(view.members), view.constants.min_members

@@ -26,11 +26,13 @@ class Ring:
 
     def fallbacks(self, partition: int) -> tuple[NodeId, ...]:
         """Return the layout's members that do not own the partition, in an order specific to the partition."""
-        found = self._fallbacks.get(partition)
-        if found is None:
+        fallbacks = self._fallbacks.get(partition)
+        if fallbacks is None:
             others = [member for member in self._members if member not in self.writers[partition]]
-            found = self._fallbacks[partition] = tuple(sorted(others, key=lambda member: draw(member, partition)))
-        return found
+            fallbacks = self._fallbacks[partition] = tuple(
+                sorted(others, key=lambda member: rendezvous_hash(member, partition))
+            )
+        return fallbacks
 
 
 @lru_cache(maxsize=16)  # Every new view needs a ring, but layouts rarely change.
@@ -38,6 +40,6 @@ def ring_of(layout: Layout) -> Ring:
     return Ring(layout)
 
 
-def draw(member: NodeId, partition: int) -> int:
+def rendezvous_hash(member: NodeId, partition: int) -> int:
     """Return a 64-bit hash of a member and a partition, identical on all nodes."""
     return xxhash.xxh3_64_intdigest(partition.to_bytes(2, "big") + member.encode())

@@ -7,14 +7,14 @@ import zmq
 
 from zdynamo.core.events import LogEvent, Send, Tick, ToRouter
 from zdynamo.core.membership.events import (
-    AskSeed,
     MembershipEffect,
     MembershipEvent,
     NewView,
     Persist,
     Publish,
+    QuerySeed,
     SavedMembership,
-    SeedAnswered,
+    SeedResponded,
     StopNode,
 )
 from zdynamo.core.membership.membership import Membership
@@ -30,8 +30,8 @@ from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
 from zdynamo.system.resolver import NameResolver
 
 MESSAGES_MAX = 512  # Consecutive messages read from one socket.
-LOOK_MS = 1_000  # Interval between checks for DNS changes.
-SAVE_AGAIN_MS = 1_000  # Delay before retrying a failed save.
+DNS_CHECK_MS = 1_000  # Interval between checks for DNS changes.
+SAVE_RETRY_MS = 1_000  # Delay before retrying a failed save.
 
 STOP, NEWS = b"stop", b"news"
 
@@ -74,10 +74,10 @@ class Router:
         self._save = save
         self._saved: SavedMembership | None = None  # The state last saved successfully.
         self._unsaved: SavedMembership | None = None  # A state whose save failed and will be retried.
-        self._save_again_ms = 0
+        self._save_retry_at_ms = 0
         self._log = log
         self._resolver = resolver
-        self._look_at_ms = 0  # When to check for DNS changes next.
+        self._dns_check_at_ms = 0  # When to check for DNS changes next.
         self._mail_dropped = 0  # Dropped messages not yet reported to the process thread.
         self._view: View | None = None
         self._subscribed: dict[str, int] = {}  # The member generation for which each endpoint was connected.
@@ -89,7 +89,7 @@ class Router:
     def run(self) -> None:
         """Run until the process thread sends `STOP`. Raises NodeFailed."""
         try:
-            self._carry_out(self._membership.start(now()))
+            self._apply(self._membership.start(now()))
             while self._turn():
                 pass
         finally:
@@ -104,23 +104,23 @@ class Router:
                         return False
                     self._step(decode_news(parts[1]))
             elif ready in self._subs:
-                self._hear_gossip(ready)
+                self._read_gossip(ready)
             elif ready == self._resolver.fd:
-                self._hear_names()
+                self._read_dns_results()
             else:
-                for address, answer in self._seeds.answers(ready):
-                    self._step(SeedAnswered(address, answer))
+                for address, response in self._seeds.answers(ready):
+                    self._step(SeedResponded(address, response))
         moment = now()
-        if self._resolver.in_use and moment.monotonic_ms >= self._look_at_ms:
-            self._follow_names()
-        if self._unsaved is not None and moment.monotonic_ms >= self._save_again_ms:
+        if self._resolver.in_use and moment.monotonic_ms >= self._dns_check_at_ms:
+            self._apply_dns_changes()
+        if self._unsaved is not None and moment.monotonic_ms >= self._save_retry_at_ms:
             self._persist(self._unsaved)
         if moment.monotonic_ms >= self._membership.next_due_ms:
-            self._carry_out(self._membership.step(Tick(), moment))
+            self._apply(self._membership.step(Tick(), moment))
             self._log.catch_up()
         return True
 
-    def _hear_gossip(self, sub: Socket) -> None:
+    def _read_gossip(self, sub: Socket) -> None:
         for parts in waiting(sub, MESSAGES_MAX):
             try:
                 message = codec.decode_gossip(parts[0])
@@ -133,26 +133,26 @@ class Router:
                 continue
             self._step(message)
 
-    def _hear_names(self) -> None:
-        for found in self._resolver.news():
-            if found.problem and found.is_new:
-                self._log.change("warning", "name.unknown", {"address": found.address, "reason": found.problem})
-        self._follow_names()
+    def _read_dns_results(self) -> None:
+        for result in self._resolver.news():
+            if result.problem and result.is_new:
+                self._log.change("warning", "name.unknown", {"address": result.address, "reason": result.problem})
+        self._apply_dns_changes()
 
-    def _follow_names(self) -> None:
+    def _apply_dns_changes(self) -> None:
         """Apply DNS changes: resubscribe to members that moved, and query seeds whose names now resolve."""
-        self._look_at_ms = now().monotonic_ms + LOOK_MS
+        self._dns_check_at_ms = now().monotonic_ms + DNS_CHECK_MS
         self._subscribe()
         self._seeds.ask_unasked()
 
     def _step(self, event: MembershipEvent) -> None:
-        self._carry_out(self._membership.step(event, now()))
+        self._apply(self._membership.step(event, now()))
 
-    def _carry_out(self, effects: list[MembershipEffect]) -> None:
-        kept = True
+    def _apply(self, effects: list[MembershipEffect]) -> None:
+        is_saved = True
         for effect in effects:
             match effect:
-                case Send() | Publish() if not kept:
+                case Send() | Publish() if not is_saved:
                     pass  # Never announce a vote that this node could forget in a crash.
                 case Send():
                     self._send_mail([encode_letter(effect)])
@@ -163,8 +163,8 @@ class Router:
                     self._subscribe()
                     offer(self._views, [codec.encode(view)])  # A slot accepts any message while it has a reader.
                 case Persist(saved):
-                    kept = self._persist(saved)
-                case AskSeed(address, cluster):
+                    is_saved = self._persist(saved)
+                case QuerySeed(address, cluster):
                     self._seeds.ask(address, cluster)
                 case LogEvent(name, fields, level):
                     self._log.change(level, name, fields)
@@ -180,10 +180,10 @@ class Router:
         try:
             self._save(state)
         except StoreFailed as failure:
-            if self._saved is None or not state.may_wait_since(self._saved):
+            if self._saved is None or not state.can_defer_save(self._saved):
                 raise
             self._log.seldom("error", "membership.not_saved", {"reason": str(failure)})
-            self._unsaved, self._save_again_ms = state, now().monotonic_ms + SAVE_AGAIN_MS
+            self._unsaved, self._save_retry_at_ms = state, now().monotonic_ms + SAVE_RETRY_MS
             return state.vote == self._saved.vote
         self._saved, self._unsaved = state, None
         return True
@@ -204,20 +204,20 @@ class Router:
         view = self._view
         if view is None:
             return
-        wanted: dict[str, int] = {}
+        desired: dict[str, int] = {}
         for member in view.members:
             if member.record.id != view.me.id:
                 known = self._resolver.endpoints(member.record.addresses.gossip, reached=member.state == "alive")
                 for endpoint in known[:1]:
-                    wanted[endpoint] = max(wanted.get(endpoint, 0), member.record.generation)
+                    desired[endpoint] = max(desired.get(endpoint, 0), member.record.generation)
         for endpoint, generation in list(self._subscribed.items()):
-            if wanted.get(endpoint) != generation:
+            if desired.get(endpoint) != generation:
                 for sub in self._subs:
                     disconnect(sub, endpoint)
                 del self._subscribed[endpoint]
-        for endpoint in wanted.keys() - self._subscribed.keys():
+        for endpoint in desired.keys() - self._subscribed.keys():
             if all(connect(sub, endpoint) for sub in self._subs):
-                self._subscribed[endpoint] = wanted[endpoint]
+                self._subscribed[endpoint] = desired[endpoint]
 
     def _close(self) -> None:
         self._seeds.close()

@@ -18,7 +18,7 @@ EVENTS = {
     "down": "member.down",
 }
 INDIRECT_PINGS_MAX = 64  # Indirect pings in flight. Further suspects remain suspect until they can be probed.
-TOLD_MAX = 16  # Suspects listed per heartbeat. The others are still probed indirectly.
+REPORTED_SUSPECTS_MAX = 16  # Suspects listed per heartbeat. The others are still probed indirectly.
 
 Findings = list[LogEvent | Send]  # State changes, followed by the messages to send.
 
@@ -29,7 +29,7 @@ class FailureDetector:
     def __init__(self, timing: MembershipTiming, random: Randomness, now_ms: int) -> None:
         self.health = LocalHealth()
         self.incarnation = 0  # of this process: raised to refute a suspicion
-        self.process_heard_ms = now_ms  # The last message from the process thread, which carries pings and pongs.
+        self.process_active_at_ms = now_ms  # The last message from the process thread, which carries pings and pongs.
         self.next_due_ms = now_ms  # The deadline for the next `tick`.
         self._timing = timing
         self._random = random
@@ -40,7 +40,7 @@ class FailureDetector:
     def __contains__(self, member: NodeId) -> bool:
         return member in self._members
 
-    def follow(self, record: MemberRecord, now_ms: int) -> Findings:
+    def track(self, record: MemberRecord, now_ms: int) -> Findings:
         """Start, update or stop the tracking of a member whose record is new or changed."""
         self.next_due_ms = now_ms
         if record.status == "removed":
@@ -51,7 +51,7 @@ class FailureDetector:
             self._members[record.id] = Liveness(self._timing, record, now_ms)
             return [LogEvent("member.joined", log_fields(record))]
         before = known.state
-        known.changed(record, now_ms)
+        known.on_record(record, now_ms)
         changed = LogEvent("member.changed", log_fields(record, generation=record.generation))
         return [changed, *_changes(known, before, now_ms)]
 
@@ -60,28 +60,28 @@ class FailureDetector:
         self._members.clear()
 
     @property
-    def doubts_process(self) -> bool:
+    def may_process_be_paused(self) -> bool:
         """True if the process thread has sent nothing since a suspicion began, and so may itself be paused."""
         suspicions = [each.suspicion for each in self._members.values() if each.suspicion is not None]
-        return any(self.process_heard_ms <= suspicion.since_ms for suspicion in suspicions)
+        return any(self.process_active_at_ms <= suspicion.since_ms for suspicion in suspicions)
 
-    def woken(self, late_ms: int, now_ms: int) -> int:
+    def on_wakeup(self, late_ms: int, now_ms: int) -> int:
         """Return the length of the pause that a late wakeup indicates, and extend all timeouts by that time."""
-        stalled_ms = self.health.woken(late_ms, now_ms)
+        stalled_ms = self.health.on_wakeup(late_ms, now_ms)
         if stalled_ms:
             self._relayed.shift(stalled_ms)
             for liveness in self._members.values():
                 liveness.shift(stalled_ms)
         return stalled_ms
 
-    def heartbeat(self, message: Heartbeat, me: NodeId, now_ms: int) -> list[Send]:
+    def on_heartbeat(self, message: Heartbeat, me: NodeId, now_ms: int) -> list[Send]:
         """Record a heartbeat. If its sender suspects this node, refute the suspicion and ping the sender."""
         liveness = self._members[message.id]
         if liveness.record.process_id != message.process_id:  # From an earlier or later process of the member.
-            liveness.heartbeat(liveness.incarnation, liveness.stalled_ms, now_ms)
+            liveness.on_heartbeat(liveness.incarnation, liveness.stalled_ms, now_ms)
             return []
         before = liveness.suspicion
-        liveness.heartbeat(message.incarnation, message.stalled_ms, now_ms)
+        liveness.on_heartbeat(message.incarnation, message.stalled_ms, now_ms)
         if liveness.suspicion is not before:
             self.next_due_ms = now_ms
         suspected = dict(message.suspects).get(me)
@@ -90,52 +90,52 @@ class FailureDetector:
         self.incarnation += suspected == self.incarnation
         return [self._ping(message.id)]
 
-    def pong(self, member: NodeId, message: Pong, now_ms: int) -> Findings:
+    def on_pong(self, member: NodeId, message: Pong, now_ms: int) -> Findings:
         liveness = self._members[member]
         before, steady_ms = liveness.state, liveness.steady_ms
-        liveness.pong(message.sequence, now_ms)
-        answers = self._relayed.ponged(member, message.sequence)
+        liveness.on_pong(message.sequence, now_ms)
+        responses = self._relayed.on_pong(member, message.sequence)
         if liveness.state == before and steady_ms is None and liveness.steady_ms:
             fields = log_fields(liveness.record, phi=round(liveness.phi(now_ms), 1), steady_ms=liveness.steady_ms)
-            return [LogEvent("member.flapping", fields, "warning"), *answers]
-        return [*_changes(liveness, before, now_ms), *answers]
+            return [LogEvent("member.flapping", fields, "warning"), *responses]
+        return [*_changes(liveness, before, now_ms), *responses]
 
-    def path_lost(self, member: NodeId, cause: Cause, now_ms: int) -> Findings:
+    def on_path_lost(self, member: NodeId, cause: Cause, now_ms: int) -> Findings:
         """Handle a closed connection or request timeouts on the data path to a member."""
         liveness = self._members[member]
         before = liveness.state
-        liveness.path_lost(cause, self._last_ping + 1, now_ms)
+        liveness.on_path_lost(cause, self._last_ping + 1, now_ms)
         self.next_due_ms = now_ms
         return _changes(liveness, before, now_ms)
 
-    def indirect_ping(self, asker: NodeId, message: IndirectPing, now_ms: int) -> list[Send]:
+    def on_indirect_ping(self, requester: NodeId, message: IndirectPing, now_ms: int) -> list[Send]:
         """Ping a target on behalf of a member that cannot reach it."""
         known = message.target in self._members
-        if not known or not self._relayed.begin(asker, message, self._last_ping + 1, now_ms):
+        if not known or not self._relayed.begin(requester, message, self._last_ping + 1, now_ms):
             return []
         self.next_due_ms = min(self.next_due_ms, now_ms + max(0, message.wait_ms))
         return [self._ping(message.target)]
 
-    def indirect_pong(self, relay: NodeId, message: IndirectPong) -> None:
+    def on_indirect_pong(self, relay: NodeId, message: IndirectPong) -> None:
         target = self._members.get(message.target)
         if target is not None and target.probe is not None:
             outcome: Outcome = "reached" if message.reached else "stalled" if message.stalled else "missed"
-            target.probe.answered(relay, message.number, outcome)
+            target.probe.on_response(relay, message.number, outcome)
 
     def tick(self, now_ms: int) -> Findings:
         """Apply expired timeouts, and send the pings and probes that are due."""
         changes: Findings = []
-        sends = self._relayed.overdue(now_ms, stalled=self.health.stalled_ms(now_ms) > 0)
+        sends = self._relayed.expire(now_ms, stalled=self.health.stalled_ms(now_ms) > 0)
         multiplier = self.health.multiplier(now_ms)
         alive = sum(each.state == "alive" for each in self._members.values())
         possible = alive + sum(each.state == "suspect" for each in self._members.values())
         for member, liveness in sorted(self._members.items()):
             before = liveness.state
-            actions = liveness.look(
+            actions = liveness.tick(
                 multiplier=multiplier,
                 relays=Relays(alive - (before == "alive"), possible - (before in ("alive", "suspect"))),
                 next_ping=self._last_ping + 1,
-                process_heard_ms=self.process_heard_ms,
+                process_active_at_ms=self.process_active_at_ms,
                 now_ms=now_ms,
             )
             if "ping" in actions:
@@ -143,8 +143,8 @@ class FailureDetector:
             if "probe" in actions:
                 sends += self._probe(liveness, liveness.timeout_min_ms(multiplier), now_ms)
             changes += _changes(liveness, before, now_ms)
-        dues_ms = [each.next_due_ms(now_ms) for each in self._members.values()]
-        self.next_due_ms = min(dues_ms + self._relayed.dues_ms, default=now_ms + 60_000)
+        deadlines_ms = [each.next_due_ms(now_ms) for each in self._members.values()]
+        self.next_due_ms = min(deadlines_ms + self._relayed.deadlines_ms, default=now_ms + 60_000)
         return changes + sends
 
     @property
@@ -154,7 +154,7 @@ class FailureDetector:
             (member, each.incarnation)
             for member, each in self._members.items()
             if each.suspicion is not None and each.suspicion.cause != "new"
-        )[:TOLD_MAX]
+        )[:REPORTED_SUSPECTS_MAX]
 
     @property
     def is_alone(self) -> bool:
@@ -181,15 +181,15 @@ class FailureDetector:
         """Ask up to `RELAYS_MAX` random live members to ping the target, preferring those without recent pauses."""
         candidates = [member for member, each in self._members.items() if each is not target and each.state == "alive"]
         count = min(RELAYS_MAX, len(candidates))
-        if not count or self._unanswered(now_ms) + count > INDIRECT_PINGS_MAX:
+        if not count or self._indirect_pings_in_flight(now_ms) + count > INDIRECT_PINGS_MAX:
             return []
-        lots = {node: (self._members[node].stalled_ms > 0, self._random.getrandbits(32)) for node in candidates}
-        relays = sorted(candidates, key=lots.__getitem__)[:count]
+        ranks = {node: (self._members[node].stalled_ms > 0, self._random.getrandbits(32)) for node in candidates}
+        relays = sorted(candidates, key=ranks.__getitem__)[:count]
         self._last_ping += 1
         target.probe = IndirectProbe(self._last_ping, frozenset(relays), now_ms + min_ms)
         return [Send(relay, IndirectPing(self._last_ping, target.record.id, min_ms // 2)) for relay in relays]
 
-    def _unanswered(self, now_ms: int) -> int:
+    def _indirect_pings_in_flight(self, now_ms: int) -> int:
         """Return the number of indirect pings in flight."""
         probes = [each.probe for each in self._members.values() if each.probe is not None]
         return sum(len(probe.relays) - len(probe.outcomes) for probe in probes if not probe.is_over(now_ms))

@@ -22,7 +22,7 @@ class IndirectProbe:
     until_ms: int  # The deadline for responses.
     outcomes: dict[NodeId, Outcome] = field(default_factory=dict)
 
-    def answered(self, relay: NodeId, number: int, outcome: Outcome) -> None:
+    def on_response(self, relay: NodeId, number: int, outcome: Outcome) -> None:
         if number == self.number and relay in self.relays:
             self.outcomes.setdefault(relay, outcome)
 
@@ -43,8 +43,8 @@ class IndirectProbe:
 class RelayedPing:
     """A ping that this node has sent on behalf of another node."""
 
-    asker: NodeId
-    asked: IndirectPing
+    requester: NodeId
+    request: IndirectPing
     number: int  # Only a pong with this sequence number or a higher one counts.
     due_ms: int
 
@@ -55,22 +55,22 @@ class RelayedPings:
     def __init__(self) -> None:
         self._waiting: list[RelayedPing] = []
 
-    def begin(self, asker: NodeId, asked: IndirectPing, number: int, now_ms: int) -> bool:
+    def begin(self, requester: NodeId, request: IndirectPing, number: int, now_ms: int) -> bool:
         """Track a relayed ping with the sequence number `number`. Return False if too many are in flight."""
         if len(self._waiting) >= RELAYED_MAX:
             return False
-        due_ms = now_ms + max(0, min(asked.wait_ms, WAIT_MAX_MS))
-        self._waiting.append(RelayedPing(asker, asked, number, due_ms))
+        due_ms = now_ms + max(0, min(request.wait_ms, WAIT_MAX_MS))
+        self._waiting.append(RelayedPing(requester, request, number, due_ms))
         return True
 
-    def ponged(self, target: NodeId, number: int) -> list[Send]:
+    def on_pong(self, target: NodeId, number: int) -> list[Send]:
         """Report success for the relayed pings that this pong satisfies."""
-        done = [each for each in self._waiting if each.asked.target == target and number >= each.number]
-        return self._answer(done, reached=True, stalled=False)
+        done = [each for each in self._waiting if each.request.target == target and number >= each.number]
+        return self._respond(done, reached=True, stalled=False)
 
-    def overdue(self, now_ms: int, *, stalled: bool) -> list[Send]:
+    def expire(self, now_ms: int, *, stalled: bool) -> list[Send]:
         """Report failure for expired pings. `stalled` means that a local pause may have delayed the pong."""
-        return self._answer([each for each in self._waiting if now_ms >= each.due_ms], reached=False, stalled=stalled)
+        return self._respond([each for each in self._waiting if now_ms >= each.due_ms], reached=False, stalled=stalled)
 
     def shift(self, stalled_ms: int) -> None:
         """Extend all deadlines by the duration of a pause of this node."""
@@ -78,11 +78,14 @@ class RelayedPings:
             each.due_ms += stalled_ms
 
     @property
-    def dues_ms(self) -> list[int]:
+    def deadlines_ms(self) -> list[int]:
         """The deadline of each relayed ping."""
         return [each.due_ms for each in self._waiting]
 
-    def _answer(self, done: list[RelayedPing], *, reached: bool, stalled: bool) -> list[Send]:
+    def _respond(self, done: list[RelayedPing], *, reached: bool, stalled: bool) -> list[Send]:
         for each in done:
             self._waiting.remove(each)
-        return [Send(each.asker, IndirectPong(each.asked.number, each.asked.target, reached, stalled)) for each in done]
+        return [
+            Send(each.requester, IndirectPong(each.request.number, each.request.target, reached, stalled))
+            for each in done
+        ]

@@ -16,18 +16,18 @@ from zdynamo.core.membership.detector.suspicion import (
     Cause,
     Relays,
     Suspicion,
+    state_after_reprobe,
     state_of_suspect,
-    state_when_asked_again,
     timeout_min_ms,
 )
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.cluster import MemberRecord, MemberState
 
 PINGS_UNANSWERED = 4  # Ping intervals without a pong that make a member suspect despite its heartbeats.
-WATCH_MS = 50  # Interval between checks of a suspect.
+CHECK_MS = 50  # Interval between checks of a suspect.
 SUSPECT_PINGS = 4  # Ping rate multiplier for a suspect, so that one lost ping is not decisive.
-TIMEOUTS_APART_MS = 5_000  # Rate limit on suspicions from timeouts. A member that answers pings is only overloaded.
-ASK_AGAIN_MS = 5_000  # Interval between indirect probes of a down or unreachable member.
+TIMEOUTS_GAP_MIN_MS = 5_000  # Rate limit on suspicions from timeouts. A member that answers pings is only overloaded.
+REPROBE_MS = 5_000  # Interval between indirect probes of a down or unreachable member.
 
 Action = Literal["ping", "probe"]  # A direct ping, or an indirect probe through relays.
 
@@ -48,7 +48,7 @@ class Liveness:
         self._early_ms = min(timing.heartbeat_ms, timing.ping_ms // 2)
         self._arrivals = ArrivalWindow(timing.heartbeat_ms)
         self._damping = FlapDamping()
-        self._sign_at_ms = now_ms  # last sign of life of any kind
+        self._seen_at_ms = now_ms  # last sign of life of any kind
         self._pong_at_ms = now_ms
         self._first_ping = 0  # Pongs with a lower number predate the last suspicion and are ignored.
         self._ping_due_ms = now_ms
@@ -56,40 +56,40 @@ class Liveness:
         self._timeouts_due_ms = now_ms  # Timeouts are ignored until this time.
         self._steady_since_ms: int | None = None  # Since when a down or unreachable member has been responding.
 
-    def heartbeat(self, incarnation: int, stalled_ms: int, now_ms: int) -> None:
+    def on_heartbeat(self, incarnation: int, stalled_ms: int, now_ms: int) -> None:
         """Record a heartbeat.
 
         A higher incarnation refutes a suspicion of missed heartbeats and restarts the timeout. The member remains
         suspect until a pong proves the data path.
         """
         self._arrivals.add(now_ms, learn=self.state == "alive")
-        self._sign_at_ms = now_ms
+        self._seen_at_ms = now_ms
         self.stalled_ms = max(0, min(stalled_ms, STALL_ALLOWED_MAX_MS))
         if incarnation > self.incarnation:
             self.incarnation = incarnation
             if self.suspicion is not None and self.suspicion.cause == "silent":
                 self._suspect("unanswered", self._first_ping, now_ms)
 
-    def pong(self, number: int, now_ms: int) -> None:
+    def on_pong(self, number: int, now_ms: int) -> None:
         if number < self._first_ping:
             return  # The ping predates the suspicion, so the member may have died since.
         if self.state in ("down", "unreachable") and not self._is_steady(now_ms):
             self._pong_at_ms = now_ms
             return
-        self._pong_at_ms = self._sign_at_ms = now_ms
+        self._pong_at_ms = self._seen_at_ms = now_ms
         self.state, self.suspicion, self.probe = "alive", None, None
         self._steady_since_ms = None
 
-    def path_lost(self, cause: Cause, next_ping: int, now_ms: int) -> None:
+    def on_path_lost(self, cause: Cause, next_ping: int, now_ms: int) -> None:
         """Suspect the member because its connection closed or requests to it timed out."""
         if cause == "timeouts":
             if now_ms < self._timeouts_due_ms:
                 return
-            self._timeouts_due_ms = now_ms + TIMEOUTS_APART_MS
+            self._timeouts_due_ms = now_ms + TIMEOUTS_GAP_MIN_MS
         if self.state == "alive" or (cause == "lost" and self.suspicion is not None and self.suspicion.cause != "lost"):
             self._suspect(cause, next_ping, now_ms)
 
-    def changed(self, record: MemberRecord, now_ms: int) -> None:
+    def on_record(self, record: MemberRecord, now_ms: int) -> None:
         """Update the member's record, and reset its history if it has restarted."""
         restarted = record.process_id != self.record.process_id
         self.record = record
@@ -98,8 +98,8 @@ class Liveness:
             return
         self.incarnation = self.stalled_ms = 0
         self._arrivals = ArrivalWindow(self._timing.heartbeat_ms)
-        self._damping.restarted(now_ms)
-        self._sign_at_ms = self._pong_at_ms = now_ms
+        self._damping.on_restart(now_ms)
+        self._seen_at_ms = self._pong_at_ms = now_ms
         self._steady_since_ms = None
         self.probe = None
         if self._damping.steady_ms(now_ms):  # a crash loop
@@ -110,7 +110,7 @@ class Liveness:
     def shift(self, stalled_ms: int) -> None:
         """Extend all timeouts by the duration of a pause of this node."""
         self._arrivals.shift(stalled_ms)
-        self._sign_at_ms += stalled_ms
+        self._seen_at_ms += stalled_ms
         self._pong_at_ms += stalled_ms
         self._probe_due_ms += stalled_ms
         if self.suspicion is not None:
@@ -118,13 +118,13 @@ class Liveness:
         if self.probe is not None:
             self.probe.until_ms += stalled_ms
 
-    def look(
-        self, *, multiplier: float, relays: Relays, next_ping: int, process_heard_ms: int, now_ms: int
+    def tick(
+        self, *, multiplier: float, relays: Relays, next_ping: int, process_active_at_ms: int, now_ms: int
     ) -> list[Action]:
         """Apply expired timeouts, and return the pings and probes that are due.
 
-        `multiplier` scales the timeouts by local health. `process_heard_ms` is the time of the last message from this
-        node's process thread. That thread carries the pings, so a suspicion cannot expire until it has shown activity.
+        `multiplier` scales the timeouts by local health. `process_active_at_ms` is the time of the last message from
+        the process thread. That thread carries the pings, so a suspicion cannot expire until it has shown activity.
         """
         if self.state == "alive":
             if now_ms >= self._silent_at_ms(multiplier):
@@ -133,14 +133,14 @@ class Liveness:
                 self._suspect("unanswered", next_ping, now_ms)
         elif self.suspicion is None:
             if self.probe is None or self.probe.is_over(now_ms):
-                self.state, self.probe = state_when_asked_again(self.state, relays, self.probe), None
-        elif process_heard_ms > self.suspicion.since_ms:
+                self.state, self.probe = state_after_reprobe(self.state, relays, self.probe), None
+        elif process_active_at_ms > self.suspicion.since_ms:
             suspected_ms, min_ms = now_ms - self.suspicion.since_ms, self.timeout_min_ms(multiplier)
             self.state = state_of_suspect(suspected_ms, min_ms, relays, self.probe, now_ms)
             if self.state != "suspect":  # Now down or unreachable.
                 self.suspicion = self.probe = None
-                self._probe_due_ms = now_ms + ASK_AGAIN_MS
-                self._damping.fell(now_ms)
+                self._probe_due_ms = now_ms + REPROBE_MS
+                self._damping.on_failure(now_ms)
         return self._actions(now_ms)
 
     def timeout_min_ms(self, multiplier: float) -> int:
@@ -150,7 +150,7 @@ class Liveness:
         return timeout_min_ms(cause, timeout_ms, multiplier=multiplier, stalled_ms=self.stalled_ms)
 
     def phi(self, now_ms: int) -> float:
-        return self._arrivals.phi(now_ms - self._sign_at_ms)
+        return self._arrivals.phi(now_ms - self._seen_at_ms)
 
     @property
     def steady_ms(self) -> int | None:
@@ -158,17 +158,17 @@ class Liveness:
         return None if self._steady_since_ms is None else self._damping.steady_ms(self._steady_since_ms)
 
     def next_due_ms(self, now_ms: int) -> int:
-        """Return when to call `look` next. Timeouts that local health has extended are polled every `WATCH_MS`."""
+        """Return when to call `tick` next. Timeouts that local health has extended are polled every `CHECK_MS`."""
         if self.state == "suspect":
-            return now_ms + WATCH_MS
+            return now_ms + CHECK_MS
         if self.state == "alive":
             due_ms = min(self._ping_due_ms, self._silent_at_ms(1.0), self._unanswered_at_ms(1.0))
         else:
             due_ms = min(self._ping_due_ms, self.probe.until_ms if self.probe else self._probe_due_ms)
-        return due_ms if due_ms > now_ms else now_ms + WATCH_MS
+        return due_ms if due_ms > now_ms else now_ms + CHECK_MS
 
     def _silent_at_ms(self, multiplier: float) -> int:
-        return self._sign_at_ms + round(self._arrivals.silence_ms(self._deviations) * multiplier) + self.stalled_ms
+        return self._seen_at_ms + round(self._arrivals.silence_ms(self._deviations) * multiplier) + self.stalled_ms
 
     def _unanswered_at_ms(self, multiplier: float) -> int:
         return self._pong_at_ms + round(PINGS_UNANSWERED * self._timing.ping_ms * multiplier) + self.stalled_ms
@@ -194,7 +194,7 @@ class Liveness:
         if self.state != "alive" and self.probe is None and now_ms >= self._probe_due_ms:
             actions.append("probe")
             if self.state != "suspect":  # A suspect is probed as soon as a relay and capacity are available.
-                self._probe_due_ms = now_ms + ASK_AGAIN_MS
+                self._probe_due_ms = now_ms + REPROBE_MS
         return actions
 
     def _next_ping_ms(self, now_ms: int) -> int:

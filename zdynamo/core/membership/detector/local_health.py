@@ -9,7 +9,7 @@ from collections import deque
 STALL_MS = 100  # A wakeup that is later than this counts as a stall.
 RECENT_MS = 1_000  # How long a stall counts as recent.
 SCORE_MAX = 4
-CALM_MS = 2_000  # The score falls by one after each such period without a stall.
+RECOVERY_MS = 2_000  # The score falls by one after each such period without a stall.
 STALLS_MAX = 32  # Number of recent stalls to keep.
 
 
@@ -21,7 +21,7 @@ class LocalHealth:
         self._score_at_ms = 0  # When the score last changed.
         self._stalls: deque[tuple[int, int]] = deque(maxlen=STALLS_MAX)  # (end time, duration)
 
-    def woken(self, late_ms: int, now_ms: int) -> int:
+    def on_wakeup(self, late_ms: int, now_ms: int) -> int:
         """Record a wakeup that was `late_ms` late. Return the stall's duration, or zero if the delay is normal."""
         if late_ms <= STALL_MS:
             return 0
@@ -43,7 +43,7 @@ class LocalHealth:
         return sum(stall_ms for _, stall_ms in self._stalls)
 
     def _recover(self, now_ms: int) -> None:
-        steps = min(self._score, (now_ms - self._score_at_ms) // CALM_MS)
+        steps = min(self._score, (now_ms - self._score_at_ms) // RECOVERY_MS)
         if steps > 0:
             self._score -= steps
-            self._score_at_ms += steps * CALM_MS
+            self._score_at_ms += steps * RECOVERY_MS

@@ -25,8 +25,8 @@ def phi(silence_ms: float, mean_ms: float, deviation_ms: float) -> float:
 
 def deviations_at(threshold: float) -> float:
     """Return the number of standard deviations above the mean at which phi reaches `threshold` (a cubic's root)."""
-    wanted = min(threshold, PHI_MAX) * math.log(10)
-    exponent = wanted if wanted > 40 else math.log(math.expm1(wanted))
+    log_threshold = min(threshold, PHI_MAX) * math.log(10)
+    exponent = log_threshold if log_threshold > 40 else math.log(math.expm1(log_threshold))
     half, third = exponent / CUBIC / 2, LINEAR / CUBIC / 3
     root = math.sqrt(half * half + third**3)
     return math.cbrt(half + root) + math.cbrt(half - root)

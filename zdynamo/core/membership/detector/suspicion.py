@@ -50,12 +50,12 @@ def timeout_min_ms(cause: Cause, probe_timeout_ms: int, *, multiplier: float, st
     return round(base * multiplier) + min(stalled_ms, STALL_ALLOWED_MAX_MS)
 
 
-def timeout_ms(min_ms: int, asked: int, confirmed: int) -> int:
+def timeout_ms(min_ms: int, relays: int, confirmed: int) -> int:
     """Return the suspicion timeout, which falls to `min_ms` as relays confirm. Without relays, it is `min_ms`."""
-    if asked == 0:
+    if relays == 0:
         return min_ms
     max_ms = UNCONFIRMED_FACTOR * min_ms
-    return max(min_ms, round(max_ms - (max_ms - min_ms) * math.log(confirmed + 1) / math.log(asked + 1)))
+    return max(min_ms, round(max_ms - (max_ms - min_ms) * math.log(confirmed + 1) / math.log(relays + 1)))
 
 
 def state_of_suspect(
@@ -63,8 +63,8 @@ def state_of_suspect(
 ) -> MemberState:
     """Return a suspect's state after `suspected_ms`. It remains suspect until any live relays have been asked."""
     if probe is None:
-        over = suspected_ms >= timeout_ms(min_ms, min(RELAYS_MAX, relays.possible), 0)
-        return "down" if over and not relays.alive else "suspect"
+        expired = suspected_ms >= timeout_ms(min_ms, min(RELAYS_MAX, relays.possible), 0)
+        return "down" if expired and not relays.alive else "suspect"
     if probe.reached:
         return "unreachable" if suspected_ms >= REACHED_FACTOR * min_ms else "suspect"
     if not probe.is_over(now_ms):
@@ -72,7 +72,7 @@ def state_of_suspect(
     return "down" if suspected_ms >= timeout_ms(min_ms, len(probe.relays), probe.confirmations) else "suspect"
 
 
-def state_when_asked_again(before: MemberState, relays: Relays, probe: IndirectProbe | None) -> MemberState:
+def state_after_reprobe(before: MemberState, relays: Relays, probe: IndirectProbe | None) -> MemberState:
     """Return the state of a down or unreachable member after another indirect probe."""
     if probe is None:
         return before if relays.possible else "down"
