@@ -49,19 +49,23 @@ class ClusterState:
         )  # fmt: skip
 
     @property
+    def joined_layout(self) -> Layout:
+        """The current layout. The node must have joined a cluster."""
+        assert self.layout is not None
+        return self.layout
+
+    @property
     def others(self) -> list[MemberRecord]:
         return [record for record in self.table.members if record.id != self.me.id]
 
     @property
     def digests(self) -> tuple[int, int]:
         """The digests of the member table and the layout."""
-        assert self.layout is not None
-        return self.table.digest, self.layout.digest
+        return self.table.digest, self.joined_layout.digest
 
     def table_for(self, member: NodeId, *, answer: bool) -> Table:
         """Return the table and layout to send to `member`. If `answer` is true, request its table in return."""
-        assert self.layout is not None
-        return Table(self.table.records_for(member), self.layout, answer)
+        return Table(self.table.records_for(member), self.joined_layout, answer)
 
     @property
     def is_forming(self) -> bool:

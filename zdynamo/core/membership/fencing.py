@@ -1,4 +1,4 @@
-"""The messages with which a removed or replaced node stops. The node persists its message and never starts again."""
+"""The messages with which a fenced node stops. A removed or replaced node persists its message and never restarts."""
 
 from zdynamo.protocol.cluster import MemberRecord
 
@@ -11,6 +11,11 @@ def removed_reason(me: MemberRecord) -> str:
         f"this node was removed from the cluster (zdynamo remove {me.name}): to rejoin as a new member, start it "
         "with an empty data directory"
     )
+
+
+def duplicate_reason(address: str) -> str:
+    """Return the message of a node whose ID is in use at `address`."""
+    return f"another node with this ID is running at {address}: this data directory is a copy, or {REPLACED}"
 
 
 def replaced_reason(replacement: MemberRecord) -> str:

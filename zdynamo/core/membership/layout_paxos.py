@@ -62,12 +62,15 @@ class LayoutPaxos:
     @property
     def voters(self) -> set[NodeId]:
         """The nodes that serve reads under the current layout."""
-        layout, _ = self._voters
-        if layout is not self._cluster.layout:
-            assert self._cluster.layout is not None
-            layout = self._cluster.layout
+        layout = self._cluster.joined_layout
+        if layout is not self._voters[0]:
             self._voters = layout, layout.voters
         return self._voters[1]
+
+    @property
+    def _number(self) -> int:
+        """The number of the layout being decided."""
+        return self._cluster.joined_layout.number + 1
 
     def on_peer_table(self) -> None:
         """Record the receipt of a member's table, which would have revealed a stale data directory."""
@@ -79,24 +82,20 @@ class LayoutPaxos:
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
         """Start or retry a recall if this node has lost its votes, before another voter can lose them too."""
-        cluster = self._cluster
-        assert cluster.layout is not None
-        number = cluster.layout.number + 1
         if not self._may_have_lost_vote or now_ms < self._recall_due_ms:
             return []
         self._recall_due_ms, self._may_retry = now_ms + RECALL_MS, True
-        return self._prepare(None) if self._others else self._complete_recall(number, NO_BALLOT, NO_BALLOT, None)
+        return self._prepare(None) if self._others else self._complete_recall(self._number, NO_BALLOT, NO_BALLOT, None)
 
     def on_message(self, sender: NodeId, message: PaxosMessage) -> list[MembershipEffect]:
         """Handle a Paxos message. The caller then checks `decided`."""
         cluster = self._cluster
-        assert cluster.layout is not None
         number = message.layout.number if isinstance(message, LayoutAccept) else message.number
         ballot = message.promised if isinstance(message, LayoutPromise) else message.ballot
         if ballot.attempt > max(self._attempts, cluster.vote.promised.attempt) + LEAP_MAX:  # Could exhaust the numbers.
             return []
-        if number != cluster.layout.number + 1:
-            is_behind = isinstance(message, LayoutPrepare | LayoutAccept) and number <= cluster.layout.number
+        if number != self._number:
+            is_behind = isinstance(message, LayoutPrepare | LayoutAccept) and number < self._number
             return (
                 [Send(sender, cluster.table_for(sender, answer=False))] if is_behind and sender != cluster.me.id else []
             )
@@ -119,8 +118,7 @@ class LayoutPaxos:
     def _may_have_lost_vote(self) -> bool:
         """True if this node may have lost a vote on the next layout."""
         cluster = self._cluster
-        assert cluster.layout is not None
-        forgot = cluster.vote.recalled != cluster.layout.number + 1 <= cluster.votes_forgotten_to
+        forgot = cluster.vote.recalled != self._number <= cluster.votes_forgotten_to
         return forgot and cluster.me.id in self.voters
 
     @property
@@ -144,9 +142,8 @@ class LayoutPaxos:
 
     def _prepare(self, layout: Layout | None) -> list[MembershipEffect]:
         cluster = self._cluster
-        assert cluster.layout is not None
         self._attempts = max(self._attempts, cluster.vote.promised.attempt) + 1
-        number, ballot = cluster.layout.number + 1, Ballot(self._attempts, cluster.me.process_id)
+        number, ballot = self._number, Ballot(self._attempts, cluster.me.process_id)
         if self._proposal is not None and self._proposal.number != number:
             self._recalls.clear()
         self._recalls.update(cluster.vote.recalls)

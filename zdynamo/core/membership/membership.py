@@ -24,7 +24,7 @@ from zdynamo.core.membership.events import (
     SeedResponded,
     StopNode,
 )
-from zdynamo.core.membership.fencing import removed_reason, replaced_reason
+from zdynamo.core.membership.fencing import duplicate_reason, removed_reason, replaced_reason
 from zdynamo.core.membership.gossip import Gossiper
 from zdynamo.core.membership.id_conflict import IdConflict
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
@@ -118,11 +118,10 @@ class Membership:
 
     def view(self, now_ms: int) -> View:
         cluster = self.cluster
-        assert cluster.layout is not None
         members = tuple(self.detector.view(record, now_ms) for record in cluster.table.members)
         return View(
-            self._view_number, cluster.id, cluster.constants, cluster.me, members, cluster.layout, cluster.table.digest,
-            cluster.took_over, cluster.old_copy, self._among_members(self._buckets.members),
+            self._view_number, cluster.id, cluster.constants, cluster.me, members, cluster.joined_layout,
+            cluster.table.digest, cluster.took_over, cluster.old_copy, self._among_members(self._buckets.members),
             self._among_members(self._views.members), cluster.table.removed,
             self._is_listening(now_ms), cluster.level, cluster.keeps_replicas or cluster.me.status != "leaving",
         )  # fmt: skip
@@ -130,11 +129,7 @@ class Membership:
     def _on_seed_response(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
         cluster = self.cluster
         if self._id_conflict.is_confirmed(answer, cluster.me.id):
-            return [
-                StopNode(
-                    f"another node with this ID is running at {address}: this data directory is a copy, or this node was replaced"
-                )
-            ]
+            return [StopNode(duplicate_reason(address))]
         self._discovery.on_response(address, answer)
         if isinstance(answer, Refused):
             fields: dict[str, object] = {"seed": address, "reason": answer.reason}
@@ -373,8 +368,7 @@ class Membership:
             self._leaves_at_ms = now_ms + LEAVING_MS
             departed = [replace(self.cluster.me, status="removed")]
             announcements: list[MembershipEffect] = [*self._gossiper.rumor(departed)]
-            assert self.cluster.layout is not None
-            table = Table(tuple(departed), self.cluster.layout, answer=False)
+            table = Table(tuple(departed), self.cluster.joined_layout, answer=False)
             return announcements + [Send(each.id, table) for each in self.cluster.others]
         return self._stop_as_removed() if now_ms >= self._leaves_at_ms else []
 

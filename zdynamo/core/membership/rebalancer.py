@@ -170,8 +170,7 @@ class Rebalancer:
 
     @property
     def _layout(self) -> Layout:
-        assert self._cluster.layout is not None
-        return self._cluster.layout
+        return self._cluster.joined_layout
 
     def _assign_initial_owners(self, now_ms: int) -> list[MembershipEffect]:
         """Assign all partitions in one step once enough members have joined. There is no data to move yet."""
