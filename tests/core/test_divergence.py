@@ -49,7 +49,7 @@ def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> No
     views = lasting()
 
     told = {
-        now_ms: views.heartbeat(member("b"), differs=True, now_ms=now_ms)
+        now_ms: views.on_heartbeat(member("b"), differs=True, now_ms=now_ms)
         for now_ms in range(1_000, 1_000 + VIEWS_GRACE_MS + WARN_INTERVAL_MS + 200, 200)
     }
 
@@ -62,19 +62,19 @@ def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> No
 
 def test_differences_that_end_in_between_do_not_add_up() -> None:
     views = lasting()
-    views.heartbeat(member("b"), differs=True, now_ms=0)
-    views.heartbeat(member("b"), differs=False, now_ms=VIEWS_GRACE_MS - 1)
+    views.on_heartbeat(member("b"), differs=True, now_ms=0)
+    views.on_heartbeat(member("b"), differs=False, now_ms=VIEWS_GRACE_MS - 1)
 
-    assert views.heartbeat(member("b"), differs=True, now_ms=VIEWS_GRACE_MS) is None
+    assert views.on_heartbeat(member("b"), differs=True, now_ms=VIEWS_GRACE_MS) is None
     assert views.members == set()
 
 
 def test_the_end_of_a_lasting_difference_is_told() -> None:
     views = lasting()
     for now_ms in (0, VIEWS_GRACE_MS):
-        views.heartbeat(member("b"), differs=True, now_ms=now_ms)
+        views.on_heartbeat(member("b"), differs=True, now_ms=now_ms)
 
-    ended = views.heartbeat(member("b"), differs=False, now_ms=VIEWS_GRACE_MS + 1)
+    ended = views.on_heartbeat(member("b"), differs=False, now_ms=VIEWS_GRACE_MS + 1)
 
     assert ended == LogEvent("views.agree", FIELDS)
     assert views.members == set()

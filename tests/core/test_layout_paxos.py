@@ -127,7 +127,7 @@ class Voters:
         if chance < 0.9:
             self.on_message(to, sender, message)
 
-    def hears(self, name: NodeId, sender: NodeId, message: Message) -> None:
+    def on_message(self, name: NodeId, sender: NodeId, message: Message) -> None:
         cluster, agreement = self.clusters[name], self.agreements[name]
         if not isinstance(message, Table):
             self.carry_out(name, agreement.on_message(sender, message))

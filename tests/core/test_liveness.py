@@ -46,7 +46,7 @@ class Watched:
         self.ms = end_ms
         return self
 
-    def look(self) -> None:
+    def tick(self) -> None:
         number = len(self.pings) + 1
         before = self.liveness.state
         heard_ms = self.ms if self.heard_ms is None else self.heard_ms
@@ -66,7 +66,7 @@ class Watched:
             if self.answers:
                 self.on_pong(number)
 
-    def pong(self, number: int | None = None) -> None:
+    def on_pong(self, number: int | None = None) -> None:
         before = self.liveness.state
         self.liveness.on_pong(number or len(self.pings), self.ms)
         if self.liveness.state != before:

@@ -142,9 +142,8 @@ class Membership:
             reason = f"no seed of this node belongs to cluster {answer.cluster}"
             return [LogEvent("cluster.refused", {"seed": address, "reason": reason}, "warning")]
         if cluster.id:
-            if not cluster.is_forming or not self._discovery.should_yield(
-                cluster.id, len(cluster.table.members), answer
-            ):
+            size = len(cluster.table.members)
+            if not cluster.is_forming or not self._discovery.should_yield(cluster.id, size, answer):
                 reason = f"the seed belongs to cluster {answer.cluster}"
                 return [LogEvent("cluster.refused", {"seed": address, "reason": reason}, "warning")]
             cluster.abandon()
