@@ -5,7 +5,7 @@ from typing import Literal
 from scenarios.scenes import all_own, ask, cluster, delete, get, held_values, owners, put, request_id, values
 from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, DescribeCluster, Topology
-from zdynamo.simulation.backups import begin_anew
+from zdynamo.simulation.backups import restore_cluster
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import Simulation
@@ -43,7 +43,7 @@ def test_what_was_handed_over_between_two_checkpoints_is_in_one_of_them() -> Non
     simulation.run_until(lambda: all(held_values(simulation, name, b"k") for name in away))
     simulation.run(5_000)
     stores |= checkpoint(simulation, "make", *here)
-    begin_anew(simulation, before, stores)
+    restore_cluster(simulation, before, stores)
     simulation.run(5_000)
 
     assert values(get(simulation, here[0], b"k")) == {b"v"}
@@ -62,7 +62,7 @@ def test_a_cluster_that_begins_anew_answers_at_once_and_keeps_deleted_keys_delet
     simulation.run(40_000)  # the tombstone comes to c, and might go everywhere
     stores |= checkpoint(simulation, "make", "a", "b")
 
-    begin_anew(simulation, described(simulation), stores)
+    restore_cluster(simulation, described(simulation), stores)
     simulation.run_until(lambda: simulation.all_see(simulation.disks))
 
     assert not [noted.name for _, _, noted in simulation.notes if noted.name == "partitions.recovering"]
@@ -79,7 +79,7 @@ def test_a_cluster_that_has_grown_begins_anew_without_a_doubt_though_a_node_is_n
     known = described(simulation)
 
     simulation.notes.clear()
-    begin_anew(simulation, known, stores)
+    restore_cluster(simulation, known, stores)
     simulation.run_until(lambda: simulation.all_see("abcd"), 20_000)
 
     assert {name for _, name, noted in simulation.notes if noted.name == "partitions.recovering"} == {"d"}

@@ -32,7 +32,7 @@ def test_a_node_that_ends_by_itself_is_found_though_it_is_started_again_unless_i
         simulation.nodes[name]._fail(reason)
         simulation.start(name)
 
-    assert found(cluster_invariants.goes_on, simulation) == ["no-crash"]
+    assert found(cluster_invariants.no_crash, simulation) == ["no-crash"]
 
 
 def found(audit: cluster_invariants.Audit, simulation: Simulation) -> list[str]:

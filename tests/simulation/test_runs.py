@@ -96,7 +96,7 @@ def test_a_cluster_that_loses_more_copies_than_it_may_is_found_out() -> None:
 
 def test_a_node_that_is_never_told_that_it_was_put_back_to_a_snapshot_is_found_out() -> None:
     run = RandomRun(RunPlan(seed=3, nodes=3, faults=(), seconds=1))
-    run.faults.put_back.append(("a", 500))
+    run.faults.reversions.append(("a", 500))
 
     assert "regular-reads" in {each.promise for each in run.result().violations}
 
@@ -110,7 +110,7 @@ def test_a_node_put_back_to_before_it_had_joined_takes_over_its_place_and_needs_
         before.kept = SavedMembership(node=simulation.disks["c"].kept.node)
         simulation.kill("c")
         simulation.disks["c"] = before
-        run.faults.put_back.append(("c", simulation.time_ms))
+        run.faults.reversions.append(("c", simulation.time_ms))
         run.faults.up("c")
 
     simulation.at(3_000, put_back)
@@ -133,8 +133,8 @@ def test_the_story_of_a_key_tells_operations_versions_and_faults() -> None:
 
     lines = story(plan, ("default", b"register-0"))
 
-    assert any("begins to put" in line for line in lines)
-    assert any("stores" in line and "has seen" in line for line in lines)
+    assert any("starts put" in line for line in lines)
+    assert any("stores" in line and "; clock " in line for line in lines)
     assert any(line.split()[1] == "!" for line in lines)
     assert [int(line.split()[0]) for line in lines] == sorted(int(line.split()[0]) for line in lines)
 

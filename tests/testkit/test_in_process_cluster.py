@@ -136,7 +136,7 @@ def test_a_cluster_ends_though_a_node_has_not_left_yet(zdynamo_cluster_factory: 
 
 def test_who_waits_in_vain_is_told_what_is_missing(zdynamo_cluster: InProcessCluster) -> None:
     seen = "a sees c as alive; b sees c as alive; c sees c as alive"
-    with pytest.raises(NotReady, match=rf"^not within 0\.05 s: {seen}$"):
+    with pytest.raises(NotReady, match=rf"^timed out after 0\.05 s: {seen}$"):
         zdynamo_cluster.wait_until_down("c", within_s=0.05)
 
     zdynamo_cluster.stop("c")
@@ -156,7 +156,7 @@ def test_a_node_that_waits_for_others_says_so() -> None:
         cluster.kill("c")
         cluster.start("c", empty=True)
 
-        with pytest.raises(NotReady, match=r"c waits for more members|c: this node has not joined a cluster"):
+        with pytest.raises(NotReady, match=r"c needs more members|c: this node has not joined a cluster"):
             cluster.wait_until_ready(within_s=0.1)
 
 
@@ -164,14 +164,14 @@ def test_names_that_cannot_be_are_errors_that_say_what_there_is(zdynamo_cluster:
     zdynamo_cluster.stop("b")
 
     for call, problem in [
-        (lambda: zdynamo_cluster.client("x"), r"no node x: it has a, b, c"),
-        (lambda: zdynamo_cluster.stop("b"), r"no node b: it has a, c running"),
+        (lambda: zdynamo_cluster.client("x"), r"no node x: its nodes are a, b, c"),
+        (lambda: zdynamo_cluster.stop("b"), r"no node b: its nodes are a, c running"),
         (lambda: zdynamo_cluster.start("a"), r"the node a is running: stop it first"),
-        (lambda: zdynamo_cluster.start("x"), r"no node x: it has a, b, c"),
-        (lambda: zdynamo_cluster.join("b"), r"there is a node b already"),
-        (lambda: zdynamo_cluster.leave("b"), r"no node b: it has a, c running"),
-        (lambda: zdynamo_cluster.remove("a"), r"the node a is running: let it leave, or kill it first"),
-        (lambda: zdynamo_cluster.replace("x", by="d"), r"no node x: it has a, b, c"),
+        (lambda: zdynamo_cluster.start("x"), r"no node x: its nodes are a, b, c"),
+        (lambda: zdynamo_cluster.join("b"), r"a node named b already exists"),
+        (lambda: zdynamo_cluster.leave("b"), r"no node b: its nodes are a, c running"),
+        (lambda: zdynamo_cluster.remove("a"), r"the node a is running: use leave"),
+        (lambda: zdynamo_cluster.replace("x", by="d"), r"no node x: its nodes are a, b, c"),
     ]:
         with pytest.raises(ValueError, match=problem):
             call()

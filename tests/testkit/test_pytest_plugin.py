@@ -60,7 +60,7 @@ class TestShape:
         ("buckets=['x']", "zdynamo: buckets: expected `object`, got `array`"),
         ("limits={'value_bytes_max': -5}", "zdynamo: limits.value_bytes_max: expected `int` >= 1, *"),
         ("limits={'value_bytes_max': 0.5}", "zdynamo: limits.value_bytes_max: expected `int`, got `float`, *"),
-        ("3", "@pytest.mark.zdynamo takes settings by name: *"),
+        ("3", "@pytest.mark.zdynamo accepts only keyword arguments: *"),
     ],
 )
 def test_a_shape_that_cannot_be_is_an_error_of_one_line(pytester: pytest.Pytester, marker: str, problem: str) -> None:
@@ -75,7 +75,7 @@ def test_a_number_of_seeds_that_cannot_be_is_an_error_of_one_line(pytester: pyte
     result = outcome(pytester, f"@pytest.mark.zdynamo_seeds({count})\ndef test_it(zdynamo_simulation): pass")
 
     result.assert_outcomes(errors=1)
-    result.stdout.fnmatch_lines([f"*zdynamo_seeds takes a number of 1 or more, not {count}*"])
+    result.stdout.fnmatch_lines([f"*zdynamo_seeds requires a positive integer, not {count}*"])
 
 
 @pytest.mark.parametrize("count", ["0", "-3", "x"])

@@ -208,15 +208,15 @@ def test_names_that_cannot_be_are_errors_that_say_what_there_is(zdynamo_simulati
     zdynamo_simulation.kill("b")
 
     for call, problem in [
-        (lambda: zdynamo_simulation.client(beside="x"), "there is no node x: there are a, b"),
+        (lambda: zdynamo_simulation.client(beside="x"), "there is no node x: the nodes are a, b"),
         (lambda: zdynamo_simulation.isolate("x"), "there is no node x"),
-        (lambda: zdynamo_simulation.kill("b"), "the node b does not run"),
+        (lambda: zdynamo_simulation.kill("b"), "the node b is not running"),
         (lambda: zdynamo_simulation.start("a"), "the node a is running: stop it first"),
-        (lambda: zdynamo_simulation.join("b"), "there is a node b already: give the new one another name"),
-        (lambda: zdynamo_simulation.leave("b"), "the node b does not run"),
-        (lambda: zdynamo_simulation.remove("a"), "the node a is running: let it leave, or kill it first"),
-        (lambda: zdynamo_simulation.replace("b", by="a"), "there is a node a already"),
-        (lambda: zdynamo_simulation.split("a"), "the sides have a: name each of a, b once"),
+        (lambda: zdynamo_simulation.join("b"), "a node named b already exists"),
+        (lambda: zdynamo_simulation.leave("b"), "the node b is not running"),
+        (lambda: zdynamo_simulation.remove("a"), "the node a is running: use leave"),
+        (lambda: zdynamo_simulation.replace("b", by="a"), "a node named a already exists"),
+        (lambda: zdynamo_simulation.split("a"), "the sides contain a: name each of a, b once"),
     ]:
         with pytest.raises(ValueError, match=problem):
             call()

@@ -18,7 +18,7 @@ from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 
-APART_MS = (500, 4_000)  # Maximum gaps between two nodes' checkpoints. A longer gap lets more data move between them.
+GAPS_MS = (500, 4_000)  # Maximum gaps between two nodes' checkpoints. A longer gap lets more data move between them.
 
 
 class SimulatedBackup:
@@ -28,8 +28,8 @@ class SimulatedBackup:
         self._simulation = simulation
         self._random = random
         self._id = ""
-        self._of = ""  # The cluster ID. A node that loses its disk may bootstrap another cluster.
-        self._apart_ms = 0
+        self._cluster_id = ""  # The cluster ID. A node that loses its disk may bootstrap another cluster.
+        self._gap_ms = 0
         self._cluster: BackedUpCluster | None = None
         self._participants: list[MemberRecord] = []
         self._waiting: set[str] = set()  # Participants that have not completed the current step.
@@ -41,7 +41,7 @@ class SimulatedBackup:
         """Schedule a backup of the current cluster to start in `ms` milliseconds."""
         view = next(iter(self._simulation.nodes.values())).view
         assert view is not None
-        self._of = view.cluster
+        self._cluster_id = view.cluster
         self._simulation.at(self._simulation.time_ms + ms, self._begin)
 
     def _begin(self) -> None:
@@ -50,18 +50,18 @@ class SimulatedBackup:
         if self.made:
             return
         for node in self._participants:  # Drop the checkpoints of the failed attempt.
-            simulation.request(node.name, self._request("drop"), lambda told: None)
+            simulation.request(node.name, self._request("drop"), lambda response: None)
         self._id = f"{self._random.getrandbits(64):016x}"
         self._stores = {}
-        self._apart_ms = self._random.choice(APART_MS)
-        simulation.at(simulation.time_ms + 3 * self._apart_ms, self._begin)  # Retry unless this attempt succeeds.
+        self._gap_ms = self._random.choice(GAPS_MS)
+        simulation.at(simulation.time_ms + 3 * self._gap_ms, self._begin)  # Retry unless this attempt succeeds.
         if simulation.nodes:
             self._describe(self._random.choice(sorted(simulation.nodes)), partial(self._hold, self._id))
 
     def restore(self) -> None:
         """Replace the running cluster with one restored from this backup."""
         assert self._cluster is not None and self.made, "there is no backup"
-        begin_anew(self._simulation, self._cluster, self._stores)
+        restore_cluster(self._simulation, self._cluster, self._stores)
 
     def _request(self, step: Literal["hold", "make", "drop"]) -> Checkpoint:
         return Checkpoint(self._random.getrandbits(128).to_bytes(16, "big"), "", self._id, step)
@@ -70,28 +70,28 @@ class SimulatedBackup:
         request = DescribeCluster(self._random.getrandbits(128).to_bytes(16, "big"), "")
         self._simulation.request(node, request, then)
 
-    def _hold(self, id: str, told: ClientAnswer) -> None:
-        if id != self._id or not isinstance(told, Topology) or told.cluster != self._of:
+    def _hold(self, id: str, response: ClientAnswer) -> None:
+        if id != self._id or not isinstance(response, Topology) or response.cluster != self._cluster_id:
             return
         nodes = self._simulation.nodes
-        self._participants = sorted(holders(told), key=lambda node: node.name)
-        whole = {each.id for each in self._participants if each.name in nodes and _is_whole(nodes[each.name])}
-        if not needed(told, whole, min(rules.w for rules in _rules(self._simulation))):
-            self._cluster = backed_up(id, told)
-            self._ask_all("hold")
+        self._participants = sorted(holders(response), key=lambda node: node.name)
+        recovered = {each.id for each in self._participants if each.name in nodes and _is_recovered(nodes[each.name])}
+        if not needed(response, recovered, min(rules.w for rules in _bucket_settings(self._simulation))):
+            self._cluster = backed_up(id, response)
+            self._request_all("hold")
 
-    def _ask_all(self, step: Literal["hold", "make"]) -> None:
+    def _request_all(self, step: Literal["hold", "make"]) -> None:
         simulation = self._simulation
         self._waiting = {node.name for node in self._participants}
         for name in sorted(self._waiting):
             request = self._request(step)
-            done = partial(self._done, self._id, step, name)
-            at_ms = simulation.time_ms + self._random.randrange(self._apart_ms)
+            done = partial(self._on_step, self._id, step, name)
+            at_ms = simulation.time_ms + self._random.randrange(self._gap_ms)
             simulation.at(at_ms, simulation.request, name, request, done)
 
-    def _done(self, id: str, step: Literal["hold", "make"], name: str, told: ClientAnswer) -> None:
+    def _on_step(self, id: str, step: Literal["hold", "make"], name: str, response: ClientAnswer) -> None:
         simulation = self._simulation
-        if id != self._id or not isinstance(told, CheckpointStepped):
+        if id != self._id or not isinstance(response, CheckpointStepped):
             return
         self._waiting.remove(name)
         if step == "make":
@@ -103,28 +103,28 @@ class SimulatedBackup:
             return
         if step == "hold":
             self.began_ms = simulation.time_ms
-            self._ask_all("make")
+            self._request_all("make")
         else:
             self.ended_ms = simulation.time_ms
             for node in self._participants:
                 self._waiting.add(node.name)
                 self._describe(node.name, partial(self._end, id, node.name))
 
-    def _end(self, id: str, name: str, told: ClientAnswer) -> None:
+    def _end(self, id: str, name: str, response: ClientAnswer) -> None:
         assert self._cluster is not None
-        if id != self._id or not isinstance(told, Topology):
+        if id != self._id or not isinstance(response, Topology):
             return
-        if self._cluster.is_current(told) and not is_outdated(self._participants, told):
+        if self._cluster.is_current(response) and not is_outdated(self._participants, response):
             self._waiting.remove(name)
             self.made = not self._waiting
 
 
-def _is_whole(node: SimulatedNode) -> bool:
+def _is_recovered(node: SimulatedNode) -> bool:
     """Return True if the node reports no recovering partitions."""
     return not node.node.counters.get("partitions.recovering", 0)
 
 
-def _rules(simulation: Simulation) -> tuple[Bucket, ...]:
+def _bucket_settings(simulation: Simulation) -> tuple[Bucket, ...]:
     return Buckets(simulation.buckets, simulation.limits).rules
 
 
@@ -137,7 +137,7 @@ def as_rejoining(disk: Disk, view: View) -> Disk:
     return Disk(disk.store, known.membership_of(view.me, view.cluster), disk.machine_boot)
 
 
-def begin_anew(simulation: Simulation, cluster: BackedUpCluster, stores: Mapping[str, SimulatedStore]) -> None:
+def restore_cluster(simulation: Simulation, cluster: BackedUpCluster, stores: Mapping[str, SimulatedStore]) -> None:
     """Replace the running cluster with a new one restored from `stores`, the checkpoints by node name.
 
     A node without a checkpoint starts empty at its previous address.

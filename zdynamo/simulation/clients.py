@@ -16,9 +16,9 @@ from zdynamo.simulation.checks.history import Operation, OperationOutcome
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver, name_of
 
-ANYWHERE = 0.25  # The share of requests sent to any node.
-USUAL = 0.1  # The share of requests routed as in production.
-BREAKS = 0.01  # The share of requests whose connection breaks while they are in flight.
+ANY_NODE_RATIO = 0.25  # The share of requests sent to any node.
+PRODUCTION_RATIO = 0.1  # The share of requests routed as in production.
+RESET_RATIO = 0.01  # The share of requests whose connection breaks while they are in flight.
 
 RecordedCall = tuple[Operation, DataRequest]
 
@@ -26,7 +26,7 @@ RecordedCall = tuple[Operation, DataRequest]
 class RandomRoutes(Routes):
     """Picks a random node, usually an owner. Prefers responsive nodes that have not been tried."""
 
-    def __init__(self, bootstrap: Iterable[str], *, random: Random, anywhere: float = ANYWHERE) -> None:
+    def __init__(self, bootstrap: Iterable[str], *, random: Random, anywhere: float = ANY_NODE_RATIO) -> None:
         """Create routes that ignore ownership with probability `anywhere`."""
         super().__init__(bootstrap)
         self._random = random
@@ -34,15 +34,15 @@ class RandomRoutes(Routes):
 
     def pick(self, request: ClientRequest, tried: Collection[Link]) -> Link | None:
         chance = self._random.random()
-        if chance >= 1 - USUAL:
+        if chance >= 1 - PRODUCTION_RATIO:
             return super().pick(request, tried)
         up = self.up()
         fresh = [link for link in up if link not in tried] or up
-        wanted = [link for link in fresh if not link.silent] or fresh
+        candidates = [link for link in fresh if not link.silent] or fresh
         if chance >= self._anywhere:
             owners = self.owners(request)
-            wanted = [link for link in wanted if link in owners] or wanted
-        return wanted[int(self._random.random() * len(wanted))] if wanted else None
+            candidates = [link for link in candidates if link in owners] or candidates
+        return candidates[int(self._random.random() * len(candidates))] if candidates else None
 
 
 class SimulatedClient(VirtualDriver):
@@ -53,49 +53,49 @@ class SimulatedClient(VirtualDriver):
         super().__init__(simulation, names, random=random, routes=partial(RandomRoutes, random=random))
         self.name = name
         self._random = random
-        self._under_way: dict[bytes, Operation] = {}
+        self._in_flight: dict[bytes, Operation] = {}
         self._sent: set[bytes] = set()  # Requests in progress that have been sent at least once.
 
     def call(self, calls: list[RecordedCall], then: Callable[[Operation, Outcome], None]) -> None:
         """Submit concurrent calls and assign their request IDs. Record each outcome, then pass it to `then`."""
         number = int.from_bytes(self._core.next_request, "big")
-        made = []
-        for place, (operation, request) in enumerate(calls):
-            operation.request = (number + place).to_bytes(16, "big")
-            self._under_way[operation.request] = operation
-            told = partial(self._told, operation, then)
-            made.append(Call(request, read=raw_outcome, deadline_ms=operation.deadline_ms, completion=told))
-        self.tell(*made)
+        submitted = []
+        for index, (operation, request) in enumerate(calls):
+            operation.request = (number + index).to_bytes(16, "big")
+            self._in_flight[operation.request] = operation
+            completion = partial(self._on_outcome, operation, then)
+            submitted.append(Call(request, read=raw_outcome, deadline_ms=operation.deadline_ms, completion=completion))
+        self.tell(*submitted)
 
-    def _told(self, operation: Operation, then: Callable[[Operation, Outcome], None], told: Outcome) -> None:
-        del self._under_way[operation.request]
+    def _on_outcome(self, operation: Operation, then: Callable[[Operation, Outcome], None], outcome: Outcome) -> None:
+        del self._in_flight[operation.request]
         self._sent.discard(operation.request)
         operation.end_ms = self.simulation.time_ms
-        operation.outcome = outcome_of(operation, told)
-        operation.answer = type(told).__name__
+        operation.outcome = outcome_of(operation, outcome)
+        operation.answer = type(outcome).__name__
         operation.answers += 1
-        if isinstance(told, Found):
-            operation.siblings = tuple(sibling.value for sibling in told.siblings)
-        then(operation, told)
+        if isinstance(outcome, Found):
+            operation.siblings = tuple(sibling.value for sibling in outcome.siblings)
+        then(operation, outcome)
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         network = self.simulation.network
         for message in messages:
-            operation = self._under_way.get(message.request)
+            operation = self._in_flight.get(message.request)
             if operation is not None:
                 if message.request in self._sent or network.duplication:
                     operation.doubled = True  # The network may also duplicate a forwarded request.
                 self._sent.add(message.request)
-            if self._random.random() < BREAKS:
+            if self._random.random() < RESET_RATIO:
                 self.simulation.at(network.delayed_ms(), self._break, name_of(address))
         super().send(address, messages)
 
 
-def outcome_of(operation: Operation, told: Outcome) -> OperationOutcome:
+def outcome_of(operation: Operation, outcome: Outcome) -> OperationOutcome:
     """Classify an outcome as a user would. Errors not listed here are documented to have written nothing."""
-    if operation.kind == "touch" and isinstance(told, Done) and not told.changed:
+    if operation.kind == "touch" and isinstance(outcome, Done) and not outcome.changed:
         return "unknown"  # The touch may have raced with another write and still been stored.
-    if isinstance(told, Found | Absent | Done):
+    if isinstance(outcome, Found | Absent | Done):
         return "ok"
-    unsure = isinstance(told, OutcomeUnknown) or (isinstance(told, DeadlinePassed) and told.attempts > 0)
-    return "unknown" if operation.kind != "get" and unsure else "nothing"
+    is_unknown = isinstance(outcome, OutcomeUnknown) or (isinstance(outcome, DeadlinePassed) and outcome.attempts > 0)
+    return "unknown" if operation.kind != "get" and is_unknown else "nothing"

@@ -11,7 +11,7 @@ from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.memory import MemoryStore
 
 DISK_FAILED = "the simulated disk has failed"
-BEHIND_ALL = b"\xff" * 64  # Sorts after every key.
+KEYS_END = b"\xff" * 64  # Sorts after every key.
 
 Watch = Callable[[dict[bytes, bytes | None]], None]  # Receives the changes of each commit. None marks a deletion.
 
@@ -32,7 +32,7 @@ class SimulatedStore(MemoryStore):
         self._unsynced: list[dict[bytes, bytes | None]] = []  # The undo log of each commit since the last fsync.
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
-        assert self.room != "none" or key >= OWN_KEYS, "a record is stored where there is no room"
+        assert self.room != "none" or key >= OWN_KEYS, "a record was stored on a full disk"
         if self.on_replaced and (replaced := self._staged.get(key)):
             self.on_replaced(key, replaced)
         super().put(key, value, synced=synced)
@@ -43,7 +43,7 @@ class SimulatedStore(MemoryStore):
         if breaks is not None:
             self.breaks = None
             if breaks.random() < 0.5:
-                self.forget_staged()
+                self.discard_staged()
         if self._staged:
             if self.watch is not None:
                 self.watch(self._staged)
@@ -63,7 +63,7 @@ class SimulatedStore(MemoryStore):
     def has_staged(self) -> bool:
         return bool(self._staged)
 
-    def forget_staged(self) -> None:
+    def discard_staged(self) -> None:
         """Discard the staged changes, as a crash before the commit does."""
         self._staged.clear()
         self._synced = False
@@ -75,7 +75,7 @@ class SimulatedStore(MemoryStore):
 
     def cut_power(self, kept: int = 0) -> None:
         """Undo the commits since the last fsync, except for the first `kept`, which reached the disk anyway."""
-        self.forget_staged()
+        self.discard_staged()
         lost, self._unsynced = self._unsynced[kept:], []
         for replaced in reversed(lost):
             self._staged.update(replaced)
@@ -97,7 +97,7 @@ class SimulatedStore(MemoryStore):
         copied = SimulatedStore(place or self.place)
         copied.durability = self.durability
         copied.watch, copied.on_replaced = self.watch, self.on_replaced
-        copied._staged.update(self.scan(b"", BEHIND_ALL))
+        copied._staged.update(self.scan(b"", KEYS_END))
         MemoryStore.commit(copied)
         return copied
 

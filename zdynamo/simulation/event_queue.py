@@ -11,11 +11,11 @@ class EventQueue:
     def __init__(self) -> None:
         self.time_ms = 0
         self._entries: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._entered = 0
+        self._sequence = 0
 
     def at(self, time_ms: int, action: Callable[..., None], *arguments: Any) -> None:
-        self._entered += 1
-        heapq.heappush(self._entries, (time_ms, self._entered, action, arguments))
+        self._sequence += 1
+        heapq.heappush(self._entries, (time_ms, self._sequence, action, arguments))
 
     def run_to(self, end_ms: int) -> None:
         """Advance to `end_ms`, running every action due by then, including newly scheduled ones."""

@@ -14,11 +14,11 @@ from typing import Any
 from zdynamo.simulation.event_queue import EventQueue
 
 QUEUE_MAX = 1_000  # Messages buffered on a stalled link. Beyond this, the sender sees a full queue.
-KEPT_MS = 4_000  # How long they stay buffered: the heartbeat interval of 1 s plus its timeout of 3 s.
+STALL_TIMEOUT_MS = 4_000  # How long they stay buffered: the heartbeat interval of 1 s plus its timeout of 3 s.
 
 OneWayLink = tuple[str, str]  # Sender and target.
 Span = tuple[int, int]  # Minimum and maximum, in milliseconds.
-USUAL_MS: Span = (1, 5)  # The default message delay.
+DEFAULT_DELAY_MS: Span = (1, 5)  # The default message delay.
 
 
 def between(some: Iterable[str], others: Iterable[str]) -> set[OneWayLink]:
@@ -32,7 +32,7 @@ class Network:
     def __init__(self, events: EventQueue, random: Random) -> None:
         self._events = events
         self._random = random
-        self.delay_ms = USUAL_MS
+        self.delay_ms = DEFAULT_DELAY_MS
         self.loss = 0.0
         self.duplication = 0.0
         self.cut: set[OneWayLink] = set()
@@ -62,11 +62,11 @@ class Network:
         """Deliver a message after its transmission time. It is lost if that alone exceeds the heartbeat timeout."""
         duration_ms = size / self.bytes_per_ms[link] if link in self.bytes_per_ms else 0
         start_ms = max(self._events.time_ms, self._busy_until_ms.get((link, is_bulk), 0))
-        end_ms = self._busy_until_ms[link, is_bulk] = start_ms + min(duration_ms, KEPT_MS)
-        if duration_ms >= KEPT_MS:
+        end_ms = self._busy_until_ms[link, is_bulk] = start_ms + min(duration_ms, STALL_TIMEOUT_MS)
+        if duration_ms >= STALL_TIMEOUT_MS:
             return
         if is_bulk:
-            self._events.at(int(end_ms) + USUAL_MS[0], self._deliver_piece, link, deliver)
+            self._events.at(int(end_ms) + DEFAULT_DELAY_MS[0], self._deliver_piece, link, deliver)
         else:
             self._events.at(int(end_ms), self._carry_transmitted, link, deliver)
 
@@ -89,8 +89,8 @@ class Network:
             self._held.setdefault(link, [])
 
     def resume(self, links: Iterable[OneWayLink]) -> None:
-        """End the stall of these links, and deliver the buffered messages that are at most `KEPT_MS` old."""
-        oldest_ms = self._events.time_ms - KEPT_MS
+        """End the stall of these links, and deliver the buffered messages that are at most `STALL_TIMEOUT_MS` old."""
+        oldest_ms = self._events.time_ms - STALL_TIMEOUT_MS
         for link in sorted(links):  # Set order differs between processes.
             for sent_ms, deliver, arguments in self._held.pop(link, ()):
                 if sent_ms >= oldest_ms:
@@ -103,15 +103,17 @@ class Network:
         self.bytes_per_ms.clear()
         self.resume(list(self._held))
         self.loss = self.duplication = 0.0
-        self.delay_ms = USUAL_MS
+        self.delay_ms = DEFAULT_DELAY_MS
 
     def delayed_ms(self) -> int:
         """Return a random arrival time for a message sent now to or from a client."""
-        return self._events.time_ms + self._drawn(self.delay_ms)
+        return self._events.time_ms + self._random_delay(self.delay_ms)
 
     def _arrival_ms(self, link: OneWayLink) -> int:
-        return self._events.time_ms + self._drawn(self.slow.get(link, self.delay_ms) if self.slow else self.delay_ms)
+        return self._events.time_ms + self._random_delay(
+            self.slow.get(link, self.delay_ms) if self.slow else self.delay_ms
+        )
 
-    def _drawn(self, span: Span) -> int:
+    def _random_delay(self, span: Span) -> int:
         low, high = span
         return low + int(self._random.random() * (high - low + 1))

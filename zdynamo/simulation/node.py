@@ -65,7 +65,7 @@ class World(Protocol):
     def publish(self, sender: str, message: Gossip) -> None: ...
     def ask(self, sender: str, address: str, cluster: str) -> None: ...
     def answered(self, node: str, client: bytes, frame: bytes) -> None: ...
-    def note(self, name: str, noted: LogEvent) -> None: ...
+    def note(self, name: str, event: LogEvent) -> None: ...
     def end(self, name: str, reason: str, *, has_left: bool) -> None: ...
 
 
@@ -108,7 +108,7 @@ class SimulatedNode:
         self.links = PeerLinks(self.node)
         self.membership = Membership(saved=disk.kept, profile=profile, timing=world.timing, random=random, now=now)
         self._new_view: View | None = None
-        self._mail: deque[FromRouter] = deque()
+        self._from_router: deque[FromRouter] = deque()
         self._lost: dict[NodeId, bool] = {}  # Unreachable peers: True for a full queue, False for a lost connection.
         self._frames: deque[bytes] = deque()
         self._requests: deque[tuple[bytes, bytes]] = deque()
@@ -119,24 +119,24 @@ class SimulatedNode:
         self._router_due_ms = -1
         self._buffered: list[Callable[[], None]] = []  # Messages that the kernel buffers during a pause.
         self._backlog = Backlog()
-        self._held_up_since_ms: int | None = None  # When a pause or slow commit stopped the node from polling.
+        self._stalled_since_ms: int | None = None  # When a pause or slow commit stopped the node from polling.
         self._sync_due_ms = now.monotonic_ms + SYNC_MS
 
     def start(self) -> None:
-        self._act(self.membership.start(self._world.now(self.name)))
-        self._take_turn()
+        self._execute_router_effects(self.membership.start(self._world.now(self.name)))
+        self._run_turn()
         self._router_tick(self._router_due_ms)
 
-    def take_frame(self, frame: bytes) -> None:
-        self._take(self._frames, frame)
+    def on_frame(self, frame: bytes) -> None:
+        self._enqueue(self._frames, frame)
 
-    def take_request(self, client: bytes, frame: bytes) -> None:
-        self._take(self._requests, (client, frame))
+    def on_request(self, client: bytes, frame: bytes) -> None:
+        self._enqueue(self._requests, (client, frame))
 
-    def _take(self, queue: deque[T], message: T) -> None:
+    def _enqueue(self, queue: deque[T], message: T) -> None:
         if self.paused:
             if len(self._buffered) < QUEUE_MAX:
-                self._buffered.append(partial(self._take, queue, message))
+                self._buffered.append(partial(self._enqueue, queue, message))
         elif self.alive and len(queue) < QUEUE_MAX:
             queue.append(message)
             self._wake()
@@ -148,20 +148,20 @@ class SimulatedNode:
             self._lost[peer] = full and self._lost.get(peer, True)
             self._wake()
 
-    def take_gossip(self, sender: str, message: Gossip) -> None:
+    def on_gossip(self, sender: str, message: Gossip) -> None:
         """Deliver gossip if the sender is in the node's view. A node subscribes only to those members."""
         if sender in self.members.values():
-            self._router_takes(message)
+            self._step_router(message)
 
-    def take_seed_answer(self, address: str, answer: ClientAnswer) -> None:
+    def on_seed_response(self, address: str, answer: ClientAnswer) -> None:
         assert isinstance(answer, Topology | Refused)
-        self._router_takes(SeedResponded(address, answer))
+        self._step_router(SeedResponded(address, answer))
 
     def pause(self) -> None:
         """Pause the node, like SIGSTOP."""
         self.paused = True
-        if self._held_up_since_ms is None:
-            self._held_up_since_ms = self._world.time_ms
+        if self._stalled_since_ms is None:
+            self._stalled_since_ms = self._world.time_ms
 
     def resume(self) -> None:
         """Resume the node, like SIGCONT. Buffered messages arrive gradually and appear to be new."""
@@ -170,10 +170,10 @@ class SimulatedNode:
         if rest is not None:
             rest()
         buffered, self._buffered = self._buffered, []
-        for take in buffered:
-            self._world.at(self._world.time_ms + self._world.random.randint(0, BUFFERED_MS), take)
+        for handler in buffered:
+            self._world.at(self._world.time_ms + self._world.random.randint(0, BUFFERED_MS), handler)
         while self._gossip and self.alive:
-            self._router_takes(self._gossip.popleft())
+            self._step_router(self._gossip.popleft())
         self._router_tick(self._router_due_ms)
         self._wake()
 
@@ -184,39 +184,39 @@ class SimulatedNode:
         if self._committing and self._world.random.random() < 0.5:
             store.breaks = None
             store.commit()
-        store.forget_staged()
+        store.discard_staged()
 
     def _wake(self) -> None:
         """Schedule an immediate iteration, unless one is already scheduled or the node is committing or paused."""
         now_ms = self._world.time_ms
         if self._turn_due_ms < 0 and not self._committing and not self.paused:
             self._turn_due_ms = now_ms
-            self._world.at(now_ms, self._take_turn)
+            self._world.at(now_ms, self._run_turn)
 
-    def _take_turn(self) -> None:
+    def _run_turn(self) -> None:
         self._turn_due_ms = -1
         if not self.alive or self.paused or self._committing:
             return
         world = self._world
         now = world.now(self.name)
-        since_ms, self._held_up_since_ms = self._held_up_since_ms, None
+        since_ms, self._stalled_since_ms = self._stalled_since_ms, None
         waited_ms = self._backlog.waited_ms(now.monotonic_ms if since_ms is None else since_ms, now.monotonic_ms)
-        arrived = self._arrived(waited_ms)
+        arrived = self._drain_input(waited_ms)
         self._turn.begin(arrived, now)
         self._is_writing = bool(arrived.requests) and self.disk.store.has_staged
         low, high = self.disk.slow_ms
         if not high or not self.disk.store.has_staged:
             self._finish()
             return
-        self._committing, self._held_up_since_ms = True, now.monotonic_ms
-        world.at(now.monotonic_ms + world.random.randint(low, high), self._committed_slowly)
+        self._committing, self._stalled_since_ms = True, now.monotonic_ms
+        world.at(now.monotonic_ms + world.random.randint(low, high), self._on_slow_commit)
 
-    def _arrived(self, waited_ms: int) -> Incoming:
+    def _drain_input(self, waited_ms: int) -> Incoming:
         view, self._new_view = self._new_view, None
         arrived = Incoming(waited_ms, view)
-        if self._mail:
-            arrived.letters.extend(self._mail)
-            self._mail.clear()
+        if self._from_router:
+            arrived.letters.extend(self._from_router)
+            self._from_router.clear()
         if self._lost:
             arrived.unreachable.extend(PeerUnreachable(peer, full=full) for peer, full in self._lost.items())
             for peer, full in self._lost.items():
@@ -236,7 +236,7 @@ class SimulatedNode:
             arrived.requests.append((client, codec.decode_requests(encoded)))
         return arrived
 
-    def _committed_slowly(self) -> None:
+    def _on_slow_commit(self) -> None:
         if not self.alive:
             return
         self._committing = False
@@ -259,14 +259,14 @@ class SimulatedNode:
             self._fail(str(error))
             return
         if outgoing.effects or self.links.is_active:
-            self._carry_out(outgoing)
+            self._execute(outgoing)
         now_ms = self._world.time_ms
         if now_ms >= self._sync_due_ms:
             self._sync_due_ms = now_ms + SYNC_MS
             self.disk.store.sync()
-        self._plan_tick(now_ms)
+        self._schedule_tick(now_ms)
 
-    def _plan_tick(self, now_ms: int) -> None:
+    def _schedule_tick(self, now_ms: int) -> None:
         """Schedule the next tick. An earlier tick that is already scheduled is harmless and stays."""
         due_ms = self.node.timers.next_due_ms
         if self.disk.store.unsynced:
@@ -283,18 +283,18 @@ class SimulatedNode:
             self._tick_due_ms = -1
             self._wake()
 
-    def _carry_out(self, outgoing: Outgoing) -> None:
+    def _execute(self, outgoing: Outgoing) -> None:
         if self.pause_before == "send" and self._is_writing:
-            self._interrupt(partial(self._carry_out, outgoing))
+            self._interrupt(partial(self._execute, outgoing))
             return
         world, name = self._world, self.name
-        for news in outgoing.to_router:
-            self._router_takes(news)
-        for noted in outgoing.to_log:
-            world.note(name, noted)
-        for stranger in outgoing.to_strangers:
-            frame = codec.encode(self.node.frame("", (stranger.message,)))
-            world.send(name, stranger.address.removesuffix(":peer"), frame)
+        for message in outgoing.to_router:
+            self._step_router(message)
+        for event in outgoing.to_log:
+            world.note(name, event)
+        for addressed in outgoing.to_strangers:
+            frame = codec.encode(self.node.frame("", (addressed.message,)))
+            world.send(name, addressed.address.removesuffix(":peer"), frame)
         for peer, messages in outgoing.to_peers.items():
             target = self.members.get(peer)
             if target is not None:
@@ -306,7 +306,7 @@ class SimulatedNode:
             if peer in self.members:
                 world.transmit(name, self.members[peer], data, is_bulk=is_bulk)
         if self.pause_before == "reply" and self._is_writing:
-            self._interrupt(partial(self._carry_out, Outgoing([], to_clients=outgoing.to_clients)))
+            self._interrupt(partial(self._execute, Outgoing([], to_clients=outgoing.to_clients)))
             return
         for client, answers in outgoing.to_clients.items():
             world.answered(name, client, codec.encode(answers))
@@ -314,12 +314,12 @@ class SimulatedNode:
     def _encode(self, peer: NodeId, messages: list[PeerMessage]) -> bytes:
         return codec.encode(self.node.frame(peer, tuple(messages)))
 
-    def _router_takes(self, event: MembershipEvent) -> None:
+    def _step_router(self, event: MembershipEvent) -> None:
         if not self.alive:
             return
         if not self.paused:
-            self._act(self.membership.step(event, self._world.now(self.name)))
-            self._plan_router_tick()
+            self._execute_router_effects(self.membership.step(event, self._world.now(self.name)))
+            self._schedule_router_tick()
         elif len(self._gossip) < QUEUE_MAX:
             self._gossip.append(event)
 
@@ -329,18 +329,18 @@ class SimulatedNode:
             return
         now = self._world.now(self.name)
         if now.monotonic_ms >= self.membership.next_due_ms:
-            self._act(self.membership.step(Tick(), now))
+            self._execute_router_effects(self.membership.step(Tick(), now))
         self._router_due_ms = -1
-        self._plan_router_tick()
+        self._schedule_router_tick()
 
-    def _plan_router_tick(self) -> None:
+    def _schedule_router_tick(self) -> None:
         """Schedule the next membership tick, or move it forward if an event has made it due earlier."""
         due_ms = max(self.membership.next_due_ms, self._world.time_ms + 1)
         if self._router_due_ms < 0 or due_ms < self._router_due_ms:
             self._router_due_ms = due_ms
             self._world.at(due_ms, self._router_tick, due_ms)
 
-    def _act(self, effects: list[MembershipEffect]) -> None:
+    def _execute_router_effects(self, effects: list[MembershipEffect]) -> None:
         world, kept = self._world, True
         for effect in effects:
             match effect:
@@ -356,7 +356,7 @@ class SimulatedNode:
                     self.members = {member.record.id: member.record.name for member in view.members}
                     self._wake()
                 case Send(to, message):
-                    self._mail.append(FromRouter(to, message))
+                    self._from_router.append(FromRouter(to, message))
                     self._wake()
                 case Publish(message):
                     world.publish(self.name, message)

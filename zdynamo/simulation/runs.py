@@ -22,10 +22,10 @@ from zdynamo.simulation.checks.acknowledgements import CommitLog, puts_overwrite
 from zdynamo.simulation.checks.client_invariants import Violation, check
 from zdynamo.simulation.checks.cluster_invariants import Audit, DotRegistry
 from zdynamo.simulation.checks.history import History, Key
-from zdynamo.simulation.checks.trace import Versions, tell
+from zdynamo.simulation.checks.trace import Versions, format_trace
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.clocks import undetectable_errors
-from zdynamo.simulation.faults.kinds import KINDS, TOLD_WITHIN_MS
+from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
@@ -34,14 +34,14 @@ from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan,
 NODES = (3, 9)
 QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
 TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4}  # Low enough for a run to reach them.
-TIGHTENED = 0.3  # The probability that each `TIGHT` limit applies.
-FOUNDED_MS = 60  # The first node has bootstrapped the cluster by this time.
+TIGHT_RATIO = 0.3  # The probability that each `TIGHT` limit applies.
+BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000
-REST_MS = 240_000  # Time allowed for convergence after healing. A clock that stepped back is distrusted for a minute.
+CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
 REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
-LOOK_MS = 500
+POLL_MS = 500
 QUIET_MS = 10_000
-IDLE_TALK = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # The messages of an idle cluster.
+IDLE_MESSAGES = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # The messages of an idle cluster.
 
 
 class RunPlan(Struct, frozen=True, kw_only=True):
@@ -73,7 +73,7 @@ class RandomRun:
         count = plan.nodes or random.randint(*NODES)
         n, r, w = random.choice([quorum for quorum in QUORUMS if quorum[0] <= count])
         self.names = [chr(ord("a") + number) for number in range(count)]
-        tight = {name: limit for name, limit in TIGHT.items() if random.random() < TIGHTENED}
+        tight = {name: limit for name, limit in TIGHT.items() if random.random() < TIGHT_RATIO}
         limits = replace(NodeLimits(r=r, w=w, reap_interval_ms=random.choice((1_000, 3_000))), **tight)
         simulation = self.simulation = Simulation(
             random.getrandbits(64), n=n, min_members=random.choice((1, count)), limits=limits
@@ -99,16 +99,16 @@ class RandomRun:
             if self.form() and self.work() and self.come_to_rest():
                 self.stay_quiet()
             self.violations += [
-                *self._told_late(),
+                *self._late_detections(),
                 *self.dots.violations,
                 *cluster_invariants.answered_once(self.simulation),
             ]
-            self.violations += cluster_invariants.goes_on(self.simulation)
+            self.violations += cluster_invariants.no_crash(self.simulation)
             self.violations += self._check_history()
             if self.backup.made and not self.violations:
                 self.begin_from_backup()
         except Exception as error:
-            self.violations.append(Violation("no-crash", _where(error)))
+            self.violations.append(Violation("no-crash", _describe_error(error)))
         return RunResult(
             plan=self.plan,
             violations=self.violations,
@@ -121,7 +121,7 @@ class RandomRun:
         """Start all nodes. Return True if they form one cluster in time."""
         first, *others = self.names
         self.simulation.start(first)
-        self.simulation.at(FOUNDED_MS, self._keep_early, first)
+        self.simulation.at(BOOTSTRAPPED_MS, self._save_early_snapshot, first)
         for name in others:
             self.simulation.start(name, first)
         return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
@@ -135,19 +135,19 @@ class RandomRun:
         self.backup.begin_after(for_ms // 3)
         end_ms = self.simulation.time_ms + for_ms
         while self.simulation.time_ms < end_ms and not self.violations:
-            self.simulation.run(LOOK_MS)
+            self.simulation.run(POLL_MS)
             self.violations += cluster_invariants.bounded(self.simulation)
         self.faults.end_all()
         deadline_ms = max(self.workload.plan.deadlines_ms)
-        self.simulation.run(3 * deadline_ms + LOOK_MS)
+        self.simulation.run(3 * deadline_ms + POLL_MS)
         if self.workload.running and not self.violations:  # A violation ends the phase before the sessions finish.
-            self.violations.append(Violation("one-answer", f"{self.workload.running} sessions wait for an answer"))
+            self.violations.append(Violation("one-answer", f"{self.workload.running} sessions still await a response"))
         return not self.violations
 
     def come_to_rest(self) -> bool:
         """Wait for the cluster to converge and reap its tombstones. Return True if it does so in time."""
-        mended = self._until([cluster_invariants.one_view, cluster_invariants.settled], REST_MS)
-        if not mended or not self._until(RESTS, REST_MS):
+        has_recovered = self._until([cluster_invariants.one_view, cluster_invariants.settled], CONVERGENCE_MS)
+        if not has_recovered or not self._until(CONVERGED, CONVERGENCE_MS):
             return False
         self.simulation.run(max(TTLS_MS) + self.simulation.limits.clock_skew_ms)  # Let all short TTLs expire.
         return self._until([cluster_invariants.reaped], REAPED_MS)
@@ -155,35 +155,33 @@ class RandomRun:
     def stay_quiet(self) -> bool:
         """Run the idle cluster. Return True if it sends only the expected periodic messages."""
         simulation = self.simulation
-        simulation.run(2 * LOOK_MS)
+        simulation.run(2 * POLL_MS)
         before = Counter(simulation.messages)
         simulation.run(QUIET_MS)
         leave_waits = any(node.view and node.view.me.status == "leaving" for node in simulation.nodes.values())
-        expected = IDLE_TALK | {LayoutStatusRequest, LayoutStatusResponse} if leave_waits else IDLE_TALK
-        said = {kind: number for kind, number in (simulation.messages - before).items() if kind not in expected}
-        for kind, number in said.items():
-            self.violations.append(
-                Violation("bounded", f"nodes at rest have sent {number} {kind.__name__} in {QUIET_MS} ms")
-            )
-        return not said
+        expected = IDLE_MESSAGES | {LayoutStatusRequest, LayoutStatusResponse} if leave_waits else IDLE_MESSAGES
+        unexpected = {kind: number for kind, number in (simulation.messages - before).items() if kind not in expected}
+        for kind, number in unexpected.items():
+            self.violations.append(Violation("bounded", f"idle nodes sent {number} {kind.__name__} in {QUIET_MS} ms"))
+        return not unexpected
 
     def begin_from_backup(self) -> None:
         """Restore the backup, and check that writes acknowledged before it are neither lost nor undone."""
         self.backup.restore()
-        if self._until(RESTS, REST_MS):
+        if self._until(CONVERGED, CONVERGENCE_MS):
             history = self.history()
             history.operations = history.as_of_backup(self.backup.began_ms, self.backup.ended_ms)
             self.violations += check(history)
 
     def history(self) -> History:
         """Return the history so far, with the values that the replicas store now."""
-        owners, untold = cluster_invariants.owners_by_partition(self.simulation), self._untold()
+        owners, reversions = cluster_invariants.owners_by_partition(self.simulation), self._reversions()
         for operation in self.workload.operations:
             operation.vouched = not any(
                 name in owners[partition_of(operation.bucket.encode(), operation.key, len(owners))]
                 and operation.begin_ms <= until_ms
                 and since_ms <= operation.end_ms
-                for name, since_ms, until_ms in untold
+                for name, since_ms, until_ms in reversions
             )
             if self.simulation.limits.r == 1:  # A replaced node serves such reads alone, until a peer rejects it.
                 awake = self.faults.replaced_awake
@@ -191,7 +189,7 @@ class RandomRun:
                     operation.begin_ms <= end and start <= operation.end_ms for start, end in awake
                 )
             operation.twins = self.dots.has_twins(operation.request)
-            if operation.twins or self.simulation.handed_on[operation.request] > 1:
+            if operation.twins or self.simulation.forwarded[operation.request] > 1:
                 operation.doubled = True
         return History(
             operations=self.workload.operations,
@@ -212,41 +210,41 @@ class RandomRun:
         if 2 * w > self.simulation.n:
             yield from puts_overwrite(history, self.faults.log)
 
-    def _untold(self) -> list[tuple[str, int, float]]:
+    def _reversions(self) -> list[tuple[str, int, float]]:
         """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it.
 
         A node reverted to before it joined takes over its former identity instead, which also counts as learning of it.
         """
-        told = [
+        detections = [
             (ms, node)
-            for ms, node, noted in self.simulation.notes
-            if noted.name == "member.old_copy" or (noted.name == "cluster.joined" and noted.fields["took_over"])
+            for ms, node, event in self.simulation.notes
+            if event.name == "member.old_copy" or (event.name == "cluster.joined" and event.fields["took_over"])
         ]
         return [
-            (name, at_ms, min((ms for ms, node in told if node == name and ms >= at_ms), default=math.inf))
-            for name, at_ms in self.faults.put_back
+            (name, at_ms, min((ms for ms, node in detections if node == name and ms >= at_ms), default=math.inf))
+            for name, at_ms in self.faults.reversions
         ]
 
-    def _told_late(self) -> Iterator[Violation]:
-        for name, since_ms, until_ms in self._untold():
-            if until_ms > since_ms + TOLD_WITHIN_MS:
-                what = f"{name}, put back to a snapshot at {since_ms} ms, was not told of it until {until_ms} ms"
-                yield Violation("regular-reads", what)
+    def _late_detections(self) -> Iterator[Violation]:
+        for name, since_ms, until_ms in self._reversions():
+            if until_ms > since_ms + DETECTED_WITHIN_MS:
+                description = f"{name} was reverted to a snapshot at {since_ms} ms, undetected until {until_ms} ms"
+                yield Violation("regular-reads", description)
 
-    def _until(self, wanted: list[Audit], at_most_ms: int) -> bool:
-        """Run until all `wanted` checks pass and return True. On timeout, record the violations and return False."""
+    def _until(self, audits: list[Audit], at_most_ms: int) -> bool:
+        """Run until all `audits` checks pass and return True. On timeout, record the violations and return False."""
         simulation = self.simulation
         end_ms = simulation.time_ms + at_most_ms
         while simulation.time_ms < end_ms:
-            if not any(next(audit(simulation), None) for audit in wanted):
+            if not any(next(audit(simulation), None) for audit in audits):
                 return True
             self.faults.revive()
-            simulation.run(LOOK_MS)
-        for audit in wanted:
+            simulation.run(POLL_MS)
+        for audit in audits:
             self.violations += audit(simulation)
         return not self.violations
 
-    def _keep_early(self, name: str) -> None:
+    def _save_early_snapshot(self, name: str) -> None:
         disk = self.simulation.disks[name]
         if disk.kept.cluster and disk.kept.layout and disk.kept.layout.number == FIRST:
             self.faults.early[name] = (self.simulation.time_ms, disk.copy(snapshot=True))
@@ -255,17 +253,17 @@ class RandomRun:
         store = SimulatedStore(f"made at {self.simulation.time_ms}")
         store.durability = self._durability
         store.on_replaced = self._commits.on_replaced
-        store.watch = partial(self._committing, name)
+        store.watch = partial(self._on_commit, name)
         return Disk(store)
 
-    def _committing(self, name: str, staged: dict[bytes, bytes | None]) -> None:
+    def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
         self.dots.watch(staged)
         self._commits.on_commit(name, staged)
         if self.versions is not None:
             self.versions.stored(name, self.simulation.time_ms, staged)
 
 
-RESTS: list[Audit] = [
+CONVERGED: list[Audit] = [
     cluster_invariants.at_rest,
     cluster_invariants.one_view,
     cluster_invariants.all_own,
@@ -282,13 +280,13 @@ def run(plan: RunPlan) -> RunResult:
 
 def story(plan: RunPlan, key: Key | None) -> list[str]:
     """Repeat a run and return the event trace of `key`. If `key` is None, the trace contains only faults."""
-    again = RandomRun(plan, versions_of=key)
-    again.result()
-    operations = [operation for operation in again.workload.operations if operation.place == key]
-    return list(tell(operations, again.faults.log, again.versions.lines if again.versions else []))
+    replay = RandomRun(plan, versions_of=key)
+    replay.result()
+    operations = [operation for operation in replay.workload.operations if operation.place == key]
+    return list(format_trace(operations, replay.faults.log, replay.versions.lines if replay.versions else []))
 
 
-def _where(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     """Format an exception and its source location as one line."""
     place = traceback.extract_tb(error.__traceback__)[-1]
     return (

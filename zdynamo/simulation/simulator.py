@@ -26,7 +26,7 @@ from zdynamo.simulation.network import Network
 from zdynamo.simulation.node import SimulatedNode
 
 START_WALL_MS = 1_800_000_000_000
-ASKING = b"\x00asking:"  # Prefix of the client identity of a node that queries a seed.
+SEED_QUERY_PREFIX = b"\x00asking:"  # Prefix of the client identity of a node that queries a seed.
 
 
 class Simulation:
@@ -58,15 +58,15 @@ class Simulation:
         self.notes: list[tuple[int, str, LogEvent]] = []
         self.ended: list[tuple[int, str, str]] = []  # Time, name and reason for each node that stopped itself.
         self.messages: Counter[type[PeerMessage]] = Counter()  # between peers
-        self.handed_on: Counter[bytes] = Counter()  # How often each client request was forwarded.
+        self.forwarded: Counter[bytes] = Counter()  # How often each client request was forwarded.
         self.bulk_bytes = 0  # Sent in pieces.
-        self.spare_answers = 0  # Duplicate responses to client requests.
+        self.duplicate_responses = 0  # Duplicate responses to client requests.
         self._events = EventQueue()
         self.network = Network(self._events, self.random)
         self.at = self._events.at
         self.without_power: set[str] = set()  # The peers of these machines see no connection reset.
         self._waiting: dict[tuple[bytes, bytes], Callable[[ClientAnswer], None]] = {}  # by client and request
-        self._asked = 0
+        self._client_count = 0
 
     @property
     def time_ms(self) -> int:
@@ -99,7 +99,7 @@ class Simulation:
             return
         node.die()
         for other in list(self.nodes):
-            self.network.carry(name, other, self._hand, other, SimulatedNode.lose_peer, name)
+            self.network.carry(name, other, self._deliver, other, SimulatedNode.lose_peer, name)
 
     def end(self, name: str, reason: str, *, has_left: bool) -> None:
         """Handle a node that stopped itself. Discard its disk if it has left the cluster."""
@@ -151,7 +151,7 @@ class Simulation:
         """Advance virtual time until the condition is true. Raises AssertionError after `at_most_ms`."""
         end_ms = self.time_ms + at_most_ms
         while not condition():
-            assert self.time_ms < end_ms, f"did not happen in {at_most_ms} ms (seed {self.seed})"
+            assert self.time_ms < end_ms, f"the condition was not met within {at_most_ms} ms (seed {self.seed})"
             self.run(self.tick_ms)
 
     def now(self, name: str) -> Now:
@@ -164,11 +164,11 @@ class Simulation:
 
     def request_all(self, node: str, requests: list[ClientRequest], then: Callable[[ClientAnswer], None]) -> None:
         """Send several requests in one frame, and pass each response to `then`."""
-        self._asked += 1
-        client = self._asked.to_bytes(8, "big")
+        self._client_count += 1
+        client = self._client_count.to_bytes(8, "big")
         self._waiting |= {(client, request.request): then for request in requests}
         frame = codec.encode(requests)
-        self.at(self.network.delayed_ms(), self._hand, node, SimulatedNode.take_request, client, frame)
+        self.at(self.network.delayed_ms(), self._deliver, node, SimulatedNode.on_request, client, frame)
 
     def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
         """Count `messages` and send a frame to a peer. The frame is empty if all messages are sent in pieces."""
@@ -179,20 +179,20 @@ class Simulation:
                 assert level_of(message) <= self.disks[sender].kept.level.prepared, f"{sender} sent {message} too early"
             self.messages[type(message)] += 1
             if isinstance(message, Forward):
-                self.handed_on[message.message.request] += 1
+                self.forwarded[message.message.request] += 1
         if not frame:
             return
         silent = target in self.without_power or (sender, target) in self.network.cut
         refused = target not in self.nodes and not silent  # The machine is up, but its port is closed.
         if not refused and (sender, target) in self.network.bytes_per_ms:
             self.transmit(sender, target, frame, is_bulk=False)
-        elif refused or not self.network.carry(sender, target, self._hand, target, SimulatedNode.take_frame, frame):
-            self._hand(sender, partial(SimulatedNode.lose_peer, full=True), target)
+        elif refused or not self.network.carry(sender, target, self._deliver, target, SimulatedNode.on_frame, frame):
+            self._deliver(sender, partial(SimulatedNode.lose_peer, full=True), target)
 
     def transmit(self, sender: str, target: str, data: bytes, *, is_bulk: bool) -> None:
         """Send a piece, acknowledgement or frame within the link's bandwidth."""
         self.bulk_bytes += len(data) * is_bulk
-        deliver = partial(self._hand, target, SimulatedNode.take_frame, data)
+        deliver = partial(self._deliver, target, SimulatedNode.on_frame, data)
         self.network.transmit((sender, target), len(data), deliver, is_bulk=is_bulk)
 
     def publish(self, sender: str, message: Gossip) -> None:
@@ -202,44 +202,46 @@ class Simulation:
         received = codec.decode_gossip(frame)
         for target in self.nodes:
             if target != sender:
-                self.network.carry(sender, target, self._hand, target, SimulatedNode.take_gossip, sender, received)
+                self.network.carry(sender, target, self._deliver, target, SimulatedNode.on_gossip, sender, received)
 
     def ask(self, sender: str, address: str, cluster: str) -> None:
         """Send a node's topology request to the seed at `address`."""
         target = address.removesuffix(":client")
         request = DescribeCluster(self.random.getrandbits(128).to_bytes(16, "big"), cluster)
-        client, frame = ASKING + sender.encode(), codec.encode([request])
-        self.network.carry(sender, target, self._hand, target, SimulatedNode.take_request, client, frame)
+        client, frame = SEED_QUERY_PREFIX + sender.encode(), codec.encode([request])
+        self.network.carry(sender, target, self._deliver, target, SimulatedNode.on_request, client, frame)
 
     def answered(self, node: str, client: bytes, frame: bytes) -> None:
         """Route a node's responses to the client or node that sent the requests."""
         for answer in codec.decode_answers(frame):
             if self.on_answer:
                 self.on_answer(answer)
-            if client.startswith(ASKING):
-                asker, seed = client.removeprefix(ASKING).decode(), f"{node}:client"
-                self.network.carry(node, asker, self._hand, asker, SimulatedNode.take_seed_answer, seed, answer)
+            if client.startswith(SEED_QUERY_PREFIX):
+                requester, seed = client.removeprefix(SEED_QUERY_PREFIX).decode(), f"{node}:client"
+                self.network.carry(
+                    node, requester, self._deliver, requester, SimulatedNode.on_seed_response, seed, answer
+                )
             elif (client, answer.request) in self._waiting:
                 self.at(self.network.delayed_ms(), self._waiting.pop((client, answer.request)), answer)
             else:
-                self.spare_answers += 1
+                self.duplicate_responses += 1
 
-    def note(self, name: str, noted: LogEvent) -> None:
-        self.notes.append((self.time_ms, name, noted))
+    def note(self, name: str, event: LogEvent) -> None:
+        self.notes.append((self.time_ms, name, event))
 
     def all_see(self, names: Iterable[str], state: str = "alive") -> bool:
         """Return True if every running node sees exactly the named members in `state`."""
-        wanted = set(names)
+        expected = set(names)
         return all(
             node.view is not None
-            and {member.record.name for member in node.view.members if member.state == state} == wanted
+            and {member.record.name for member in node.view.members if member.state == state} == expected
             for node in self.nodes.values()
         )
 
-    def _hand(self, name: str, take: Callable[..., None], *arguments: object) -> None:
-        """Call the method `take` on the named node, if that node is running."""
+    def _deliver(self, name: str, handler: Callable[..., None], *arguments: object) -> None:
+        """Call the method `handler` on the named node, if that node is running."""
         if name in self.nodes:
-            take(self.nodes[name], *arguments)
+            handler(self.nodes[name], *arguments)
 
 
 def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: bool, replaces: str) -> Profile:

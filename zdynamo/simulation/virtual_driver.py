@@ -22,7 +22,7 @@ from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.system.addresses import endpoint
 
-LOOK_MS = 10  # Interval between connection checks while calls are in flight.
+POLL_MS = 10  # Interval between connection checks while calls are in flight.
 HEDGE_AFTER_MS = 50  # Longer than a simulated get takes without faults.
 CONNECTING_MS = 1_000  # Timeout of a connection attempt.
 VANISHED_MS = 4_000  # How long a connection to a machine without power appears to stay open.
@@ -55,7 +55,7 @@ class VirtualDriver(Driver):
         self.may_send_pieces = False  # Ignored: simulated client connections have unlimited bandwidth.
         self._beside = beside
         self._up: dict[str, SimulatedNode | None] = {}  # The connected process by name, or None.
-        self._nobody_since_ms: dict[str, int] = {}  # Since when each node has been unreachable.
+        self._unreachable_since_ms: dict[str, int] = {}  # Since when each node has been unreachable.
         self._broken: Counter[str] = Counter()  # Injected connection resets, by node.
         self._closed = False
         self._wakes_at_ms = -1
@@ -68,7 +68,7 @@ class VirtualDriver(Driver):
         for event in events:
             if isinstance(event, Submission):
                 event.due_ms = self.simulation.time_ms + event.deadline_ms
-        self._look()
+        self._poll()
         self._inbox.extend(events)
         self._step()
 
@@ -78,11 +78,11 @@ class VirtualDriver(Driver):
 
     def connect(self, address: str) -> None:
         self._up[name_of(address)] = None
-        self.simulation.at(self.simulation.time_ms, self._look)
+        self.simulation.at(self.simulation.time_ms, self._poll)
 
     def disconnect(self, address: str) -> None:
         self._up.pop(name_of(address), None)
-        self._nobody_since_ms.pop(name_of(address), None)
+        self._unreachable_since_ms.pop(name_of(address), None)
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         name = name_of(address)
@@ -96,10 +96,10 @@ class VirtualDriver(Driver):
         self._plan()
 
     def _plan(self) -> None:
-        """Schedule a wake-up for the core's next timer, and at least every `LOOK_MS` while calls are pending."""
+        """Schedule a wake-up for the core's next timer, and at least every `POLL_MS` while calls are pending."""
         now_ms = self.simulation.time_ms
         dues_ms = [self._due_ms] if self._due_ms is not None else []
-        dues_ms += [now_ms + LOOK_MS] if self.pending else []
+        dues_ms += [now_ms + POLL_MS] if self.pending else []
         if dues_ms and not now_ms <= self._wakes_at_ms <= min(dues_ms):
             self._wakes_at_ms = max(now_ms, min(dues_ms))
             self.simulation.at(self._wakes_at_ms, self._wake, self._wakes_at_ms)
@@ -107,10 +107,10 @@ class VirtualDriver(Driver):
     def _wake(self, at_ms: int) -> None:
         if at_ms == self._wakes_at_ms:  # Otherwise an earlier wake-up has superseded this one.
             self._wakes_at_ms = -1
-            self._look()
+            self._poll()
             self._step()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Update each connection from the state of its node and link, and report changes to the core."""
         for name in list(self._up):
             connected, process = self._up[name], self.simulation.nodes.get(name)
@@ -119,7 +119,7 @@ class VirtualDriver(Driver):
                 self._lose(name, vanished_ms if name in self.simulation.without_power else 0)
             elif connected is None and self._reaches(name):
                 self._up[name] = process
-                self._nobody_since_ms.pop(name, None)
+                self._unreachable_since_ms.pop(name, None)
                 self._step(Connected(address_of(name)))
             elif connected is not process:
                 self._lose(name, CONNECTING_MS if connected is None else 0)
@@ -127,8 +127,8 @@ class VirtualDriver(Driver):
     def _lose(self, name: str, after_ms: int) -> None:
         """Report a disconnection once the node has been unreachable for `after_ms`."""
         now_ms = self.simulation.time_ms
-        if now_ms - self._nobody_since_ms.setdefault(name, now_ms) >= after_ms:
-            self._up[name], self._nobody_since_ms[name] = None, now_ms
+        if now_ms - self._unreachable_since_ms.setdefault(name, now_ms) >= after_ms:
+            self._up[name], self._unreachable_since_ms[name] = None, now_ms
             self._step(Disconnected(address_of(name)))
 
     def _answered(self, name: str, broken: int, answer: ClientAnswer) -> None:

@@ -90,16 +90,16 @@ class Session:
         self._random = random
         limits = self._simulation.limits
         self._strict = random.random() < 0.5  # Use strict quorums even if the bucket does not require them.
-        self._meets = limits.r + limits.w > self._simulation.n  # Read and write quorums intersect.
+        self._quorums_intersect = limits.r + limits.w > self._simulation.n  # Read and write quorums intersect.
         self._written: dict[Key, Observation] = {}  # The session's last successful put of each key.
-        self._things: dict[Callable[[], Steps], int] = {  # Actions and their weights.
+        self._actions: dict[Callable[[], Steps], int] = {  # Actions and their weights.
             self._put_new: 15,
             self._read: 20,
-            self._write_over: 20,
+            self._overwrite: 20,
             self._write_blindly: 12,
             self._write_after_own: 6,
             self._add_to_set: 14,
-            self._delete_over: 7,
+            self._delete_with_context: 7,
             self._delete_blindly: 4,
             self._put_if: 4,
             self._put_and_delete: 4,
@@ -108,7 +108,7 @@ class Session:
             self._put_many: 6,
             self._read_many: 6,
         }
-        self._kept: Key | None = None  # The key that `_keep_alive` maintains.
+        self._session_key: Key | None = None  # The key that `_keep_alive` maintains.
 
     def pause(self) -> None:
         """Schedule the next action after a random think time."""
@@ -119,11 +119,11 @@ class Session:
         if self._simulation.time_ms >= self._workload.until_ms:
             self._workload.running -= 1
             return
-        (thing,) = self._random.choices(list(self._things), list(self._things.values()))
-        steps = thing()
-        self._make(steps, next(steps))
+        (action,) = self._random.choices(list(self._actions), list(self._actions.values()))
+        steps = action()
+        self._submit(steps, next(steps))
 
-    def _make(self, steps: Steps, calls: list[RecordedCall]) -> None:
+    def _submit(self, steps: Steps, calls: list[RecordedCall]) -> None:
         """Submit the calls, and resume `steps` when all have completed."""
         outcomes: list[Outcome] = []
 
@@ -139,7 +139,7 @@ class Session:
             except StopIteration:
                 self.pause()
             else:
-                self._make(steps, following)
+                self._submit(steps, following)
 
         self._client.call(calls, ended)
 
@@ -161,10 +161,10 @@ class Session:
     def _read(self) -> Steps:
         yield from self._get(self._register())
 
-    def _write_over(self) -> Steps:
+    def _overwrite(self) -> Steps:
         key = self._register()
-        if over := (yield from self._get(key)):
-            yield [self._put(key, over)]
+        if observed := (yield from self._get(key)):
+            yield [self._put(key, observed)]
 
     def _write_blindly(self) -> Steps:
         yield [self._put(self._register(), None)]
@@ -176,47 +176,47 @@ class Session:
 
     def _add_to_set(self) -> Steps:
         key = OPEN, b"set-%d" % self._random.randrange(self._workload.plan.keys)
-        if over := (yield from self._get(key)):
-            elements = {element for value in over.values for element in value.split(b",")}
-            yield [self._put(key, over, elements)]
+        if observed := (yield from self._get(key)):
+            elements = {element for value in observed.values for element in value.split(b",")}
+            yield [self._put(key, observed, elements)]
 
-    def _delete_over(self) -> Steps:
+    def _delete_with_context(self) -> Steps:
         key = self._register()
-        if over := (yield from self._get(key)):
-            yield [self._delete(key, over)]
+        if observed := (yield from self._get(key)):
+            yield [self._delete(key, observed)]
 
     def _delete_blindly(self) -> Steps:
         yield [self._delete(self._register(), None)]
 
     def _put_if(self) -> Steps:
         key = self._register()
-        if over := (yield from self._get(key)):
+        if observed := (yield from self._get(key)):
             if self._random.random() < 0.5:
-                yield [self._put(key, Observation(b"", (), over.since_ms), condition="absent")]
+                yield [self._put(key, Observation(b"", (), observed.since_ms), condition="absent")]
             else:
-                yield [self._put(key, over, condition="unchanged")]
+                yield [self._put(key, observed, condition="unchanged")]
 
     def _put_and_delete(self) -> Steps:
         """Put and delete concurrently with the same context. Under last-write-wins, either may hide the other."""
         key = LATEST, b"both-%d" % len(self._workload.operations)
         yield [self._put(key, None)]
-        if over := self._written.get(key):
+        if observed := self._written.get(key):
             writes = (self._put, self._delete) if self._random.random() < 0.5 else (self._delete, self._put)
-            yield [write(key, over) for write in writes]
+            yield [write(key, observed) for write in writes]
 
     def _touch(self) -> Steps:
-        yield [self._touched(self._register())]
+        yield [self._touch_call(self._register())]
 
     def _keep_alive(self) -> Steps:
         """Model a web session: put a key once, then read and touch it until it expires."""
-        if self._kept is None:
-            self._kept = STRICT, b"kept-%d" % len(self._workload.operations)
-            yield [self._put(self._kept, None, ttl_ms=self._random.choice(TTLS_MS))]
-        elif over := (yield from self._get(self._kept)):
-            if over.values:
-                yield [self._touched(self._kept, over if self._random.random() < 0.5 else None)]
+        if self._session_key is None:
+            self._session_key = STRICT, b"kept-%d" % len(self._workload.operations)
+            yield [self._put(self._session_key, None, ttl_ms=self._random.choice(TTLS_MS))]
+        elif observed := (yield from self._get(self._session_key)):
+            if observed.values:
+                yield [self._touch_call(self._session_key, observed if self._random.random() < 0.5 else None)]
             else:
-                self._kept = None
+                self._session_key = None
 
     def _get(self, key: Key) -> Reading:
         """Read a key and return the observation, or None if the read failed."""
@@ -234,19 +234,19 @@ class Session:
     def _put(
         self,
         key: Key,
-        over: Observation | None,
+        observed: Observation | None,
         elements: set[bytes] | None = None,
         condition: Literal["", "absent", "unchanged"] = "",
         ttl_ms: int | None = None,
     ) -> RecordedCall:
         bucket, name = key
-        operation = self._operation("put", key, over, strict=self._strict)
+        operation = self._operation("put", key, observed, strict=self._strict)
         own = b"%s.%d" % (self._client.name.encode(), len(self._workload.operations))
         operation.value = own if elements is None else b",".join(sorted({*elements, own}))
         if ttl_ms is None and bucket != SHORT and elements is None and self._random.random() < 0.05:
             ttl_ms = self._random.choice(TTLS_MS)
         operation.ttl_ms = ttl_ms or (SHORT_TTL_MS if bucket == SHORT else 0)
-        context = over.context if over else None
+        context = observed.context if observed else None
         put = make_put(
             name, ("", operation.value), bucket,
             context=None if condition else context,
@@ -257,26 +257,28 @@ class Session:
         )  # fmt: skip
         return operation, put
 
-    def _delete(self, key: Key, over: Observation | None) -> RecordedCall:
-        request = make_delete(key[1], key[0], context=over.context if over else None)
-        return self._operation("delete", key, over), request
+    def _delete(self, key: Key, observed: Observation | None) -> RecordedCall:
+        request = make_delete(key[1], key[0], context=observed.context if observed else None)
+        return self._operation("delete", key, observed), request
 
-    def _touched(self, key: Key, over: Observation | None = None) -> RecordedCall:
+    def _touch_call(self, key: Key, observed: Observation | None = None) -> RecordedCall:
         operation = self._operation("touch", key)
         operation.ttl_ms = self._random.choice(TTLS_MS)
-        return operation, make_touch(key[1], key[0], ttl_ms=operation.ttl_ms, context=over.context if over else None)
+        return operation, make_touch(
+            key[1], key[0], ttl_ms=operation.ttl_ms, context=observed.context if observed else None
+        )
 
     def _operation(
-        self, kind: OperationKind, key: Key, over: Observation | None = None, *, strict: bool = False
+        self, kind: OperationKind, key: Key, observed: Observation | None = None, *, strict: bool = False
     ) -> Operation:
         operation = Operation(
             client=self._client.name,
             kind=kind,
             bucket=key[0],
             key=key[1],
-            context_values=over.values if over else None,
-            context_ms=over.since_ms if over else -1,
-            strict=self._meets and (strict or key[0] == STRICT),
+            context_values=observed.values if observed else None,
+            context_ms=observed.since_ms if observed else -1,
+            strict=self._quorums_intersect and (strict or key[0] == STRICT),
             begin_ms=self._simulation.time_ms,
             deadline_ms=self._random.choice(self._workload.plan.deadlines_ms),
         )

@@ -16,16 +16,16 @@ from zdynamo.server.log import LEVELS, Log
 from zdynamo.server.server import Server
 from zdynamo.server.threads.router import NodeFailed
 from zdynamo.testkit.disk import MemoryDisk
-from zdynamo.testkit.looks import change_member, missing, states, topology_of
+from zdynamo.testkit.probes import change_member, missing, states, topology_of
 from zdynamo.testkit.shape import NODES_MAX, Shape
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
 WITHIN_S = 10.0  # Default timeout of the `wait_until_*` methods.
-LOOK_S = 0.01  # Polling interval.
+POLL_S = 0.01  # Polling interval.
 RELEASE_S = 5.0  # Time allowed for ZeroMQ to release a closed socket's addresses.
-NO_NODE = "this cluster has no node {}: it has {}"
+NO_NODE = "this cluster has no node {}: its nodes are {}"
 
 
 class NotReady(AssertionError):
@@ -40,8 +40,8 @@ class Logging(Log):
         self._node = node
 
     def note(self, level: str, name: str, fields: dict[str, object]) -> None:
-        said = " ".join(f"{key}={value}" for key, value in fields.items())
-        logging.getLogger("zdynamo").log(LEVELS[level], "%s: %s %s", self._node, name, said)
+        text = " ".join(f"{key}={value}" for key, value in fields.items())
+        logging.getLogger("zdynamo").log(LEVELS[level], "%s: %s %s", self._node, name, text)
 
 
 class InProcessCluster(AbstractContextManager["InProcessCluster"]):
@@ -122,13 +122,13 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     def join(self, name: str) -> None:
         """Add a node that takes over a share of the keys. `wait_until_ready` waits for the rebalance."""
-        self._free(name)
+        self._require_unused(name)
         self._start(name)
 
     def add(self) -> str:
         """Start one more node, which serves requests but owns no keys, and return its name."""
         name = next(name for name in map(chr, itertools.count(ord("a"))) if name not in self._disks)
-        self._free(name)
+        self._require_unused(name)
         self._start(name, auto_join=False)
         return name
 
@@ -143,37 +143,37 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     def remove(self, name: str) -> None:
         """Remove a stopped node and discard its data. Other nodes take over its partitions. Raises: Refused."""
-        asked = self._notice_end(name)
-        change_member(self.context, self.address(asked), name, "remove")
+        contact = self._remove_if_stopped(name)
+        change_member(self.context, self.address(contact), name, "remove")
         del self._disks[name]
 
     def replace(self, name: str, by: str) -> None:
         """Replace the stopped node `name`, discarding its data, with a new node named `by`."""
-        self._notice_end(name)
-        self._free(by)
+        self._remove_if_stopped(name)
+        self._require_unused(by)
         del self._disks[name]
         self._start(by, replace=name)
 
     def wait_until_ready(self, within_s: float = WITHIN_S) -> None:
         """Wait until running nodes agree on the live members and finish transferring data. Raises: NotReady."""
 
-        def lacking() -> list[str]:
-            self._let_go()
+        def unmet_conditions() -> list[str]:
+            self._release()
             running = self._servers.keys()
             found = (missing(self.context, name, self.address(name), running) for name in running)
             return list(itertools.chain.from_iterable(found))
 
-        self._wait(lacking, within_s)
+        self._wait(unmet_conditions, within_s)
 
     def wait_until_down(self, name: str, within_s: float = WITHIN_S) -> None:
         """Wait until every running node has marked `name` down. Raises: NotReady."""
 
-        def lacking() -> list[str]:
+        def unmet_conditions() -> list[str]:
             topologies = {other: topology_of(self.context, self.address(other)) for other in self._servers}
             seen = {other: states(topology).get(name) for other, topology in topologies.items() if topology}
             return [f"{other} sees {name} as {state}" for other, state in seen.items() if state != "down"]
 
-        self._wait(lacking, within_s)
+        self._wait(unmet_conditions, within_s)
 
     def close(self) -> None:
         """Close all clients and stop all nodes. Safe to repeat.
@@ -187,7 +187,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._closed = True
         with ExitStack() as stack:
             stack.callback(self._end_context)
-            self._let_go()
+            self._release()
             for name in list(self._servers):
                 stack.callback(self.stop, name)
             for client in self._clients:
@@ -217,23 +217,23 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
             except ConfigError:
                 if time.monotonic() > end:
                     raise
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
     def _running(self, name: str) -> Server:
         if name not in self._servers:
             raise ValueError(NO_NODE.format(name, f"{', '.join(self._servers) or 'none'} running"))
         return self._servers[name]
 
-    def _free(self, name: str) -> None:
+    def _require_unused(self, name: str) -> None:
         if name in self._disks:
-            raise ValueError(f"there is a node {name} already: give the new one another name")
+            raise ValueError(f"a node named {name} already exists: choose another name")
         if len(self._disks) >= NODES_MAX:
-            raise ValueError(f"a cluster for tests has at most {NODES_MAX} nodes")
+            raise ValueError(f"a test cluster can have at most {NODES_MAX} nodes")
 
-    def _notice_end(self, name: str) -> str:
+    def _remove_if_stopped(self, name: str) -> str:
         """Wait until the running nodes mark `name` down, and return one of their names. Raises: NotReady."""
         if name in self._servers:
-            raise ValueError(f"the node {name} is running: let it leave, or kill it first")
+            raise ValueError(f"the node {name} is running: use leave(), or call kill() first")
         if name not in self._disks:
             raise ValueError(NO_NODE.format(name, ", ".join(self._disks)))
         if not self._servers:
@@ -241,7 +241,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self.wait_until_down(name)
         return min(self._servers)
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         """Clean up nodes that have left the cluster. Raises: NodeFailed if a leaving node crashed."""
         for name in self._leaving & self._servers.keys():
             try:
@@ -260,18 +260,18 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
                 raise ValueError(NO_NODE.format(name, ", ".join(self._disks)))
         return tuple(self.address(name) for name in names or self._disks)
 
-    def _wait(self, lacking: Callable[[], list[str]], within_s: float) -> None:
+    def _wait(self, unmet_conditions: Callable[[], list[str]], within_s: float) -> None:
         end = time.monotonic() + within_s
-        while problems := lacking():
+        while problems := unmet_conditions():
             if time.monotonic() > end:
-                raise NotReady(f"not within {within_s} s: {'; '.join(problems)}")
-            time.sleep(LOOK_S)
+                raise NotReady(f"timed out after {within_s} s: {'; '.join(problems)}")
+            time.sleep(POLL_S)
 
     def _end_context(self) -> None:
         left = [socket for socket in self.context._sockets if not socket.closed]
         if left:
-            remedy = "close every client that you made with context=cluster.context"
-            raise AssertionError(f"{len(left)} sockets are still open when the cluster ends: {remedy}")
+            remedy = "close every client that was created with context=cluster.context"
+            raise AssertionError(f"{len(left)} sockets are still open after the cluster closed: {remedy}")
         self.context.term()
 
     def __exit__(self, *_: object) -> None:

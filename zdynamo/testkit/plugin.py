@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from zdynamo.testkit.shape import Shape
     from zdynamo.testkit.simulated import SimulatedCluster
 
-SHAPE = "zdynamo(nodes=3, n=3, r=2, w=2, buckets={}, limits={}): what the clusters of the fixtures look like."
-SEEDS = "zdynamo_seeds(count): run the test with the seeds 0 to count - 1, each a simulation of its own."
+SHAPE = "zdynamo(nodes=3, n=3, r=2, w=2, buckets={}, limits={}): configure the clusters of the fixtures."
+SEEDS = "zdynamo_seeds(count): run the test with the seeds 0 to count - 1, each in a separate simulation."
 SEED = "zdynamo_seed"  # The name of the seed fixture.
 DEFAULT_SEED = 0
 
@@ -108,15 +108,15 @@ def zdynamo_simulation_factory(
     """Provide a factory for simulations with this test's seed. It accepts the `zdynamo` marker's arguments."""
     from zdynamo.testkit.simulated import SimulatedCluster
 
-    made = request.node.stash.setdefault(simulations, [])
+    created = request.node.stash.setdefault(simulations, [])
 
     def factory(**shape: Any) -> SimulatedCluster:
         simulation = SimulatedCluster(zdynamo_seed, _shape(shape))
-        made.append(simulation)
+        created.append(simulation)
         return simulation
 
     yield factory
-    for simulation in made:
+    for simulation in created:
         simulation.close()
 
 
@@ -134,7 +134,7 @@ def _marked(item: pytest.Item) -> dict[str, Any]:
     settings: dict[str, Any] = {}
     for marker in item.iter_markers("zdynamo"):
         if marker.args:
-            pytest.fail(f"@pytest.mark.zdynamo takes settings by name: {SHAPE}", pytrace=False)
+            pytest.fail(f"@pytest.mark.zdynamo accepts only keyword arguments: {SHAPE}", pytrace=False)
         settings = {**marker.kwargs, **settings}
     return settings
 
@@ -155,14 +155,14 @@ def _shape(settings: dict[str, Any]) -> "Shape":
 def _count(count: int) -> int:
     """Validate and return the argument of the `zdynamo_seeds` marker."""
     if type(count) is not int or count < 1:
-        pytest.fail(f"@pytest.mark.zdynamo_seeds takes a number of 1 or more, not {count!r}", pytrace=False)
+        pytest.fail(f"@pytest.mark.zdynamo_seeds requires a positive integer, not {count!r}", pytrace=False)
     return count
 
 
 def _positive(text: str) -> int:
     """Parse a positive integer. Raises: ArgumentTypeError."""
     if not text.isdecimal() or not int(text):
-        raise ArgumentTypeError(f"{text!r} is not a number of 1 or more")
+        raise ArgumentTypeError(f"{text!r} is not a positive integer")
     return int(text)
 
 

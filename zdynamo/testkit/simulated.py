@@ -17,7 +17,7 @@ from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient
 
 FORMING_MS = 10_000  # Virtual time allowed for the cluster to form.
-STORY_MAX = 200  # The number of most recent lines in the event trace.
+TRACE_LINES_MAX = 200  # The number of most recent lines in the event trace.
 
 
 class SimulatedCluster:
@@ -67,7 +67,7 @@ class SimulatedCluster:
     def run(self, for_ms: int) -> None:
         """Advance virtual time. Raises: ValueError if `for_ms` is negative."""
         if for_ms < 0:
-            raise ValueError(f"for_ms is {for_ms}: time does not go back")
+            raise ValueError(f"for_ms is {for_ms}: pass a duration of 0 or more")
         self.simulation.run(for_ms)
 
     def run_until(self, condition: Callable[[], bool], at_most_ms: int = 60_000) -> None:
@@ -96,14 +96,14 @@ class SimulatedCluster:
 
     def cut(self, one: str, other: str, *, one_way: bool = False) -> None:
         """Drop all messages between two nodes, or with `one_way` only those from `one` to `other`."""
-        self._befell(f"cut {one} {'to' if one_way else 'and'} {other}")
+        self._record_fault(f"cut {one} {'to' if one_way else 'and'} {other}")
         self._cut(one, other)
         if not one_way:
             self._cut(other, one)
 
     def isolate(self, name: str) -> None:
         """Cut off one node from all others."""
-        self._befell(f"isolate {name}")
+        self._record_fault(f"isolate {name}")
         for other in self.names:
             if other != name:
                 self._cut(name, other)
@@ -114,36 +114,36 @@ class SimulatedCluster:
         groups = [tuple(side) for side in sides]
         named = sorted(itertools.chain.from_iterable(groups))
         if named != sorted(self.names):
-            raise ValueError(f"the sides have {', '.join(named)}: name each of {', '.join(self.names)} once")
-        self._befell(f"split {' | '.join(' '.join(group) for group in groups)}")
+            raise ValueError(f"the sides contain {', '.join(named)}: name each of {', '.join(self.names)} once")
+        self._record_fault(f"split {' | '.join(' '.join(group) for group in groups)}")
         for side, beyond in itertools.permutations(groups, 2):
             for one, other in itertools.product(side, beyond):
                 self._cut(one, other)
 
     def disturb(self, *, loss: float = 0.0, duplication: float = 0.0, delay_ms: tuple[int, int] = (1, 5)) -> None:
         """Set the loss probability, duplication probability and delay range of messages between nodes."""
-        self._befell(f"disturb loss={loss} duplication={duplication} delay_ms={delay_ms}")
+        self._record_fault(f"disturb loss={loss} duplication={duplication} delay_ms={delay_ms}")
         network = self.simulation.network
         network.loss, network.duplication, network.delay_ms = loss, duplication, delay_ms
 
     def heal(self) -> None:
         """Restore all links and stop loss and duplication. Clock skew and stopped nodes are unaffected."""
-        self._befell("heal")
+        self._record_fault("heal")
         self.simulation.network.heal()
 
     def kill(self, name: str) -> None:
         """Crash a node, like `kill -9`. Committed writes survive."""
-        self._befell(f"kill {self._running(name)}")
+        self._record_fault(f"kill {self._running(name)}")
         self.simulation.kill(name)
 
     def stop(self, name: str) -> None:
         """Stop a node gracefully, like SIGTERM."""
-        self._befell(f"stop {self._running(name)}")
+        self._record_fault(f"stop {self._running(name)}")
         self.simulation.stop(name)
 
     def cut_power(self, name: str) -> None:
         """Simulate a power failure. The node may lose the writes of the last second."""
-        self._befell(f"cut power of {self._running(name)}")
+        self._record_fault(f"cut power of {self._running(name)}")
         self.simulation.cut_power(name)
 
     def start(self, name: str, *, empty: bool = False) -> None:
@@ -151,15 +151,15 @@ class SimulatedCluster:
         self._known(name)
         if name in self.simulation.nodes:
             raise ValueError(f"the node {name} is running: stop it first")
-        self._befell(f"start {name}{' with an empty disk' * empty}")
+        self._record_fault(f"start {name}{' with an empty disk' * empty}")
         if empty:
             self.simulation.lose_disk(name)
         self.simulation.start(name, *(other for other in self.names if other != name))
 
     def join(self, name: str) -> None:
         """Add a node that takes over a share of the keys. `wait_until_ready` waits for the rebalance."""
-        self._free(name)
-        self._befell(f"join {name}")
+        self._require_unused(name)
+        self._record_fault(f"join {name}")
         self.simulation.start(name, *self.names)
 
     def leave(self, name: str, *, fewer_copies: bool = False) -> None:
@@ -169,21 +169,21 @@ class SimulatedCluster:
         """
         node = self.simulation.nodes[self._running(name)]
         self.run_until(lambda: node.view is not None)
-        self._befell(f"leave {name}")
-        self._wish(name, self._id(name, seen_by=name), "leave", force=fewer_copies)
+        self._record_fault(f"leave {name}")
+        self._request_change(name, self._id(name, seen_by=name), "leave", force=fewer_copies)
 
     def remove(self, name: str) -> None:
         """Remove a stopped node and discard its data. Other nodes take over its partitions. Raises: Refused."""
-        asked = self._notice_end(name)
-        self._befell(f"remove {name}")
-        self._wish(asked, self._id(name, seen_by=asked), "remove")
+        contact = self._remove_if_stopped(name)
+        self._record_fault(f"remove {name}")
+        self._request_change(contact, self._id(name, seen_by=contact), "remove")
         self.simulation.lose_disk(name)
 
     def replace(self, name: str, by: str) -> None:
         """Replace the stopped node `name`, discarding its data, with a new node named `by`."""
-        self._notice_end(name)
-        self._free(by)
-        self._befell(f"replace {name} by {by}")
+        self._remove_if_stopped(name)
+        self._require_unused(by)
+        self._record_fault(f"replace {name} by {by}")
         self.simulation.lose_disk(name)
         self.simulation.start(by, *self.names, replaces=name)
 
@@ -192,7 +192,7 @@ class SimulatedCluster:
 
         A node whose clock is more than 500 ms off most other nodes stops coordinating requests.
         """
-        self._befell(f"skew clock of {self._known(name)} by {ms} ms")
+        self._record_fault(f"skew clock of {self._known(name)} by {ms} ms")
         self.simulation.clock_skew_ms[name] = ms
 
     def story(self) -> list[str]:
@@ -200,7 +200,7 @@ class SimulatedCluster:
         notes = self.simulation.notes[self._formed :]
         noted = [(at, f"{name}: {note.name} {_fields(note.fields)}") for at, name, note in notes]
         lines = sorted([*self._faults, *noted], key=lambda entry: entry[0])
-        return [f"{at:>8,} ms  {what}" for at, what in lines[-STORY_MAX:]]
+        return [f"{at:>8,} ms  {what}" for at, what in lines[-TRACE_LINES_MAX:]]
 
     def close(self) -> None:
         for client in self._clients:
@@ -209,27 +209,27 @@ class SimulatedCluster:
     def _cut(self, one: str, other: str) -> None:
         self.simulation.network.cut.add((self._known(one), self._known(other)))
 
-    def _befell(self, what: str) -> None:
+    def _record_fault(self, what: str) -> None:
         self._faults.append((self.time_ms, what))
 
     def _known(self, name: str) -> str:
         if name not in self.names:
-            raise ValueError(f"there is no node {name}: there are {', '.join(self.names)}")
+            raise ValueError(f"there is no node {name}: the nodes are {', '.join(self.names)}")
         return name
 
     def _running(self, name: str) -> str:
         if self._known(name) not in self.simulation.nodes:
-            raise ValueError(f"the node {name} does not run")
+            raise ValueError(f"the node {name} is not running")
         return name
 
-    def _free(self, name: str) -> None:
+    def _require_unused(self, name: str) -> None:
         if name in self.names:
-            raise ValueError(f"there is a node {name} already: give the new one another name")
+            raise ValueError(f"a node named {name} already exists: choose another name")
 
-    def _notice_end(self, name: str) -> str:
+    def _remove_if_stopped(self, name: str) -> str:
         """Run until one running node marks `name` down, and return that node's name."""
         if self._known(name) in self.simulation.nodes:
-            raise ValueError(f"the node {name} is running: let it leave, or kill it first")
+            raise ValueError(f"the node {name} is running: use leave(), or call kill() first")
         if not self.simulation.nodes:
             raise ValueError("no node runs")
         noticing = min(self.simulation.nodes)
@@ -240,11 +240,13 @@ class SimulatedCluster:
         view = self.simulation.nodes[seen_by].view
         return next(member.record.id for member in view.members if member.record.name == name) if view else ""
 
-    def _wish(self, asked: str, member: NodeId, wish: Literal["leave", "remove"], *, force: bool = False) -> None:
-        """Send a membership change to the node `asked` and wait for the response. Raises: Refused."""
+    def _request_change(
+        self, contact: str, member: NodeId, action: Literal["leave", "remove"], *, force: bool = False
+    ) -> None:
+        """Send a membership change to the node `contact` and wait for the response. Raises: Refused."""
         request = self._random.getrandbits(128).to_bytes(16, "big")
         answers: list[ClientAnswer] = []
-        self.simulation.request(asked, ChangeMember(request, "", member, wish, force), answers.append)
+        self.simulation.request(contact, ChangeMember(request, "", member, action, force), answers.append)
         self.run_until(lambda: bool(answers))
         if isinstance(answers[0], Refused):
             raise RequestRefused(answers[0].reason)

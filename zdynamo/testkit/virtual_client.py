@@ -35,14 +35,14 @@ class VirtualFuture(CallFuture):
 
     def result(self, timeout: float | None = None) -> Any:
         """Run the simulation until the call completes. `timeout` is ignored, because every call has a deadline."""
-        self._come_about()
+        self._run_until_done()
         return super().result(0)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self._come_about()
+        self._run_until_done()
         return super().exception(0)
 
-    def _come_about(self) -> None:
+    def _run_until_done(self) -> None:
         self._simulation.run_until(self.done, DEADLINE_MS_MAX)
 
 

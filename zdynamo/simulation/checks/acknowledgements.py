@@ -59,8 +59,8 @@ class CommitLog:
                     if len(disks) < w and sequence <= self._acknowledged[put.request]:
                         disks.update(node for dot in dots if covers(records[stored].clock, dot))
                 if len(disks) < w:
-                    what = f"{name(put)} was acknowledged when {len(disks)} of the required {w} disks had it"
-                    yield Violation("durable-at-reply", what, put.place)
+                    description = f"{name(put)} was acknowledged when {len(disks)} of the required {w} disks had it"
+                    yield Violation("durable-at-reply", description, put.place)
 
 
 def puts_overwrite(history: History, faults: Iterable[FaultRecord]) -> Iterator[Violation]:
@@ -80,8 +80,8 @@ def puts_overwrite(history: History, faults: Iterable[FaultRecord]) -> Iterator[
             replaced = {old.value for old in puts if old.end_ms < put.begin_ms and not old.twins}
             for read in (each for each in strict if each.begin_ms > put.end_ms):
                 for value in sorted(replaced.intersection(read.siblings)):
-                    what = f"{name(read)} shows {text(value)}, which the {name(put)} should have replaced"
-                    yield Violation("puts-overwrite", what, put.place)
+                    description = f"{name(read)} shows {text(value)}, which the {name(put)} should have replaced"
+                    yield Violation("puts-overwrite", description, put.place)
 
 
 def _overlaps(put: Operation, other: Operation) -> bool:

@@ -29,9 +29,9 @@ def check(history: History) -> list[Violation]:
     """Return the violations of all client-visible invariants."""
     found = list(one_answer(history))
     for key, operations in history.by_key().items():
-        of_key = KeyHistory(key, operations, history)
-        for promise in OF_A_KEY:
-            found += promise(of_key)
+        key_history = KeyHistory(key, operations, history)
+        for invariant in KEY_INVARIANTS:
+            found += invariant(key_history)
     return found
 
 
@@ -44,32 +44,32 @@ def one_answer(history: History) -> Iterator[Violation]:
         requests.add(operation.request)
         spent_ms = operation.end_ms - operation.begin_ms
         if operation.answers != 1:
-            yield Violation("one-answer", f"{name(operation)} was answered {operation.answers} times", operation.place)
+            yield Violation("one-answer", f"{name(operation)} completed {operation.answers} times", operation.place)
         elif spent_ms > operation.deadline_ms + history.answers_late_ms:
-            what = f"{name(operation)} took {spent_ms} ms, its deadline is {operation.deadline_ms} ms"
-            yield Violation("one-answer", what, operation.place)
+            description = f"{name(operation)} took {spent_ms} ms, but its deadline is {operation.deadline_ms} ms"
+            yield Violation("one-answer", description, operation.place)
 
 
-def only_what_was_put(history: KeyHistory) -> Iterator[Violation]:
+def no_phantom_value(history: KeyHistory) -> Iterator[Violation]:
     """Check that every visible value comes from a put that was not reported to have written nothing."""
-    for shower, values in _shown(history):
+    for observer, values in _observations(history):
         for value in values:
             put = history.put_of(value)
             if put is None:
-                yield Violation("one-answer", f"{shower} shows {text(value)}, which nobody has put there", history.key)
+                yield Violation("one-answer", f"{observer} shows {text(value)}, which no client wrote", history.key)
             elif not put.has_written:
-                what = f"{shower} shows {text(value)}, though its client was told that nothing was written"
-                yield Violation("one-answer", what, history.key)
+                description = f"{observer} shows {text(value)}, although the put reported that nothing was written"
+                yield Violation("one-answer", description, history.key)
 
 
 def no_lost_write(history: KeyHistory) -> Iterator[Violation]:
     """Check that every replica finally stores each acknowledged value that was not replaced and has not expired."""
     acknowledged = history.bits(put.value for put in history.puts if put.outcome == "ok")
     for replica, values in history.final.items():
-        there = history.bits(values) | history.expired(history.ended_ms)
-        for put in history.named(acknowledged & ~history.accounted(there, history.ended_ms)):
-            what = f"{name(put)} was acknowledged; {replica} does not have it, nor anything that has seen it"
-            yield Violation("no-lost-write", what, history.key)
+        present = history.bits(values) | history.expired(history.ended_ms)
+        for put in history.puts_in(acknowledged & ~history.accounted(present, history.ended_ms)):
+            description = f"{name(put)} was acknowledged, but {replica} stores neither that value nor a successor"
+            yield Violation("no-lost-write", description, history.key)
 
 
 def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
@@ -78,43 +78,45 @@ def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
     If that write was strict, the value must also be absent from every later strict read.
     """
     writes = (write for write in history.operations if write.is_write and write.outcome == "ok")
-    over = sorted(filter(history.surely_covered, writes), key=lambda write: write.end_ms)
-    strict = deque(write for write in over if write.strict)
+    superseding = sorted(filter(history.superseded_by, writes), key=lambda write: write.end_ms)
+    strict = deque(write for write in superseding if write.strict)
     earlier: list[Operation] = []
     covered = 0
     for read in history.reads:
         while strict and strict[0].end_ms < read.begin_ms:
             earlier.append(strict.popleft())
-            covered |= history.surely_covered(earlier[-1])
+            covered |= history.superseded_by(earlier[-1])
         if read.strict and read.vouched and covered & history.bits(read.siblings):
-            yield from _back(name(read), read.siblings, earlier, history)
+            yield from _resurrections(name(read), read.siblings, earlier, history)
     for replica, values in history.final.items():
-        yield from _back(f"{replica} in the end", values, over, history)
+        yield from _resurrections(f"the final state of {replica}", values, superseding, history)
 
 
 def no_expired_value(history: KeyHistory) -> Iterator[Violation]:
     """Check that no read returns a value after its expiry, and that no replica would return it at the end."""
     reads = [(name(read), read.siblings, (read.begin_ms, read.end_ms)) for read in history.reads]
-    final = [(f"{replica} in the end", values, (history.ended_ms,) * 2) for replica, values in history.final.items()]
+    final = [
+        (f"the final state of {replica}", values, (history.ended_ms,) * 2) for replica, values in history.final.items()
+    ]
     for reader, values, (begin_ms, end_ms) in reads + final:
-        for put in history.named(history.bits(values)):
-            if history.has_surely_expired(put, begin_ms, end_ms):
+        for put in history.puts_in(history.bits(values)):
+            if history.has_certainly_expired(put, begin_ms, end_ms):
                 yield Violation("no-resurrection", f"{reader} shows {text(put.value)}, which has expired", history.key)
 
 
 def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
     """Check that siblings are concurrent, as far as clients can determine, and that no value appears twice."""
-    for shower, values in _shown(history):
+    for observer, values in _observations(history):
         if len(values) < 2:
             continue
         if len(set(values)) < len(values):
             twice = next(value for value in values if values.count(value) > 1)
-            yield Violation("no-needless-siblings", f"{shower} shows {text(twice)} more than once", history.key)
+            yield Violation("no-needless-siblings", f"{observer} shows {text(twice)} more than once", history.key)
         shown = history.bits(values)
-        for put in history.named(shown):
-            for old in history.named(shown & history.surely_covered(put)):
-                what = f"{shower} shows {text(old.value)} beside {text(put.value)}, which had seen it"
-                yield Violation("no-needless-siblings", what, history.key)
+        for put in history.puts_in(shown):
+            for old in history.puts_in(shown & history.superseded_by(put)):
+                description = f"{observer} shows {text(old.value)} together with its successor {text(put.value)}"
+                yield Violation("no-needless-siblings", description, history.key)
 
 
 def regular_reads(history: KeyHistory) -> Iterator[Violation]:
@@ -127,15 +129,15 @@ def regular_reads(history: KeyHistory) -> Iterator[Violation]:
     for read in history.reads:
         if not read.vouched or (read.siblings and not read.strict):
             continue
-        there = history.bits(read.siblings) | history.expired(read.end_ms)
-        for put in history.named(acknowledged & ~history.accounted(there, read.end_ms)):
+        present = history.bits(read.siblings) | history.expired(read.end_ms)
+        for put in history.puts_in(acknowledged & ~history.accounted(present, read.end_ms)):
             if put.end_ms < read.begin_ms:
                 shown = ", ".join(map(text, read.siblings)) or "nothing"
                 yield Violation("regular-reads", f"{name(read)} shows {shown} and has missed {name(put)}", history.key)
 
 
-OF_A_KEY: tuple[Callable[[KeyHistory], Iterator[Violation]], ...] = (
-    only_what_was_put, no_lost_write, no_resurrection, no_expired_value, no_needless_siblings, regular_reads,
+KEY_INVARIANTS: tuple[Callable[[KeyHistory], Iterator[Violation]], ...] = (
+    no_phantom_value, no_lost_write, no_resurrection, no_expired_value, no_needless_siblings, regular_reads,
 )  # fmt: skip
 
 
@@ -150,17 +152,19 @@ def text(value: bytes) -> str:
     return value[:40].decode("utf-8", "backslashreplace")
 
 
-def _back(shower: str, values: tuple[bytes, ...], over: list[Operation], history: KeyHistory) -> Iterator[Violation]:
-    """Yield a violation for each of `values` that a write in `over` has certainly superseded."""
+def _resurrections(
+    observer: str, values: tuple[bytes, ...], superseding: list[Operation], history: KeyHistory
+) -> Iterator[Violation]:
+    """Yield a violation for each of `values` that a write in `superseding` has certainly superseded."""
     shown = history.bits(values)
-    for write in over:
-        for put in history.named(shown & history.surely_covered(write)):
-            what = f"{shower} shows {text(put.value)}, which the {name(write)} had replaced"
-            yield Violation("no-resurrection", what, history.key)
+    for write in superseding:
+        for put in history.puts_in(shown & history.superseded_by(write)):
+            description = f"{observer} shows {text(put.value)}, which the {name(write)} had replaced"
+            yield Violation("no-resurrection", description, history.key)
 
 
-def _shown(history: KeyHistory) -> Iterator[tuple[str, tuple[bytes, ...]]]:
+def _observations(history: KeyHistory) -> Iterator[tuple[str, tuple[bytes, ...]]]:
     """Iterate over a label and the visible values of every read and of every replica's final state."""
     reads = ((name(read), read.siblings) for read in history.reads)
-    final = ((f"{replica} in the end", values) for replica, values in history.final.items())
+    final = ((f"the final state of {replica}", values) for replica, values in history.final.items())
     return chain(reads, final)

@@ -27,7 +27,7 @@ from zdynamo.simulation.disk import DISK_FAILED
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 RECORDS_END = b"\x80\x00"  # All record keys sort below this.
-LINGERING_AT_ONCE = 512  # A limit may be exceeded by one for each frame of a batch.
+BATCH_OVERSHOOT = 512  # A limit may be exceeded by one for each frame of a batch.
 Audit = Callable[[Simulation], Iterator[Violation]]
 
 
@@ -38,7 +38,7 @@ class DotRegistry:
         self.violations: list[Violation] = []
         self._known: dict[tuple[int, int, int], tuple[bytes, Sibling]] = {}
         self._seen: set[bytes] = set()  # Encoded records that have already been checked.
-        self._of: dict[bytes, set[tuple[int, int, int]]] = {}  # by request, the dots under which it was written
+        self._dots_by_request: dict[bytes, set[tuple[int, int, int]]] = {}
 
     def watch(self, staged: dict[bytes, bytes | None]) -> None:
         for key, stored in staged.items():
@@ -53,16 +53,16 @@ class DotRegistry:
                 known = self._known.get(sibling.dot)
                 if known is None:
                     self._known[sibling.dot] = (key, sibling)
-                    self._of.setdefault(sibling.request, set()).add(sibling.dot)
+                    self._dots_by_request.setdefault(sibling.request, set()).add(sibling.dot)
                     continue
                 is_stripped = stored_sibling.tombstone and stored_sibling.expires_ms
                 if (known[0], strip(known[1]) if is_stripped else known[1]) != (key, sibling):
-                    what = f"{sibling.dot} is of {known[1].value[:40]!r} and of {sibling.value[:40]!r}"
-                    self.violations.append(Violation("dots-are-unique", what, place_of(key)))
+                    description = f"{sibling.dot} identifies both {known[1].value[:40]!r} and {sibling.value[:40]!r}"
+                    self.violations.append(Violation("dots-are-unique", description, place_of(key)))
 
     def has_twins(self, request: bytes) -> bool:
         """Return True if a request was written under several dots, by several coordinators or by a rewrite."""
-        return len(self._of.get(request, ())) > 1
+        return len(self._dots_by_request.get(request, ())) > 1
 
 
 def one_view(simulation: Simulation) -> Iterator[Violation]:
@@ -70,7 +70,7 @@ def one_view(simulation: Simulation) -> Iterator[Violation]:
     nodes, names = simulation.nodes, sorted(simulation.disks)
     for name in names:
         if name not in nodes:
-            yield Violation("one-view", f"{name} does not run")
+            yield Violation("one-view", f"{name} is not running")
     views = {name: node.view for name, node in nodes.items()}
     first = views[min(views)] if views else None
     for name, view in sorted(views.items()):
@@ -93,12 +93,12 @@ def all_own(simulation: Simulation) -> Iterator[Violation]:
             continue
         if view.layout.step != "rest":
             yield Violation("owners-follow", f"{name} sees layout {view.layout.number} still {view.layout.step}")
-        wanted = {member.record.id for member in view.members if member.record.status == "member"}
+        expected = {member.record.id for member in view.members if member.record.status == "member"}
         owning = view.layout.voters
         if len(owning) <= simulation.n:
-            wanted |= owning & may_wait
-        if wanted != owning or len(view.layout.members) != len(owning):
-            yield Violation("owners-follow", f"{name} sees {len(owning)} owners, {len(wanted)} members want to be")
+            expected |= owning & may_wait
+        if expected != owning or len(view.layout.members) != len(owning):
+            yield Violation("owners-follow", f"{name} sees {len(owning)} owners instead of {len(expected)}")
 
 
 def settled(simulation: Simulation) -> Iterator[Violation]:
@@ -107,17 +107,17 @@ def settled(simulation: Simulation) -> Iterator[Violation]:
         partitions = node.node.replica.partitions
         if recovering := partitions.recovering:
             reasons = ", ".join(sorted({partitions[number].reason for number in recovering}))
-            yield Violation("settling", f"{name} has {len(recovering)} partitions that recover: {reasons}")
+            yield Violation("settling", f"{name} has {len(recovering)} recovering partitions: {reasons}")
         if partitions.rounds_lost:
-            yield Violation("settling", f"{name} may not stand in for others: nobody has told it the rounds")
+            yield Violation("settling", f"{name} cannot act as a fallback: its reaping rounds are unknown")
     for name, disk in sorted(simulation.disks.items()):
         if any(True for _ in disk.store.scan(QUARANTINE, QUARANTINE + b"\xff\xff")):
-            yield Violation("settling", f"{name} has something left of an old copy in quarantine")
+            yield Violation("settling", f"{name} still has stale records in quarantine")
 
 
 def convergence(simulation: Simulation) -> Iterator[Violation]:
     """Check that a partition's owners store identical records, except dead ones, which each reaps separately."""
-    owning, has_ended = owners_by_partition(simulation), _ended(simulation)
+    owning, has_ended = owners_by_partition(simulation), _dead_predicate(simulation)
     held = {
         name: {key: found for key, found in records(simulation, name) if not has_ended(key, found)}
         for name in simulation.disks
@@ -127,74 +127,76 @@ def convergence(simulation: Simulation) -> Iterator[Violation]:
         copies = {held[name].get(key, b"") for name in names if name in held}
         if len(copies) > 1:
             has = ", ".join(name for name in names if key in held.get(name, ()))
-            yield Violation("convergence", f"owners hold different records, {has} hold any", place_of(key))
+            yield Violation("convergence", f"the owners' records differ; the key is stored on {has}", place_of(key))
 
 
 def reaped(simulation: Simulation) -> Iterator[Violation]:
     """Check that no dead record and no overdue entry of the tombstone index remains."""
-    wall_ms, has_ended = _surely_past_ms(simulation), _ended(simulation)
+    wall_ms, has_ended = _certainly_past_ms(simulation), _dead_predicate(simulation)
     for name, disk in sorted(simulation.disks.items()):
         for key, encoded in records(simulation, name):
             if has_ended(key, encoded):
-                yield Violation("reaping", f"{name} still holds what is dead", place_of(key))
+                yield Violation("reaping", f"{name} still stores a dead record", place_of(key))
         for entry, due in disk.store.scan(INDEX, INDEX + b"\xff\xff"):
             if int.from_bytes(due, "big") <= wall_ms:
-                yield Violation("reaping", f"{name} has an entry of what is dead", place_of(entry[len(INDEX) :]))
+                yield Violation(
+                    "reaping", f"{name} has an overdue tombstone index entry", place_of(entry[len(INDEX) :])
+                )
 
 
 def hints_drained(simulation: Simulation) -> Iterator[Violation]:
     """Check that no node stores a hint, or a record that it does not own."""
     for name, node in sorted(simulation.nodes.items()):
         for target, held in sorted(node.node.replica.hints.held.items()):
-            yield Violation("hints-drain", f"{name} holds {held.count} records for {node.members.get(target, target)}")
+            yield Violation("hints-drain", f"{name} stores {held.count} hints for {node.members.get(target, target)}")
     owning = owners_by_partition(simulation)
     for name in sorted(simulation.disks):
         for key, _ in records(simulation, name):
             if name not in owning[partition_of_storage_key(key)]:
-                yield Violation("hints-drain", f"{name} holds a copy that it does not own", place_of(key))
+                yield Violation("hints-drain", f"{name} stores a record that it does not own", place_of(key))
 
 
 def answered_once(simulation: Simulation) -> Iterator[Violation]:
     """Check that no node responded twice to one attempt of a request."""
-    if simulation.spare_answers:
-        yield Violation("one-answer", f"{simulation.spare_answers} answers came to what had been answered before")
+    if simulation.duplicate_responses:
+        yield Violation("one-answer", f"{simulation.duplicate_responses} duplicate responses were sent")
 
 
-def goes_on(simulation: Simulation) -> Iterator[Violation]:
+def no_crash(simulation: Simulation) -> Iterator[Violation]:
     """Check that no node stopped itself, except after an injected disk failure."""
     for at_ms, name, reason in simulation.ended:
         if reason != DISK_FAILED:
-            yield Violation("no-crash", f"{name} has ended by itself at {at_ms} ms: {reason}")
+            yield Violation("no-crash", f"{name} stopped itself at {at_ms} ms: {reason}")
 
 
 def at_rest(simulation: Simulation) -> Iterator[Violation]:
     """Check that every count of work in progress has returned to zero."""
     for name, node in sorted(simulation.nodes.items()):
-        for what, number in node.node.in_progress().items():
+        for description, number in node.node.in_progress().items():
             if number:
-                yield Violation("bounded", f"{name} at rest has {number} {what}")
+                yield Violation("bounded", f"idle node {name} has {number} {description}")
 
 
 def bounded(simulation: Simulation) -> Iterator[Violation]:
     """Check that every count of work in progress is within its limit. This must hold at all times."""
-    most = _most(simulation.limits)
+    bounds = _upper_bounds(simulation.limits)
     for name, node in sorted(simulation.nodes.items()):
-        for what, number in node.node.in_progress().items():
-            if not 0 <= number <= most[what]:
-                yield Violation("bounded", f"{name} has {number} {what}, its limit is {most[what]}")
+        for description, number in node.node.in_progress().items():
+            if not 0 <= number <= bounds[description]:
+                yield Violation("bounded", f"{name} has {number} {description}, but the limit is {bounds[description]}")
 
 
-def _most(limits: NodeLimits) -> dict[str, int]:
+def _upper_bounds(limits: NodeLimits) -> dict[str, int]:
     """Return the upper bound of each count that `Node.in_progress` reports."""
-    answered = LINGERING_MAX + LINGERING_AT_ONCE + REPAIRS_MAX + HEALS_MAX
+    answered = LINGERING_MAX + BATCH_OVERSHOOT + REPAIRS_MAX + HEALS_MAX
     frame_bytes = limits.record_bytes_max + limits.value_bytes_max  # One request may overshoot the limit by this much.
     return {
-        "requests without an answer": limits.requests_max + LINGERING_AT_ONCE,
+        "requests without an answer": limits.requests_max + BATCH_OVERSHOOT,
         "operations": 2 * limits.requests_max + answered,
         "bytes in flight": limits.in_flight_bytes_max + frame_bytes,
         "bytes sent to one peer": limits.peer_bytes_max + limits.in_flight_bytes_max,
         "bytes too few sent to one peer": 0,
-        "reads that linger": LINGERING_MAX + LINGERING_AT_ONCE,
+        "reads that linger": LINGERING_MAX + BATCH_OVERSHOOT,
         "reads to heal": HEALS_MAX,
         "passes": PASSES_MAX,
         "keys in passes": KEYS_IN_PROGRESS_MAX,
@@ -241,14 +243,14 @@ def place_of(storage_key: bytes) -> Key:
     return bucket.decode(), key
 
 
-def _surely_past_ms(simulation: Simulation) -> int:
+def _certainly_past_ms(simulation: Simulation) -> int:
     """Return a wall time that has passed on every node whose clock is within the allowed skew."""
     return START_WALL_MS + simulation.time_ms - 2 * simulation.limits.clock_skew_ms
 
 
-def _ended(simulation: Simulation) -> Callable[[bytes, bytes], bool]:
+def _dead_predicate(simulation: Simulation) -> Callable[[bytes, bytes], bool]:
     """Return a predicate that tests if a (storage key, record) pair has no visible value under its bucket settings."""
-    wall_ms, buckets = _surely_past_ms(simulation), Buckets(simulation.buckets, simulation.limits)
+    wall_ms, buckets = _certainly_past_ms(simulation), Buckets(simulation.buckets, simulation.limits)
     return lambda key, encoded: is_dead(decode_record(encoded), wall_ms, lww=buckets.is_lww(key))
 
 

@@ -26,13 +26,13 @@ class KeyHistory:
         self._touches = [each for each in operations if each.kind == "touch" and each.outcome != "nothing"]
         self._number = {put.value: number for number, put in enumerate(self.puts)}
         self._seen: dict[bytes, int] = {}  # by request
-        self._surely: dict[bytes, int] = {}
+        self._certain: dict[bytes, int] = {}
         for operation in operations:
             if operation.is_write:
-                self._see(operation)
-        self._possibly = [self._may_cover(put) for put in self.puts]
+                self._record_observations(operation)
+        self._possible = [self._possibly_superseded_by(put) for put in self.puts]
         self._blind = self.bits(put.value for put in self.puts if put.context_values is None or self.lww)
-        self._deleted = [(delete.begin_ms, self._may_cover(delete)) for delete in self.deletes]
+        self._deleted = [(delete.begin_ms, self._possibly_superseded_by(delete)) for delete in self.deletes]
 
     def bits(self, values: Iterable[bytes]) -> int:
         """Return the bitmask of the puts that wrote these values. Unknown values are ignored."""
@@ -43,7 +43,7 @@ class KeyHistory:
                 found |= 1 << number
         return found
 
-    def named(self, bits: int) -> list[Operation]:
+    def puts_in(self, bits: int) -> list[Operation]:
         """Return the puts in a bitmask."""
         found = []
         while bits:
@@ -56,13 +56,13 @@ class KeyHistory:
         number = self._number.get(value)
         return None if number is None else self.puts[number]
 
-    def surely_covered(self, write: Operation) -> int:
+    def superseded_by(self, write: Operation) -> int:
         """Return the puts that the write has certainly superseded, directly or transitively.
 
         A put that was still in progress when it was observed is excluded, because it may be applied again. So is a put
         that several coordinators wrote, because one of its copies may surface late.
         """
-        return self._surely[write.request]
+        return self._certain[write.request]
 
     def expired(self, by_ms: int) -> int:
         """Return the puts that may have expired by the given time, for a slow writer and a fast reader."""
@@ -73,7 +73,7 @@ class KeyHistory:
             if put.ttl_ms and put.has_written and put.begin_ms <= by_ms and self._expires_ms(put) <= latest_ms
         )
 
-    def has_surely_expired(self, put: Operation, begin_ms: int, end_ms: int) -> bool:
+    def has_certainly_expired(self, put: Operation, begin_ms: int, end_ms: int) -> bool:
         """Return True if the put is expired throughout a read, even for a fast writer and a slow reader."""
         if not put.ttl_ms:
             return False
@@ -83,12 +83,12 @@ class KeyHistory:
         )
         return expires_ms < begin_ms - self._behind_ms(end_ms) - self._skew_ms
 
-    def accounted(self, there: int, until_ms: int) -> int:
-        """Return the puts in `there`, plus those that they or a delete begun by `until_ms` may have superseded.
+    def accounted(self, present: int, until_ms: int) -> int:
+        """Return the puts in `present`, plus those that they or a delete begun by `until_ms` may have superseded.
 
         The result is the least fixed point, so two missing writes cannot account for each other.
         """
-        found = there
+        found = present
         for begin_ms, covered in self._deleted:
             if begin_ms <= until_ms:
                 found |= covered
@@ -96,9 +96,9 @@ class KeyHistory:
         while ahead:
             highest = ahead.bit_length() - 1
             done |= 1 << highest
-            found |= self._possibly[highest]
+            found |= self._possible[highest]
             # Contexts are already transitively closed, so only blind writes need to be followed further.
-            ahead = (ahead | self._possibly[highest] & self._blind) & ~done
+            ahead = (ahead | self._possible[highest] & self._blind) & ~done
         return found
 
     def _expires_ms(self, put: Operation) -> int:
@@ -115,7 +115,7 @@ class KeyHistory:
     def _behind_ms(self, by_ms: int) -> int:
         return sum(max(0, -error.offset_ms) for error in self._clock_errors if error.begin_ms <= by_ms)
 
-    def _met_by(self, write: Operation) -> Iterator[bytes]:
+    def _values_read_by(self, write: Operation) -> Iterator[bytes]:
         """Yield the values that a write without a context must have read. Only a strict delete reads first."""
         if write.kind == "delete" and write.strict and write.vouched:
             for put in self.puts:
@@ -124,19 +124,19 @@ class KeyHistory:
                 if put.strict and put.outcome == "ok" and put.end_ms < write.begin_ms:
                     yield put.value
 
-    def _see(self, write: Operation) -> None:
+    def _record_observations(self, write: Operation) -> None:
         """Record the puts that a write has observed. They began earlier, so their own observations are known."""
-        seen = surely = 0
-        known = self._met_by(write) if write.context_values is None else write.context_values
-        for put in self.named(self.bits(known)):
+        seen = certain = 0
+        known = self._values_read_by(write) if write.context_values is None else write.context_values
+        for put in self.puts_in(self.bits(known)):
             own = self.bits((put.value,))
             seen |= own | self._seen.get(put.request, 0)
-            surely |= self._surely.get(put.request, 0)
+            certain |= self._certain.get(put.request, 0)
             if write.looked_ms >= put.at_work_until_ms and not put.twins:
-                surely |= own
-        self._seen[write.request], self._surely[write.request] = seen, surely
+                certain |= own
+        self._seen[write.request], self._certain[write.request] = seen, certain
 
-    def _may_cover(self, write: Operation) -> int:
+    def _possibly_superseded_by(self, write: Operation) -> int:
         """Return the puts that a write may have replaced.
 
         These are the puts in its context, or all earlier puts if it has none. In an lww bucket, a write also hides

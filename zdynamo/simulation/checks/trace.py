@@ -25,19 +25,19 @@ class Versions:
         """Record the changes of a commit that affect this key."""
         if self._key in staged:
             stored = staged[self._key]
-            version = "nothing any more" if stored is None else told(decode_record(stored[BIRTH_BYTES:]))
+            version = "no record" if stored is None else _format_record(decode_record(stored[BIRTH_BYTES:]))
             self.lines.append((time_ms, f"  {name} stores {version}"))
         if INDEX + self._key in staged and staged[INDEX + self._key] is None and self._key not in staged:
-            self.lines.append((time_ms, f"  {name} no longer counts it as dead"))
+            self.lines.append((time_ms, f"  {name} removes the key from its tombstone index"))
 
 
-def tell(operations: list[Operation], faults: list[FaultRecord], versions: list[Line]) -> Iterator[str]:
+def format_trace(operations: list[Operation], faults: list[FaultRecord], versions: list[Line]) -> Iterator[str]:
     """Yield one line for each operation, fault and version event, in chronological order."""
     lines = list(versions)
     for operation in operations:
-        lines.append((operation.begin_ms, _begun(operation)))
+        lines.append((operation.begin_ms, _format_start(operation)))
         if operation.end_ms >= 0:
-            lines.append((operation.end_ms, _ended(operation)))
+            lines.append((operation.end_ms, _format_end(operation)))
     for fault in faults:
         lines.append((fault.begin_ms, f"! {fault.name} begins: {fault.what}"))
         if fault.end_ms >= 0:
@@ -46,21 +46,21 @@ def tell(operations: list[Operation], faults: list[FaultRecord], versions: list[
         yield f"{time_ms:>8} {line}"
 
 
-def told(record: Record) -> str:
+def _format_record(record: Record) -> str:
     """Format a record's siblings and version vector compactly."""
-    siblings = ", ".join(map(_sibling, record.siblings)) or "no sibling"
+    siblings = ", ".join(map(_format_sibling, record.siblings)) or "no sibling"
     clock = " ".join(f"{actor % 997}/{birth}..{counter}" for actor, birth, counter in record.clock.entries)
     cloud = "".join(f" +{actor % 997}/{birth}.{counter}" for actor, birth, counter in record.clock.cloud)
-    return f"{siblings}; has seen {clock}{cloud}"
+    return f"{siblings}; clock {clock}{cloud}"
 
 
-def _sibling(sibling: Sibling) -> str:
+def _format_sibling(sibling: Sibling) -> str:
     actor, birth, counter = sibling.dot
     what = "a tombstone" if sibling.tombstone else text(sibling.value)
     return f"{what} [{actor % 997}/{birth}.{counter}]"
 
 
-def _begun(operation: Operation) -> str:
+def _format_start(operation: Operation) -> str:
     value = f" {text(operation.value)}" if operation.value else ""
     over = ""
     if operation.is_write:
@@ -68,11 +68,11 @@ def _begun(operation: Operation) -> str:
         over = " without a context" if seen is None else f" over {', '.join(map(text, seen)) or 'nothing'}"
     strict = " (strict)" if operation.strict else ""
     strict += f", expires after {operation.ttl_ms} ms" if operation.ttl_ms else ""
-    return f"> {operation.client} begins to {operation.kind}{value}{over}{strict}"
+    return f"> {operation.client} starts {operation.kind}{value}{over}{strict}"
 
 
-def _ended(operation: Operation) -> str:
+def _format_end(operation: Operation) -> str:
     shown = f": {', '.join(map(text, operation.siblings)) or 'nothing'}" if operation.kind == "get" else ""
     value = f" {text(operation.value)}" if operation.value else ""
-    twice = " (tried more than once)" if operation.doubled else ""
-    return f"< {operation.client} is told {operation.answer} of {operation.kind}{value}{shown}{twice}"
+    retried = " (retried)" if operation.doubled else ""
+    return f"< {operation.client} receives {operation.answer} for {operation.kind}{value}{shown}{retried}"

@@ -51,8 +51,8 @@ def _step(faults: FaultSchedule, name: str, offsets_ms: tuple[int, ...], for_ms:
     faults.claim(f"clock of {name}")
     offset_ms = faults.random.choice(offsets_ms)
     set_clock(faults, name, offset_ms)
-    what = f"{name or 'all nodes'} by {offset_ms} ms"
-    return ActiveFault(what, faults.span(*for_ms), lambda: set_clock(faults, name, 0))
+    description = f"{name or 'all nodes'} by {offset_ms} ms"
+    return ActiveFault(description, faults.span(*for_ms), lambda: set_clock(faults, name, 0))
 
 
 def _confirm_each_other(one: ClockError, other: ClockError, tolerated_ms: int) -> bool:
@@ -64,10 +64,10 @@ def _had_no_majority(error: ClockError, simulation: Simulation) -> bool:
     """Return True if, during the error, its node reached no majority since starting, or any node reported a tie."""
     at_begin: dict[str, object] = {}
     during: list[tuple[str, object]] = []
-    for at_ms, node, noted in simulation.notes:
-        if noted.name == "clock.changed" and at_ms < error.begin_ms:
-            at_begin[node] = noted.fields["state"]
-        elif noted.name == "clock.changed" and at_ms <= error.end_ms + REMEMBERED_MS:
-            during.append((node, noted.fields["state"]))
+    for at_ms, node, event in simulation.notes:
+        if event.name == "clock.changed" and at_ms < error.begin_ms:
+            at_begin[node] = event.fields["state"]
+        elif event.name == "clock.changed" and at_ms <= error.end_ms + REMEMBERED_MS:
+            during.append((node, event.fields["state"]))
     states = [*at_begin.items(), *during]
     return (error.node, "unconfirmed") in states or any(state == "disputed" for _, state in states)

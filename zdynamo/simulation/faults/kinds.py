@@ -15,13 +15,13 @@ from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, Fault
 from zdynamo.simulation.faults.truncated_log import truncate_log
 from zdynamo.simulation.network import OneWayLink, between
 
-REJOINS = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin` instead of as a plain directory.
+REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin`, not as plain directories.
 MEMBERS_MAX = 10  # No node joins a cluster of this size.
 JOINING = "joining"
-REMOVE_AGAIN_MS = 1_000
+REMOVE_RETRY_MS = 1_000
 ALL_PAUSED = "all paused"
 DISTURBANCES = ("links", "loss", "delay_ms", "slow links", ALL_PAUSED)  # These can delay detecting a reverted node.
-TOLD_WITHIN_MS = 1_000  # The detection limit without those disturbances. It normally takes milliseconds.
+DETECTED_WITHIN_MS = 1_000  # The detection limit without those disturbances. It normally takes milliseconds.
 
 
 def _kill(faults: FaultSchedule) -> ActiveFault:
@@ -104,7 +104,7 @@ def _leave(faults: FaultSchedule) -> ActiveFault:
     if len(staying) <= simulation.n or simulation.limits.w > simulation.n:
         raise FaultSkipped
     name = faults.victim()
-    if name in faults.leaving or not _tell(faults, name, "leave"):
+    if name in faults.leaving or not _request_change(faults, name, "leave"):
         raise FaultSkipped
     faults.leaving.add(name)
     return ActiveFault(name, 1_000, lambda: None)
@@ -167,15 +167,15 @@ def _id_of(faults: FaultSchedule, name: str) -> NodeId:
     return view.me.id
 
 
-def _tell(faults: FaultSchedule, name: str, wish: Literal["leave", "remove"], node: NodeId = "") -> bool:
+def _request_change(faults: FaultSchedule, name: str, action: Literal["leave", "remove"], node: NodeId = "") -> bool:
     """Send a membership change request to a random running node. Return False if no node is running."""
     simulation = faults.simulation
-    asked = sorted(simulation.nodes)
-    if not asked:
+    running = sorted(simulation.nodes)
+    if not running:
         return False
     request = faults.random.getrandbits(128).to_bytes(16, "big")
-    change = ChangeMember(request, "", node or _id_of(faults, name), wish, force=True)
-    simulation.request(faults.random.choice(asked), change, lambda answer: None)
+    change = ChangeMember(request, "", node or _id_of(faults, name), action, force=True)
+    simulation.request(faults.random.choice(running), change, lambda answer: None)
     return True
 
 
@@ -183,17 +183,17 @@ def _until_removed(faults: FaultSchedule, name: str, node: NodeId) -> None:
     """Request the removal repeatedly, because a node refuses it until it has marked the member down."""
     views = [each.view for each in faults.simulation.nodes.values()]
     if any(view is None or any(member.record.id == node for member in view.members) for view in views) or not views:
-        _tell(faults, name, "remove", node)
-        faults.simulation.at(faults.simulation.time_ms + REMOVE_AGAIN_MS, _until_removed, faults, name, node)
+        _request_change(faults, name, "remove", node)
+        faults.simulation.at(faults.simulation.time_ms + REMOVE_RETRY_MS, _until_removed, faults, name, node)
 
 
-def _disturb(faults: FaultSchedule, setting: str, values: tuple[Any, ...], what: str) -> ActiveFault:
+def _disturb(faults: FaultSchedule, setting: str, values: tuple[Any, ...], description: str) -> ActiveFault:
     """Temporarily set an attribute of the network to one of `values`."""
     faults.claim(setting)
     network, value = faults.simulation.network, faults.random.choice(values)
     end = partial(setattr, network, setting, getattr(network, setting))
     setattr(network, setting, value)
-    return ActiveFault(what.format(value), faults.span(500, 5_000), end)
+    return ActiveFault(description.format(value), faults.span(500, 5_000), end)
 
 
 def _slow_link(faults: FaultSchedule) -> ActiveFault:
@@ -202,8 +202,8 @@ def _slow_link(faults: FaultSchedule) -> ActiveFault:
     network, low_ms = faults.simulation.network, faults.random.choice((20, 80, 250))
     span = (low_ms, 2 * low_ms)
     network.slow |= {(one, other): span, (other, one): span}
-    what = f"{one} and {other}, {low_ms} to {2 * low_ms} ms"
-    return ActiveFault(what, faults.span(1_000, 8_000), network.slow.clear)
+    description = f"{one} and {other}, {low_ms} to {2 * low_ms} ms"
+    return ActiveFault(description, faults.span(1_000, 8_000), network.slow.clear)
 
 
 def _limit_bandwidth(faults: FaultSchedule) -> ActiveFault:
@@ -239,15 +239,15 @@ def _halves(faults: FaultSchedule, bridges: int = 0) -> ActiveFault:
     others = names[bridges:]
     at = len(others) // 2
     by = f" by {''.join(names[:bridges])}" if bridges else ""
-    what = f"{''.join(others[:at])} and {''.join(others[at:])}{by}"
-    return _bad_links(faults, what, between(others[:at], others[at:]))
+    description = f"{''.join(others[:at])} and {''.join(others[at:])}{by}"
+    return _bad_links(faults, description, between(others[:at], others[at:]))
 
 
-def _bad_links(faults: FaultSchedule, what: str, links: set[OneWayLink]) -> ActiveFault:
+def _bad_links(faults: FaultSchedule, description: str, links: set[OneWayLink]) -> ActiveFault:
     """Cut or stall the links, chosen at random."""
     faults.claim("links")
-    network, keeps = faults.simulation.network, faults.random.random() < 0.5
-    if keeps:
+    network, stalls = faults.simulation.network, faults.random.random() < 0.5
+    if stalls:
         network.stall(links)
     else:
         network.cut |= links
@@ -256,8 +256,8 @@ def _bad_links(faults: FaultSchedule, what: str, links: set[OneWayLink]) -> Acti
         network.resume(links)
         network.cut -= links
 
-    how = "messages come late" if keeps else "messages are lost"
-    return ActiveFault(f"{what}, {how}", faults.span(500, 8_000), end)
+    how = "messages are delayed" if stalls else "messages are lost"
+    return ActiveFault(f"{description}, {how}", faults.span(500, 8_000), end)
 
 
 def _slow_disk(faults: FaultSchedule) -> ActiveFault:
@@ -314,18 +314,18 @@ def _lost_disk(faults: FaultSchedule) -> ActiveFault:
             store.room = "none"
             faults.later(faults.span(500, 3_000), partial(setattr, store, "room", "enough"))
 
-    return ActiveFault(f"{name}{', and no room on the new one' * full}", faults.span(50, 6_000), end)
+    return ActiveFault(f"{name}{', and the new disk is full' * full}", faults.span(50, 6_000), end)
 
 
-def _old_copy(faults: FaultSchedule) -> ActiveFault:
+def _stale_directory(faults: FaultSchedule) -> ActiveFault:
     """Copy a node's disk and restore it some seconds later, if the loss budget then allows it."""
     name = faults.victim()
     simulation = faults.simulation
     at_ms, backup = faults.backup(name)
     view = simulation.nodes[name].view
-    if view is not None and at_ms == simulation.time_ms and faults.random.random() < REJOINS:
+    if view is not None and at_ms == simulation.time_ms and faults.random.random() < REJOIN_RATIO:
         backup = as_rejoining(backup, view)
-    what = f"{name}, of {at_ms} ms"
+    description = f"{name}, copied at {at_ms} ms"
 
     def end() -> None:
         if name in simulation.nodes and faults.may_lose():
@@ -333,7 +333,7 @@ def _old_copy(faults: FaultSchedule) -> ActiveFault:
             simulation.disks[name] = backup
             faults.up(name)
 
-    return ActiveFault(what, faults.span(500, 10_000), end)
+    return ActiveFault(description, faults.span(500, 10_000), end)
 
 
 def _snapshot(faults: FaultSchedule) -> ActiveFault:
@@ -349,25 +349,25 @@ def _snapshot(faults: FaultSchedule) -> ActiveFault:
     simulation.kill(name)
     faults.up(name)
 
-    def put_back() -> None:
+    def revert() -> None:
         if not faults.may_lose() or not faults.is_known(name):
             return
         simulation.kill(name)
         simulation.disks[name] = snapshot
         if faults.random.random() < 0.5:
             set_clock(faults, name, began_ms - simulation.time_ms)
-        faults.put_back.append((name, simulation.time_ms))
+        faults.reversions.append((name, simulation.time_ms))
         faults.up(name)
         faults.losing.add(name)
 
     def end() -> None:
         set_clock(faults, name, 0)
-        simulation.at(simulation.time_ms + TOLD_WITHIN_MS, faults.losing.discard, name)
+        simulation.at(simulation.time_ms + DETECTED_WITHIN_MS, faults.losing.discard, name)
 
     for_ms = faults.span(1_000, 8_000)
-    faults.later(for_ms, put_back)
-    what = f"{name}, of {at_ms} ms"
-    return ActiveFault(what, for_ms + TOLD_WITHIN_MS, end)
+    faults.later(for_ms, revert)
+    description = f"{name}, copied at {at_ms} ms"
+    return ActiveFault(description, for_ms + DETECTED_WITHIN_MS, end)
 
 
 KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
@@ -383,10 +383,10 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "replace": _replace,
     "replaced-wakes": replaced_node_wakes,
     "reweigh": _reweigh,
-    "loss": partial(_disturb, setting="loss", values=(0.01, 0.05, 0.2), what="{:.0%} of messages"),
-    "duplicate": partial(_disturb, setting="duplication", values=(0.05, 0.2, 0.5), what="{:.0%} of messages"),
+    "loss": partial(_disturb, setting="loss", values=(0.01, 0.05, 0.2), description="{:.0%} of messages"),
+    "duplicate": partial(_disturb, setting="duplication", values=(0.05, 0.2, 0.5), description="{:.0%} of messages"),
     "delay": partial(
-        _disturb, setting="delay_ms", values=((1, 30), (1, 100), (1, 400)), what="up to {0[1]} ms, out of order"
+        _disturb, setting="delay_ms", values=((1, 30), (1, 100), (1, 400)), description="up to {0[1]} ms, out of order"
     ),
     "slow-link": _slow_link,
     "bandwidth": _limit_bandwidth,
@@ -400,7 +400,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "power-cut": _power,
     "truncated-log": truncate_log,
     "lost-disk": _lost_disk,
-    "old-copy": _old_copy,
+    "old-copy": _stale_directory,
     "snapshot": _snapshot,
     "skew": partial(one_clock, offsets_ms=(-200, -50, 50, 200), for_ms=(1_000, 10_000)),
     "jump": partial(one_clock, offsets_ms=(-3_600_000, -5_000, -600, 600, 5_000, 3_600_000), for_ms=(100, 8_000)),

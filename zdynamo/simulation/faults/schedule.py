@@ -17,9 +17,9 @@ from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 
 LANES = 2  # Concurrent faults.
-LOOK_MS = 500  # Interval between checks for nodes that stopped themselves.
-EARLY = 0.3  # The share of the bootstrap node's backups that date from the first layout.
-AGAIN_MS = 200  # Delay before a lane retries after a skipped fault.
+POLL_MS = 500  # Interval between checks for nodes that stopped themselves.
+EARLY_RATIO = 0.3  # The share of the bootstrap node's backups that date from the first layout.
+RETRY_MS = 200  # Delay before a lane retries after a skipped fault.
 
 End = Callable[[], None]
 
@@ -58,7 +58,7 @@ class FaultSchedule:
         self.log: list[FaultRecord] = []
         self.clock_errors: list[ClockError] = []
         self.down: set[str] = set()  # kept down by a fault
-        self.put_back: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.
+        self.reversions: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.
         self.replaced_awake: list[tuple[int, int]] = []  # The intervals in which a replaced node was running.
         self.early: dict[str, tuple[int, Disk]] = {}  # Disk snapshots taken under the first layout, with their times.
         self._kinds = kinds
@@ -67,8 +67,8 @@ class FaultSchedule:
         self.joined = 0  # The number of nodes added so far.
         self.leaving: set[str] = set()  # Nodes that are being decommissioned.
         self.gone: dict[str, NodeId] = {}  # Removed nodes whose replicas may not have been rebuilt yet.
-        self._taken: set[str] = set()  # Resources claimed by active faults.
-        self._beginning: list[str] = []  # The claims of the fault that is starting.
+        self._claimed: set[str] = set()  # Resources claimed by active faults.
+        self._new_claims: list[str] = []  # The claims of the fault that is starting.
         self._pending: list[End] = []  # Scheduled callbacks that continue or end faults.
         self._until_ms = 0
 
@@ -77,7 +77,7 @@ class FaultSchedule:
         self._until_ms = self.simulation.time_ms + for_ms
         for _ in range(LANES if self._kinds else 0):
             self.simulation.at(self.simulation.time_ms + self.random.randrange(1_000), self._next)
-        self._look()
+        self._poll()
 
     def end_all(self) -> None:
         """End all faults, and restart the nodes that are down."""
@@ -130,7 +130,7 @@ class FaultSchedule:
     def backup(self, name: str, *, snapshot: bool = False) -> tuple[int, Disk]:
         """Copy a node's disk, either current or from the first layout. Return the copy's time and the copy."""
         at_ms, disk = self.simulation.time_ms, self.simulation.disks[name]
-        if name in self.early and self.random.random() < EARLY:
+        if name in self.early and self.random.random() < EARLY_RATIO:
             at_ms, disk = self.early[name]
         return at_ms, disk.copy(snapshot=snapshot)
 
@@ -145,14 +145,14 @@ class FaultSchedule:
 
     def claim(self, *names: str) -> None:
         """Reserve resources for the duration of the starting fault. Raises FaultSkipped if any is already claimed."""
-        if not self._taken.isdisjoint(names):
+        if not self._claimed.isdisjoint(names):
             raise FaultSkipped
-        self._taken.update(names)
-        self._beginning += names
+        self._claimed.update(names)
+        self._new_claims += names
 
     def victim(self, *, losing: bool = False) -> str:
         """Claim and return a random running node. Raises FaultSkipped if none is free or `losing` is not allowed."""
-        free = sorted(name for name in self.simulation.nodes if name not in self._taken)
+        free = sorted(name for name in self.simulation.nodes if name not in self._claimed)
         if not free or (losing and not self.may_lose()):
             raise FaultSkipped
         victim = self.random.choice(free)
@@ -167,7 +167,7 @@ class FaultSchedule:
             self.gone = {name: node for name, node in self.gone.items() if node in known}
         if len({node.view.cluster for node in nodes.values() if node.view}) > 1:
             return 0  # A node in a second cluster appears intact, but has none of the data.
-        lost = {name for name in names if name not in nodes or name in self.losing or not _is_whole(nodes[name])}
+        lost = {name for name in names if name not in nodes or name in self.losing or not _is_recovered(nodes[name])}
         return max(0, self._losses - len(lost | self.gone.keys()))
 
     def span(self, low_ms: int, high_ms: int) -> int:
@@ -180,31 +180,31 @@ class FaultSchedule:
             return
         kind = self.random.choice(list(self._kinds))
         claims: list[str] = []
-        self._beginning = claims
+        self._new_claims = claims
         try:
             active = self._kinds[kind](self)
         except FaultSkipped:
-            self._taken.difference_update(claims)
-            simulation.at(simulation.time_ms + AGAIN_MS, self._next)
+            self._claimed.difference_update(claims)
+            simulation.at(simulation.time_ms + RETRY_MS, self._next)
             return
         record = FaultRecord(kind, active.what, simulation.time_ms)
         self.log.append(record)
 
         def end() -> None:
             active.end()
-            self._taken.difference_update(claims)
+            self._claimed.difference_update(claims)
             record.end_ms = simulation.time_ms
             simulation.at(simulation.time_ms + self.span(0, 2_000), self._next)
 
         self.later(active.for_ms, end)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if self.simulation.time_ms < self._until_ms:
             self.revive()
-            self.simulation.at(self.simulation.time_ms + LOOK_MS, self._look)
+            self.simulation.at(self.simulation.time_ms + POLL_MS, self._poll)
 
 
-def _is_whole(node: SimulatedNode) -> bool:
+def _is_recovered(node: SimulatedNode) -> bool:
     """Return True if the node has recovered all data that it may have lost."""
     partitions, placement = node.node.replica.partitions, node.node.placement
     if placement is None:  # The node has not checked for data loss yet.

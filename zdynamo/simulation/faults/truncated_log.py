@@ -36,5 +36,5 @@ def truncate_log(faults: FaultSchedule) -> ActiveFault:
 
     lost_ms = faults.span(1_500, 4_000)
     faults.later(lost_ms, truncate)
-    what = f"{name} loses {lost_ms} ms of commits that {', '.join(stale)} missed"
-    return ActiveFault(what, lost_ms + faults.span(2_000, 4_000), end)
+    description = f"{name} loses {lost_ms} ms of commits that {', '.join(stale)} missed"
+    return ActiveFault(description, lost_ms + faults.span(2_000, 4_000), end)

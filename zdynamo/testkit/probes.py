@@ -20,18 +20,18 @@ from zdynamo.protocol.client import (
     Topology,
 )
 
-ANSWER_S = 1.0  # Response timeout for a probe.
-PULLING = "are being compared with other owners"  # Identifies the notice of a recovering node.
+TIMEOUT_S = 1.0  # Response timeout for a probe.
+RECOVERY_NOTICE = "are being compared with other owners"  # Identifies the notice of a recovering node.
 
 
 def ask(context: "zmq.Context[Any]", address: str, *requests: ClientRequest) -> list[ClientAnswer]:
-    """Send requests to an inproc address and return the responses that arrive within `ANSWER_S`."""
+    """Send requests to an inproc address and return the responses that arrive within `TIMEOUT_S`."""
     with closing(context.socket(zmq.DEALER)) as dealer:
         dealer.linger = 0
         dealer.connect(address)
         dealer.send(codec.encode(list(requests)))
         answers: list[ClientAnswer] = []
-        end = time.monotonic() + ANSWER_S
+        end = time.monotonic() + TIMEOUT_S
         while len(answers) < len(requests) and dealer.poll(max(0.0, end - time.monotonic()) * 1000):
             answers += codec.decode_answers(dealer.recv())
         return answers
@@ -49,15 +49,15 @@ def topology_of(context: "zmq.Context[Any]", address: str) -> Topology | None:
 
 
 def change_member(
-    context: "zmq.Context[Any]", address: str, name: str, wish: Literal["leave", "remove"], *, force: bool = False
+    context: "zmq.Context[Any]", address: str, name: str, action: Literal["leave", "remove"], *, force: bool = False
 ) -> None:
     """Ask the node at `address` to decommission or remove the member `name`. Raises: Unreachable, Refused."""
     topology = topology_of(context, address)
     members = topology.members if topology else ()
     member = next((member.record.id for member in members if member.record.name == name), "")
-    answers = ask(context, address, ChangeMember(os.urandom(16), "", member, wish, force))
+    answers = ask(context, address, ChangeMember(os.urandom(16), "", member, action, force))
     if not answers:
-        raise Unreachable(f"{address} does not answer")
+        raise Unreachable(f"{address} does not respond")
     if reason := getattr(answers[0], "reason", ""):
         raise Refused(reason)
 
@@ -67,37 +67,37 @@ def missing(context: "zmq.Context[Any]", name: str, address: str, running: Set[s
     requests = DescribeCluster(os.urandom(16), ""), DescribeNode(os.urandom(16), "")
     answers = ask(context, address, *requests)
     if not answers:
-        yield f"{name} does not answer"
+        yield f"{name} does not respond"
         return
     for answer in answers:
         if isinstance(answer, Topology):
-            yield from _unseen(name, answer, running)
+            yield from _view_problems(name, answer, running)
         elif isinstance(answer, NodeDescription):
-            yield from (f"{name}: {notice}" for notice in answer.notices if PULLING in notice)
+            yield from (f"{name}: {notice}" for notice in answer.notices if RECOVERY_NOTICE in notice)
         else:
             yield f"{name}: {getattr(answer, 'reason', answer)}"
             return
 
 
-def _unseen(name: str, topology: Topology, running: Set[str]) -> Iterator[str]:
+def _view_problems(name: str, topology: Topology, running: Set[str]) -> Iterator[str]:
     seen = states(topology)
     for other in sorted(running):
         if seen.get(other) != "alive":
             yield f"{name} sees {other} as {seen.get(other, 'no member')}"
     for other in sorted(seen.keys() - running):
         if seen[other] == "alive":
-            yield f"{name} has not noticed yet that {other} is gone"
+            yield f"{name} has not yet detected that {other} is down"
     for member in topology.members:
         if member.record.status == "leaving":
             yield f"{name} sees {member.record.name} still leaving"
     if topology.is_forming:
-        yield f"{name} waits for more members before it takes data"
+        yield f"{name} needs more members before it accepts data"
         return
     owning = {member.id for member in topology.layout.members}
     for member in topology.members:
         if member.state == "alive" and member.record.status == "member" and member.record.id not in owning:
-            yield f"{name} sees that {member.record.name} has taken over nothing yet"
+            yield f"{name} sees that {member.record.name} owns no partitions yet"
     if owning - {member.record.id for member in topology.members}:
-        yield f"{name} sees that nobody has taken over yet what a removed node owned"
+        yield f"{name} reports that a removed node still owns partitions"
     if topology.layout.step != "rest":
-        yield f"{name} sees partitions change hands"
+        yield f"{name} reports that rebalancing is in progress"
