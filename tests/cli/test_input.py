@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 from msgspec.structs import replace
 from support import secured
-from support.programs import in_text, zdynamo
+from support.cli import in_text, zdynamo
 
 from zdynamo import Client
 from zdynamo.backup.jsonl import escape_for_terminal, text_line

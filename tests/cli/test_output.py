@@ -5,8 +5,8 @@ import sys
 from datetime import UTC, datetime
 
 import pytest
-from support.programs import zdynamo
-from support.screens import terminal_of
+from support.cli import zdynamo
+from support.terminals import terminal_of
 
 from zdynamo.admin.json_values import decode_context, encode_context, json_value
 from zdynamo.console import counted, format_table, one_line, show_table

@@ -7,7 +7,7 @@ import pickle
 import pytest
 import zmq
 from opentelemetry.sdk.trace import TracerProvider
-from scripted_node import ScriptedCluster, ScriptedNode
+from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import AsyncClient, Client
 

@@ -9,7 +9,7 @@ from queue import SimpleQueue
 
 import pytest
 from harness.cluster import wait_until
-from scripted_node import ScriptedCluster, ScriptedNode
+from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
 from zdynamo.client.api import operations

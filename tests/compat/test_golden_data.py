@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from harness.releases import COMMITS
 from harness.sample_data import DELETED, NAMES, address, read_all
+from support.cli import zdynamo
 from support.old_data import assert_data_is_whole, membership_in, opened_store, running, unpack
-from support.programs import zdynamo
 
 from zdynamo.compat.directory_v1 import migrate_store
 from zdynamo.compat.membership_file import encode_membership

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from harness.releases import COMMITS, ROOT, build_release
 from server.test_docs_examples import run as run_python_example
+from support.cli import ENVIRONMENT
 from support.local import local
-from support.programs import ENVIRONMENT
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import free_ports

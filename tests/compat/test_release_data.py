@@ -12,8 +12,8 @@ from golden_data import write_sample_data
 from harness import sample_data
 from harness.releases import ROOT, build_release
 from harness.sample_data import NAMES, address, start, wait_until
+from support.cli import zdynamo
 from support.old_data import assert_data_is_whole, expectations, files_in, membership_in, open_node, running
-from support.programs import zdynamo
 
 from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.compat.ring_v1 import assign_owners

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import wait_until
 from harness.releases import build_release
-from support.programs import ENVIRONMENT, in_text, zdynamo
+from support.cli import ENVIRONMENT, in_text, zdynamo
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports

@@ -8,8 +8,8 @@ import pytest
 import zmq
 from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
-from support.programs import zdynamo
-from support.reachable import reachable
+from support.cli import zdynamo
+from support.ipc_cluster import reachable
 from support.snapshots import description, snapshot
 
 from zdynamo.admin.documents import cluster_document

@@ -1,9 +1,9 @@
 """What a node still takes when its disk is nearly full, and when it is full."""
 
 import pytest
-from support.deaths import KEY, PARTITION, TOMBSTONE, VALUE, digest
 from support.nodes import PARTITIONS, WALL_MS, LoneNode, answers, delete, get, put, request_id, sent, view
 from support.records import record_of, sibling
+from support.tombstones import KEY, PARTITION, TOMBSTONE, VALUE, digest
 
 from zdynamo.core.coordinator.mutations import NEARLY_FULL
 from zdynamo.core.coordinator.put import FULL

@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from support.served import served
+from support.http_server import served
 
 from zdynamo.testkit.cluster import InProcessCluster
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import wait_until
+from support.cli import ENVIRONMENT
 from support.local import Local, local
-from support.programs import ENVIRONMENT
 
 from zdynamo.devtools.local_cluster import free_ports
 

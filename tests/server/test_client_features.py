@@ -5,8 +5,8 @@ import threading
 from collections.abc import Callable, Iterator
 
 import pytest
+from support.clusters import eventually
 
-from server.clusters import eventually
 from zdynamo import DELETE, Client, errors
 from zdynamo.protocol.client import Explained
 from zdynamo.testkit.cluster import InProcessCluster

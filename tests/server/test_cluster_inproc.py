@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
+from support.clusters import alone, delete, eventually, get, new_request, own_context, put, raw, running
 
-from server.clusters import alone, delete, eventually, get, new_request, own_context, put, raw, running
 from zdynamo.protocol.client import (
     Absent,
     DescribeCluster,

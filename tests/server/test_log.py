@@ -6,7 +6,7 @@ import sys
 from typing import Any
 
 import pytest
-from support.screens import terminal_of
+from support.terminals import terminal_of
 
 from zdynamo.server.log import CHANGES_MAX, Log
 

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 import pytest
+from support.clusters import delete, get, put
 from support.spans import Recorder, context, told
 
-from server.clusters import delete, get, put
 from zdynamo.core.events import Reply, Send
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import ClientRequest, Done, Get, QuorumNotMet, RepairProgress

@@ -6,9 +6,9 @@ from contextlib import contextmanager
 
 import pytest
 from opentelemetry import trace
+from support.clusters import RawClient, delete, eventually, get, put, raw, running
 from support.spans import Recorder, context, told
 
-from server.clusters import RawClient, delete, eventually, get, put, raw, running
 from zdynamo import AsyncClient, Client
 from zdynamo.errors import Unreachable
 from zdynamo.keyspace import partition_of

@@ -3,9 +3,9 @@
 from random import Random
 
 import pytest
-from scenarios.scenes import cluster
-
 from simulation.histories import get, put
+from support.scenarios import cluster
+
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.protocol.client import (

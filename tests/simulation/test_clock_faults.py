@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-
 from simulation.histories import broken, delete, get, put
+
 from zdynamo.simulation.checks.client_invariants import check
 from zdynamo.simulation.checks.history import ClockError, History
 from zdynamo.simulation.faults.clocks import ALL_NODES, set_clock, undetectable_errors

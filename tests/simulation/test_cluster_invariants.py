@@ -1,7 +1,7 @@
 """What only an observer of all nodes can check: each audit finds what is broken on purpose."""
 
-from scenarios.scenes import BUCKET, NAMES, cluster, delete, put
 from support.records import merged, record, sibling
+from support.scenarios import BUCKET, NAMES, cluster, delete, put
 
 from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
 from zdynamo.core.replica.replica import UNBORN

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from scenarios.scenes import NAMES, ask, cluster, get, held_values, put, request_id, values
+from support.scenarios import NAMES, ask, cluster, get, held_values, put, request_id, values
 
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome

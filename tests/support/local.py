@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from support.programs import ENVIRONMENT, zdynamo
+from support.cli import ENVIRONMENT, zdynamo
 
 WITHIN_SECONDS = 20.0
 

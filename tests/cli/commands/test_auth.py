@@ -1,0 +1,54 @@
+"""The verbs `keygen` and `token`: what they print can be used, and what is wrong is said in one line."""
+
+from pathlib import Path
+from subprocess import CompletedProcess
+
+import pytest
+from support.cli import in_text, zdynamo
+
+from zdynamo.security.keys import read_keys
+from zdynamo.security.tokens import Grant, credentials_of, grant_of
+
+
+def run(*arguments: str, **environment: str) -> CompletedProcess[str]:
+    return in_text(zdynamo(*arguments, **environment))
+
+
+def test_a_key_makes_tokens_that_say_what_was_asked_for(tmp_path: Path) -> None:
+    path = tmp_path / "cluster.key"
+
+    made = run("keygen", str(path))
+    again = run("keygen", str(path))
+    told = run("token", "shop", "--key", str(path), "--read", "orders", "--read", "b", "--write", "carts")
+
+    [key] = read_keys([str(path)], "--key")
+    [credential] = credentials_of(told.stdout.strip())
+    assert (made.returncode, again.returncode, told.returncode) == (0, 2, 0)
+    assert "is there already: choose another name" in again.stderr
+    assert key is not None and grant_of(key, credential.token) == Grant("shop", ("orders", "b"), ("carts",))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "says"),
+    [
+        (["shop", "--key", "nowhere"], "--key: nowhere cannot be read"),
+        (["shop", "--key", "none"], "it is none: name the file of the key"),
+        (["", "--key", "nowhere"], "a name is empty"),
+        (["shop", "--key", "nowhere", "--read", ""], "a name is empty"),
+    ],
+)
+def test_a_token_that_cannot_be_made_is_one_line(arguments: list[str], says: str) -> None:
+    done = run("token", *arguments)
+
+    assert done.returncode == 2
+    assert says in done.stderr and done.stderr.count("\n") == 1
+    assert done.stdout == ""
+
+
+def test_a_wrong_token_in_the_environment_is_one_line() -> None:
+    done = run("get", "a", ZDYNAMO_TOKEN="zdynamo-key-secret")
+
+    assert done.returncode == 2
+    assert done.stderr == (
+        "zdynamo: ZDYNAMO_TOKEN: this is not a token: it begins with zdynamo-token-, and is made by zdynamo token\n"
+    )

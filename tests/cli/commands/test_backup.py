@@ -1,0 +1,192 @@
+"""A backup that is reported as complete can be restored: it is verified, durable, and never silently skipped."""
+
+import errno
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from harness.sample_data import address, wait_until
+from msgspec.structs import replace
+from support.cli import in_text, zdynamo
+from support.old_data import files_in, membership_in, open_node, unpack
+
+from zdynamo import Client
+from zdynamo.backup.manifest import digest_of
+from zdynamo.core.membership.restored import backed_up
+from zdynamo.protocol.levels import NEWEST, FeatureLevel
+
+CONFIG = """
+node = {name = "a", host = "ipc://a", data = "a"}
+cluster = {found = true, n = 1, partitions = 4}
+quorum = {r = 1, w = 1}
+"""
+OLDER, NEWER = "2001-01-01T00-00-00-000000", "2999-01-01T00-00-00-000000"
+DAMAGES = {
+    "truncated": lambda file: os.truncate(file, 100),
+    "empty": lambda file: os.truncate(file, 0),
+    "missing": Path.unlink,
+    "altered layout": lambda file: file.write_text(file.read_text().replace('"rest"', '"taking"')),
+    "newer format": lambda file: file.write_text('{"format": 9}'),
+}
+
+
+@pytest.fixture(autouse=True)
+def working_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def client():
+    """A client of a single node that stores one key."""
+    Path("a.toml").write_text(CONFIG)
+    server = open_node("a")
+    server.start()
+    try:
+        with Client(address("a")) as client:
+            wait_until(lambda: client.put("key", "value"))
+            yield client
+    finally:
+        server.stop()
+
+
+@pytest.fixture
+def backup():
+    unpack("0.2", Path())
+    return next(Path("backups").glob("2*"))
+
+
+@pytest.fixture
+def syncs(monkeypatch):
+    """Record each fsync as the inode that was synced and the set of paths that existed at that time."""
+    recorded, fsync = [], os.fsync
+
+    def record(descriptor):
+        fsync(descriptor)
+        recorded.append((os.fstat(descriptor).st_ino, {*Path().glob("*"), *Path().glob("*/*")}))
+
+    monkeypatch.setattr(os, "fsync", record)
+    return recorded
+
+
+def inodes(directory):
+    return {path.stat().st_ino for path in (directory, *directory.rglob("*"))}
+
+
+def run(*arguments):
+    return in_text(zdynamo(*arguments, ZDYNAMO_NODES=address("a")))
+
+
+def create_backup():
+    return Path(json.loads(run("backup", "backups", "--keep=1", "--full-speed", "--json").stdout)["backup"])
+
+
+def flip_bit(table):
+    content = table.read_bytes()
+    with table.open("r+b") as file:
+        file.write(bytes([content[0] ^ 1]))
+
+
+def test_a_backup_of_a_corrupt_table_fails_and_keeps_the_previous_backup(client):
+    good = create_backup()
+    flip_bit(max(Path("a/store").glob("*.sst")))
+
+    failed = run("backup", "backups", "--keep=1", "--full-speed")
+
+    assert (failed.returncode, "the store of a is damaged" in failed.stderr) == (1, True)
+    assert run("restore", "backups", "--check").stdout.startswith(f"{good} is whole")
+
+
+@pytest.mark.parametrize("flags", [["--check"], ["--data=.", "--force"]])
+def test_a_corrupt_table_with_a_matching_digest_is_not_restored(backup, flags):
+    table, file = max(backup.glob("*/*.sst")), backup / "manifest.json"
+    digest, before = digest_of(table), files_in(Path("a"))
+    flip_bit(table)
+    file.write_text(file.read_text().replace(digest, digest_of(table)))
+
+    refused = run("restore", "backups", *flags)
+
+    assert (refused.returncode, f"{table.parent} is damaged" in refused.stderr) == (1, True)
+    assert files_in(Path("a")) == before
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize("name", [NEWER, "renamed"])
+def test_an_unreadable_backup_that_may_be_the_newest_is_an_error(backup, damage, name):
+    DAMAGES[damage](shutil.copytree(backup, backup.with_name(name)) / "manifest.json")
+
+    refused = run("restore", "backups", "--check")
+
+    assert refused.returncode == 1
+    assert f"{name}/manifest.json" in refused.stderr and f"name {backup}" in refused.stderr
+
+
+def test_an_unreadable_older_backup_does_not_prevent_a_restore(backup):
+    backup.with_name(OLDER).mkdir()
+
+    assert run("restore", "backups", "--check").stdout.startswith(f"{backup} is whole")
+
+
+def test_a_backup_of_a_later_release_names_that_release(backup):
+    (backup / "manifest.json").write_text('{"format": 9, "version": "7.1.0", "files": "an unknown shape"}')
+
+    refused = run("restore", "backups")
+
+    assert refused.stderr.endswith("reads formats up to 2: use zdynamo 7.1.0 or later\n")
+
+
+def test_a_backup_is_synced_before_it_is_published_and_published_before_pruning(client, syncs):
+    old = create_backup()
+    syncs.clear()
+
+    new = create_backup()
+
+    assert inodes(new) <= {inode for inode, paths in syncs if new not in paths}
+    assert new.parent.stat().st_ino in {inode for inode, paths in syncs if {old, new} <= paths}
+    assert not old.exists()
+
+
+def test_a_restored_directory_is_synced_before_and_after_it_is_installed(backup, syncs):
+    store, membership = Path("restored/store"), Path("restored/membership.json")
+
+    run("restore", "backups", "a", "--as=new", "--data=restored")
+
+    assert {*inodes(store), membership.stat().st_ino} <= {inode for inode, paths in syncs if store not in paths}
+    assert store.parent.stat().st_ino in {inode for inode, paths in syncs if {store, membership} <= paths}
+    assert Path().stat().st_ino in {inode for inode, paths in syncs if store.parent in paths}
+
+
+def test_a_new_key_is_synced_with_its_directory(syncs):
+    run("keygen", "cluster.key")
+
+    assert {inode for inode, _ in syncs} == inodes(Path())
+
+
+@pytest.mark.parametrize(("error", "exit_code"), [(errno.EINVAL, 0), (errno.EIO, 1)])
+def test_a_failed_directory_sync_is_an_error_unless_it_is_unsupported(backup, monkeypatch, error, exit_code):
+    def fail_for_directories(descriptor):
+        if os.path.isdir(descriptor):
+            raise OSError(error, os.strerror(error))
+
+    monkeypatch.setattr(os, "fsync", fail_for_directories)
+
+    assert run("restore", "backups", "a", "--as=new", "--data=restored").returncode == exit_code
+
+
+def test_a_restored_node_has_the_level_of_its_backup(client):
+    backup = create_backup()
+
+    run("restore", "backups", "--data=restored")
+
+    assert json.loads((backup / "manifest.json").read_text())["format"] == 2
+    assert membership_in(Path("restored/a")).level == NEWEST
+
+
+def test_checkpoints_that_overlap_finalizing_are_not_used(client):
+    before = replace(client.topology(), level=FeatureLevel(1, 1))
+
+    cluster = backed_up("id", before)
+
+    assert cluster.is_current(before)
+    assert not cluster.is_current(replace(before, level=FeatureLevel(1, 2)))

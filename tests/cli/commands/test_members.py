@@ -1,0 +1,113 @@
+"""The verbs `join`, `leave`, `remove`, `plan` and `safe` on real nodes."""
+
+import json
+from typing import Any
+
+from support.clusters import eventually
+from support.ipc_cluster import ReachableCluster, reachable
+
+KEYS = {f"k{number}": number for number in range(50)}
+
+
+def told(cluster: ReachableCluster, *arguments: str) -> Any:
+    done = cluster.run(*arguments, "--json")
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def owned(cluster: ReachableCluster) -> dict[str, int]:
+    """By name, of how many partitions each member has a copy."""
+    return {member["name"]: member["owns"] for member in told(cluster, "members")}
+
+
+def test_who_leaves_has_handed_over_what_it_held_when_the_command_ends() -> None:
+    with reachable(4) as cluster:
+        client = cluster.client("a")
+        client.put_many(KEYS)
+
+        done = cluster.run("leave", "d")
+
+        assert (done.returncode, done.stdout, done.stderr) == (0, "d has left\n", "")
+        assert owned(cluster) == {"a": 16, "b": 16, "c": 16}
+        assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
+
+
+def test_below_n_members_a_leave_has_to_be_meant() -> None:
+    with reachable(3) as cluster:
+        refused, done = cluster.run("leave", node="c"), cluster.run("leave", "--fewer-copies", node="c")
+
+        assert (refused.returncode, refused.stderr.count("\n")) == (1, 1)
+        assert "--fewer-copies" in refused.stderr
+        assert (done.returncode, done.stdout) == (0, "c has left\n")
+        assert owned(cluster) == {"a": 16, "b": 16}
+
+
+def test_who_is_dead_is_removed_and_others_have_its_copies() -> None:
+    with reachable(4) as cluster:
+        client = cluster.client("a")
+        client.put_many(KEYS)
+        alive = cluster.run("remove", "d", "--yes")
+        cluster.kill("d")
+        cluster.wait_until_down("d")
+
+        not_asked, done = cluster.run("remove", "d"), cluster.run("remove", "d", "--yes")
+
+        assert (alive.returncode, alive.stdout) == (1, "")
+        assert "zdynamo leave d" in alive.stderr
+        assert (not_asked.returncode, not_asked.stderr.count("\n")) == (2, 1)
+        assert "--yes" in not_asked.stderr
+        assert (done.returncode, done.stdout) == (0, "d is removed\n")
+        assert owned(cluster) == {"a": 16, "b": 16, "c": 16}
+        assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
+
+
+def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
+    with reachable(3) as cluster:
+        cluster.client("a").put_many(KEYS)
+        for name in "bc":
+            cluster.kill(name)
+            cluster.wait_until_down(name)
+
+        done = cluster.run("remove", "c", "--yes")
+
+        assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
+        assert "a majority of the owners has to be up" in done.stderr
+        assert {member["name"]: member["status"] for member in told(cluster, "members")}["c"] == "member"
+
+        unconfirmed = cluster.run("remove", "c", "--force")
+        first, second = (cluster.run("remove", name, "--force", "--yes") for name in "cb")
+
+        assert (unconfirmed.returncode, first.returncode, second.returncode) == (2, 0, 0)
+        assert "lost permanently" in unconfirmed.stderr
+        assert "still down: b" in first.stderr
+        assert owned(cluster) == {"a": 16}
+        cluster.client("a").put("after", 1)
+
+
+def test_a_node_that_waits_owns_data_when_it_is_told_to_join() -> None:
+    with reachable(3) as cluster:
+        cluster.auto_join = False
+        cluster.join("d")
+        eventually(lambda: "d" in owned(cluster))
+        waiting, plan = told(cluster, "members")[3], told(cluster, "plan", "join", "d")
+
+        done = cluster.run("join", "d")
+
+        assert (waiting["status"], waiting["owns"]) == ("waiting", 0)
+        assert (done.returncode, done.stdout) == (0, "d owns 12 partitions\n")
+        assert {share["name"]: share["after"] for share in plan["members"]} == owned(cluster)
+
+
+def test_a_script_learns_whether_a_node_may_be_stopped() -> None:
+    with reachable(3) as cluster:
+        eventually(lambda: cluster.run("safe", "stop", "b").returncode == 0)
+        cluster.kill("c")
+        cluster.wait_until_down("c")
+
+        done = cluster.run("safe", "stop", "b")
+
+        assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
+        assert "16 partitions" in done.stderr
+        assert told(cluster, "safe", "remove", "c") == {"safe": True, "dangers": []}
+        verdict = cluster.run("safe", "remove", "c").stdout
+        assert verdict == "safe to remove c: every partition keeps at least 2 of 3 replicas\n"

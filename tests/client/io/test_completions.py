@@ -1,0 +1,85 @@
+"""Outcomes on their way to who waits for them, and requests on their way into frames."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from harness.cluster import wait_until
+from support.scripted_node import ScriptedCluster, ScriptedNode
+
+from zdynamo import Client, errors
+from zdynamo.client.io.connection import FRAME_BYTES, REQUEST_BYTES, cut
+from zdynamo.client.io.loop_delivery import LoopDelivery
+from zdynamo.protocol.client import Delete, Get, Put
+
+
+def test_an_answer_that_comes_after_its_call_was_cancelled_does_not_hinder_the_next_one():
+    async def main():
+        loop = asyncio.get_running_loop()
+        delivery = LoopDelivery(loop)
+        cancelled, waiting = loop.create_future(), loop.create_future()
+        cancelled.cancel()
+
+        delivery.add(cancelled, str, "late")
+        wake = delivery.add(waiting, str, "in time")
+        wake()
+
+        assert await asyncio.wait_for(waiting, 5) == "in time"
+
+    asyncio.run(main())
+
+
+def test_an_exception_of_a_signal_handler_in_an_event_loop_loses_no_outcome():
+    raised = [KeyboardInterrupt()]
+
+    def interrupted(outcome):
+        if raised:
+            raise raised.pop()
+        return outcome
+
+    with asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        delivery = LoopDelivery(loop)
+        first, second = loop.create_future(), loop.create_future()
+        delivery.add(first, interrupted, "first")
+        wake = delivery.add(second, str, "second")
+        wake()
+
+        with pytest.raises(KeyboardInterrupt):
+            loop.run_until_complete(second)
+
+        loop.run_until_complete(asyncio.wait([first, second], timeout=5))
+        assert (first.result(), second.result()) == ("first", "second")
+
+
+def test_closing_fails_the_keys_of_a_call_in_another_thread_that_are_in_flight():
+    cluster = ScriptedCluster()
+    with ScriptedNode(cluster) as node, ThreadPoolExecutor(1) as pool:
+        client = Client(node.address)
+        node.holds = lambda request: isinstance(request, Get) and request.key == b"held"
+        getting = pool.submit(client.get_many, ["k", "held"])
+        wait_until(lambda: len(node.data_requests()) == 2)
+        client.members()  # whose answer comes behind that for k
+
+        client.close()
+
+        answers = getting.result()
+        assert not answers["k"].exists
+        assert isinstance(answers["held"], errors.RequestError)
+
+
+@pytest.mark.parametrize(
+    "request_of",
+    [
+        lambda size: Put(bytes(16), "", 0, "b", b"k", bytes(size), ""),
+        lambda size: Put(bytes(16), "", 0, "b", bytes(size), b"", ""),
+        lambda size: Put(bytes(16), "", 0, "b", b"k", b"", "", context=bytes(size)),
+        lambda size: Get(bytes(16), "", 0, "b", bytes(size)),
+        lambda size: Delete(bytes(16), "", 0, "b", bytes(size)),
+        lambda size: Delete(bytes(16), "", 0, "b", b"k", context=bytes(size)),
+    ],
+)
+def test_a_frame_holds_about_a_mebibyte_or_one_request(request_of):
+    half, whole = request_of(FRAME_BYTES // 2 - 2 * REQUEST_BYTES), request_of(2 * FRAME_BYTES)
+
+    assert [len(frame) for frame in cut([half, half, half, whole, half])] == [2, 1, 1, 1]

@@ -1,0 +1,91 @@
+"""A client that was given names: it goes where they lead by now, and says so when they are not known."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+import zmq
+from harness.cluster import wait_until
+from support.dns import NameServer
+from support.scripted_node import ScriptedCluster, ScriptedNode
+
+from zdynamo.client.engine.events import Connected, Disconnected, Event
+from zdynamo.client.engine.outcomes import NoNodeReached, fail
+from zdynamo.client.io.sockets import Sockets
+from zdynamo.errors import Unreachable
+
+UNKNOWN = "the host a.test is not known (Name or service not known): use a name or an address of a member"
+
+
+class Watched:
+    """The connections of a client, and all that has happened to them."""
+
+    def __init__(self, sockets: Sockets) -> None:
+        self.sockets = sockets
+        self.events: list[Event] = []
+
+    def sees(self, event: Event) -> bool:
+        self.events += self.sockets.wait(10)
+        return event in self.events
+
+
+@contextmanager
+def watched(server: NameServer) -> Iterator[Watched]:
+    with zmq.Context() as context, Sockets(context, look_up=server) as sockets:
+        yield Watched(sockets)
+
+
+def node(number: str, port: str = "*") -> ScriptedNode:
+    return ScriptedNode(ScriptedCluster(), bind=f"tcp://{number}:{port}")
+
+
+def test_a_node_is_connected_by_its_name_though_that_of_another_gets_no_answer() -> None:
+    with node("127.0.0.2") as a, NameServer({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
+        server.silent = {"b.test"}
+        address = f"tcp://a.test:{a.address.rpartition(':')[2]}"
+        client.sockets.connect("tcp://b.test:1")
+        client.sockets.connect(address)
+
+        wait_until(lambda: client.sees(Connected(address)))
+        assert client.events == [Connected(address)]
+
+
+def test_a_node_that_has_come_back_elsewhere_is_connected_where_its_name_leads_by_now() -> None:
+    with NameServer({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
+        with node("127.0.0.2") as before:
+            port = before.address.rpartition(":")[2]
+            address = f"tcp://a.test:{port}"
+            client.sockets.connect(address)
+            wait_until(lambda: client.sees(Connected(address)))
+        wait_until(lambda: client.sees(Disconnected(address)))
+        client.events.clear()
+        with node("127.0.0.3", port):
+            server.table["a.test"] = ["127.0.0.3"]
+
+            wait_until(lambda: client.sees(Connected(address)))
+
+
+def test_a_name_that_is_not_known_is_said_and_is_used_when_it_is() -> None:
+    with node("127.0.0.2") as a, NameServer({}) as server, watched(server) as client:
+        address = f"tcp://a.test:{a.address.rpartition(':')[2]}"
+        client.sockets.connect(address)
+
+        wait_until(lambda: client.sees(Disconnected(address, UNKNOWN)))
+        server.table["a.test"] = ["127.0.0.2"]
+        wait_until(lambda: client.sees(Connected(address)))
+
+
+def test_a_node_that_nobody_wants_any_more_is_not_connected_when_its_name_is_known() -> None:
+    with NameServer({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
+        client.sockets.connect("tcp://a.test:1")
+        client.sockets.disconnect("tcp://a.test:1")
+        wait_until(lambda: client.sockets.wait(10) or server.asked)
+
+        assert not client.sockets._connections
+
+
+def test_the_error_says_that_a_name_is_not_known_instead_of_that_nobody_is_there() -> None:
+    with pytest.raises(Unreachable) as raised:
+        fail(NoNodeReached(("tcp://a.test:7400",), UNKNOWN))
+
+    assert str(raised.value) == f"no node could be reached at a.test:7400: {UNKNOWN}"

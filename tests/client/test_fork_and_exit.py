@@ -1,0 +1,161 @@
+"""Clients where processes begin and end: exit, fork, and threads that are none."""
+
+import subprocess
+import sys
+
+import pytest
+from support.scripted_node import ScriptedCluster, ScriptedNode
+
+from zdynamo.protocol.client import Get
+
+
+@pytest.fixture
+def cluster():
+    return ScriptedCluster()
+
+
+def run_python(program, *arguments):
+    threads_and_fork = "ignore:This process:DeprecationWarning"  # from Python 3.12 on
+    command = [sys.executable, "-W", "error", "-W", threads_and_fork, "-c", program, *arguments]
+    return subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
+
+
+FORK = """
+import os, sys, threading
+from zdynamo import Client
+
+client = Client(sys.argv[1])
+client.put("before", 1)
+slow = threading.Thread(target=client.get, args=["slow"])  # answered only once the child has put
+slow.start()
+client.put("ready", 1)
+child = os.fork()
+if child == 0:
+    assert client.get("before").value == 1
+    client.put("child", 2)
+    if sys.argv[2] == "close":
+        client.close()
+    sys.exit(7)
+_, status = os.waitpid(child, 0)
+slow.join()
+assert client.get("child").value == 2
+client.close()
+sys.exit(os.waitstatus_to_exitcode(status))
+"""
+
+
+@pytest.mark.parametrize("ending", ["close", "exit"])
+def test_a_fork_opens_anew_and_the_parents_calls_in_flight_go_on(cluster, ending):
+    with ScriptedNode(cluster) as node:
+        node.holds = lambda request: (
+            isinstance(request, Get) and request.key == b"slow" and b"child" not in cluster.values
+        )
+
+        result = run_python(FORK, node.address, ending)
+
+        assert (result.returncode, result.stdout, result.stderr) == (7, "", "")
+        slow = [request for request in node.data_requests() if request.key == b"slow"]
+        clients = {request.request[:8] for request in node.data_requests()}
+        assert (len(slow), len(clients)) == (1, 2)
+
+
+def test_a_program_that_ends_without_closing_its_client_ends_well(cluster):
+    program = "import sys; from zdynamo import Client; client = Client(sys.argv[1]); client.put('k', 1)"
+    with ScriptedNode(cluster) as node:
+        result = run_python(program, node.address)
+
+        assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
+
+
+AT_EXIT = """
+import asyncio, atexit, sys
+from zdynamo import AsyncClient, Client
+
+used, unused, of_loops = Client(sys.argv[1]), Client(sys.argv[1]), AsyncClient(sys.argv[1])
+atexit.register(lambda: used.put("registered before the first call", 1))
+used.submit_get("k").result()
+asyncio.run(of_loops.get("k"))
+atexit.register(lambda: used.put("registered after it", 1))
+atexit.register(lambda: unused.put("the first call", 1))
+atexit.register(lambda: asyncio.run(of_loops.close()))
+atexit.register(lambda: asyncio.run(of_loops.put("asyncio", 1)))
+
+class Job:
+    def __del__(self):
+        used.put("finalizer", 1)
+        used.submit_put("future of a finalizer", 1).result()
+
+job = Job()
+"""
+
+
+def test_exit_handlers_and_finalizers_can_still_store(cluster):
+    with ScriptedNode(cluster) as node:
+        result = run_python(AT_EXIT, node.address.replace("127.0.0.1", "localhost"))
+
+        assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
+        assert set(cluster.values) == {
+            b"registered before the first call",
+            b"registered after it",
+            b"the first call",
+            b"asyncio",
+            b"finalizer",
+            b"future of a finalizer",
+        }
+
+
+def test_calls_in_flight_do_not_delay_the_end_of_a_program(cluster):
+    program = """
+import sys
+from zdynamo import Client
+
+for address in sys.argv[1], "127.0.0.1:1":
+    client = Client(address, deadline_ms=600_000)
+    for number in range(100):
+        client.submit_put(str(number), number)
+"""
+    with ScriptedNode(cluster, lambda _: None) as node:
+        result = run_python(program, node.address)
+
+        assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
+
+
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+def test_a_program_whose_threads_were_replaced_is_told_what_to_do(library):
+    program = """
+import _thread, asyncio, sys
+from zdynamo import AsyncClient, Client
+
+def start_new_thread(*_):
+    "Runs when somebody yields, which a client does not."
+
+start_new_thread.__module__ = sys.argv[1] + ".thread"
+_thread.start_new_thread = start_new_thread
+for call in (
+    lambda: Client("127.0.0.1:1").get("k"),
+    lambda: Client("127.0.0.1:1").submit_get("k"),
+    lambda: asyncio.run(AsyncClient("127.0.0.1:1").get("k")),
+):
+    try:
+        call()
+    except RuntimeError as error:
+        print(error)
+"""
+    result = run_python(program, library)
+
+    lines = result.stdout.splitlines()
+    assert (result.returncode, result.stderr, len(lines), len(set(lines))) == (0, "", 3, 1)
+    assert lines[0].startswith(
+        f"{library} has replaced the threads of this program, and a client needs real ones: call "
+    )
+
+
+def test_importing_the_client_brings_in_nothing_that_is_slow_to_start():
+    program = """
+import sys
+from zdynamo import Client
+print(sorted({"asyncio", "rich", "structlog", "typer", "rocksdict"} & set(sys.modules)))
+"""
+    result = run_python(program)
+
+    assert result.stdout == "[]\n", result.stderr

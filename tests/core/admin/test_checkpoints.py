@@ -1,0 +1,130 @@
+"""Checkpoints for a backup: nothing that one node hands to another may be missing in those of both."""
+
+from support.fallbacks import RECORD, Five, handed_over
+from support.nodes import LoneNode, put, request_id, sent
+from support.tombstones import KEY, PARTITION, TOMBSTONE, digest, until_next_pass
+from support.tombstones import holding as holding_dead
+
+from zdynamo.core.admin.checkpoints import HELD_MS, UNREAD_MS
+from zdynamo.core.events import Reply, Send, Tick
+from zdynamo.core.handoff.replay import AGAIN_MS
+from zdynamo.core.tombstone_gc.participant import BACKED_UP
+from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, RoundBegun
+from zdynamo.protocol.client import (
+    Checkpoint,
+    CheckpointPart,
+    CheckpointStepped,
+    ClientAnswer,
+    ReadCheckpoint,
+    Refused,
+)
+from zdynamo.protocol.peer import ReplicaStored
+from zdynamo.simulation.disk import SimulatedStore
+
+
+def told(node: LoneNode, step: str, backup: str = "first") -> ClientAnswer:
+    """What the node answers to who makes a backup."""
+    (answer,) = node.asked(Checkpoint(request_id(1), "", backup, step))  # type: ignore[arg-type]
+    assert isinstance(answer, Reply)
+    return answer.answer
+
+
+def test_a_hint_stays_though_its_owner_has_the_record_until_the_checkpoint_is_made() -> None:
+    node = Five(owning=False)
+    node.holds(node.others[0])
+    told(node, "hold")
+    (over,) = handed_over(node.after(0))
+    node.hears(node.others[0], ReplicaStored(over.request))
+    kept = node.store.get(node.key)
+    told(node, "make")
+    (again,) = (message for _ in range(4) for message in handed_over(node.after(AGAIN_MS)))
+    node.hears(node.others[0], ReplicaStored(again.request))
+
+    assert kept is not None and kept.endswith(RECORD)
+    assert (node.held, node.store.get(node.key)) == ({}, None)
+
+
+def test_no_reaping_round_begins_until_the_checkpoint_is_made_and_tombstones_stay() -> None:
+    """Else the checkpoint of who made it before the round would be taken for an old copy."""
+    node = holding_dead((KEY, TOMBSTONE))
+    item = (KEY, digest(TOMBSTONE))
+    node.hears("b", ReapAsk(7, PARTITION, 1, 0, (item,)))
+    told(node, "hold")
+
+    begun = node.hears("b", BeginRound(7, PARTITION, 1, 1))
+    reaped = node.hears("b", Reap(7, PARTITION, 1, 0, (item,)))
+    told(node, "make")
+    later = node.hears("b", BeginRound(7, PARTITION, 1, 1))
+
+    assert begun == [Send("b", RoundBegun(7, PARTITION, 0, BACKED_UP))]
+    assert reaped == [Send("b", Reaped(7, PARTITION, (0,)))]
+    assert later == [Send("b", RoundBegun(7, PARTITION, 1, ""))]
+
+
+def test_who_is_being_backed_up_leads_no_pass() -> None:
+    node = holding_dead((KEY, TOMBSTONE))
+    told(node, "hold")
+    asked = [sent(until_next_pass(node, HELD_MS - 1), ReapAsk)]
+    told(node, "make")
+    asked.append(sent(until_next_pass(node, HELD_MS - 1), ReapAsk))
+
+    assert [bool(each) for each in asked] == [False, True]
+
+
+def test_a_checkpoint_has_all_that_was_acknowledged_before() -> None:
+    store = SimulatedStore()
+    node = LoneNode(store=store)
+    node.asked(put(1, b"k"))
+
+    answers = told(node, "hold"), told(node, "make")
+    node.asked(put(2, b"later"))
+
+    assert answers == (CheckpointStepped(request_id(1)),) * 2
+    assert store.checkpoint is not None
+    assert store.checkpoint.get(node.key(b"k")) == store.get(node.key(b"k")) is not None
+    assert store.checkpoint.get(node.key(b"later")) is None
+
+
+def test_a_node_that_does_not_hold_makes_no_checkpoint() -> None:
+    """It was started again since, or the one who asked was away too long: it may have let go of something."""
+    node = LoneNode(store=SimulatedStore())
+    never = told(node, "make")
+    told(node, "hold")
+    node.monotonic_ms += HELD_MS
+    node.step(Tick())
+    too_late = told(node, "make")
+    told(node, "hold", "second")
+    of_another = told(node, "make")
+    busy = told(node, "hold", "third")
+
+    assert all(isinstance(answer, Refused) for answer in (never, too_late, of_another, busy))
+    assert isinstance(told(node, "make", "second"), CheckpointStepped)
+
+
+def test_a_checkpoint_that_nobody_reads_any_more_goes() -> None:
+    node = LoneNode(store=SimulatedStore())
+    told(node, "hold")
+    told(node, "make")
+    read = ReadCheckpoint(request_id(1), "", "first", "records", 0)
+    answers = []
+    for waited_ms in (UNREAD_MS - 1, UNREAD_MS - 1, UNREAD_MS):
+        node.monotonic_ms += waited_ms
+        node.step(Tick())
+        answers += node.asked(read)
+
+    assert [type(reply.answer) for reply in answers] == [CheckpointPart, CheckpointPart, Refused]  # type: ignore[union-attr]
+
+
+def test_what_turns_out_to_be_an_old_copy_is_no_checkpoint() -> None:
+    """Else a cluster that begins from it would bring back what had been deleted."""
+    node = LoneNode(store=SimulatedStore())  # type: ignore[arg-type]
+    node.asked(put(1, w=1))
+    told(node, "hold")
+    node.node.replica.partitions.of(node.key(b"k")).quarantine(5, "an old copy")
+
+    refused = told(node, "make")
+
+    assert isinstance(refused, Refused)
+    assert "turned out to be an old copy" in refused.reason
+    assert isinstance(told(node, "hold", "second"), CheckpointStepped)
+    assert isinstance(told(node, "make", "second"), CheckpointStepped)

@@ -1,0 +1,179 @@
+"""Who takes what, on every state that a cluster of three to five can be in (paper 4.3, 4.6)."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import product
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from msgspec.structs import replace
+from support.fallbacks import Five
+from support.nodes import PARTITIONS, view
+
+from zdynamo.core.coordinator.preference_list import PreferenceList, WriteTargets
+from zdynamo.core.peers.timeouts import PeerTimeouts
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.ring.ring import Ring
+from zdynamo.keyspace import partition_of_storage_key, storage_key
+
+BYTES_MAX = 1_000  # that a peer may have to work off
+States = dict[str, str]  # of each other member: "up", "down", "lost", or "full"
+
+
+def list_of(lost: Iterable[str] = (), full: Iterable[str] = ()) -> PreferenceList:
+    """As of a node to which these connections are lost, and which has sent those more than they have answered."""
+    peer_timeouts = PeerTimeouts(100)
+    peer_timeouts.lost.update(lost)
+    return PreferenceList(peer_timeouts, defaultdict(int, dict.fromkeys(full, BYTES_MAX)), BYTES_MAX)
+
+
+def scene(names: str, states: States, partition: int) -> tuple[PreferenceList, Placement, bytes]:
+    """What node `a` knows, and a storage key of the partition."""
+    by_state = {state: [name for name in names[1:] if states[name] == state] for state in ("down", "lost", "full")}
+    keys = (storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(10_000))
+    key = next(key for key in keys if partition_of_storage_key(key) == partition)
+    placement = Placement(view(others=names[1:], layout=names, down="".join(by_state["down"])))
+    return list_of(by_state["lost"], by_state["full"]), placement, key
+
+
+def chosen(names: str, states: States, partition: int) -> tuple[WriteTargets, Placement, bytes]:
+    preference_list, placement, key = scene(names, states, partition)
+    return preference_list.write_targets(key, placement), placement, key
+
+
+def members(names: str) -> st.SearchStrategy[States]:
+    return st.fixed_dictionaries({name: st.sampled_from(("up", "down", "lost", "full")) for name in names[1:]})
+
+
+SCENES = st.sampled_from(("abc", "abcd", "abcde", "abcdefg")).flatmap(
+    lambda names: st.tuples(st.just(names), members(names), st.integers(0, PARTITIONS - 1))
+)
+
+
+@settings(max_examples=50)
+@given(SCENES)
+def test_paper_4_6_each_owner_is_asked_or_held_for_or_has_too_much_to_work_off(
+    drawn: tuple[str, States, int],
+) -> None:
+    names, states, partition = drawn
+
+    taken, placement, key = chosen(names, states, partition)
+
+    held = [target for targets in taken.hints.values() for target in targets] + list(taken.own_hints)
+    for owner in placement.readers_of(key):
+        if owner == "a":
+            continue
+        assert (owner in taken.owners) or (owner in held) or states[owner] in ("full", "lost")
+    assert len(held) == len(set(held))
+    assert taken.owners == [owner for owner in taken.owners if owner in placement.readers_of(key)]
+    assert len(taken.owners) == len(set(taken.owners))
+
+
+@settings(max_examples=50)
+@given(SCENES)
+def test_only_members_of_the_layout_that_can_be_reached_and_own_nothing_stand_in(
+    drawn: tuple[str, States, int],
+) -> None:
+    names, states, partition = drawn
+
+    taken, placement, key = chosen(names, states, partition)
+
+    assert all(states[node] == "up" and node not in placement.readers_of(key) for node in taken.hints)
+    assert all(states[owner] in ("up", "lost") for owner in taken.owners)
+    assert set(taken.own_hints) <= set(placement.readers_of(key)) - {"a"}
+
+
+@settings(max_examples=50)
+@given(SCENES)
+def test_a_coordinator_that_does_not_own_the_key_holds_it_for_somebody(drawn: tuple[str, States, int]) -> None:
+    """Or its copy would have no hint, and count to W."""
+    names, states, partition = drawn
+
+    taken, placement, key = chosen(names, states, partition)
+
+    assert taken.own_hints or "a" in placement.readers_of(key)
+
+
+@settings(max_examples=50)
+@given(SCENES)
+def test_those_who_stand_in_are_the_next_of_the_preference_list(drawn: tuple[str, States, int]) -> None:
+    names, states, partition = drawn
+
+    taken, placement, _ = chosen(names, states, partition)
+
+    layout = placement.view.layout
+    assert layout is not None
+    able = [node for node in Ring(layout).fallbacks(partition) if states.get(node) == "up"]
+    assert list(taken.hints) == able[: len(taken.hints)]
+
+
+def test_fallbacks_differ_from_partition_to_partition() -> None:
+    """Or one member would hold all that another misses."""
+    layout = view(others="bcdefg", layout="abcdefg").layout
+    assert layout is not None
+    ring = Ring(layout)
+
+    first = {ring.fallbacks(partition)[0] for partition in range(PARTITIONS)}
+
+    assert len(first) > 3
+
+
+def test_who_is_no_member_of_the_layout_never_stands_in() -> None:
+    placement = Placement(view(others="bcdef", layout="abcd", down="b"))
+
+    for partition in range(PARTITIONS):
+        key = partition.to_bytes(2, "big")
+        assert set(placement.fallbacks_of(key)) <= set("cd")
+
+
+def test_who_leaves_the_cluster_stands_in_for_nobody() -> None:
+    """It would have to hand over before it may end."""
+    seen = view(others="bcdef", layout="abcdef")
+    leaves = tuple(
+        replace(each, record=replace(each.record, status="leaving")) if each.record.id == "d" else each
+        for each in seen.members
+    )
+    placement = Placement(replace(seen, members=leaves))
+
+    keys = [partition.to_bytes(2, "big") for partition in range(PARTITIONS)]
+    standing = {node for key in keys for node in placement.fallbacks_of(key)}
+
+    assert standing == set("bcef")
+
+
+def test_an_owner_and_a_coordinator_are_never_their_own_fallback() -> None:
+    for names, partition in product(("abc", "abcde"), range(PARTITIONS)):
+        placement = Placement(view(others=names[1:], layout=names))
+        key = partition.to_bytes(2, "big")
+
+        assert not {"a", *placement.readers_of(key)} & set(placement.fallbacks_of(key))
+
+
+@settings(max_examples=50)
+@given(SCENES)
+def test_a_read_asks_a_fallback_for_each_owner_that_is_missing_while_there_are_any(
+    drawn: tuple[str, States, int],
+) -> None:
+    names, states, partition = drawn
+    preference_list, placement, key = scene(names, states, partition)
+
+    asked, standing = preference_list.read_targets(key, placement)
+
+    owners = [owner for owner in placement.readers_of(key) if owner != "a"]
+    able = [other for other in placement.fallbacks_of(key) if states[other] in ("up", "full")]
+    missing = [owner for owner in owners if states[owner] in ("down", "lost")]
+    assert list(standing) == able[: len(missing)]
+    assert set(asked) >= set(owners) - set(missing)
+    assert not set(asked) & {owner for owner in owners if states[owner] == "down"}
+
+
+def test_the_next_to_stand_in_is_one_that_was_not_asked_and_can_be_reached() -> None:
+    node = Five()
+    first, second = node.fallbacks
+
+    def next_of(preference_list: PreferenceList, *asked: str) -> str | None:
+        return preference_list.next_fallback(node.key, Placement(node.seen), asked)
+
+    assert [next_of(list_of()), next_of(list_of(), first), next_of(list_of(), first, second)] == [first, second, None]
+    assert next_of(list_of(full=[first])) == second
+    assert next_of(list_of(lost=[first])) == second

@@ -1,0 +1,1034 @@
+"""Partition transfers: whom an owner that recovers asks, what it takes, and when it is settled again."""
+
+from collections.abc import Callable
+
+import pytest
+from support.fallbacks import Five
+from support.nodes import (
+    CLUSTER,
+    PARTITIONS,
+    LoneNode,
+    answers,
+    get,
+    layout_changing,
+    put,
+    sent,
+    view,
+)
+from support.records import record
+
+from zdynamo.core.events import Effect, FromPeer, LogEvent, Send, Tick, ViewChanged
+from zdynamo.core.records.record import decode_record
+from zdynamo.core.replica.partitions import Transfer
+from zdynamo.core.replica.quarantine import KEY as QUARANTINE
+from zdynamo.core.replica.quarantine import SLICE_RECORDS
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.transfer.fetch import AGAIN_MS, ANSWER_MS, LINK_MS, PAGE_BYTES
+from zdynamo.core.transfer.pages import PAGE_RECORDS_MAX
+from zdynamo.keyspace import partition_of_storage_key, storage_key
+from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
+from zdynamo.protocol.client import Absent, Found, OutcomeUnknown, QuorumNotMet
+from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.internal import View
+from zdynamo.protocol.peer import (
+    FetchReplica,
+    Frame,
+    Hello,
+    Pong,
+    ReplayHint,
+    ReplicaFetched,
+    ReplicaRefused,
+    ReplicaStored,
+    StoreHint,
+    StoreReplica,
+)
+from zdynamo.simulation.disk import SimulatedStore
+from zdynamo.storage.memory import MemoryStore
+
+Records = tuple[tuple[bytes, bytes], ...]
+
+
+def keys_in(partition: int, count: int, bucket: bytes = b"default") -> list[bytes]:
+    """Storage keys of one partition, in order."""
+    found = []
+    number = 0
+    while len(found) < count:
+        key = storage_key(bucket, b"%d" % number, PARTITIONS)
+        number += 1
+        if partition_of_storage_key(key) == partition:
+            found.append(key)
+    return sorted(found)
+
+
+class RecoveringNode(LoneNode):
+    """A node that took over the place of a member, and whose peers give what the test says."""
+
+    def __init__(
+        self,
+        seen: View | None = None,
+        *,
+        store: MemoryStore | None = None,
+        limits: NodeLimits | None = None,
+        buckets: tuple[Bucket, ...] = (),
+    ) -> None:
+        super().__init__(seen or view(took_over=True), store=store, limits=limits, buckets=buckets)
+        self.asked_for: tuple[str, FetchPartition] | None = None
+        self.effects = self.tick()
+
+    def follow(self, effects: list[Effect]) -> list[Effect]:
+        """Keep in mind which page is on its way."""
+        for effect in effects:
+            if isinstance(effect, Send) and isinstance(effect.message, FetchPartition):
+                self.asked_for = (effect.to, effect.message)
+        return effects
+
+    def tick(self, after_ms: int = 0) -> list[Effect]:
+        self.monotonic_ms += after_ms
+        self.wall_ms += after_ms
+        due_ms = self.next_due_ms
+        if due_ms is None or due_ms > self.monotonic_ms:
+            return []
+        return self.follow(self.step(Tick()))
+
+    def gets(self, records: Records = (), *, settled: bool = True, round: int = 0, last: bool = True) -> list[Effect]:
+        """The page that was asked for comes."""
+        assert self.asked_for is not None
+        (peer, asked), self.asked_for = self.asked_for, None
+        return self.follow(
+            self.hears(peer, PartitionPage(asked.request, asked.partition, settled, round, records, last, asked.layout))
+        )
+
+    def gets_all(self, peer_gives: Callable[[str, FetchPartition], PartitionPage] | None = None) -> list[Effect]:
+        """Whatever it asks for comes, until all is settled."""
+        effects: list[Effect] = []
+        for _ in range(10_000):
+            if self.asked_for is not None and peer_gives is not None:
+                (peer, asked), self.asked_for = self.asked_for, None
+                effects += self.follow(self.hears(peer, peer_gives(peer, asked)))
+            elif self.asked_for is not None:
+                effects += self.gets()
+            elif not self.recovering:
+                return effects
+            else:
+                effects += self.tick(max(0, (self.next_due_ms or 0) - self.monotonic_ms))
+        raise AssertionError("it does not come to an end")
+
+    @property
+    def recovering(self) -> list[int]:
+        return self.node.replica.partitions.recovering
+
+    @property
+    def notices(self) -> tuple[str, ...]:
+        return self.describes().notices
+
+    def transfer(self, peer: str = "b") -> Transfer:
+        """How much of partition 0 a peer has given."""
+        return self.node.replica.partitions[0].transfers[peer]
+
+    def fetched(self, key: bytes) -> ReplicaFetched:
+        """What it answers to whoever reads the key."""
+        ((_, fetched),) = sent(self.hears("b", FetchReplica(5, 1000, 1, key)), ReplicaFetched)
+        assert isinstance(fetched, ReplicaFetched)
+        return fetched
+
+
+def quarantined(node: LoneNode) -> list[bytes]:
+    """What is left there of old copies."""
+    return [key for key, _ in node.store.scan(QUARANTINE, QUARANTINE + b"\xff\xff")]
+
+
+def names_noted(effects: list[Effect]) -> list[str]:
+    return [effect.name for effect in effects if isinstance(effect, LogEvent)]
+
+
+def fetches(effects: list[Effect]) -> list[tuple[str, FetchPartition]]:
+    return sent(effects, FetchPartition)  # type: ignore[return-value]
+
+
+def test_one_page_is_asked_for_at_a_time() -> None:
+    node = RecoveringNode()
+
+    assert [(to, asked.partition, asked.after, asked.bytes_max) for to, asked in fetches(node.effects)] == [
+        ("b", 0, b"", PAGE_BYTES)
+    ]
+    assert node.tick(10) == []
+
+
+def test_the_next_page_begins_behind_the_last() -> None:
+    node = RecoveringNode()
+    first, second, third = keys_in(0, 3)
+
+    effects = node.gets(((first, record(b"1")), (second, record(b"2"))), last=False)
+
+    assert [(to, asked.partition, asked.after) for to, asked in fetches(effects)] == [("b", 0, second)]
+    assert node.store.get(first) is not None
+    assert node.store.get(third) is None
+
+
+def test_what_is_given_is_merged_with_what_was_written_meanwhile() -> None:
+    node = RecoveringNode()
+    (key,) = keys_in(0, 1)
+    node.hears("c", StoreReplica(1, 1000, 1, 0, key, record(b"new", actor=8)))
+
+    node.gets(((key, record(b"old", actor=7)),))
+
+    assert {sibling.value for sibling in node.node.replica.load(key).record.siblings} == {b"new", b"old"}
+
+
+def test_a_partition_is_settled_when_n_minus_w_plus_1_others_have_given_it() -> None:
+    node = RecoveringNode()
+    (key,) = keys_in(0, 1)
+
+    node.gets()
+    after_one = node.fetched(key).settled
+    effects = node.gets()
+
+    assert not after_one
+    assert node.fetched(key).settled
+    assert [(to, asked.partition) for to, asked in fetches(effects)] == [("b", 1)]
+
+
+def test_with_w_3_one_other_is_enough() -> None:
+    node = RecoveringNode(limits=NodeLimits(w=3))
+
+    node.gets()
+
+    assert 0 not in node.recovering
+
+
+def test_all_is_settled_in_the_end_and_absent_keys_are_answered_again() -> None:
+    node = RecoveringNode()
+
+    effects = node.gets_all()
+    asked = node.asked(get(1, b"nothing"))
+    ((_, fetch), _) = sent(asked, FetchReplica)
+    answered = node.hears("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
+
+    assert names_noted(effects) == ["partitions.settled"]
+    assert [type(answer) for answer in answers(answered)] == [Absent]
+    assert node.notices == ()
+
+
+def test_until_then_an_absent_key_is_not_answered_by_its_word() -> None:
+    node = RecoveringNode()
+
+    asked = node.asked(get(1, b"nothing"))
+    ((_, fetch), _) = sent(asked, FetchReplica)
+    for peer in "bc":
+        last = node.hears(peer, ReplicaFetched(fetch.request, peer == "b", 0, b""))  # type: ignore[attr-defined]
+
+    assert [type(answer) for answer in answers(last)] == [QuorumNotMet]
+
+
+def test_owners_that_are_in_doubt_themselves_settle_it_only_loudly() -> None:
+    node = RecoveringNode()
+
+    effects = node.gets_all(
+        lambda peer, asked: PartitionPage(asked.request, asked.partition, peer == "b", 0, (), last=True, layout=1)
+    )
+
+    assert node.recovering == []
+    assert names_noted(effects) == ["partitions.settled", "partitions.settled_unproven"]
+    assert "settled on the word of too few owners" in node.notices[0]
+
+
+def test_an_owner_that_comes_into_doubt_midway_does_not_count_as_sure() -> None:
+    node = RecoveringNode()
+    first, second = keys_in(0, 2)
+
+    node.gets(((first, record(b"1")),), last=False, settled=False)
+    node.gets(((second, record(b"2")),), last=True, settled=True)
+
+    assert not node.transfer().sure
+
+
+def test_alone_it_is_settled_at_once_and_loudly() -> None:
+    node = RecoveringNode(view(others="", layout="a", took_over=True))
+
+    assert node.recovering == []
+    assert names_noted(node.effects) == ["partitions.settled", "partitions.settled_unproven"]
+
+
+def test_owners_that_are_down_are_waited_for_without_a_busy_loop() -> None:
+    node = RecoveringNode(view(took_over=True, down="bc"))
+
+    assert node.effects == []
+    assert node.next_due_ms is None
+    assert "waiting for b, c" in node.notices[1]
+
+    node.step(ViewChanged(view(number=2, took_over=True, down="c")))
+
+    assert [to for to, _ in fetches(node.tick())] == ["b"]
+
+
+class Stranger(RecoveringNode):
+    """Nobody has said Hello to it."""
+
+    def hello(self, peer: str) -> Hello:
+        return Pong(0)  # type: ignore[return-value]
+
+
+def test_a_peer_is_asked_once_it_has_said_hello() -> None:
+    """Before, it would drop the question."""
+    node = Stranger()
+
+    node.hears("c", LoneNode.hello(node, "c"))
+    later = node.tick(LINK_MS)
+
+    assert fetches(node.effects) == []
+    assert [to for to, _ in fetches(later)] == ["c"]
+
+
+def test_an_owner_that_does_not_answer_is_left_alone_for_a_while() -> None:
+    node = RecoveringNode()
+
+    silent = node.tick(ANSWER_MS)
+    node.step(ViewChanged(view(number=2, took_over=True, down="c")))
+    nobody = node.tick()
+    again = node.tick(AGAIN_MS)
+
+    assert [to for to, _ in fetches(silent)] == ["c"]
+    assert nobody == []
+    assert [to for to, _ in fetches(again)] == ["b"]
+
+
+def test_a_restarted_node_goes_on_where_it_was() -> None:
+    node = RecoveringNode()
+    node.gets()
+    node.gets()
+    first, second = keys_in(1, 2)
+    node.gets(((first, record(b"1")), (second, record(b"2"))), last=False)
+
+    again = RecoveringNode(view(number=1), store=node.store)
+
+    assert again.recovering == list(range(1, PARTITIONS))
+    assert [(asked.partition, asked.after) for _, asked in fetches(again.effects)] == [(1, second)]
+
+
+def test_a_page_that_nobody_asked_for_is_not_taken() -> None:
+    node = RecoveringNode()
+    (key,) = keys_in(0, 1)
+    assert node.asked_for is not None
+    request = node.asked_for[1].request
+
+    for peer, number, partition in (("c", request, 0), ("b", request + 1, 0), ("b", request, 1), ("b", request, -1)):
+        node.hears(peer, PartitionPage(number, partition, True, 0, ((key, record(b"v")),), last=True, layout=1))
+
+    assert node.store.get(key) is None
+    assert len(node.recovering) == PARTITIONS
+
+
+def test_a_page_of_a_round_that_nobody_can_have_reached_is_not_taken() -> None:
+    """It would be kept on disk, and every record refused for good."""
+    node = RecoveringNode()
+    (key,) = keys_in(0, 1)
+
+    effects = node.gets(((key, record(b"v")),), round=2**64 - 1)
+
+    assert effects == []
+    assert node.node.replica.partitions[0].round == 0
+    assert node.store.get(key) is None
+    assert [to for to, _ in fetches(node.tick(ANSWER_MS))] == ["c"]
+
+
+def test_keys_that_do_not_belong_there_are_not_taken_and_whoever_gives_them_is_not_sure() -> None:
+    node = RecoveringNode()
+    (outside,) = keys_in(1, 1)
+    garbage = ((outside, record(b"v")), (b"\0\0", record(b"v")), (b"\0\0\x01bx", record(b"v")), (b"", b""))
+
+    node.gets(garbage)
+
+    assert [key for key, _ in node.store.scan(b"", b"\x80")] == []
+    assert not node.transfer().sure
+
+
+def test_a_page_without_records_and_without_an_end_is_asked_for_again_later() -> None:
+    node = RecoveringNode()
+
+    effects = node.gets(last=False)
+
+    assert [to for to, _ in fetches(effects)] == ["c"]
+    assert not node.transfer().whole
+
+
+def test_records_with_future_timestamps_are_transferred() -> None:
+    node = RecoveringNode()
+    (key,) = keys_in(0, 1)
+    ahead = record(b"ahead", ahead_ms=3_600_000)
+
+    node.gets(((key, ahead),))
+
+    assert node.record(key) == ahead
+    assert node.transfer().whole
+
+
+@pytest.mark.parametrize("malformed", [b"garbage", record(b"v", ahead_ms=2**47)])
+def test_a_transfer_that_skipped_a_record_stores_the_rest_and_starts_again(malformed: bytes) -> None:
+    node = RecoveringNode()
+    first, second = keys_in(0, 2)
+
+    effects = node.gets(((first, malformed),), last=False)
+    node.gets(((second, record(b"2")),))
+
+    assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["transfer.skipped"]
+    assert node.record(second) == record(b"2")
+    assert node.transfer() == Transfer()
+
+
+def test_only_the_partition_with_a_skipped_record_keeps_recovering() -> None:
+    node = RecoveringNode()
+    (key,) = keys_in(0, 1)
+
+    for _ in range(10 * PARTITIONS):
+        if node.asked_for is None:
+            node.tick(AGAIN_MS)
+        else:
+            node.gets(((key, b"garbage"),) if node.asked_for[1].partition == 0 else ())
+
+    assert node.recovering == [0]
+
+
+def test_transfers_are_throttled() -> None:
+    node = RecoveringNode(limits=NodeLimits(background_bytes_per_s=100_000))
+    (key,) = keys_in(0, 1)
+
+    at_once = node.gets(((key, record(b"x" * 50_000)),), last=False)
+
+    assert fetches(at_once) == []
+    assert fetches(node.tick(500)) == []
+    assert [asked.after for _, asked in fetches(node.tick(100))] == [key]
+
+
+def test_a_round_is_learnt_from_whoever_gives() -> None:
+    node = RecoveringNode()
+
+    node.gets(round=1)
+
+    assert node.node.replica.partitions[0].round == 1
+
+
+def test_what_an_owner_gives_of_an_old_copy_is_not_taken() -> None:
+    node = RecoveringNode()
+    (key,) = keys_in(0, 1)
+    node.hears("c", StoreReplica(1, 1000, 1, 5, key, record(b"new")))
+
+    node.tick()
+    node.tick()
+    node.gets(((key, record(b"removed since", actor=9)),), round=3)
+
+    assert {sibling.value for sibling in node.node.replica.load(key).record.siblings} == {b"new"}
+    assert not node.transfer().whole
+
+
+# Giving
+
+
+def giver(*keys: bytes, value: bytes = b"v") -> LoneNode:
+    node = LoneNode()
+    for key in keys:
+        node.hears("b", StoreReplica(1, 1000, 1, 0, key, record(value)))
+    return node
+
+
+def page_of(node: LoneNode, message: FetchPartition, peer: str = "b") -> PartitionPage | None:
+    pages = sent(node.hears(peer, message), PartitionPage)
+    return pages[0][1] if pages else None  # type: ignore[return-value]
+
+
+def test_a_page_has_the_records_of_one_partition_in_order() -> None:
+    first, second, third = keys_in(3, 3)
+    node = giver(third, first, second, *keys_in(2, 2), *keys_in(4, 2))
+
+    page = page_of(node, FetchPartition(9, 3, first, PAGE_BYTES, 0, 1))
+
+    assert page == PartitionPage(
+        9, 3, True, 0, ((second, record(b"v")), (third, record(b"v"))), last=True, layout=1, durable=True
+    )
+
+
+def test_a_page_ends_at_the_bytes_asked_for_and_one_record_may_be_larger() -> None:
+    keys = keys_in(3, 3)
+    node = giver(*keys, value=b"x" * 1000)
+
+    page = page_of(node, FetchPartition(9, 3, b"", 10, 0, 1))
+
+    assert page is not None
+    assert [key for key, _ in page.records] == keys[:1]
+    assert not page.last
+
+
+def test_a_page_has_so_many_records_at_most() -> None:
+    node = giver(*keys_in(3, PAGE_RECORDS_MAX + 1))
+
+    page = page_of(node, FetchPartition(9, 3, b"", PAGE_BYTES, 0, 1))
+
+    assert page is not None
+    assert len(page.records) == PAGE_RECORDS_MAX
+    assert not page.last
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        FetchPartition(1, PARTITIONS, b"", 10, 0, 1),
+        FetchPartition(1, -1, b"", 10, 0, 1),
+        FetchPartition(1, 3, b"\xff\xffcounter", 10, 0, 1),
+        FetchPartition(1, 3, b"\0", 10, 0, 1),
+        FetchPartition(1, 2**40, b"", 10, 2**63, 1),
+    ],
+)
+def test_nothing_is_given_to_senseless_questions(message: FetchPartition) -> None:
+    assert page_of(giver(*keys_in(3, 1)), message) is None
+
+
+def test_a_node_that_does_not_own_the_partition_gives_nothing() -> None:
+    node = LoneNode(view(layout="bcd", others="bcd"))
+
+    assert page_of(node, FetchPartition(1, 3, b"", PAGE_BYTES, 0, 1)) is None
+
+
+def test_an_owner_that_recovers_says_so_in_what_it_gives() -> None:
+    page = page_of(LoneNode(view(took_over=True)), FetchPartition(1, 3, b"", PAGE_BYTES, 0, 1))
+
+    assert page is not None
+    assert (page.settled, page.durable) == (False, False)
+
+
+def test_an_owner_that_is_unsure_since_a_power_cut_says_that_it_has_what_was_there_before() -> None:
+    store = SimulatedStore()
+    LoneNode(store=store)
+    node = LoneNode(store=store)  # nobody knows whether the machine has been down
+
+    page = page_of(node, FetchPartition(1, 3, b"", PAGE_BYTES, 0, 1))
+
+    assert page is not None
+    assert (page.settled, page.durable) == (False, True)
+
+
+# Old copies of a partition
+
+
+OLD, NEW, THIRD = keys_in(0, 3)
+
+
+def old_copy(*, buckets: tuple[Bucket, ...] = ()) -> RecoveringNode:
+    """A settled node that holds a value which the others have removed: they are in round 5."""
+    node = RecoveringNode(view(), buckets=buckets)
+    node.hears("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
+    return node
+
+
+def given(
+    node: RecoveringNode, records: Records, *, settled: bool = True, durable: bool = False, round: int = 5
+) -> list[Effect]:
+    """The others give partition 0, as often as they are asked."""
+    return node.gets_all(
+        lambda _, asked: PartitionPage(asked.request, asked.partition, settled, round, records, True, 1, durable)
+    )
+
+
+def test_an_owner_two_rounds_behind_knows_nothing_of_the_partition_any_more() -> None:
+    node = old_copy()
+
+    effects = node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    assert names_noted(effects) == ["partition.quarantined"]
+    assert sent(effects, ReplicaStored) == [("b", ReplicaStored(2))]
+    assert node.fetched(OLD) == ReplicaFetched(5, False, 5, b"")
+    assert node.fetched(NEW) == ReplicaFetched(5, False, 5, record(b"new", actor=8))
+    assert node.recovering == [0]
+
+
+def test_one_round_behind_is_no_old_copy() -> None:
+    node = old_copy()
+
+    node.hears("b", StoreReplica(2, 1000, 1, 1, NEW, record(b"new", actor=8)))
+
+    assert node.recovering == []
+    assert node.fetched(OLD).record == record(b"removed since")
+
+
+def test_only_owners_are_believed_to_be_ahead() -> None:
+    node = RecoveringNode(view(others="bcd", layout="abc"))
+
+    node.hears("d", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    assert node.recovering == []
+
+
+def test_what_was_removed_elsewhere_does_not_come_back_from_an_old_copy() -> None:
+    node = old_copy()
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    given(node, ((NEW, record(b"new", actor=8)),))
+
+    assert node.recovering == []
+    assert node.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
+    assert node.fetched(NEW).record == record(b"new", actor=8)
+    assert quarantined(node) == []
+
+
+def test_where_nobody_else_is_sure_an_old_copy_comes_back_and_the_node_says_so() -> None:
+    node = old_copy()
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    given(node, (), settled=False)
+
+    assert node.fetched(OLD).record == record(b"removed since")
+    assert node.fetched(NEW).record == record(b"new", actor=8)
+    assert "removed ones be back" in node.notices[0]
+
+
+def test_an_old_copy_does_not_come_back_because_a_power_cut_has_made_the_others_unsure() -> None:
+    """What it holds was on their disks when they began the rounds since."""
+    node = old_copy()
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    given(node, (), settled=False, durable=True)
+
+    assert node.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
+    assert "acknowledged writes may be missing" in node.notices[0]
+
+
+def test_who_has_not_begun_the_round_by_which_a_copy_is_old_may_have_lost_what_is_in_it() -> None:
+    node = old_copy()
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    given(node, (), settled=False, durable=True, round=4)
+
+    assert node.fetched(OLD).record == record(b"removed since")
+
+
+def test_of_an_old_copy_only_what_is_in_buckets_without_proof_comes_back() -> None:
+    """Where one copy is enough for a write, two others cannot know all; elsewhere they do."""
+    (cached,) = keys_in(0, 1, b"cache")
+    node = old_copy(buckets=(Bucket("cache", w=1), Bucket("strict", w=3)))
+    node.hears("b", StoreReplica(1, 1000, 1, 0, cached, record(b"cached")))
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    effects = given(node, ((NEW, record(b"new", actor=8)),))
+
+    assert node.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
+    assert node.fetched(cached).record == record(b"cached")
+    assert [effect.fields.get("buckets") for effect in effects if isinstance(effect, LogEvent)] == [None, "cache"]
+
+
+ONE, THREE = Bucket("one", w=1), Bucket("three", w=3)
+
+
+@pytest.mark.parametrize(
+    ("sure", "buckets", "told"),
+    [
+        ("bc", (THREE,), ""),
+        ("bc", (ONE, Bucket("another", w=1)), "another, one"),
+        ("b", (), "all"),
+        ("b", (ONE, THREE), "all but three"),
+        ("", (THREE,), "all"),
+    ],
+)
+def test_a_node_says_which_buckets_were_settled_without_proof(
+    sure: str, buckets: tuple[Bucket, ...], told: str
+) -> None:
+    node = old_copy(buckets=buckets)
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    node.gets_all(
+        lambda peer, asked: PartitionPage(asked.request, asked.partition, peer in sure, 5, (), last=True, layout=1)
+    )
+
+    assert [notice.rpartition(": ")[2] for notice in node.notices] == ([f"{told})"] if told else [])
+
+
+def test_an_old_copy_is_found_by_a_page_a_question_a_refusal_and_a_read() -> None:
+    by_page, by_question, by_refusal, by_read = RecoveringNode(), old_copy(), old_copy(), old_copy()
+    by_page.hears("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
+
+    by_page.gets(round=5)
+    by_question.hears("b", FetchPartition(1, 0, b"", PAGE_BYTES, 5, 1))
+    name = next(b"%d" % at for at in range(999) if partition_of_storage_key(by_refusal.key(b"%d" % at)) == 0)
+    effects = by_refusal.asked(put(1, name, b"mine"))
+    ((_, store), _) = sent(effects, StoreReplica)
+    by_refusal.hears("b", ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
+    ((_, fetch), _) = sent(by_read.asked(get(1, name)), FetchReplica)
+    by_read.hears("b", ReplicaFetched(fetch.request, True, 5, b""))  # type: ignore[attr-defined]
+
+    for node in (by_page, by_question, by_refusal, by_read):
+        assert node.node.replica.partitions[0].round == 5
+        assert 0 in node.recovering
+        assert node.counted("partitions.quarantined") == 1
+
+
+def test_what_recovers_and_holds_nothing_has_nothing_to_hide_but_what_it_was_given_may_be_out_of_date() -> None:
+    node = RecoveringNode()
+    node.gets()
+
+    node.gets(round=5)
+
+    assert node.counted("partitions.quarantined") == 0
+    assert list(node.node.replica.partitions[0].transfers) == ["c"]
+    assert node.asked_for is not None
+    assert (node.asked_for[0], node.asked_for[1].partition, node.asked_for[1].round) == ("b", 0, 5)
+
+
+def test_what_this_process_has_written_over_nothing_is_not_quarantined() -> None:
+    node = old_copy()
+    assert node.key(NEW[10:]) == NEW
+    node.asked(put(1, NEW[10:], b"mine", w=1))
+
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    given(node, ())
+    found = answers(node.asked(get(2, NEW[10:], r=1)))[0]
+
+    assert isinstance(found, Found)
+    assert {sibling.value for sibling in found.siblings} == {b"mine", b"new"}
+
+
+def test_what_this_process_has_written_over_an_old_copy_is_written_anew_by_a_retry() -> None:
+    """Its record cannot be taken apart into what was seen in the old copy and what the writer had seen."""
+    node = old_copy()
+    assert node.key(OLD[10:]) == OLD
+    effects = node.asked(put(1, OLD[10:], b"mine"))
+    ((_, store), _) = sent(effects, StoreReplica)
+
+    refused = [
+        effect
+        for peer in "bc"
+        for effect in node.hears(peer, ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
+    ]
+    retried = node.asked(put(1, OLD[10:], b"mine", attempt=2))
+    ((_, again), _) = sent(retried, StoreReplica)
+
+    assert sent(refused, StoreReplica) == []
+    assert [type(answer) for answer in answers(refused)] == [OutcomeUnknown]
+    assert isinstance(again, StoreReplica)
+    assert again.round == 5
+    assert [sibling.value for sibling in decode_record(again.record).siblings] == [b"mine"]
+
+
+def test_what_another_has_written_since_is_not_taken_for_what_was_quarantined() -> None:
+    """Else the first would be acknowledged, and be nowhere."""
+    node = old_copy()
+    effects = node.asked(put(1, OLD[10:], b"mine"))
+    ((_, store), _) = sent(effects, StoreReplica)
+    refused = ReplicaRefused(store.request, "stale round", 5)  # type: ignore[attr-defined]
+    node.hears("b", refused)
+    node.asked(put(2, OLD[10:], b"another's"))
+
+    lost = node.hears("c", refused)
+
+    assert sent(lost, StoreReplica) == []
+    assert [type(answer) for answer in answers(lost)] == [OutcomeUnknown]
+
+
+def test_what_is_written_behind_the_first_slice_of_an_old_copy_is_new() -> None:
+    first, *keys = keys_in(0, SLICE_RECORDS + 50)
+    node = RecoveringNode(view())
+    for key in keys:
+        node.hears("b", StoreReplica(1, 1000, 1, 0, key, record(b"removed since")))
+    node.hears("b", StoreReplica(2, 1000, 1, 5, keys[-1], record(b"new", actor=8)))
+
+    node.tick()
+    node.hears("b", StoreReplica(3, 1000, 1, 5, first, record(b"first", actor=8)))
+    node.hears("b", StoreReplica(4, 1000, 1, 5, first, record(b"second", actor=9)))
+
+    assert node.node.replica.partitions[0].state == "quarantining"
+    assert {sibling.value for sibling in node.node.replica.load(first).record.siblings} == {b"first", b"second"}
+    assert node.fetched(keys[0]).record == node.fetched(keys[-2]).record == b""
+    given(node, ())
+    assert [key for key, _ in node.store.scan(b"", b"\x80")] == [first, keys[-1]]
+
+
+def test_moving_into_quarantine_goes_on_after_a_restart() -> None:
+    node = old_copy()
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    again = RecoveringNode(view(), store=node.store)
+
+    assert again.fetched(OLD) == ReplicaFetched(5, False, 5, b"")
+    given(again, ())
+    assert again.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
+
+
+@pytest.mark.parametrize("settled", [True, False], ids=["others_sure", "others_unsure"])
+def test_a_backup_made_while_an_older_one_was_in_quarantine_is_an_old_copy_as_a_whole(settled: bool) -> None:
+    """What had come in sight by then is as old as what was hidden, also under a key that has been moved before."""
+    node = old_copy()
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.tick()
+    assert node.node.replica.partitions[0].state == "quarantined"
+    for key in (OLD, THIRD):
+        node.hears("b", StoreReplica(3, 1000, 1, 5, key, record(b"removed later", actor=9)))
+    backup = RecoveringNode(view(), store=node.store)
+
+    backup.hears("b", StoreReplica(2, 1000, 1, 7, NEW, record(b"newer", actor=9)))
+    assert [backup.fetched(key) for key in (OLD, THIRD)] == [ReplicaFetched(5, False, 7, b"")] * 2
+    backup.gets_all(lambda _, asked: PartitionPage(asked.request, asked.partition, settled, 7, (), last=True, layout=1))
+
+    old = backup.fetched(OLD).record
+    values = {sibling.value for sibling in decode_record(old).siblings} if old else set()
+    assert values == (set() if settled else {b"removed since", b"removed later"})
+    assert bool(backup.fetched(THIRD).record) == (not settled)
+    assert decode_record(backup.fetched(NEW).record).siblings
+    assert quarantined(backup) == []
+
+
+def test_while_an_old_copy_is_on_its_way_out_of_sight_nothing_of_it_is_given() -> None:
+    node = old_copy()
+    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+
+    assert page_of(node, FetchPartition(7, 0, b"", PAGE_BYTES, 5, 1)) == PartitionPage(
+        7, 0, False, 5, (), last=False, layout=1
+    )
+
+
+# Old copies of what is held for others
+
+
+def stand_in(round: int = 0, **of: MemoryStore) -> Five:
+    """It holds a value for an owner, under that round."""
+    node = Five(owning=False, **of)
+    node.holds(node.others[0], round=round)
+    return node
+
+
+def until_settled(node: Five) -> None:
+    for _ in range(100):
+        node.after(100)
+        if not node.node.replica.partitions.recovering:
+            return
+    raise AssertionError("it does not come to an end")
+
+
+def test_an_old_copy_of_what_is_held_for_others_goes_with_its_hint() -> None:
+    """It may be what was removed since; as with a lost disk, others have it, or it is among the copies lost."""
+    node = stand_in()
+
+    effects = node.hears(node.others[1], ReplicaRefused(0, "nothing"), _held_elsewhere(node, round=5))
+    until_settled(node)
+
+    assert "partition.quarantined" in names_noted(effects)
+    assert node.store.get(node.key) is None
+    assert quarantined(node) == []
+    for _ in range(3):
+        node.after(5000)
+    assert node.node.replica.hints.targets_of(node.key) == []
+
+
+def _held_elsewhere(node: Five, round: int) -> StoreHint:
+    """A record of the same partition, to be held under that round."""
+    return StoreHint(3, 1000, 1, round, node.more_keys(1)[0], record(b"new", actor=8), (node.others[0],))
+
+
+def test_what_it_is_given_under_the_new_round_stays() -> None:
+    node = stand_in()
+    later = _held_elsewhere(node, round=5)
+
+    effects = node.hears(node.others[1], later)
+    until_settled(node)
+
+    assert sent(effects, ReplicaStored) == [(node.others[1], ReplicaStored(3))]
+    assert node.store.get(later.key) == bytes(8) + later.record
+    assert node.node.replica.hints.targets_of(later.key) == [node.others[0]]
+
+
+def test_an_old_copy_goes_away_also_when_it_was_moved_in_the_same_turn() -> None:
+    """A page comes and a tick follows, before anything is committed."""
+    node = stand_in()
+    first, second, owner = _owned_behind(node)
+    node.hears(owner, StoreReplica(1, 1000, 1, 0, first, record(b"an old one, too")))
+    node.hears(owner, StoreReplica(2, 1000, 1, 5, second, record(b"new", actor=8)))
+    asks: list[tuple[str, FetchPartition]] = []
+    while not asks:
+        asks = fetches(node.after(1))
+    ((peer, asked),) = asks
+    node.hears(node.others[1], ReapAsk(3, node.partition, 1, 5, ((node.key, 1),)))
+    page = PartitionPage(asked.request, asked.partition, True, 5, (), last=True, layout=1)
+
+    node.node.step(FromPeer(Frame(CLUSTER, peer, 1, "a", 1, (page,))), node.now)
+    node.step(Tick())
+    for _ in range(100):
+        for peer, asked in fetches(node.after(100)):
+            node.hears(peer, PartitionPage(asked.request, asked.partition, True, 5, (), last=True, layout=1))
+
+    assert node.node.replica.partitions.recovering == []
+    assert node.store.get(node.key) is None
+    assert quarantined(node) == []
+
+
+def _owned_behind(node: Five) -> tuple[bytes, bytes, str]:
+    """Two keys of a partition that it owns, behind the one that it does not, and another owner of that."""
+    keys: dict[int, bytes] = {}
+    for number in range(100_000):
+        key = node.key_of(b"owned-%d" % number)
+        partition = partition_of_storage_key(key)
+        if partition > node.partition and partition in node.owned:
+            if partition in keys:
+                owner = next(each for each in node.node.placement.readers[partition] if each != "a")
+                return keys[partition], key, owner
+            keys[partition] = key
+    raise AssertionError("there is none")
+
+
+def test_an_old_copy_is_noticed_also_where_it_was_only_just_taken() -> None:
+    """Both in one turn: nothing is committed yet."""
+    node = Five(owning=False)
+    old = StoreHint(2, 1000, 1, 0, node.key, record(b"removed since"), (node.others[0],))
+
+    node.hears(node.others[1], old, _held_elsewhere(node, round=5))
+    until_settled(node)
+
+    assert node.store.get(node.key) is None
+
+
+def test_what_a_fallback_has_minted_itself_stays_when_it_hears_the_round() -> None:
+    """It has seen nothing else, so it cannot be what was removed."""
+    node = Five(owning=False, down=3)
+    begun = node.asked(put(1, node.name, b"mine"))
+    ((fallback, held),) = sent(begun, StoreHint)
+
+    again = node.hears(fallback, ReplicaRefused(held.request, "stale round", 5))  # type: ignore[attr-defined]
+    done = node.hears(fallback, ReplicaStored(held.request))  # type: ignore[attr-defined]
+    until_settled(node)
+
+    ((_, resent),) = sent(again, StoreHint)
+    assert (resent.round, resent.record) == (5, held.record)  # type: ignore[attr-defined]
+    assert len(answers(done)) == 1
+    assert node.store.get(node.key) is not None
+    assert node.node.replica.hints.targets_of(node.key)
+
+
+def test_an_owner_that_refuses_what_is_handed_over_under_an_old_round_ends_it() -> None:
+    node = stand_in()
+    ((owner, over),) = sent(node.after(0), ReplayHint)
+
+    node.hears(owner, ReplicaRefused(over.request, "stale round", 5))  # type: ignore[attr-defined]
+    until_settled(node)
+    node.after(5000)
+    node.after(5000)
+
+    assert (node.store.get(node.key), node.held) == (None, {})
+
+
+def test_one_round_behind_what_is_held_is_no_old_copy() -> None:
+    node = stand_in()
+
+    node.hears(node.others[1], _held_elsewhere(node, round=1))
+
+    assert node.node.replica.partitions.recovering == []
+    assert node.store.get(node.key) is not None
+
+
+def test_a_fallback_that_holds_nothing_takes_the_round_as_it_is() -> None:
+    """Its disk may have been lost."""
+    node = Five(owning=False)
+
+    node.hears(node.others[1], later := _held_elsewhere(node, round=5))
+
+    assert node.node.replica.partitions.recovering == []
+    assert node.node.replica.partitions[node.partition].round == 5
+    assert node.store.get(later.key) is not None
+
+
+def test_a_node_outside_the_layout_is_not_believed_to_be_ahead_of_a_fallback() -> None:
+    node = LoneNode(view(others="bcdef", layout="abcde"))
+    key = next(
+        key
+        for number in range(100)
+        if "a" not in node.node.placement.readers_of(key := node.key(b"%d" % number))  # type: ignore[union-attr]
+    )
+    owner = node.node.placement.readers_of(key)[0]  # type: ignore[union-attr]
+    node.hears(owner, StoreHint(1, 1000, 1, 0, key, record(b"v"), (owner,)))
+
+    node.hears("f", StoreHint(2, 1000, 1, 5, key, record(b"w", actor=8), (owner,)))
+
+    assert node.node.replica.partitions.of(key).round == 0
+    assert node.node.replica.partitions.recovering == []
+
+
+# Partitions that change hands
+
+
+def newcomer() -> RecoveringNode:
+    """Node `d`, which takes partitions over from `a`, `b` and `c` under the second layout."""
+    return RecoveringNode(view("d", "abc", layout=layout_changing("abc", "abcd")))
+
+
+def test_who_takes_a_partition_over_has_all_when_the_owner_that_leaves_it_has_given_all() -> None:
+    node = newcomer()
+    taken = node.recovering
+    placement = node.node.placement
+    assert placement is not None
+
+    asked = []
+    while node.asked_for is not None:
+        peer, message = node.asked_for
+        asked.append((message.partition, peer))
+        node.gets()
+
+    assert asked == [(partition, placement.predecessor(partition)) for partition in taken]
+    assert node.recovering == []
+
+
+def test_an_owner_that_leaves_and_is_not_sure_of_its_copy_is_not_enough() -> None:
+    node = newcomer()
+    first = node.recovering[0]
+
+    node.gets(settled=False)
+    node.gets()
+
+    assert first in node.recovering
+
+
+def test_nothing_is_given_to_who_has_adopted_another_layout() -> None:
+    node = LoneNode()
+    node.hears("b", StoreReplica(1, 1000, 1, 0, OLD, record()))
+
+    page = page_of(node, FetchPartition(9, 0, b"", PAGE_BYTES, 0, 2))
+
+    assert page == PartitionPage(9, 0, False, 0, (), last=False, layout=1)
+
+
+def test_what_is_given_under_another_layout_counts_for_nothing() -> None:
+    node = newcomer()
+    assert node.asked_for is not None
+    peer, asked = node.asked_for
+    key = keys_in(asked.partition, 1)[0]
+
+    node.hears(peer, PartitionPage(asked.request, asked.partition, True, 0, ((key, record()),), last=True, layout=1))
+
+    assert node.record(key) == b""
+    assert node.node.replica.partitions[asked.partition].transfers == {}
+
+
+def test_no_more_is_asked_for_before_a_giver_has_served_its_clients() -> None:
+    node = RecoveringNode()
+    assert node.asked_for is not None
+    (peer, asked), node.asked_for = node.asked_for, None
+    page = PartitionPage(asked.request, asked.partition, True, 0, (), last=True, layout=asked.layout, rest_ms=500)
+
+    node.follow(node.hears(peer, page))
+    node.tick(499)
+    early = node.asked_for
+    node.tick(1)
+
+    assert early is None
+    assert node.asked_for is not None
+
+
+def test_a_giver_whose_clients_wait_lets_others_wait_longer() -> None:
+    """It gives as fast as it can when nobody asks anything of it."""
+    rests = []
+    for slow in (False, True):
+        node = LoneNode(store=MemoryStore())
+        for number in range(300):
+            node.hears("b", StoreReplica(number, 1000, 1, 0, node.key(b"%d" % number), record(b"x" * 1000)))
+        for number in range(200 * slow):
+            asked = node.asked(put(number, b"k%d" % number, w=2))
+            node.monotonic_ms += 5 if number < 100 else 50
+            ((_, message), *_) = sent(asked, StoreReplica)
+            node.hears("b", ReplicaStored(message.request))  # type: ignore[attr-defined]
+            node.hears("b", FetchPartition(number, 0, b"", PAGE_BYTES, 0, 1))
+        ((_, page),) = sent(node.hears("b", FetchPartition(999, 0, b"", PAGE_BYTES, 0, 1)), PartitionPage)
+        rests.append(page.rest_ms)  # type: ignore[attr-defined]
+
+    assert rests[0] < rests[1]

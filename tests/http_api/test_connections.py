@@ -1,0 +1,340 @@
+"""Connections: nonsense, floods and slow clients do no harm, over real sockets."""
+
+import json
+import re
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import Any
+
+import httpx
+import pytest
+from harness.cluster import wait_until
+from support.http_server import Place, served
+
+from zdynamo.http.app_state import UNSENT_BYTES_MAX
+from zdynamo.http.connections import CONNECTIONS_MAX, HEAD_BYTES_MAX, KEEP_ALIVE_S, READING_S, REQUEST_S, SILENT_S
+from zdynamo.system.processes import raise_file_limit
+from zdynamo.testkit.cluster import InProcessCluster
+
+PING = b"GET /ping HTTP/1.1\r\nHost: localhost\r\n\r\n"
+PONG = b'{"message":"pong"}'
+
+
+@pytest.fixture(scope="module")
+def place(cluster: InProcessCluster) -> Iterator[Place]:
+    with served(cluster) as made:
+        yield made
+
+
+def until_closed(connection: socket.socket) -> bytes:
+    received = b""
+    while chunk := connection.recv(65536):
+        received += chunk
+    return received
+
+
+def exchange(place: Place, *pieces: bytes) -> bytes:
+    """All that is answered until the connection is closed."""
+    with place.connect() as connection:
+        for piece in pieces:
+            connection.sendall(piece)
+        return until_closed(connection)
+
+
+def answers(place: Place, *pieces: bytes, ending: bytes = PONG) -> bytes:
+    """What is answered up to these bytes."""
+    with place.connect() as connection:
+        for piece in pieces:
+            connection.sendall(piece)
+        received = b""
+        while ending not in received:
+            chunk = connection.recv(65536)
+            assert chunk, received
+            received += chunk
+        return received
+
+
+@pytest.mark.parametrize(
+    "nonsense",
+    [
+        b"\x00\x01\x02\r\n\r\n",
+        b"GET\r\n\r\n",
+        b"CONNECT /ping HTTP/1.1\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        b"DELETE /v1/buckets/b/keys/k#1 HTTP/1.1\r\n\r\n",
+        b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+        b"GET /\xff HTTP/1.1\r\n\r\n",
+        b"GET / HTTP/9.9\r\n\r\n",
+        b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
+        b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: x\r\n\r\n",
+        b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n",
+        b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
+    ],
+)
+def test_what_is_no_http_is_400_in_the_one_shape_and_closed(place: Place, nonsense: bytes) -> None:
+    answer = exchange(place, nonsense)
+
+    assert answer.startswith(b"HTTP/1.1 400 ")
+    assert b'{"error":{"code":"malformed"' in answer
+    assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
+
+
+def test_a_head_without_end_is_refused(place: Place) -> None:
+    line = b"GET /ping HTTP/1.1\r\nX: "
+
+    answer = exchange(place, line, b"x" * (HEAD_BYTES_MAX + 1 - len(line)))
+
+    assert answer.startswith(b"HTTP/1.1 431 ")
+    assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
+
+
+def test_requests_that_come_together_are_answered_in_their_order(place: Place) -> None:
+    put = b"PUT /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\none"
+    get = b"GET /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+    answer = answers(place, put + get + PING)
+
+    assert [answer.find(part) >= 0 for part in (b"204 No Content", b"\r\n\r\none", PONG)] == [True] * 3
+    assert answer.find(b"204 No Content") < answer.find(b"\r\n\r\none") < answer.find(PONG)
+
+
+def test_a_request_in_single_bytes_is_a_request(place: Place) -> None:
+    body = b'{"Key":"slow","Value":1}'
+    request = b"POST /kvstore HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(body) + body
+
+    assert answers(place, *(request[at : at + 1] for at in range(len(request))), ending=b'"slow"').startswith(
+        b"HTTP/1.1 200"
+    )
+
+
+def test_a_chunked_body_is_taken_and_a_too_large_one_ends_the_connection(place: Place) -> None:
+    head = b"PUT /v1/buckets/b/keys/chunked HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+    assert b"204 No Content" in answers(place, head, b"3\r\none\r\n", b"0\r\n\r\n", ending=b"\r\n\r\n")
+    assert b"413 " in exchange(place, head, b"186a1\r\n" + b"x" * 100_001)
+
+
+@pytest.mark.parametrize(
+    "beginning", [b"\r\n", b"GET /ping HT", b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf"]
+)
+def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: Place, beginning: bytes) -> None:
+    with place.connect() as connection:
+        connection.sendall(beginning)
+        look_later(place, REQUEST_S + 1)
+
+        answer = until_closed(connection)
+
+    assert answer.startswith(b"HTTP/1.1 408 ")
+
+
+def test_a_connection_that_says_nothing_is_closed_soon(place: Place) -> None:
+    with place.connect() as connection:
+        look_later(place, SILENT_S + 1)
+
+        assert until_closed(connection) == b""
+
+
+def test_a_client_between_two_requests_is_not_slow(place: Place) -> None:
+    with place.connect() as connection:
+        ping(connection)
+
+        look_later(place, REQUEST_S + 1)
+
+        ping(connection)
+
+
+def test_a_client_that_does_not_read_its_answers_is_cut_off(place: Place) -> None:
+    large = b"x" * 99_000
+    put = b"PUT /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(large)
+    answers(place, put + large, ending=b"204")
+    with place.connect() as connection:
+        connection.sendall(b"GET /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\n\r\n" * 200)
+        wait_until(lambda: any(each.unread_since is not None for each in connections_of(place)))
+
+        look_later(place, READING_S + 1)
+
+        wait_until(lambda: not any(each.unread_since is not None for each in connections_of(place)))
+        assert len(read_to_the_end(connection)) < 200 * len(large)
+
+
+@pytest.mark.parametrize(("said", "status"), [(b"GET /ping HT", b"429"), (b"", b"200"), (PING, b"200")])
+def test_one_connection_too_many_takes_the_place_of_an_idle_one_or_comes_again(
+    place: Place, said: bytes, status: bytes
+) -> None:
+    raise_file_limit()
+    with ExitStack() as stack:
+        for _ in range(CONNECTIONS_MAX):
+            stack.enter_context(place.connect()).sendall(said)
+        wait_until(lambda: len(connections_of(place)) >= CONNECTIONS_MAX)
+
+        answer = answers(place, PING, ending=b"}")
+
+    assert answer.startswith(b"HTTP/1.1 %s " % status)
+    assert (b"retry-after: 1" in answer) == (status == b"429")
+
+
+def test_a_server_that_ends_finishes_what_it_has_begun(cluster: InProcessCluster) -> None:
+    with served(cluster) as place, place.connect() as connection:
+        ping(connection)
+
+        place.end()
+
+        assert until_closed(connection) == b""
+
+
+def head(method, key, *headers):
+    return "\r\n".join([f"{method} /v1/buckets/b/keys/{key} HTTP/1.1", *headers, "", ""]).encode()
+
+
+def read(key):
+    return head("GET", key, "Connection: close")
+
+
+def statuses(received):
+    return [int(status) for status in re.findall(rb"HTTP/1\.1 (\d+) ", received)]
+
+
+@pytest.mark.parametrize("protocol", ["h2c", "websocket"])
+@pytest.mark.parametrize(
+    ("framing", "body"),
+    [("Content-Length: 3", b"new"), ("Transfer-Encoding: chunked", b"3\r\nnew\r\n0\r\n\r\n")],
+    ids=["sized", "chunked"],
+)
+def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(place, protocol, framing, body):
+    key, offer = f"{protocol}{len(body)}", ("Connection: Upgrade", f"Upgrade: {protocol}", framing)
+
+    together = exchange(place, (head("PUT", key, *offer) + body) * 2 + read(key))
+    with place.connect() as connection:
+        connection.sendall(head("PUT", key, *offer, "Expect: 100-continue"))
+        apart = connection.recv(1024)
+        connection.sendall(body + read(key))
+        apart += until_closed(connection)
+
+    assert (statuses(together), statuses(apart)) == ([204, 204, 200], [100, 204, 200])
+    assert together.endswith(b"\r\n\r\nnew") and apart.endswith(b"\r\n\r\nnew")
+
+
+@pytest.mark.parametrize("framing", ["Content-Length: 99", "Transfer-Encoding: chunked"])
+def test_an_interrupted_upload_stores_nothing(place, framing):
+    with place.connect() as connection:
+        connection.sendall(head("PUT", "short", framing) + b"3\r\nnew\r\n")
+        connection.shutdown(socket.SHUT_WR)
+        until_closed(connection)
+    wait_until(lambda: not place.server.tasks)
+
+    assert statuses(exchange(place, read("short"))) == [404]
+
+
+@pytest.mark.parametrize(
+    ("framing", "body", "status"),
+    [
+        ("Transfer-Encoding: gzip, chunked", b"1\r\nx\r\n0\r\n\r\n", 501),
+        ("Transfer-Encoding: chunked", b"1\r\nx\r\n0\r\n" + b"Trailer-Field: 1\r\n" * 50_000 + b"\r\n", 431),
+        ("Transfer-Encoding: chunked", b"1;" + b"x" * 900_000 + b"\r\nx\r\n0\r\n\r\n", 431),
+        ("Content-Length: 9000000", bytes(9_000_000), 413),
+    ],
+    ids=["coding", "trailers", "chunk extension", "size"],
+)
+def test_a_client_that_sends_all_of_a_refused_body_can_read_the_refusal(place, framing, body, status):
+    assert statuses(exchange(place, head("PUT", "refused", framing), body)) == [status]
+    assert statuses(exchange(place, read("refused"))) == [404]
+
+
+def test_a_trailer_does_not_act_as_a_header(place):
+    put = head("PUT", "trailer", "Transfer-Encoding: chunked") + b"1\r\nx\r\n0\r\nContent-Type: text/csv\r\n\r\n"
+
+    assert b"application/octet-stream" in exchange(place, put + read("trailer"))
+
+
+def test_invalid_input_after_a_write_does_not_replace_its_response(place):
+    assert statuses(exchange(place, head("PUT", "first", "Content-Length: 1") + b"1\x00\r\n")) == [204, 400]
+
+
+def test_a_stream_to_an_http_10_client_is_not_chunked(place):
+    received = exchange(place, b"GET /v1/buckets/empty/keys HTTP/1.0\r\n\r\n")
+
+    assert json.loads(received.partition(b"\r\n\r\n")[2])["done"]
+
+
+def test_the_response_to_head_has_no_body(place):
+    received = answers(place, PING.replace(b"GET", b"HEAD") + PING)
+
+    assert (statuses(received), received.count(PONG)) == ([200, 200], 1)
+
+
+def test_an_idle_connection_is_closed_eventually(place):
+    with place.connect() as connection:
+        ping(connection)
+
+        look_later(place, KEEP_ALIVE_S + 1)
+
+        assert until_closed(connection) == b""
+
+
+@pytest.fixture(scope="module")
+def large_read(cluster):
+    """Return the body of a bulk read of 10 MB, which is more than the socket buffers hold."""
+    with cluster.client() as client:
+        client.put_many({str(number): "x" * 100_000 for number in range(100)}, bucket="large")
+    return json.dumps({"operations": [{"op": "get", "key": str(number)} for number in range(100)]}).encode()
+
+
+def test_a_large_bulk_read_is_streamed_whole(place, large_read):
+    response = httpx.post(f"{place.url}/v1/buckets/large/keys", content=large_read, trust_env=False, timeout=30)
+
+    assert response.headers["transfer-encoding"] == "chunked"
+    assert [len(answer["value"]) for answer in response.json()["answers"]] == [100_000] * 100
+
+
+def test_a_bulk_read_waits_for_its_client_and_frees_its_memory_when_the_client_leaves(place, large_read):
+    with place.connect() as connection:
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2**16)
+        connection.sendall(b"POST /v1/buckets/large/keys HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(large_read))
+        connection.sendall(large_read)
+        wait_until(lambda: any(each.unread_since is not None for each in connections_of(place)))
+
+        assert place.server.state.unsent_bytes > 0
+
+    wait_until(lambda: place.server.state.unsent_bytes == 0)
+
+
+def test_without_memory_for_responses_large_reads_are_refused_and_small_ones_are_served(http, large_read):
+    reserved = http.state.reserve_response(UNSENT_BYTES_MAX)
+
+    assert http.get("/v1/buckets/large/keys/1").said == (429, "overloaded")
+    assert {each["status"] for each in http.ask("POST", "/v1/buckets/large/keys", large_read).json["answers"]} == {429}
+    assert http.get("/members").status == 200
+
+    http.state.release_response(reserved)
+    assert http.get("/v1/buckets/large/keys/1").status == 200
+    assert http.state.unsent_bytes == 0
+
+
+def read_to_the_end(connection: socket.socket) -> bytes:
+    """Up to a reset, too."""
+    received = bytearray()
+    try:
+        while chunk := connection.recv(65536):
+            received += chunk
+    except ConnectionError:
+        pass
+    return bytes(received)
+
+
+def ping(connection: socket.socket) -> None:
+    connection.sendall(PING)
+    received = b""
+    while not received.endswith(PONG):
+        received += connection.recv(65536) or pytest.fail("closed")
+
+
+def connections_of(place: Place) -> list[Any]:
+    return list(place.server.connections)
+
+
+def look_later(place: Place, seconds: float) -> None:
+    """As if so much time had passed, once the server has all that was sent."""
+    assert answers(place, PING)
+    for connection in connections_of(place):
+        place.loop.call_soon_threadsafe(connection.close_if_slow, place.loop.time() + seconds)

@@ -1,0 +1,203 @@
+"""Backups of real nodes, and clusters that begin from them."""
+
+import asyncio
+import json
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from harness.cluster import description_of, has_recovered, kill, wait_until
+from support.cli import zdynamo
+from support.local import Local, local
+from support.processes import Nodes
+
+from zdynamo.backup.create import create_backup
+from zdynamo.client import Client
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.errors import BackupError
+
+RECORDS = 300
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
+    """With as many keys, of which each third was deleted and each fifth written over."""
+    data = tmp_path_factory.mktemp("original")
+    with local(f"--data={data}", f"--port={free_ports(3)}") as started:
+        lines = [json.dumps({"key": f"key-{number}", "value": number}) for number in range(RECORDS)]
+        started.run("load", "--full-speed", stdin="\n".join(lines).encode())
+        for number in range(0, RECORDS, 15):
+            started.run("delete", f"key-{number}")
+        for number in range(1, RECORDS, 15):
+            started.run("put", f"key-{number}", "newer")
+        yield started
+
+
+@pytest.fixture
+def backups(cluster: Local, tmp_path: Path) -> Path:
+    """A folder with one."""
+    cluster.json("backup", str(tmp_path / "backups"))
+    return tmp_path / "backups"
+
+
+def damage(backups: Path) -> Path:
+    """A bit of the records, as a disk does it: nothing tells."""
+    records = sorted(backups.glob("*/*/*.sst"))[-1]
+    before, damaged = records.stat(), bytearray(records.read_bytes())
+    damaged[len(damaged) // 2] ^= 1
+    records.write_bytes(damaged)
+    os.utime(records, ns=(before.st_atime_ns, before.st_mtime_ns))
+    return records
+
+
+def dumped(cluster: Local) -> list[str]:
+    """All keys with their values."""
+    lines = map(json.loads, cluster.run("dump", "--full-speed").stdout.splitlines())
+    return sorted(json.dumps([line["key"], line.get("value"), line.get("siblings")]) for line in lines)
+
+
+def test_a_cluster_that_begins_from_a_backup_holds_the_same_while_the_old_one_lives_on(
+    cluster: Local, backups: Path, tmp_path: Path
+) -> None:
+    held = dumped(cluster)
+    restored = zdynamo("restore", str(backups), "--data", str(tmp_path / "restored"))
+    cluster.run("put", "key-2", "after the backup")
+
+    with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(3)}") as again:
+        found = dumped(again)
+        again.run("put", "only-here", "x")
+        told = [node["notices"] for node in again.json("status")]
+
+    assert restored.returncode == 0, restored.stderr
+    assert len(held) == RECORDS - RECORDS // 15
+    assert found == held
+    assert told == [[], [], []]
+    assert cluster.run("get", "only-here").returncode == 3
+
+
+def test_a_backup_copies_what_the_last_one_lacks(cluster: Local, backups: Path) -> None:
+    cluster.run("put", "one-more", "x")
+
+    again = cluster.json("backup", str(backups), "--keep", "1")
+
+    assert 0 < again["copied"] < again["bytes"]
+    assert [path.name for path in backups.iterdir() if path.is_dir()] == [Path(again["backup"]).name]
+    assert zdynamo("restore", str(backups), "--check").returncode == 0
+
+
+def test_a_backup_that_was_cut_off_is_refused_and_the_next_goes_on_from_there(cluster: Local, tmp_path: Path) -> None:
+    total = 0
+
+    def cut_off(**told: int) -> None:
+        nonlocal total
+        total = told.get("total", total)
+        if told.get("completed", 0) > 0.9 * total:
+            raise OSError("the disk is full")
+
+    async def make() -> None:
+        async with LoopClient(cluster.addresses[0]) as client:
+            await create_backup(client, tmp_path, rests=False, progress=cut_off)
+
+    with pytest.raises(BackupError, match="the disk is full"):
+        asyncio.run(make())
+    refused = zdynamo("restore", str(tmp_path), "--check")
+    again = cluster.json("backup", str(tmp_path))
+
+    assert refused.returncode == 1
+    assert b"was cut off, it has no manifest.json: make it again" in refused.stderr
+    assert again["copied"] < again["bytes"]
+    assert zdynamo("restore", str(tmp_path), "--check").returncode == 0
+
+
+def test_what_was_damaged_since_the_last_backup_is_copied_anew(cluster: Local, backups: Path) -> None:
+    damage(backups)
+
+    cluster.json("backup", str(backups))
+
+    assert zdynamo("restore", str(backups), "--check").returncode == 0
+
+
+@pytest.mark.parametrize("name", ["../../outside", "..", "/etc/passwd", ""])
+def test_a_backup_that_leads_out_of_its_folder_is_refused(backups: Path, tmp_path: Path, name: str) -> None:
+    (file,) = backups.glob("*/manifest.json")
+    manifest = json.loads(file.read_text())
+    files = next(iter(manifest["files"].values()))
+    files[name] = files.popitem()[1]
+    file.write_text(json.dumps(manifest))
+
+    refused = zdynamo("restore", str(file.parent), "--data", str(tmp_path / "data"))
+
+    assert (refused.returncode, b"manifest.json is damaged" in refused.stderr) == (1, True)
+
+
+def test_only_backups_of_the_same_cluster_are_deleted(cluster: Local, backups: Path) -> None:
+    (file,) = backups.glob("*/manifest.json")
+    manifest = json.loads(file.read_text())
+    manifest["cluster"]["id"] = "another"
+    file.write_text(json.dumps(manifest))
+    (backups / "web").mkdir()
+    (backups / "web" / "manifest.json").write_text("{}")
+
+    made = cluster.json("backup", str(backups), "--keep", "1")
+
+    assert {path for path in backups.iterdir() if path.is_dir()} == {file.parent, backups / "web", Path(made["backup"])}
+
+
+def test_a_damaged_backup_is_refused_by_the_name_of_the_file_and_nothing_is_lost(backups: Path, tmp_path: Path) -> None:
+    records = damage(backups)
+    (tmp_path / "data" / "a" / "store").mkdir(parents=True)
+    (tmp_path / "data" / "a" / "store" / "precious").touch()
+
+    restore = "restore", str(backups), "--data", str(tmp_path / "data")
+    refused = [zdynamo(*restore), zdynamo(*restore, "--force"), zdynamo("restore", str(backups), "--check")]
+
+    assert [each.returncode for each in refused] == [2, 1, 1]
+    assert b"has the data of a node: to replace it, say --force" in refused[0].stderr
+    assert all(f"{records} is damaged".encode() in each.stderr for each in refused[1:])
+    assert (tmp_path / "data" / "a" / "store" / "precious").exists()
+    assert not [*(tmp_path / "data").rglob("*.sst")]
+
+
+def test_what_is_no_backup_is_refused_in_a_line(tmp_path: Path) -> None:
+    (tmp_path / "manifest.json").write_text("{}")
+
+    none, damaged = zdynamo("restore", str(tmp_path / "nothing")), zdynamo("restore", str(tmp_path))
+
+    assert re.fullmatch(
+        rb"zdynamo: .*is not a backup, it has no manifest.json: name the folder that zdynamo backup was given\n",
+        none.stderr,
+    )
+    assert re.fullmatch(rb"zdynamo: .*manifest.json is damaged .*: restore another backup\n", damaged.stderr)
+
+
+def test_nodes_that_keep_nothing_on_disk_have_no_backup(tmp_path: Path) -> None:
+    with local("--memory", f"--port={free_ports(1)}", nodes=1) as cluster:
+        refused = cluster.run("backup", str(tmp_path))
+
+    assert (refused.returncode, b"use zdynamo dump" in refused.stderr) == (1, True)
+
+
+@pytest.mark.slow
+def test_a_node_that_rejoins_from_a_backup_brings_no_deleted_key_back(nodes: Nodes, tmp_path: Path) -> None:
+    """Its tombstone has been removed meanwhile."""
+    first, _, last = nodes.trio()
+    backups, asked = str(tmp_path / "backups"), {"ZDYNAMO_NODES": first.address}
+    zdynamo("put", "gone", "x", **asked)
+    zdynamo("backup", backups, **asked)
+    zdynamo("delete", "gone", **asked)
+    zdynamo("put", "newer", "x", **asked)
+    wait_until(lambda: description_of(first).counters.get("tombstones.reaped", 0) > 0)
+    kill(last)
+    shutil.rmtree(last.data)
+
+    restored = zdynamo("restore", backups, last.name, "--rejoin", "--data", str(last.data))
+    last = nodes.again(last, f"--seed={first.address}")
+    wait_until(lambda: has_recovered(last, after_loss=True))
+
+    assert restored.returncode == 0, restored.stderr
+    with Client(last.address) as client:
+        assert [client.get(key, r=r).value for r in (1, 3) for key in ("gone", "newer")] == [None, "x"] * 2

@@ -1,0 +1,60 @@
+"""A node that may have few descriptors: it says so, and connections beyond them hurt nobody who is served."""
+
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+from harness.cluster import wait_until
+from support.cli import ENVIRONMENT
+from support.local import WITHIN_SECONDS
+
+from zdynamo import Client
+from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.system.processes import command
+
+pytestmark = pytest.mark.slow
+
+
+@contextmanager
+def started(descriptors: int, log: Path) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
+    """A node, and its port."""
+    port = free_ports(1)
+    node = command("zdynamo", "start", "--memory", "--found", "--http=off", f"--port={port}")
+    limited = ["sh", "-c", f'ulimit -n {descriptors} && exec "$@"', "sh", *node]
+    with log.open("wb") as said, subprocess.Popen(limited, env=ENVIRONMENT, stderr=said) as process:
+        try:
+            yield process, port
+        finally:
+            process.kill()
+
+
+def test_who_is_served_goes_on_when_others_take_all_descriptors_and_the_next_is_served_when_they_go(
+    tmp_path: Path,
+) -> None:
+    log = tmp_path / "log"
+    with started(128, log) as (_, port), Client(f"127.0.0.1:{port}") as before:
+        wait_until(lambda: '"cluster.founded"' in log.read_text())
+        before.put("k", 1)
+        with ExitStack() as crowd:
+            for _ in range(150):
+                crowd.enter_context(socket.create_connection(("127.0.0.1", port), WITHIN_SECONDS))
+            wait_until(lambda: '"connections.refused"' in log.read_text())
+
+            assert before.get("k").value == 1
+
+        with Client(f"127.0.0.1:{port}") as after:
+            assert after.get("k").value == 1
+
+
+def test_with_too_few_descriptors_a_node_does_not_start_and_says_what_to_do(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    with started(100, log) as (process, _):
+        assert process.wait(WITHIN_SECONDS) == 1
+
+    assert log.read_text() == (
+        "zdynamo: only 100 files may be open, and a node needs 128: raise the limit (ulimit -n, or LimitNOFILE= of "
+        "systemd)\n"
+    )

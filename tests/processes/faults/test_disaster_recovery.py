@@ -1,0 +1,89 @@
+"""The procedures for the loss of most or all nodes, on nodes that do not have the default names."""
+
+import json
+
+import pytest
+from harness.cluster import kill, states_at, wait_until
+from support.cli import in_text, zdynamo
+from support.local import local
+from support.processes import all_own
+
+from zdynamo import Client
+from zdynamo.devtools.local_cluster import free_ports, node_names
+
+pytestmark = pytest.mark.slow
+
+
+def run(*arguments, node=None, code=0):
+    result = in_text(zdynamo(*map(str, arguments), *(["--node", node.address] if node else [])))
+    assert result.returncode == code, result.stderr
+    return result
+
+
+@pytest.fixture
+def cluster(nodes, tmp_path, monkeypatch):
+    """Three nodes with one key, and a complete backup of them in `backups`."""
+    monkeypatch.chdir(tmp_path)
+    first = nodes.start("db1", 0, "--found", "--min-members=3")
+    started = [first, *(nodes.start(f"db{place + 1}", place, f"--seed={first.address}") for place in (1, 2))]
+    wait_until(lambda: all_own(started))
+    run("put", "greeting", "hello", "-w3", node=first)
+    run("backup", "backups", "--full-speed", node=first)
+    return started
+
+
+def test_a_lone_survivor_is_dumped_and_backed_up_and_its_backup_becomes_a_cluster(cluster, tmp_path):
+    survivor, *lost = cluster
+    for node in lost:
+        kill(node)
+    wait_until(lambda: list(states_at(survivor).values()).count("down") == 2)
+
+    assert "--partial" in run("backup", "backups", node=survivor, code=1).stderr
+    assert json.loads(run("backup", "backups", "--partial", "--keep=1", "--json", node=survivor).stdout)["partial"]
+    assert json.loads(run("dump", "-r1", node=survivor).stdout)["key"] == "greeting"
+    assert len(list(tmp_path.glob("backups/*/manifest.json"))) == 2
+    assert "partial" in run("restore", "backups", "--check").stdout
+    complete, partial = sorted(path.parent for path in tmp_path.glob("backups/*/manifest.json"))
+    assert complete.name in run("restore", "backups", "--data=restored", code=1).stderr
+    assert "partial" in run("restore", str(partial), "--data=restored").stderr
+
+    with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(1)}") as restored:
+        wait_until(lambda: [member["state"] for member in restored.json("members")].count("down") == 2)
+        for node in lost:
+            assert restored.run("remove", node.name, "--force", "--yes").returncode == 0
+        assert restored.json("get", "greeting")["value"] == "hello"
+
+
+def test_a_client_follows_a_cluster_that_is_restored_at_its_addresses(cluster, nodes, tmp_path):
+    with Client(cluster[0].address) as db:
+        db.put("greeting", "after the backup")
+        for node in cluster:
+            kill(node)
+        run("restore", "backups", "--data=restored")
+        restored = [nodes.again(node, data=tmp_path / "restored" / node.name) for node in cluster]
+        wait_until(lambda: all_own(restored))
+
+        assert db.get("greeting").value == "hello"
+
+
+def test_the_last_backup_is_restored_after_the_clock_was_set_back_and_rejoining_warns(cluster, tmp_path):
+    (manifest,) = tmp_path.glob("backups/*/manifest.json")
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"made_at": "2999-01-01T00:00:00.000000+00:00"}))
+
+    last = json.loads(run("backup", "backups", "--json", node=cluster[0]).stdout)["backup"]
+    restored = run("restore", "backups", "db2", "--rejoin", "--data=rejoining", "--json")
+
+    assert json.loads(restored.stdout)["backup"] == last
+    assert "deleted since then can return" in restored.stderr
+    assert not any((tmp_path / name).stat().st_mode & 0o007 for name in ("backups", "rejoining", "db1"))
+
+
+def test_a_local_cluster_restarts_without_the_node_that_left(tmp_path):
+    flags = (f"--data={tmp_path / 'data'}", f"--port={free_ports(4)}")
+    with local("--nodes=4", *flags) as cluster:
+        cluster.json("put", "greeting", "hello")
+        assert cluster.run("leave", "b").returncode == 0
+        wait_until(lambda: node_names(tmp_path / "data", None) == ["a", "c", "d"])
+
+    with local(*flags) as cluster:
+        assert cluster.json("get", "greeting")["value"] == "hello"

@@ -1,0 +1,40 @@
+"""Nodes on a network that has IPv6 alone, and nodes whose names nobody knows."""
+
+import json
+
+import pytest
+from harness.cluster import wait_until
+from processes.test_http import HTTP, ask
+from support.cli import in_text, zdynamo
+from support.processes import Nodes
+
+from zdynamo.client import Client
+
+pytestmark = pytest.mark.slow
+
+
+def test_nodes_at_ipv6_addresses_serve_clients_http_and_the_command_line(nodes: Nodes) -> None:
+    seed, other = (f"[::1]:{nodes.port(place)}" for place in range(2))
+    nodes.start("a", 0, "--host=::1", "--found", "--min-members=2", HTTP)
+    nodes.start("b", 1, "--host=[::1]", f"--seed={seed}", "--min-members=2", HTTP)
+    http = f"http://[::1]:{nodes.port(1) + 3}"
+
+    wait_until(lambda: ask(f"{http}/readyz") == {"healthy": True, "well": True})
+    with Client(seed) as client:
+        client.put("k", "v")
+
+    assert ask(f"{http}/members") == sorted([seed, other])
+    assert ask(f"{http}/kvstore/k") == {"key": "k", "value": "v", "node": other}
+    assert in_text(zdynamo("get", "k", "--node", other)).stdout == "v\n"
+
+
+def test_a_node_whose_own_name_and_that_of_a_seed_are_not_known_joins_by_another_and_is_alive(nodes: Nodes) -> None:
+    first = nodes.start("a", 0, "--found")
+    seeds = [f"--seed={address}" for address in ("nope.invalid:7400", first.address)]
+    node = nodes.start("b", 1, "--host=b.invalid", "--bind=127.0.0.1", "--insecure", HTTP, *seeds)
+
+    wait_until(lambda: ask(f"{node.http}/healthz") == {"healthy": True, "well": True})
+    wait_until(lambda: all(event in node.log.read_text() for event in ('"cluster.joined"', '"name.unknown"')))
+    said = [json.loads(line) for line in node.log.read_text().splitlines() if '"name.unknown"' in line]
+
+    assert [event["address"] for event in said] == ["nope.invalid:7400"]

@@ -1,0 +1,84 @@
+"""A replaced node never becomes the member again."""
+
+import pytest
+from support.scenarios import all_own, cluster
+
+from zdynamo.protocol.epochs import epoch_of
+from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.simulation.backups import as_rejoining
+from zdynamo.simulation.simulator import Simulation
+
+REPLACED = "this node was replaced by d at d:client"
+
+
+def names_known_to(simulation, name):
+    return sorted(simulation.nodes[name].members.values())
+
+
+def replace_c_by_d(simulation):
+    simulation.start("d", "a", replaces="c")
+    simulation.run_until(lambda: all(names_known_to(simulation, name) == ["a", "b", "d"] for name in "abd"))
+    simulation.run(500)
+
+
+@pytest.mark.parametrize("skew_ms", [-3_600_000, 0, 3_600_000])
+def test_a_frozen_node_stops_when_it_wakes_whatever_the_clock_of_its_replacement(skew_ms):
+    simulation = cluster()
+    old = simulation.nodes["c"]
+    simulation.pause("c")
+    simulation.clock_skew_ms["d"] = skew_ms
+    replace_c_by_d(simulation)
+
+    simulation.resume("c")
+    simulation.run(3_000)
+
+    assert old.failed.startswith(REPLACED)
+    assert simulation.all_see("abd")
+
+
+def test_a_replaced_directory_stays_fenced_after_many_restarts_and_while_the_replacement_is_down():
+    simulation = cluster()
+    simulation.network.isolate("c", "abd")
+    replace_c_by_d(simulation)
+    for name in "ab" + "c" * 10:
+        simulation.kill(name)
+        simulation.start(name)
+    simulation.kill("d")
+    old = simulation.nodes["c"]
+
+    simulation.network.heal()
+    simulation.run(2_000)
+
+    assert old.failed.startswith(REPLACED)
+    assert names_known_to(simulation, "a") == ["a", "b", "d"]
+    assert simulation.start("c").failed == old.failed  # The directory remembers, so no peer is needed.
+
+
+def test_a_backup_from_before_the_replacement_can_rejoin():
+    simulation = cluster()
+    backup = as_rejoining(simulation.disks["c"].copy(), simulation.nodes["c"].view)
+    simulation.kill("c")
+    replace_c_by_d(simulation)
+    simulation.kill("d")
+
+    simulation.disks["d"] = backup
+    simulation.start("d", "a")
+    simulation.run(3_000)
+
+    assert simulation.all_see("abd")
+    assert (epoch_of(backup.kept.generation), backup.kept.is_rejoining) == (1, False)
+
+
+def test_at_level_1_a_running_replacement_stays_without_using_an_epoch():
+    simulation = Simulation(1, min_members=3)
+    simulation.bootstrap_level = FeatureLevel()
+    for name in "abc":
+        simulation.start(name, "a")
+    simulation.run_until(lambda: all_own(simulation))
+    simulation.pause("c")
+    replace_c_by_d(simulation)
+
+    simulation.resume("c")
+    simulation.run_until(lambda: bool(simulation.ended) and simulation.all_see("abd"), 30_000)
+
+    assert epoch_of(simulation.disks["d"].kept.generation) == 0

@@ -1,0 +1,167 @@
+"""Owners change in simulated clusters, and no client notices: each read finds what was written last."""
+
+from itertools import count
+
+import pytest
+from support.scenarios import all_own, ask, cluster, get, owners, put, request_id, values
+
+from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
+from zdynamo.protocol.cluster import FIRST
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.simulator import Simulation
+
+SEEDS = range(8)
+KEYS = [b"key-%d" % number for number in range(30)]
+RESTS = (
+    cluster_invariants.all_own,
+    cluster_invariants.one_view,
+    cluster_invariants.settled,
+    cluster_invariants.convergence,
+    cluster_invariants.hints_drained,
+)
+
+
+def comes_to_rest(simulation: Simulation) -> None:
+    """All own what they are due, and hold nothing else."""
+    simulation.run_until(lambda: not any(True for audit in RESTS for _ in audit(simulation)))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_while_members_that_joined_take_their_shares_over_each_read_finds_the_last_write(seed: int) -> None:
+    simulation = cluster(seed)
+    for key in KEYS:
+        put(simulation, "a", key, b"before")
+
+    simulation.start("d", "a")
+    simulation.start("e", "b")
+    for number in count():
+        key, asked = KEYS[number % len(KEYS)], ["abc"[(number + step) % 3] for step in range(3)]
+        context = get(simulation, asked[0], key).context  # type: ignore[union-attr]
+        put(simulation, asked[1], key, b"%d" % number, context)
+        assert values(get(simulation, asked[2], key)) == {b"%d" % number}
+        if number >= len(KEYS) and all_own(simulation):
+            break
+
+    comes_to_rest(simulation)
+
+
+def steps(simulation: Simulation) -> set[str]:
+    """At which step the owners are, as the nodes see it."""
+    return {node.view.layout.step for node in simulation.nodes.values() if node.view and node.view.layout}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_when_one_of_two_that_join_dies_the_other_goes_on_and_no_write_is_lost(seed: int) -> None:
+    simulation = cluster(seed)
+    for key in KEYS:
+        put(simulation, "a", key, b"before")
+    for name in "de":
+        simulation.start(name, "a")
+    simulation.run_until(lambda: "taking" in steps(simulation))
+
+    simulation.kill("e")
+    for key in KEYS:
+        put(simulation, "b", key, b"after", get(simulation, "a", key).context)  # type: ignore[union-attr]
+    simulation.run_until(
+        lambda: steps(simulation) == {"rest"} and any("d" in owners(simulation, key) for key in KEYS), 100_000
+    )
+
+    assert [values(get(simulation, "d", key, r=2)) for key in KEYS] == [{b"after"}] * len(KEYS)
+    simulation.start("e")
+    comes_to_rest(simulation)
+    assert [values(get(simulation, "e", key, r=3)) for key in KEYS] == [{b"after"}] * len(KEYS)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_an_owner_that_was_away_while_owners_changed_reads_what_was_written_since(seed: int) -> None:
+    simulation = cluster(seed)
+    for key in KEYS:
+        put(simulation, "a", key, b"before")
+    simulation.kill("c")
+    simulation.run_until(lambda: simulation.all_see("c", "down"))
+    simulation.start("d", "a")
+    simulation.start("e", "b")
+    simulation.run(30_000)
+    for key in KEYS:
+        put(simulation, "b", key, b"after", get(simulation, "a", key).context)  # type: ignore[union-attr]
+
+    returned = simulation.start("c")
+    simulation.run_until(lambda: not returned.node.clock_monitor.refusal)
+
+    assert [values(get(simulation, "c", key)) for key in KEYS] == [{b"after"}] * len(KEYS)
+    comes_to_rest(simulation)
+
+
+def grown(seed: int, min_members: int) -> tuple[Simulation, Disk]:
+    """A cluster with data, and the disk of its founder as it was when that was alone.
+
+    The founder has been started again since, so that the others can tell the restored one that it is an old copy.
+    """
+    simulation = Simulation(seed, min_members=min_members)
+    simulation.start("a")
+    simulation.run(100)
+    early = simulation.disks["a"].copy(snapshot=True)
+    assert early.kept.layout is not None and early.kept.layout.number == FIRST
+    for name in "bcde":
+        simulation.start(name, "a")
+    simulation.run_until(lambda: simulation.all_see("abcde") and all_own(simulation))
+    for key in KEYS:
+        put(simulation, "b", key, b"value")
+    simulation.kill("a")
+    simulation.run(500)
+    simulation.start("a")
+    comes_to_rest(simulation)
+    return simulation, early
+
+
+def restore(simulation: Simulation, early: Disk) -> None:
+    simulation.kill("a")
+    simulation.run(3_000)
+    simulation.disks["a"] = early
+    simulation.start("a")
+
+
+@pytest.mark.parametrize("min_members", [1, 3])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_founder_restored_from_under_the_first_layout_brings_no_old_owners_back(seed: int, min_members: int) -> None:
+    simulation, early = grown(seed, min_members)
+    before = simulation.nodes["b"].view.layout  # type: ignore[union-attr]
+
+    restore(simulation, early)
+    simulation.run_until(lambda: simulation.all_see("abcde"))
+    comes_to_rest(simulation)
+
+    assert [node.view.layout for node in simulation.nodes.values() if node.view] == [before] * 5
+    assert [key for key in KEYS if values(get(simulation, "a", key)) != {b"value"}] == []
+
+
+@pytest.mark.parametrize("min_members", [1, 3])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_founder_restored_from_when_it_was_alone_never_calls_a_key_absent(seed: int, min_members: int) -> None:
+    simulation, early = grown(seed, min_members)
+
+    restore(simulation, early)
+    for asked in count():
+        answer = get(simulation, "a", KEYS[asked % len(KEYS)])
+        if not isinstance(answer, Refused):
+            break
+        simulation.run(100)
+
+    assert values(answer) == {b"value"}
+
+
+def test_a_member_that_has_left_is_gone_though_nobody_has_heard_its_last_words() -> None:
+    simulation = cluster(names=("a", "b", "c", "d"))
+    leaver = simulation.nodes["d"]
+    assert leaver.view is not None
+    changed = ask(simulation, "a", ChangeMember(request_id(), "", leaver.view.me.id, "leave"))
+    assert isinstance(changed, MemberChanged)
+
+    simulation.tick_ms = 1
+    simulation.run_until(lambda: len(leaver.view.layout.members) == 3)  # type: ignore[union-attr]
+    simulation.network.isolate("d", "abc")
+    simulation.run_until(lambda: "d" not in simulation.nodes)
+    simulation.network.heal()
+
+    simulation.run_until(lambda: all(len(node.members) == 3 for node in simulation.nodes.values()), 10_000)

@@ -1,0 +1,115 @@
+"""Clusters that begin from checkpoints which their nodes made at different moments."""
+
+from typing import Literal
+
+from support.scenarios import all_own, ask, cluster, delete, get, held_values, owners, put, request_id, values
+
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
+from zdynamo.protocol.client import Checkpoint, CheckpointStepped, DescribeCluster, Topology
+from zdynamo.simulation.backups import restore_cluster
+from zdynamo.simulation.disk import SimulatedStore
+from zdynamo.simulation.network import between
+from zdynamo.simulation.simulator import Simulation
+
+FIVE = ("a", "b", "c", "d", "e")
+
+
+def described(simulation: Simulation) -> BackedUpCluster:
+    topology = ask(simulation, "a", DescribeCluster(request_id(), ""))
+    assert isinstance(topology, Topology)
+    return backed_up("nightly", topology)
+
+
+def checkpoint(simulation: Simulation, step: Literal["hold", "make"], *names: str) -> dict[str, SimulatedStore]:
+    """What they are asked for, they do; returns what there is then."""
+    for name in names:
+        stepped = ask(simulation, name, Checkpoint(request_id(), "", "nightly", step))
+        assert isinstance(stepped, CheckpointStepped), stepped
+    stores = {name: simulation.disks[name].store.checkpoint for name in names}
+    return {name: store for name, store in stores.items() if store is not None}
+
+
+def test_what_was_handed_over_between_two_checkpoints_is_in_one_of_them() -> None:
+    simulation = cluster(names=FIVE)
+    away = owners(simulation, b"k")
+    here = [name for name in FIVE if name not in away]
+    before = described(simulation)
+    simulation.network.cut |= between(here, away)
+    simulation.run(5_000)
+    put(simulation, here[0], b"k", b"v")
+
+    checkpoint(simulation, "hold", *FIVE)
+    stores = checkpoint(simulation, "make", *away)
+    simulation.network.heal()
+    simulation.run_until(lambda: all(held_values(simulation, name, b"k") for name in away))
+    simulation.run(5_000)
+    stores |= checkpoint(simulation, "make", *here)
+    restore_cluster(simulation, before, stores)
+    simulation.run(5_000)
+
+    assert values(get(simulation, here[0], b"k")) == {b"v"}
+
+
+def test_a_cluster_that_begins_anew_answers_at_once_and_keeps_deleted_keys_deleted() -> None:
+    simulation = cluster()
+    for key in (b"kept", b"gone"):
+        put(simulation, "a", key, b"v")
+    simulation.network.cut |= between("c", "ab")
+    simulation.run(5_000)
+    delete(simulation, "a", b"gone")
+    checkpoint(simulation, "hold", *"abc")
+    stores = checkpoint(simulation, "make", "c")
+    simulation.network.heal()
+    simulation.run(40_000)  # the tombstone comes to c, and might go everywhere
+    stores |= checkpoint(simulation, "make", "a", "b")
+
+    restore_cluster(simulation, described(simulation), stores)
+    simulation.run_until(lambda: simulation.all_see(simulation.disks))
+
+    assert not [noted.name for _, _, noted in simulation.notes if noted.name == "partitions.recovering"]
+    assert [values(get(simulation, name, key)) for name in "abc" for key in (b"kept", b"gone")] == [{b"v"}, set()] * 3
+
+
+def test_a_cluster_that_has_grown_begins_anew_without_a_doubt_though_a_node_is_not_in_the_backup() -> None:
+    simulation = cluster()
+    simulation.start("d", "a")
+    simulation.run_until(lambda: simulation.all_see("abcd") and all_own(simulation), 20_000)
+    put(simulation, "a", b"k", b"v")
+    checkpoint(simulation, "hold", *"abc")
+    stores = checkpoint(simulation, "make", *"abc")
+    known = described(simulation)
+
+    simulation.notes.clear()
+    restore_cluster(simulation, known, stores)
+    simulation.run_until(lambda: simulation.all_see("abcd"), 20_000)
+
+    assert {name for _, name, noted in simulation.notes if noted.name == "partitions.recovering"} == {"d"}
+    assert [values(get(simulation, name, key)) for name in "abc" for key in (b"k", b"never")] == [{b"v"}, set()] * 3
+
+
+def topology_at(simulation, name):
+    return ask(simulation, name, DescribeCluster(request_id(), ""))
+
+
+def test_a_backup_of_an_isolated_node_is_incomplete_even_if_every_write_needs_all_replicas():
+    simulation = cluster()
+    simulation.network.isolate("a", "bc")
+    simulation.run(10_000)
+
+    topologies = [topology_at(simulation, name) for name in "ab"]
+
+    missing = [needed(each, {node.id for node in holders(each)}, w=3) for each in topologies]
+    assert missing == [["b", "c"], []]
+
+
+def test_a_peer_reveals_that_a_participant_of_a_backup_was_replaced():
+    simulation = cluster()
+    participants = holders(topology_at(simulation, "a"))
+    assert not is_outdated(participants, topology_at(simulation, "b"))
+
+    simulation.kill("a")
+    simulation.run(5_000)
+    simulation.start("d", "b", replaces=simulation.disks["a"].kept.node)
+    simulation.run_until(lambda: simulation.all_see("bcd"))
+
+    assert is_outdated(participants, topology_at(simulation, "b"))

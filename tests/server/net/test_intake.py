@@ -1,0 +1,77 @@
+"""Received messages are limited by the node, because a full ZeroMQ receive queue can abort the process."""
+
+from contextlib import closing
+
+import zmq
+from msgspec.structs import replace
+from support.clusters import own_context
+from support.nodes import LoneNode, get, put
+
+from zdynamo.client.io.connection import Connection
+from zdynamo.protocol.pieces import STALL_MS, WINDOW_BYTES, split
+from zdynamo.server.net.client_links import ClientLinks, charge_age
+from zdynamo.server.net.intake import MESSAGE_BYTES, Intake
+from zdynamo.server.net.sockets import border
+
+
+def test_a_border_socket_has_no_receive_limit():
+    with own_context() as context, border(context, zmq.ROUTER) as socket:
+        assert socket.rcvhwm == 0
+
+
+def test_a_busy_connection_is_limited_and_does_not_delay_another():
+    with own_context() as context, context.socket(zmq.PULL) as source, context.socket(zmq.PUSH) as sink:
+        source.bind("inproc://intake")
+        sink.connect("inproc://intake")
+        for connection in [b"busy"] * 10 + [b"quiet"]:
+            sink.send_multipart([connection, b"request"])
+        assert source.poll(10_000)
+        intake = Intake(source, connection_bytes_max=3 * MESSAGE_BYTES)
+
+        dropped = intake.drain(arrived_at_ms=100)
+
+    assert [parts[0].bytes for parts in intake.take(10, arrived_at_ms=150)] == [b"busy", b"quiet", b"busy", b"busy"]
+    assert (dropped, intake.extra_wait_ms) == (7, 50)
+
+
+def test_abandoned_uploads_are_dropped_before_active_ones():
+    first, last = split(bytes(200), 100)
+    with own_context() as context, border(context, zmq.ROUTER) as socket:
+        links = ClientLinks(socket, LoneNode().node, incomplete_bytes_max=250)
+        for client in (b"abandoned", b"second", b"third"):
+            links.receive(client, first, 0)
+
+        frames = [links.receive(client, last, 0)[0] for client in (b"abandoned", b"second", b"third")]
+
+    assert frames == [None, bytes(200), bytes(200)]
+
+
+def test_time_in_transit_counts_against_the_deadline():
+    (timely,), (refusal,) = charge_age([get(1, deadline_ms=1000), put(2, deadline_ms=400)], age_ms=400, waited_ms=0)
+
+    assert (timely.deadline_ms, refusal.request) == (600, put(2).request)
+
+
+def test_an_upload_above_the_value_limit_reaches_admission():
+    node = LoneNode().node
+    frame = bytes(2 * node.limits.value_bytes_max)
+    with own_context() as context, border(context, zmq.ROUTER) as socket:
+        links = ClientLinks(socket, node)
+
+        received = [links.receive(b"client", piece, 0)[0] for piece in split(frame, 2**20)]
+
+    assert len(received[-1]) == len(frame)
+
+
+def test_a_client_sends_again_after_a_window_of_pieces_is_dropped():
+    with own_context() as context, border(context, zmq.ROUTER) as socket:
+        socket.bind("inproc://stalled")
+        with closing(Connection(context, "node", "inproc://stalled")) as connection:
+            connection.send([replace(put(1, deadline_ms=60_000), value=bytes(2 * WINDOW_BYTES))], may_send_pieces=True)
+            while socket.poll(0):
+                socket.recv_multipart()
+            connection._sender.progress_at_ms -= STALL_MS
+
+            connection.send([get(2)], may_send_pieces=True)
+
+            assert socket.poll(10_000)

@@ -1,0 +1,38 @@
+"""Connections to seeds: bounded, and made room for whatever is being read."""
+
+import zmq
+from support.clusters import WITHIN_S, own_context
+from support.dns import NameServer
+
+from zdynamo.protocol import codec
+from zdynamo.protocol.client import Refused
+from zdynamo.server.log import Log
+from zdynamo.server.net.seeds import SEEDS_MAX, Seeds
+from zdynamo.server.net.sockets import border
+from zdynamo.system.resolver import NameResolver
+
+
+def test_a_seed_whose_answers_are_being_read_may_have_to_make_room() -> None:
+    """What it says may lead to others."""
+    refused = Refused(bytes(16), "this node is of another cluster")
+    with own_context() as context, NameServer({}) as server:
+        seed = border(context, zmq.ROUTER)
+        seed.bind("inproc://seed")
+        poller = zmq.Poller()
+        seeds = Seeds(context, NameResolver(server), poller, Log("a"))
+        seeds.ask("inproc://seed", "")
+        asker, _ = seed.recv_multipart()
+        for _ in range(2):
+            seed.send_multipart([asker, codec.encode([refused])])
+        ((dealer, _),) = poller.poll(WITHIN_S * 1000)
+
+        answers = []
+        for answer in seeds.answers(dealer):
+            answers.append(answer)
+            for number in range(SEEDS_MAX):
+                seeds.ask(f"inproc://other-{number}", "")
+
+        seeds.close()
+        seed.close(0)
+
+    assert answers == [("inproc://seed", refused)] * 2

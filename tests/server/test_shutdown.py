@@ -1,0 +1,250 @@
+"""How a node ends: when told to, under load, and when one of its threads dies."""
+
+import io
+import os
+import sys
+import threading
+import time
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+import zmq
+from msgspec.structs import replace
+from support.clusters import WITHIN_S, RawClient, eventually, get, own_context, put, raw, running
+
+from zdynamo.core.membership.events import Profile, SavedMembership
+from zdynamo.core.membership.membership import Membership
+from zdynamo.core.settings import MembershipTiming
+from zdynamo.errors import ConfigError, StoreFailed
+from zdynamo.protocol.client import Done, Found, OutcomeUnknown, Overloaded, Refused
+from zdynamo.protocol.cluster import Addresses, Constants
+from zdynamo.server.clock import now
+from zdynamo.server.log import Log
+from zdynamo.server.net.sockets import border
+from zdynamo.server.server import Server
+from zdynamo.server.threads.channels import Channels, offer
+from zdynamo.server.threads.router import STOP, NodeFailed, Router
+from zdynamo.storage.memory import MemoryStore
+from zdynamo.system.resolver import NameResolver
+from zdynamo.testkit.shape import Shape
+
+STOP_WITHIN_S = 2.0
+
+
+class BreakingStore(MemoryStore):
+    """A commit with this in a value fails."""
+
+    def __init__(self, mark: bytes, error: Exception) -> None:
+        super().__init__()
+        self._mark = mark
+        self._error = error
+
+    def commit(self) -> None:
+        if any(value and self._mark in value for value in self._staged.values()):
+            raise self._error
+        super().commit()
+
+
+A = Shape(nodes=1).config("a", "inproc://a", found=True)
+
+
+def alone(context: zmq.Context[Any], store: MemoryStore | None = None) -> Server:
+    server = Server(A, context, store=store)
+    server.start()
+    return server
+
+
+def test_a_node_that_starts_and_stops_leaves_no_thread_and_no_socket() -> None:
+    with own_context() as context:
+        for number in range(10):
+            server = Server(Shape(nodes=1).config("a", f"inproc://a{number}", found=True), context)
+            server.start()
+            server.stop()
+
+
+def test_a_node_with_a_context_of_its_own_ends_it() -> None:
+    for _ in range(3):
+        server = Server(A)
+        server.start()
+        server.stop()
+
+        assert server.context.closed
+
+
+def test_a_node_that_cannot_start_leaves_nothing() -> None:
+    with own_context() as context:
+        server = alone(context)
+
+        with pytest.raises(Exception, match="in use"):
+            Server(A, context)
+        server.stop()
+
+
+def test_an_idle_cluster_stops_at_once() -> None:
+    with running(5) as cluster:
+        spans = []
+
+        for name in cluster.names:
+            begun = time.monotonic()
+            cluster.stop(name)
+            spans.append(time.monotonic() - begun)
+
+    assert max(spans) < 1.0
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_node_stopped_under_load_gives_each_request_at_most_one_answer_and_ends_in_time(seed: int) -> None:
+    with running() as cluster:
+        clients = [raw(cluster, "a") for _ in range(4)]
+        requests = [
+            [put(b"%d-%d" % (who, number), bytes(500), deadline_ms=1000) for number in range(300)] for who in range(4)
+        ]
+        for client, batch in zip(clients, requests, strict=True):
+            client.send(*batch[:150])
+            for request in batch[150:]:
+                client.send(request)
+        clients[Random(seed).randrange(4)].receive()
+
+        begun = time.monotonic()
+        cluster.stop("a")
+        span = time.monotonic() - begun
+        answers = [client.rest() for client in clients]  # all that there will be is on its way: the node has stopped
+
+        several = [each for client_answers in answers for each in client_answers.values()]
+        kinds = {type(answer) for each in several for answer in each}
+        assert span < STOP_WITHIN_S
+        assert max(len(each) for each in several) == 1
+        assert kinds <= {Done, Refused, OutcomeUnknown, Overloaded}
+        acknowledged = [
+            request
+            for batch, client_answers in zip(requests, answers, strict=True)
+            for request in batch
+            if isinstance(client_answers.get(request.request, [None])[0], Done)
+        ]
+        assert acknowledged
+        with raw(cluster, "b") as b:
+            cluster.wait_until_down("a")
+            found = [b.ask(get(request.key)) for request in acknowledged]
+        for client in clients:
+            client.close()
+
+    assert {type(answer) for answer in found} == {Found}
+
+
+def test_a_failing_disk_takes_the_node_down_with_one_line_that_says_so() -> None:
+    for _ in range(5):
+        with own_context() as context:
+            server = alone(context, BreakingStore(b"poison", StoreFailed("a/store: the disk is on fire")))
+            with RawClient(context, "inproc://a-client") as client:
+                eventually(client.topology)
+                first = client.ask(put(b"k", b"v"))
+                client.send(put(b"k", b"poison"))
+
+                with pytest.raises(NodeFailed) as failure:
+                    server.wait()
+                server.stop()
+
+        assert isinstance(first, Done)
+        assert str(failure.value) == "a/store: the disk is on fire"
+
+
+def test_a_thread_that_dies_of_a_bug_takes_the_node_down_and_names_it(capsys: pytest.CaptureFixture[str]) -> None:
+    with own_context() as context:
+        server = alone(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
+        with RawClient(context, "inproc://a-client") as client:
+            eventually(client.topology)
+            client.send(put(b"k", b"poison"))
+
+            with pytest.raises(NodeFailed) as failure:
+                server.wait()
+            server.stop()
+
+    assert str(failure.value) == "the thread process died of ZeroDivisionError: a bug"
+    assert "Traceback" in capsys.readouterr().err
+
+
+def test_a_thread_that_dies_takes_the_node_down_though_nobody_reads_standard_error(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    unread = io.TextIOWrapper(io.FileIO(writer, "w"), write_through=True)
+    monkeypatch.setattr(sys, "stderr", unread)
+    with suppress(BrokenPipeError), unread, own_context() as context:
+        server = alone(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
+        with RawClient(context, "inproc://a-client") as client:
+            eventually(client.topology)
+            client.send(put(b"k", b"poison"))
+
+            with pytest.raises(NodeFailed, match="the thread process died of ZeroDivisionError: a bug"):
+                server.wait()
+            server.stop()
+
+
+def test_a_full_disk_refuses_writes_and_the_node_goes_on() -> None:
+    store = MemoryStore()
+    with own_context() as context:
+        server = alone(context, store)
+        with RawClient(context, "inproc://a-client") as client:
+            eventually(client.topology)
+            client.ask(put(b"k", b"v"))
+            store.room = "none"
+            refused, found = client.ask(put(b"k", b"later")), client.ask(get(b"k"))
+            store.room = "enough"
+            done = client.ask(put(b"k", b"after"))
+        server.stop()
+
+    assert isinstance(refused, Refused)
+    assert refused.retry
+    assert isinstance(found, Found)
+    assert [sibling.value for sibling in found.siblings] == [b"v"]
+    assert isinstance(done, Done)
+
+
+def test_a_disk_that_takes_nothing_ends_the_start_with_one_line() -> None:
+    class Broken(MemoryStore):
+        def commit(self) -> None:
+            raise StoreFailed("node.data: no room for the node's own keys")
+
+    with own_context() as context, pytest.raises(StoreFailed, match=r"^node.data: no room for the node's own keys$"):
+        alone(context, Broken())
+
+
+def test_a_node_that_cannot_connect_from_its_address_says_so_and_leaves_no_socket() -> None:
+    config = Shape(nodes=1).config("a", "inproc://a")
+    config = replace(config, node=replace(config.node, connect_from="no name"))
+
+    with pytest.raises(ConfigError, match=r"^node.connect_from: the host no name is not known"):
+        Server(config)
+
+
+def test_the_router_ends_though_nobody_takes_its_views_any_more() -> None:
+    with own_context() as context:
+        channels = Channels(context, "a")
+        news_sink, views_source, mail_source = channels.sink("news"), channels.source("views"), channels.source("mail")
+        pub, sub = border(context, zmq.PUB), border(context, zmq.SUB)
+        founder = Profile(
+            name="a", addresses=Addresses("a:1", "a:2", "a:3", ""), zone="", weight=1, seeds=(), found=True,
+            constants=Constants(16, 3, 1, 1),
+        )  # fmt: skip
+        membership = Membership(
+            saved=SavedMembership(), profile=founder, timing=MembershipTiming(), random=Random(1), now=now()
+        )
+        saved: list[SavedMembership] = []
+        routing = Router(
+            membership, channels, pub=pub, subs=[sub], save=saved.append, log=Log("a"), resolver=NameResolver()
+        )
+        views_source.close(0)
+        thread = threading.Thread(target=routing.run, daemon=True)
+
+        thread.start()
+        eventually(lambda: len(saved) > 1)  # it has founded: a view follows
+        offer(news_sink, [STOP])
+        thread.join(WITHIN_S)
+        ended = not thread.is_alive()
+        for socket in (news_sink, mail_source):
+            socket.close(0)
+
+    assert ended

@@ -1,0 +1,146 @@
+"""The process thread: what it sends goes in frames that are not too large, and its last words are heard."""
+
+import threading
+import time
+from collections import Counter
+from random import Random
+
+import pytest
+import zmq
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from support.clusters import WITHIN_S, own_context
+
+from zdynamo.core.events import Effect, Event, FromClients, Now
+from zdynamo.core.node import Node
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol import codec
+from zdynamo.protocol.client import ClientAnswer, Done, Found, Get, KeysListed, SiblingValue
+from zdynamo.protocol.codec import FRAME_BYTES_MAX, cut
+from zdynamo.server.clock import now
+from zdynamo.server.log import Log
+from zdynamo.server.net.sockets import border
+from zdynamo.server.threads import router
+from zdynamo.server.threads.channels import CAPACITY, Channels, offer
+from zdynamo.server.threads.process import END, REQUESTS_MAX, STOP, Processor
+from zdynamo.storage.memory import MemoryStore
+
+ANSWERS = [
+    lambda size: Found(bytes(16), b"", (SiblingValue("", bytes(size), 0), SiblingValue("", b"", 0))),
+    lambda size: KeysListed(bytes(16), (bytes(size // 2), bytes(size // 2)), b"", more=False),
+    lambda size: Done(bytes(16), bytes(size)),
+]
+SIZES = [0, 1_000, 300_000, FRAME_BYTES_MAX // 2, FRAME_BYTES_MAX, 3 * FRAME_BYTES_MAX]
+answers = st.builds(lambda make, size: make(size), st.sampled_from(ANSWERS), st.sampled_from(SIZES))
+
+
+@settings(max_examples=50)
+@given(st.lists(answers, min_size=1, max_size=8))
+def test_as_many_messages_as_fit_go_in_a_frame_and_a_larger_one_goes_alone(messages: list[ClientAnswer]) -> None:
+    frames = list(cut(messages, codec.encode))
+
+    sizes = [sum(len(codec.encode(message)) for message in together) for together, _ in frames]
+    assert [message for together, _ in frames for message in together] == messages
+    assert [codec.decode_answers(frame) for _, frame in frames] == [together for together, _ in frames]
+    assert all(size <= FRAME_BYTES_MAX or len(together) == 1 for (together, _), size in zip(frames, sizes, strict=True))
+    assert all(
+        size + len(codec.encode(after[0])) > FRAME_BYTES_MAX
+        for size, (after, _) in zip(sizes, frames[1:], strict=False)
+    )
+
+
+class Watched(Node):
+    """Counts the requests of each turn."""
+
+    def __init__(self) -> None:
+        super().__init__(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=now())
+        self.requests_by_turn: Counter[Now] = Counter()
+        self.waited_ms = 0
+
+    def step(self, event: Event, now: Now) -> list[Effect]:
+        if isinstance(event, FromClients):
+            self.waited_ms = event.waited_ms
+            self.requests_by_turn[now] += sum(len(requests) for _, requests in event.requests)
+        return super().step(event, now)
+
+
+def test_a_turn_takes_a_bounded_number_of_requests_however_many_are_there() -> None:
+    """Or a ping would wait for all of them."""
+    frames = 4
+    with own_context() as context:
+        channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
+        clients.bind("inproc://clients")
+        sources = [channels.source(name) for name in ("drained", "outbox", "news")]
+        process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"))
+        orders, client = channels.sink("orders"), border(context, zmq.DEALER)
+        client.connect("inproc://clients")
+        for _ in range(frames):
+            client.send(codec.encode([Get(bytes(16), "", 1000, "default", b"key")] * REQUESTS_MAX))
+        thread = threading.Thread(target=process.run)
+        thread.start()
+        answered = 0
+        while answered < frames * REQUESTS_MAX and client.poll(WITHIN_S * 1000):
+            answered += len(codec.decode_answers(client.recv()))
+        offer(orders, [END])
+        thread.join(WITHIN_S)
+        for socket in (*sources, client):
+            socket.close(0)
+        channels.close()
+
+    assert answered == frames * REQUESTS_MAX
+    assert max(node.requests_by_turn.values()) == REQUESTS_MAX
+
+
+def test_the_threads_behind_hear_the_end_though_their_channels_are_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zdynamo.server.threads.process.LINGER_MS", 10_000)  # this machine may be slow
+    with own_context() as context:
+        channels = Channels(context, "a")
+        sources = {name: channels.source(name) for name in ("drained", "outbox", "news")}
+        node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=now())
+        process = Processor(
+            node, channels, clients=border(context, zmq.ROUTER), flush_interval_ms=1000, log=Log("a"),
+        )  # fmt: skip
+        sinks = {"orders": channels.sink("orders"), "outbox": process._outbox, "news": process._news}
+        for name in ("outbox", "news"):
+            while offer(sinks[name], [b"queued"]):
+                pass
+        thread = threading.Thread(target=process.run)
+
+        for order in (STOP, END):
+            offer(sinks["orders"], [order])
+        thread.start()
+        heard = {name: [] for name in ("outbox", "news")}  # type: ignore[var-annotated]
+        for name, last in (("outbox", [b""]), ("news", [router.STOP])):
+            while (not heard[name] or heard[name][-1] != last) and sources[name].poll(1_000):
+                heard[name].append(sources[name].recv_multipart())
+        thread.join(WITHIN_S)
+        channels.close()
+
+    assert {name: len(messages) for name, messages in heard.items()} == {"outbox": CAPACITY + 1, "news": CAPACITY + 1}
+    assert (heard["outbox"][-1], heard["news"][-1]) == ([b""], [router.STOP])
+
+
+def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
+    real_clock = time.clock_gettime_ns
+
+    class BlockingLog(Log):
+        def seldom(self, level, name, fields):
+            monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: real_clock(clock) + 60 * 10**9)
+
+    with own_context() as context:
+        channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
+        clients.bind("inproc://clients")
+        sources = [channels.source(name) for name in ("drained", "outbox", "news")]
+        process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=BlockingLog("a"))
+        client = border(context, zmq.DEALER)
+        client.connect("inproc://clients")
+        client.send(b"a malformed frame, which is logged")
+        client.send(codec.encode([Get(bytes(16), "", 1000, "default", b"key")]))
+        offer(channels.sink("orders"), [END])
+
+        process.run()
+        for socket in (*sources, client):
+            socket.close(0)
+        channels.close()
+
+    assert node.waited_ms >= 60_000

@@ -1,0 +1,380 @@
+"""The router thread: gossip in and out, views to whoever reads them, whatever strangers say."""
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from random import Random
+from typing import Any
+
+import pytest
+import zmq
+from msgspec.structs import replace
+from support.clusters import WITHIN_S, eventually, open_sockets, own_context
+from support.dns import NameServer
+
+from zdynamo.core.events import ToRouter
+from zdynamo.core.membership.events import Profile, SavedMembership
+from zdynamo.core.membership.membership import Membership
+from zdynamo.core.settings import MembershipTiming
+from zdynamo.errors import StoreFailed
+from zdynamo.keyspace import HASH_VERSION
+from zdynamo.protocol import codec
+from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord
+from zdynamo.protocol.gossip import Heartbeat, Rumor
+from zdynamo.protocol.internal import View
+from zdynamo.protocol.layouts import Ballot, LayoutPrepare, LayoutPromise
+from zdynamo.protocol.peer import Hello, Table
+from zdynamo.server.clock import now
+from zdynamo.server.log import Log
+from zdynamo.server.net.seeds import SEEDS_MAX
+from zdynamo.server.net.sockets import border
+from zdynamo.server.threads import router
+from zdynamo.server.threads.channels import CAPACITY, Channels, Socket, offer, waiting
+from zdynamo.server.threads.router import STOP, Router
+from zdynamo.system.resolver import LookUp, NameResolver
+
+CONSTANTS = Constants(16, 3, HASH_VERSION, min_members=9)  # it goes on forming, and hears of other clusters
+FAST = MembershipTiming(heartbeat_ms=10)
+
+
+class Routing:
+    """A running router thread of a node that founds at once, and a peer's PUB that it listens to."""
+
+    def __init__(
+        self, context: zmq.Context[Any], resolver: NameResolver, save: Any = None, log: Log | None = None
+    ) -> None:
+        channels = Channels(context, "a")
+        self.news, self.views, self.mail = channels.sink("news"), channels.source("views"), channels.source("mail")
+        pub, sub = border(context, zmq.PUB), border(context, zmq.SUB)
+        sub.setsockopt(zmq.SUBSCRIBE, b"")
+        pub.bind("inproc://a-gossip")
+        self.peer = border(context, zmq.PUB)
+        self.peer.bind("inproc://b-gossip")
+        self.listener = border(context, zmq.SUB)
+        self.listener.setsockopt(zmq.SUBSCRIBE, b"")
+        self.listener.connect("inproc://a-gossip")
+        profile = Profile(
+            name="a", addresses=Addresses("a:1", "a:2", "inproc://a-gossip", ""), zone="", weight=1, seeds=(),
+            found=True, constants=CONSTANTS,
+        )  # fmt: skip
+        membership = Membership(saved=SavedMembership(), profile=profile, timing=FAST, random=Random(1), now=now())
+        routing = Router(
+            membership, channels, pub=pub, subs=[sub], save=save or (lambda saved: None), log=log or Log("a"),
+            resolver=resolver,
+        )  # fmt: skip
+        self.thread = threading.Thread(target=routing.run)
+        self.thread.start()
+        first = self.next_view()
+        self.cluster, self.me, self.layout = first.cluster, first.me.id, first.layout
+
+    def next_view(self) -> View:
+        assert self.views.poll(int(WITHIN_S * 1000))
+        return codec.decode_view(self.views.recv())
+
+    def hears(self, message: object, cluster: str | None = None) -> None:
+        letter = ToRouter(self.cluster if cluster is None else cluster, "b", message)  # type: ignore[arg-type]
+        offer(self.news, [router.NEWS, router.encode_letter(letter)])
+
+    def is_alive(self) -> bool:
+        """It still tells its heartbeat."""
+        while self.listener.poll(0):
+            self.listener.recv()
+        return self.listener.poll(int(WITHIN_S * 1000)) > 0
+
+    def stop(self) -> None:
+        offer(self.news, [STOP])
+        self.thread.join(WITHIN_S)
+        for socket in (self.news, self.views, self.mail, self.peer, self.listener):
+            socket.close(0)
+
+
+@contextmanager
+def routing(
+    context: zmq.Context[Any],
+    save: Callable[[SavedMembership], None] | None = None,
+    look_up: LookUp | None = None,
+    log: Log | None = None,
+) -> Iterator[Routing]:
+    each = Routing(context, NameResolver(look_up or NameServer({})), save, log)
+    try:
+        yield each
+    finally:
+        each.stop()
+
+
+def record(node: str, version: int = 1, gossip: str = "inproc://b-gossip", client: str = "b:1") -> MemberRecord:
+    return MemberRecord(node, version, node, 1, f"process-{node}", 0, Addresses(client, "b:2", gossip, ""), "", 1)
+
+
+def names(view: View) -> set[str]:
+    return {member.record.name for member in view.members}
+
+
+def test_heartbeats_are_told_to_whoever_listens() -> None:
+    with own_context() as context, routing(context) as node:
+        told = [codec.decode_gossip(node.listener.recv()) for _ in range(5)]
+
+    assert len([message for message in told if isinstance(message, Heartbeat) and message.id == node.me]) >= 3
+
+
+class FullDisk:
+    """Where what is kept of the membership goes, as long as there is room."""
+
+    def __init__(self) -> None:
+        self.saved: list[SavedMembership] = []
+        self.full = False
+
+    def save(self, membership: SavedMembership) -> None:
+        if self.full:
+            raise StoreFailed("membership.json cannot be written (No space left on device)")
+        self.saved.append(membership)
+
+    def knows(self, *members: str) -> bool:
+        return {record.name for record in self.saved[-1].records} == set(members)
+
+
+def test_a_full_disk_ends_no_node_that_hears_of_a_new_member_and_it_is_kept_when_there_is_room() -> None:
+    disk = FullDisk()
+    with own_context() as context, routing(context, disk.save) as node:
+        disk.full = True
+        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        seen = node.next_view()
+        alive = node.is_alive()
+        before = disk.knows("a")
+        disk.full = False
+        eventually(lambda: node.is_alive() and disk.knows("a", "b"))
+
+    assert (names(seen), alive, before) == ({"a", "b"}, True, True)
+
+
+def test_a_vote_that_cannot_be_kept_is_given_to_nobody_and_new_members_are_shown_all_the_same() -> None:
+    disk = FullDisk()
+    with own_context() as context, routing(context, disk.save) as node:
+        node.hears(Table((record("b"),), node.layout, answer=False))
+        seen = node.next_view()
+        disk.full = True
+        node.hears(LayoutPrepare(node.layout.number + 1, Ballot(1, "process-b")))
+        node.hears(Hello(1, 1, record("c"), CONSTANTS, 0, ""))
+        while "c" not in names(seen):
+            seen = node.next_view()
+        letters = [router.decode_mail(parts[0]).message for parts in waiting(node.mail, CAPACITY)]
+
+    assert all(member.state != "down" for member in seen.members)  # else it is a later view, shown for that
+    assert not any(isinstance(letter, LayoutPromise) for letter in letters)
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+def test_what_only_this_node_knows_of_itself_is_not_said_before_it_is_kept() -> None:
+    disk = FullDisk()
+    with own_context() as context, routing(context, disk.save) as node:
+        disk.full = True
+        later = replace(record("a", 50), generation=7, id=node.me)
+        node.hears(Table((later,), node.layout, answer=False))
+        node.thread.join(WITHIN_S)
+
+        assert (node.thread.is_alive(), node.views.poll(0)) == (False, 0)
+
+
+def test_a_member_heard_of_is_listened_to() -> None:
+    with own_context() as context, routing(context) as node:
+        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        first = node.next_view()
+
+        rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c-gossip"),), None))
+        eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
+        second = node.next_view()
+
+    assert (names(first), names(second)) == ({"a", "b"}, {"a", "b", "c"})
+
+
+@pytest.mark.parametrize("address", ["", "nonsense", "127.0.0.1x7401", "127.0.0.1:port", "://", "ftp://a:1"])
+def test_members_whose_addresses_are_none_do_not_hurt(address: str) -> None:
+    with own_context() as context, routing(context) as node:
+        node.hears(Hello(1, 1, record("bad", gossip=address, client=address), CONSTANTS, 0, ""))
+        first = node.next_view()
+        node.hears(Hello(1, 1, record("bad", 2), CONSTANTS, 0, ""))
+        second = node.next_view()
+        node.hears(Hello(1, 1, record("bad", 3, gossip=address), CONSTANTS, 0, ""))
+        third = node.next_view()
+
+        assert [names(view) for view in (first, second, third)] == [{"a", "bad"}] * 3
+        assert node.is_alive()
+
+
+def test_a_member_that_is_gone_from_its_old_address_is_listened_to_at_its_new_one() -> None:
+    with own_context() as context, routing(context) as node:
+        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.next_view()
+        node.peer.close(0)
+        node.peer = border(context, zmq.PUB)
+        node.peer.bind("inproc://b-moved")
+
+        node.hears(Hello(1, 1, record("b", 2, gossip="inproc://b-moved"), CONSTANTS, 0, ""))
+        node.next_view()
+        rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c"),), None))
+        eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
+
+        assert "c" in names(node.next_view())
+
+
+def test_the_next_process_of_a_member_is_listened_to_at_the_same_inproc_address() -> None:
+    with own_context() as context, routing(context) as node:
+        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.next_view()
+        node.peer.close(0)
+        node.peer = border(context, zmq.PUB)
+        eventually(lambda: bound(node.peer, "inproc://b-gossip"))
+
+        node.hears(Hello(1, 1, replace(record("b", 2), generation=2), CONSTANTS, 0, ""))
+        node.next_view()
+        rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c"),), None))
+        eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
+
+        assert "c" in names(node.next_view())
+
+
+def bound(socket: Socket, address: str) -> bool:
+    """A closed socket holds its address for a moment."""
+    try:
+        socket.bind(address)
+    except zmq.ZMQError:
+        return False
+    return True
+
+
+def test_a_member_is_listened_to_though_another_that_said_to_be_there_has_moved() -> None:
+    with own_context() as context, routing(context) as node:
+        for version, gossip in ((1, "inproc://b-gossip"), (2, "inproc://elsewhere")):
+            for name in ("b", "c") if version == 1 else ("c",):
+                node.hears(Hello(1, 1, record(name, version, gossip=gossip), CONSTANTS, 0, ""))
+                node.next_view()
+
+        rumor = codec.encode(Rumor(node.cluster, "b", (record("d"),), None))
+        eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
+
+        assert "d" in names(node.next_view())
+
+
+def test_a_member_is_listened_to_where_its_name_leads_by_now_though_that_of_another_gets_no_answer() -> None:
+    with (
+        own_context() as context,
+        NameServer({"b.test": ["127.0.0.2"]}) as server,
+        routing(context, look_up=server) as node,
+    ):
+        port = node.peer.bind_to_random_port("tcp://127.0.0.2")
+        server.silent = {"c.test"}
+        for name in "cb":
+            node.hears(Hello(1, 1, record(name, gossip=f"{name}.test:{port}"), CONSTANTS, 0, ""))
+        hears_of(node, "d")
+        node.peer.close(0)
+        node.peer = border(context, zmq.PUB)
+        node.peer.bind(f"tcp://127.0.0.3:{port}")
+        server.table["b.test"] = ["127.0.0.3"]
+
+        hears_of(node, "e")
+
+
+def hears_of(node: Routing, name: str) -> None:
+    """By what a peer publishes."""
+    rumor = codec.encode(Rumor(node.cluster, "b", (record(name),), None))
+    eventually(lambda: node.peer.send(rumor) or (node.views.poll(10) and name in names(node.next_view())))
+
+
+def test_everybody_is_asked_whom_the_name_of_a_seed_stands_for_as_soon_as_it_is_known() -> None:
+    with own_context() as context, NameServer({}) as server, routing(context, look_up=server) as node:
+        seeds = [border(context, zmq.ROUTER) for _ in range(2)]
+        port = seeds[0].bind_to_random_port("tcp://127.0.0.2")
+        seeds[1].bind(f"tcp://127.0.0.3:{port}")
+
+        node.hears(Hello(1, 1, record("x", client=f"seed.test:{port}"), CONSTANTS, 0, "a:1"), cluster="another")
+        eventually(lambda: server.asked)
+        server.table["seed.test"] = ["127.0.0.2", "127.0.0.3"]
+        asked = [seed.poll(int(WITHIN_S * 1000)) > 0 for seed in seeds]
+        for seed in seeds:
+            seed.close(0)
+
+    assert asked == [True, True]
+
+
+class Told(Log):
+    """What has been logged."""
+
+    def __init__(self) -> None:
+        super().__init__("a")
+        self.events: list[tuple[str, dict[str, object]]] = []
+
+    def note(self, level: str, name: str, fields: dict[str, object]) -> None:
+        self.events.append((name, fields))
+
+
+def test_a_member_whose_name_is_not_known_is_named_in_the_log_once() -> None:
+    log = Told()
+    with own_context() as context, NameServer({}) as server, routing(context, look_up=server, log=log) as node:
+        node.hears(Hello(1, 1, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
+        eventually(lambda: len(server.asked) > 1 and node.is_alive())
+
+    reason = "the host b.test is not known (Name or service not known): use a name or an address of a member"
+    assert [event for event in log.events if event[0] == "name.unknown"] == [
+        ("name.unknown", {"address": "b.test:7402", "reason": reason})
+    ]
+
+
+def test_another_cluster_that_knows_this_address_by_many_names_does_not_make_it_grow() -> None:
+    with own_context() as context, routing(context) as node:
+        for number in range(500):
+            stranger = record("x", client=f"inproc://nobody-{number}")
+            node.hears(Hello(1, 1, stranger, CONSTANTS, 0, "a:1"), cluster="another")
+        node.hears(Table((), node.layout, answer=False))
+        eventually(lambda: not node.news.poll(0, zmq.POLLIN))
+
+        assert [socket.type for socket in open_sockets(context)].count(zmq.DEALER) <= SEEDS_MAX
+
+
+def test_garbage_from_a_member_is_dropped_and_the_router_goes_on() -> None:
+    random = Random(1)
+    known = [
+        codec.encode(Heartbeat("cluster", "b", "process", 2, 3)),
+        codec.encode(Rumor("cluster", "b", (record("c"),), None)),
+    ]
+    with own_context() as context, routing(context) as node:
+        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.next_view()
+        known.append(codec.encode(Rumor(node.cluster, "b", (record("c"),), None)))
+
+        for number in range(5000):
+            node.peer.send(mutated(random, known[number % 3]) if number % 4 else random.randbytes(number % 99))
+            if not number % 500:
+                assert node.is_alive()
+
+        rumor = codec.encode(Rumor(node.cluster, "b", (record("last"),), None))
+        eventually(lambda: node.peer.send(rumor) or (node.views.poll(10) and "last" in names(node.next_view())))
+        assert node.is_alive()
+
+
+def mutated(random: Random, frame: bytes) -> bytes:
+    changed = bytearray(frame)
+    for _ in range(random.randint(1, 3)):
+        changed[random.randrange(len(changed))] = random.randrange(256)
+    return bytes(changed)
+
+
+def test_letters_for_which_there_is_no_room_are_dropped_and_their_number_is_told_when_there_is_again() -> None:
+    with own_context() as context, routing(context) as node:
+        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        letter = router.encode_letter(
+            ToRouter(node.cluster, "b", Table((), node.layout, answer=True))
+        )  # each is answered
+
+        for _ in range(CAPACITY + 500):
+            node.news.send_multipart([router.NEWS, letter])
+        node.hears(Hello(1, 1, record("c", client="c:1"), CONSTANTS, 0, ""))
+        eventually(lambda: "c" in names(node.next_view()))  # by then it has heard all of them
+        told = eventually(
+            lambda: (
+                offer(node.news, [router.NEWS, letter])
+                and next((parts for parts in waiting(node.mail, CAPACITY) if len(parts) > 1), None)
+            )
+        )
+
+    assert told[0] == b"mail.dropped"
+    assert 500 <= int(told[1]) < CAPACITY  # pings among them, however many were due

@@ -1,0 +1,328 @@
+"""The send thread: one connection a peer, never waiting, whatever the addresses are."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from select import select
+from typing import Any
+
+import pytest
+import zmq
+from support.clusters import WITHIN_S, eventually, own_context
+from support.dns import NameServer
+
+from zdynamo.server.threads import send
+from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
+from zdynamo.server.threads.send import PeerAddress, Sender
+from zdynamo.system.resolver import AGAIN_S, LookUp, NameResolver
+
+NO_ADDRESSES = [
+    "",
+    "nonsense",
+    "127.0.0.1x7401",
+    "127.0.0.1:port",
+    "127.0.0.1:99999999",
+    "://",
+    "ftp://a:1",
+    "a\x00b:1",
+]
+
+
+class Sending:
+    """A running send thread."""
+
+    def __init__(self, context: zmq.Context[Any], resolver: NameResolver) -> None:
+        channels = Channels(context, "a")
+        self.outbox, self.evidence = channels.sink("outbox"), channels.source("evidence")
+        sending = Sender(channels, process_id=b"process-a", resolver=resolver)
+        self.thread = threading.Thread(target=sending.run)
+        self.thread.start()
+
+    def connect(self, *peers: PeerAddress) -> None:
+        self.outbox.send_multipart([send.PEERS, send.encode_peers(list(peers))])
+
+    def send(self, *peers_and_frames: bytes) -> None:
+        self.outbox.send_multipart([send.FRAMES, *peers_and_frames])
+
+    def stop(self) -> None:
+        offer(self.outbox, [b""])
+        self.thread.join(WITHIN_S)
+        self.outbox.close(0)
+        self.evidence.close(0)
+
+
+@contextmanager
+def sending(context: zmq.Context[Any], look_up: LookUp | None = None, source: str = "") -> Iterator[Sending]:
+    each = Sending(context, NameResolver(look_up or NameServer({}), source=source))
+    try:
+        yield each
+    finally:
+        each.stop()
+
+
+@contextmanager
+def peer(context: zmq.Context[Any], address: str) -> Iterator[Socket]:
+    made = context.socket(zmq.ROUTER)
+    made.linger = 0
+    made.rcvtimeo = int(WITHIN_S * 1000)
+    made.bind(address)
+    try:
+        yield made
+    finally:
+        made.close(0)
+
+
+def test_frames_go_to_whom_they_are_for_and_say_which_process_sent_them() -> None:
+    with (
+        own_context() as context,
+        peer(context, "inproc://b") as b,
+        peer(context, "inproc://c") as c,
+        sending(context) as node,
+    ):
+        node.connect(PeerAddress("b", 1, "inproc://b"), PeerAddress("c", 1, "inproc://c"))
+        node.send(b"b", b"for b", b"c", b"for c", b"b", b"more for b")
+        received = [b.recv_multipart(), b.recv_multipart(), c.recv_multipart()]
+
+    assert [frame for _, frame in received] == [b"for b", b"more for b", b"for c"]
+    assert all(sender_id.startswith(b"process-a") for sender_id, _ in received)
+
+
+def test_frames_for_whom_nobody_knows_are_dropped() -> None:
+    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+        node.connect(PeerAddress("b", 1, "inproc://b"))
+        node.send(b"nobody", b"lost", b"b", b"for b")
+
+        assert b.recv_multipart()[1] == b"for b"
+
+
+def test_a_peer_at_another_address_gets_a_new_connection() -> None:
+    with (
+        own_context() as context,
+        peer(context, "inproc://b1"),
+        peer(context, "inproc://b2") as new,
+        sending(context) as node,
+    ):
+        node.connect(PeerAddress("b", 1, "inproc://b1"))
+        node.connect(PeerAddress("b", 1, "inproc://b2"))
+        node.send(b"b", b"hello")
+
+        assert new.recv_multipart()[1] == b"hello"
+
+
+def test_what_was_sent_before_a_peer_gets_a_new_connection_still_arrives() -> None:
+    frames = [b"%d" % number + bytes(200_000) for number in range(100)]
+    with own_context() as context, peer(context, "tcp://127.0.0.1:*") as b, sending(context) as node:
+        address = b.last_endpoint.decode()
+        node.connect(PeerAddress("b", 1, address))
+        node.send(b"b", b"first")
+        b.recv_multipart()
+
+        node.send(*(part for frame in frames for part in (b"b", frame)))
+        node.connect(PeerAddress("b", 2, address))
+
+        assert [b.recv_multipart()[1] for _ in frames] == frames
+
+
+def test_a_peer_in_another_generation_gets_a_new_connection() -> None:
+    with own_context() as context, sending(context) as node:
+        with peer(context, "tcp://127.0.0.1:*") as b:
+            address = b.last_endpoint.decode()
+            node.connect(PeerAddress("b", 1, address))
+            node.send(b"b", b"first")
+            first = b.recv_multipart()[1]
+        with peer(context, "tcp://127.0.0.1:*") as b:
+            node.connect(PeerAddress("b", 2, b.last_endpoint.decode()))
+            node.send(b"b", b"second")
+            second = b.recv_multipart()[1]
+
+    assert (first, second) == (b"first", b"second")
+
+
+def test_connections_come_from_the_address_that_the_node_was_given() -> None:
+    with (
+        own_context() as context,
+        peer(context, "tcp://127.0.0.1:*") as b,
+        sending(context, source="127.0.0.77") as node,
+    ):
+        node.connect(PeerAddress("b", 1, b.last_endpoint.decode().removeprefix("tcp://")))
+        node.send(b"b", b"for b")
+        _, frame = b.recv_multipart(copy=False)
+
+    assert frame.get("Peer-Address") == "127.0.0.77"
+
+
+def test_a_peer_is_reached_by_its_name_though_that_of_another_gets_no_answer() -> None:
+    with (
+        own_context() as context,
+        peer(context, "tcp://127.0.0.2:*") as b,
+        NameServer({"b.test": ["127.0.0.2"]}) as server,
+        sending(context, server) as node,
+    ):
+        server.silent = {"c.test"}
+        node.connect(PeerAddress("c", 1, "c.test:7401"), PeerAddress("b", 1, f"b.test:{port_of(b)}"))
+
+        def arrives() -> bool:
+            node.send(b"c", b"for c", b"b", b"for b")
+            return bool(b.poll(10))
+
+        assert eventually(arrives)
+        assert [b"full", b"c"] in [parts[:2] for parts in waiting(node.evidence, 100)]
+
+
+def test_a_peer_that_has_come_back_elsewhere_is_reached_where_its_name_leads_by_now() -> None:
+    with (
+        own_context() as context,
+        NameServer({"b.test": ["127.0.0.2"]}) as server,
+        sending(context, server) as node,
+    ):
+        with peer(context, "tcp://127.0.0.2:*") as b:
+            port = port_of(b)
+            node.connect(PeerAddress("b", 1, f"b.test:{port}"))
+            eventually(lambda: node.send(b"b", b"x") or b.poll(10))
+        with peer(context, f"tcp://127.0.0.3:{port}") as b:
+            server.table["b.test"] = ["127.0.0.3"]
+
+            assert eventually(lambda: node.send(b"b", b"x") or b.poll(10))
+
+
+def test_a_connection_that_is_replaced_may_have_something_to_tell_in_the_same_turn() -> None:
+    now_s = 0.0
+    with own_context() as context, NameServer({"b.test": ["127.0.0.2"]}) as server:
+        channels = Channels(context, "a")
+        orders, told = channels.sink("outbox"), channels.source("evidence")
+        resolver = NameResolver(server, clock=lambda: now_s)
+        sending = Sender(channels, process_id=b"a", resolver=resolver)
+        with peer(context, "tcp://127.0.0.2:*") as b:
+            address = f"b.test:{port_of(b)}"
+            orders.send_multipart([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])])
+            sending.turn()
+            orders.send_multipart([send.FRAMES, b"b", b"x"])
+            select([resolver.fd], [], [], WITHIN_S)
+            sending.turn()
+            b.recv_multipart()  # by now the connection stands, which its monitor tells
+
+            with peer(context, f"tcp://127.0.0.3:{port_of(b)}"):
+                server.table["b.test"] = ["127.0.0.3"]
+                now_s += AGAIN_S
+                resolver.endpoints(address)
+                select([resolver.fd], [], [], WITHIN_S)
+                goes_on = sending.turn()
+
+        orders.send(b"")
+        sending.run()
+        for socket in (orders, told):
+            socket.close(0)
+
+    assert goes_on
+
+
+def port_of(bound: Socket) -> str:
+    return bound.last_endpoint.decode().rpartition(":")[2]
+
+
+def test_a_full_queue_is_told_with_the_frames_that_are_dropped_and_does_not_keep_others_waiting() -> None:
+    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+        node.connect(PeerAddress("gone", 1, "tcp://127.0.0.1:1"), PeerAddress("b", 1, "inproc://b"))
+        for _ in range(1500):
+            node.send(b"gone", b"x")
+        node.send(b"b", b"for b")
+
+        assert b.recv_multipart()[1] == b"for b"
+        told: list[list[bytes]] = []
+        eventually(lambda: told.extend(waiting(node.evidence, 1500)) or sum(int(parts[2]) for parts in told) == 500)
+        assert {tuple(parts[:2]) for parts in told} == {(b"full", b"gone")}
+
+
+def test_a_lost_connection_is_told() -> None:
+    with own_context() as context, sending(context) as node:
+        with peer(context, "tcp://127.0.0.1:*") as b:
+            node.connect(PeerAddress("b", 1, b.last_endpoint.decode()))
+            node.send(b"b", b"x")
+            b.recv_multipart()
+
+        assert eventually(lambda: list(waiting(node.evidence, 10))) == [[b"lost", b"b"]]
+
+
+def test_an_inproc_peer_that_has_ended_is_told_as_lost_by_what_is_sent_to_it() -> None:
+    with own_context() as context, sending(context) as node:
+        with peer(context, "inproc://b") as b:
+            node.connect(PeerAddress("b", 1, "inproc://b"))
+            node.send(b"b", b"x")
+            b.recv_multipart()
+
+        def told() -> list[list[bytes]]:
+            node.send(b"b", b"in vain")  # the first may still go into a pipe that is just ending
+            return list(waiting(node.evidence, 10))
+
+        assert eventually(told)[0] == [b"lost", b"b"]
+
+
+def test_without_descriptors_it_goes_on_and_connects_when_there_are_some() -> None:
+    with own_context() as context:
+        context.set(zmq.MAX_SOCKETS, 20)
+        with peer(context, "inproc://b") as b, peer(context, "inproc://c") as c, sending(context) as node:
+            node.connect(PeerAddress("c", 1, "inproc://c"))
+            node.send(b"c", b"first")
+            first = c.recv_multipart()[1]
+            taken = all_that_there_are(context)
+            node.connect(PeerAddress("c", 1, "inproc://c"), PeerAddress("b", 1, "inproc://b"))
+            told = eventually(lambda: list(waiting(node.evidence, 10)))
+            node.outbox.send_multipart([send.STRANGER, b"inproc://b", b"refused"])
+            node.send(b"c", b"second")
+            second = c.recv_multipart()[1]
+            for each in taken:
+                each.close(0)
+
+            def arrives() -> bool:
+                node.send(b"b", b"for b")
+                return bool(b.poll(10))
+
+            assert (first, told, second) == (b"first", [[b"lost", b"b"]], b"second")
+            assert eventually(arrives)
+
+
+def all_that_there_are(context: zmq.Context[Any]) -> list[Socket]:
+    taken: list[Socket] = []
+    with suppress(zmq.ZMQError):
+        while True:
+            taken.append(context.socket(zmq.PAIR))
+    return taken
+
+
+@pytest.mark.parametrize("address", NO_ADDRESSES)
+def test_a_peer_whose_address_is_none_does_not_hurt_the_others(address: str) -> None:
+    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+        node.connect(PeerAddress("bad", 1, address), PeerAddress("b", 1, "inproc://b"))
+        node.connect(PeerAddress("bad", 1, address), PeerAddress("b", 1, "inproc://b"))
+        node.send(b"bad", b"lost", b"b", b"for b")
+
+        assert b.recv_multipart()[1] == b"for b"
+
+
+@pytest.mark.parametrize("address", NO_ADDRESSES)
+def test_a_stranger_whose_address_is_none_does_not_hurt(address: str) -> None:
+    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+        node.connect(PeerAddress("b", 1, "inproc://b"))
+        for _ in range(20):
+            node.outbox.send_multipart([send.STRANGER, address.encode(), b"refused"])
+        node.send(b"b", b"for b")
+
+        assert b.recv_multipart()[1] == b"for b"
+
+
+def test_a_stranger_is_told_without_waiting_for_it() -> None:
+    with own_context() as context, peer(context, "inproc://stranger") as stranger, sending(context) as node:
+        node.outbox.send_multipart([send.STRANGER, b"inproc://stranger", b"refused"])
+
+        assert stranger.recv_multipart()[1] == b"refused"
+
+
+def test_it_ends_when_its_outbox_is_closed_though_peers_are_gone() -> None:
+    with own_context() as context, sending(context) as node:
+        node.connect(PeerAddress("gone", 1, "tcp://127.0.0.1:1"))
+        node.send(b"gone", b"x")
+
+        offer(node.outbox, [b""])
+        node.thread.join(WITHIN_S)
+
+        assert not node.thread.is_alive()

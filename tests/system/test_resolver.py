@@ -1,0 +1,225 @@
+"""Where names lead: nobody waits for a name server, and nobody is sent where nobody answers."""
+
+import select
+import socket
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import pytest
+import zmq
+from support.dns import NameServer
+
+from zdynamo.system.addresses import joined, split
+from zdynamo.system.resolver import AGAIN_S, FRESH_S, LOOK_UPS_MAX, NAMES_MAX, NameResolver, Resolution
+
+WITHIN_S = 10.0
+
+
+class Clock:
+    """Time as the test says."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+
+    def __call__(self) -> float:
+        return self.now_s
+
+
+def news(resolver: NameResolver) -> list[Resolution]:
+    assert select.select([resolver.fd], [], [], WITHIN_S)[0], "no look-up has ended"
+    return resolver.news()
+
+
+def looked_up(resolver: NameResolver, address: str) -> tuple[str, ...]:
+    """Where it leads when the next look-up has ended."""
+    resolver.endpoints(address)
+    news(resolver)
+    return resolver.endpoints(address)
+
+
+@contextmanager
+def asking(
+    table: dict[str, list[str]], *, clock: Callable[[], float] = time.monotonic, source: str = ""
+) -> Iterator[tuple[NameServer, NameResolver]]:
+    """A name server that knows this, and who asks it."""
+    with NameServer(table) as server:
+        yield server, NameResolver(server, clock=clock, source=source)
+
+
+@contextmanager
+def nodes(*numbers: str) -> Iterator[int]:
+    """Something that speaks ZeroMQ at each of these IP addresses; their one port."""
+    with zmq.Context() as context:
+        sockets, port = [context.socket(zmq.ROUTER) for _ in numbers], 0
+        for each, number in zip(sockets, numbers, strict=True):
+            each.setsockopt(zmq.IPV6, int(":" in number))
+            each.bind(f"tcp://{joined(number, port or '*')}")
+            port = split(each.last_endpoint.decode())[1]
+        yield port
+        for each in sockets:
+            each.close(0)
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1:1", "[::1]:1", "tcp://127.0.0.1:1", "inproc://a", "ipc:///tmp/a"])
+def test_what_has_no_name_leads_where_it_says_and_nobody_is_asked(address: str) -> None:
+    with asking({}) as (server, resolver):
+        found = resolver.endpoints(address)
+
+        assert found == (address if "://" in address else f"tcp://{address}",)
+        assert (server.asked, resolver.in_use) == ([], False)
+
+
+def test_a_name_leads_nowhere_until_it_has_been_looked_up() -> None:
+    with asking({"a.test": ["127.0.0.2"], "b.test": ["::1"]}) as (_, resolver):
+        at_first = resolver.endpoints("a.test:7400")
+
+        assert at_first == ()
+        assert [found.ip_addresses for found in news(resolver)] == [("127.0.0.2",)]
+        assert resolver.endpoints("a.test:7400") == ("tcp://127.0.0.2:7400",)
+        assert looked_up(resolver, "tcp://b.test:7400") == ("tcp://[::1]:7400",)
+
+
+def test_a_name_about_which_the_server_is_silent_holds_up_no_other() -> None:
+    with asking({"b.test": ["127.0.0.2"]}) as (server, resolver):
+        server.silent = {"a.test"}
+
+        assert resolver.endpoints("a.test:1") == ()
+        assert looked_up(resolver, "b.test:1") == ("tcp://127.0.0.2:1",)
+
+
+def test_a_name_is_looked_up_again_after_a_while_and_later_where_somebody_is_reached() -> None:
+    clock = Clock()
+    with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
+        looked_up(resolver, "a.test:1")
+        resolver.endpoints("a.test:1")
+        asked = [len(server.asked)]
+
+        clock.now_s += AGAIN_S
+        resolver.endpoints("a.test:1", reached=True)
+        asked.append(len(server.asked))
+        looked_up(resolver, "a.test:1")
+        clock.now_s += FRESH_S
+        resolver.endpoints("a.test:1", reached=True)
+        news(resolver)
+
+        assert [*asked, len(server.asked)] == [1, 1, 3]
+
+
+def test_a_name_that_leads_elsewhere_is_followed_when_a_node_answers_there() -> None:
+    clock = Clock()
+    with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver), nodes("::1") as port:
+        found = [looked_up(resolver, f"a.test:{port}")[0]]
+        for number in ("127.0.0.3", "::1"):
+            server.table["a.test"] = [number]
+            clock.now_s += AGAIN_S
+            found.append(looked_up(resolver, f"a.test:{port}")[0])
+
+        assert found == [f"tcp://127.0.0.2:{port}", f"tcp://127.0.0.2:{port}", f"tcp://[::1]:{port}"]
+
+
+def test_what_was_known_of_a_name_is_kept_when_it_is_not_known_any_more_and_that_is_news_once() -> None:
+    clock = Clock()
+    with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
+        looked_up(resolver, "a.test:1")
+        del server.table["a.test"]
+        told = []
+        for _ in range(2):
+            clock.now_s += AGAIN_S
+            resolver.endpoints("a.test:1")
+            told += news(resolver)
+
+        problem = "the host a.test is not known (Name or service not known): use a name or an address of a member"
+        assert told == [Resolution("a.test:1", ("127.0.0.2",), problem, is_new=new) for new in (True, False)]
+        assert resolver.endpoints("a.test:1") == ("tcp://127.0.0.2:1",)
+
+
+def test_of_several_ip_addresses_one_comes_first_where_a_node_answers() -> None:
+    with (
+        nodes("127.0.0.3", "::1") as port,
+        socket.create_server(("127.0.0.2", port)) as stranger,
+        asking({"a.test": ["127.0.0.1", "127.0.0.2", "127.0.0.3", "::1"]}) as (_, resolver),
+    ):
+        resolver.endpoints(f"a.test:{port}")
+        with stranger.accept()[0] as connection:
+            connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        news(resolver)
+
+        found = resolver.endpoints(f"a.test:{port}")
+        assert found == tuple(f"tcp://{ip}:{port}" for ip in ("127.0.0.3", "127.0.0.1", "127.0.0.2", "[::1]"))
+
+
+def test_the_ip_address_in_use_stays_first_as_long_as_a_node_answers_there() -> None:
+    clock = Clock()
+    with (
+        nodes("127.0.0.2", "127.0.0.3") as port,
+        asking({"a.test": ["127.0.0.2", "127.0.0.3"]}, clock=clock) as (server, resolver),
+    ):
+        before = looked_up(resolver, f"a.test:{port}")[0]
+        server.table["a.test"] = ["127.0.0.3", "127.0.0.2"]
+        clock.now_s += AGAIN_S
+        after = looked_up(resolver, f"a.test:{port}")[0]
+
+        assert before == after == f"tcp://127.0.0.2:{port}"
+
+
+def test_connections_from_an_address_go_to_addresses_of_its_kind() -> None:
+    with (
+        asking({"a.test": ["::1", "127.0.0.2"], "b.test": ["::1"]}, source="127.0.0.7") as (_, resolver),
+    ):
+        assert (
+            resolver.endpoints("127.0.0.2:1") == looked_up(resolver, "a.test:1") == ("tcp://127.0.0.7:0;127.0.0.2:1",)
+        )
+        resolver.endpoints("b.test:1")
+        assert [found.problem for found in news(resolver)] == ["the host b.test has no address that 127.0.0.7 reaches"]
+
+
+@pytest.mark.parametrize("address", ["", "nonsense", "a.test", "a\x00b:1", "..:1", f"{'a' * 300}:1"])
+def test_what_can_be_no_name_leads_nowhere_and_that_is_said(address: str) -> None:
+    resolver = NameResolver()
+    resolver.endpoints(address)
+    (found,) = news(resolver)
+
+    assert (found.ip_addresses, bool(found.problem), resolver.endpoints(address)) == ((), True, ())
+
+
+def test_look_ups_and_names_are_bounded() -> None:
+    """The name that was not wanted for longest is forgotten."""
+    with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
+        looked_up(resolver, "a.test:1")
+        hosts = [f"{number}.test" for number in range(NAMES_MAX)]
+        server.silent = set(hosts)
+        for host in hosts:
+            resolver.endpoints(f"{host}:1")
+        asked = len(server.asked)
+
+        assert asked == 1 + LOOK_UPS_MAX
+        assert resolver.endpoints("a.test:1") == ()
+
+
+def test_as_many_names_as_there_is_room_for_are_remembered() -> None:
+    with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
+        looked_up(resolver, "a.test:1")
+        hosts = [f"{number}.test" for number in range(NAMES_MAX - 1)]
+        server.silent = set(hosts)
+        for host in hosts:
+            resolver.endpoints(f"{host}:1")
+
+        assert resolver.endpoints("a.test:1") == ("tcp://127.0.0.2:1",)
+
+
+def test_a_look_up_may_end_after_everybody_who_wanted_it_and_leaves_nothing_open() -> None:
+    with NameServer({"a.test": ["127.0.0.1"]}) as server:
+        server.silent = {"a.test"}
+        resolver = NameResolver(server)
+        resolver.endpoints("a.test:1")
+        resolver_of_the_thread = weakref.ref(resolver)
+        del resolver
+
+        assert resolver_of_the_thread() is not None
+    for thread in threading.enumerate():
+        if thread.name == "look-up a.test:1":
+            thread.join(WITHIN_S)
+    assert resolver_of_the_thread() is None
