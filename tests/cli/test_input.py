@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 from msgspec.structs import replace
 from support import secured
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 
 from zdynamo import Client
 from zdynamo.backup.jsonl import escape_for_terminal, text_line
@@ -36,7 +36,7 @@ def db(address):
 
 @pytest.fixture
 def run(address):
-    return lambda *arguments, stdin=b"": in_text(zdynamo(*arguments, stdin=stdin, ZDYNAMO_NODES=address))
+    return lambda *arguments, stdin=b"": as_text(zdynamo(*arguments, stdin=stdin, ZDYNAMO_NODES=address))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

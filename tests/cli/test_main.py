@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, get_args
 
 import pytest
-from support.cli import ENVIRONMENT, in_text, zdynamo
+from support.cli import ENVIRONMENT, as_text, zdynamo
 
 from zdynamo.cli.commands import start
 from zdynamo.config.options import kinds
@@ -58,7 +58,7 @@ NOBODY = "127.0.0.1:9"  # the discard port: nothing listens there
 
 def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     """In this process: whatever would become a node is refused before it does."""
-    return in_text(zdynamo(*arguments, **environment))
+    return as_text(zdynamo(*arguments, **environment))
 
 
 def run_apart(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 from support.cli import zdynamo
-from support.terminals import terminal_of
+from support.terminals import terminal_output
 
 from zdynamo.admin.json_values import decode_context, encode_context, json_value
 from zdynamo.console import counted, format_table, one_line, show_table
@@ -80,7 +80,7 @@ def test_a_cell_wider_than_the_terminal_is_not_truncated():
 def test_control_characters_do_not_reach_a_terminal(call):
     text = r"a\x1b]0;title\x07\x9b\u202e[red]"
 
-    shown = terminal_of([sys.executable, "-c", f"from zdynamo.console import *; t = '{text}'; {call}"])
+    shown = terminal_output([sys.executable, "-c", f"from zdynamo.console import *; t = '{text}'; {call}"])
 
     assert text in shown
 

@@ -7,7 +7,7 @@ import pytest
 from harness.releases import COMMITS
 from harness.sample_data import DELETED, NAMES, address, read_all
 from support.cli import zdynamo
-from support.old_data import assert_data_is_whole, membership_in, opened_store, running, unpack
+from support.old_data import assert_data_is_intact, membership_in, open_store, running, unpack
 
 from zdynamo.compat.directory_v1 import migrate_store
 from zdynamo.compat.membership_file import encode_membership
@@ -28,7 +28,7 @@ def test_a_cluster_serves_the_values_contexts_and_cursors_of_a_release(version):
     level = FeatureLevel(1, 1) if version in ("0.1", "0.2") else membership_in(Path("a")).level
 
     with running() as client:
-        assert_data_is_whole(client)
+        assert_data_is_intact(client)
         assert client.topology().level == level
 
 
@@ -40,7 +40,7 @@ def test_owners_rounds_hints_and_tombstones_are_preserved(version):
 
     for directory in map(Path, NAMES[:-1]):
         saved = membership_in(directory)
-        with opened_store(directory) as store:
+        with open_store(directory) as store:
             list(migrate_store(directory, store, saved))
             assert list(map(list, saved.layout.owners)) == expected["owners"]
             assert not saved.layout.is_forming(saved.constants)

@@ -10,7 +10,7 @@ import pytest
 import zmq
 from msgspec import msgpack
 from msgspec.structs import replace
-from support.old_data import contents, files_in, membership_in, opened_store, unpack
+from support.old_data import contents, files_in, membership_in, open_store, unpack
 
 from zdynamo.compat.directory_v1 import BATCH_RECORDS, ROLLBACK, migrate_store
 from zdynamo.compat.members_v1 import require_old_members_stopped
@@ -34,7 +34,7 @@ def directory(tmp_path, monkeypatch):
     directory = Path("a")
     old = json.loads((directory / "membership.json").read_text())
     edit_membership(directory, records=[record for record in old["records"] if record[0] == old["node"]])
-    with opened_store(directory) as store:
+    with open_store(directory) as store:
         for number, state in enumerate(["", "moving", "moved", "dropping", "returning"]):
             store.put(OWN_KEYS + b"doubt" + bytes([0, number]), msgpack.encode(["reason", {}, state, b"key", 7]))
         store.put(OWN_KEYS + b"doubt\x00\x05", b"")
@@ -53,12 +53,12 @@ def start(directory, **store_options):
     """Open the directory as a starting node does."""
     with closing(DataDirectory(directory)) as folder:
         saved = folder.load()
-        with opened_store(directory, **store_options) as store:
+        with open_store(directory, **store_options) as store:
             folder.prepare(saved, store, Logging("a"))
 
 
 def state_of(directory):
-    with opened_store(directory) as store:
+    with open_store(directory) as store:
         return contents(store), (directory / "membership.json").read_bytes()
 
 
@@ -68,7 +68,7 @@ def test_ownership_recovery_states_and_quarantined_records_are_converted_in_plac
     start(directory)
 
     saved = membership_in(directory)
-    with opened_store(directory) as store:
+    with open_store(directory) as store:
         partitions, stored = Partitions(store), contents(store)
     states = [partitions[number].state for number in range(6)]
     assert states == ["comparing", "quarantining", "quarantined", "dropping", "restoring", "settled"]
@@ -86,7 +86,7 @@ def test_a_crash_after_any_step_changes_neither_the_result_nor_the_rollback_chec
     uninterrupted = shutil.copytree(directory, Path("uninterrupted"))
     start(uninterrupted)
     migrated = state_of(uninterrupted)
-    with opened_store(directory) as store:
+    with open_store(directory) as store:
         steps = enumerate(migrate_store(directory, store, membership_in(directory)))
         crashes = [shutil.copytree(directory, Path(f"{number} {step}")) for number, step in steps]
 
@@ -98,7 +98,7 @@ def test_a_crash_after_any_step_changes_neither_the_result_nor_the_rollback_chec
 
 
 def test_the_checkpoint_of_an_abandoned_migration_is_replaced(directory):
-    with opened_store(directory) as store:
+    with open_store(directory) as store:
         assert "checkpoint completed" in migrate_store(directory, store, membership_in(directory))
         store.put(b"\x00\x00later", b"written by 0.1")
         store.commit()

@@ -13,7 +13,7 @@ from harness import sample_data
 from harness.releases import ROOT, build_release
 from harness.sample_data import NAMES, address, start, wait_until
 from support.cli import zdynamo
-from support.old_data import assert_data_is_whole, expectations, files_in, membership_in, open_node, running
+from support.old_data import assert_data_is_intact, expectations, files_in, membership_in, open_node, running
 
 from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.compat.ring_v1 import assign_owners
@@ -77,7 +77,7 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
 
     with running() as client:
         assert not [name for name in NAMES if "partitions.recovering" in client.node_status(address(name)).counters]
-        assert_data_is_whole(client)
+        assert_data_is_intact(client)
 
     for name in NAMES:
         subprocess.run(["sh", "-c", rollback], cwd=name, check=True)
@@ -92,7 +92,7 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
         assert files_in(Path("a")) == before
 
     with running() as client:
-        assert_data_is_whole(client)
+        assert_data_is_intact(client)
         assert len(list(Path().glob(f"*/{ROLLBACK}"))) == len(NAMES)
         finalize()
         wait_until(lambda: not any(Path().glob(f"*/{ROLLBACK}")))
@@ -103,7 +103,7 @@ def test_0_2_opens_directories_and_backups_until_finalizing_and_refuses_them_aft
     monkeypatch.setenv("ZDYNAMO_TOKEN", expectations()["token"])
 
     with running() as client:
-        assert_data_is_whole(client)
+        assert_data_is_intact(client)
         assert run_current("backup", "level-1", "--full-speed").returncode == 0
     assert run_0_2("restore", "level-1", "--data=restored-by-0.2").returncode == 0
     with ExitStack() as stack:

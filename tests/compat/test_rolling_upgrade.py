@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import wait_until
 from harness.releases import build_release
-from support.cli import ENVIRONMENT, in_text, zdynamo
+from support.cli import ENVIRONMENT, as_text, zdynamo
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
@@ -43,7 +43,7 @@ class MixedCluster:
         return subprocess.check_output(command, cwd=self.directory, env=ENVIRONMENT, text=True).strip()
 
     def command(self, *arguments):
-        return in_text(zdynamo(*arguments, "--node", ",".join(self.seeds), **self.environment))
+        return as_text(zdynamo(*arguments, "--node", ",".join(self.seeds), **self.environment))
 
     def spawn(self, *command, **streams):
         environment = ENVIRONMENT | self.environment

@@ -9,7 +9,7 @@ import zmq
 from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 from support.cli import zdynamo
-from support.ipc_cluster import reachable
+from support.ipc_cluster import ipc_cluster
 from support.snapshots import description, snapshot
 
 from zdynamo.admin.documents import cluster_document
@@ -30,7 +30,7 @@ MIB = 2**20
 @pytest.fixture(scope="module")
 def cluster():
     """One owner, and one member that owns nothing."""
-    with reachable(1) as cluster:
+    with ipc_cluster(1) as cluster:
         assert cluster.add() == "b"
         cluster.wait_until_ready()
         for bucket, key in [("default", "users/1"), ("users", "ann"), ("users", "bob"), ("carts", "7")]:

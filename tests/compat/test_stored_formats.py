@@ -7,7 +7,7 @@ from typing import get_args
 
 import pytest
 from msgspec.structs import replace
-from support.old_data import files_in, membership_in, open_node, opened_store, unpack
+from support.old_data import files_in, membership_in, open_node, open_store, unpack
 
 from zdynamo import __version__
 from zdynamo.backup.manifest import BackedUpFile, Manifest
@@ -92,7 +92,7 @@ def test_tables_are_written_in_the_rocksdb_format_of_earlier_releases(directory)
 
     before = table_formats()
 
-    with opened_store(directory) as store:
+    with open_store(directory) as store:
         store.put(b"key", b"value")
         store.commit()
         store.make_checkpoint()

@@ -1,7 +1,7 @@
 """What a node still takes when its disk is nearly full, and when it is full."""
 
 import pytest
-from support.nodes import PARTITIONS, WALL_MS, LoneNode, answers, delete, get, put, request_id, sent, view
+from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
 from support.records import record_of, sibling
 from support.tombstones import KEY, PARTITION, TOMBSTONE, VALUE, digest
 
@@ -42,14 +42,14 @@ NEWER = record_of(sibling(3))
 def node_with(room: DiskSpace, held: bytes = VALUE) -> LoneNode:
     """An owner that holds a record under KEY. Its store fails the test if a record is staged where there is no room."""
     node = LoneNode(store=SimulatedStore())
-    node.hears("b", StoreReplica(0, 1000, 1, 0, KEY, held))
-    node.hears("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), held))
+    node.receive("b", StoreReplica(0, 1000, 1, 0, KEY, held))
+    node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), held))
     node.store.room = room
     return node
 
 
 def context_of(node: LoneNode) -> bytes:
-    (found,) = answers(node.asked(get(9, r=1)))
+    (found,) = responses(node.submit(get(9, r=1)))
     assert isinstance(found, Found)
     return found.context
 
@@ -61,8 +61,8 @@ def context_of(node: LoneNode) -> bytes:
 def test_a_put_is_refused_and_another_node_may_take_it(room: DiskSpace) -> None:
     refused = Refused(request_id(1), NEARLY_FULL, retry=True)
 
-    assert node_with(room).asked(put(1)) == [Reply(b"client", refused)]
-    assert node_with(room).hears("b", Forward(7, 1000, 1, put(1))) == [Send("b", Forwarded(7, refused))]
+    assert node_with(room).submit(put(1)) == [Reply(b"client", refused)]
+    assert node_with(room).receive("b", Forward(7, 1000, 1, put(1))) == [Send("b", Forwarded(7, refused))]
 
 
 @pytest.mark.parametrize(("room", "answer"), [("little", Done), ("none", Refused)])
@@ -70,9 +70,9 @@ def test_deletes_use_the_reserve_while_there_is_any(room: DiskSpace, answer: typ
     """Or nothing could ever be removed from a full disk."""
     node = node_with(room)
 
-    effects = node.asked(delete(1, w=1, context=context_of(node)))
+    effects = node.submit(delete(1, w=1, context=context_of(node)))
 
-    assert [type(each) for each in answers(effects)] == [answer]
+    assert [type(each) for each in responses(effects)] == [answer]
     assert bool(sent(effects, StoreReplica)) == (answer is Done)
 
 
@@ -83,32 +83,32 @@ def test_reads_are_answered(room: DiskSpace) -> None:
 
 def test_a_delete_that_comes_to_write_when_the_disk_has_become_full_is_refused() -> None:
     node = node_with("enough")
-    asked = node.asked(delete(1))
+    asked = node.submit(delete(1))
     ((to, fetch), *_) = sent(asked, FetchReplica)
 
     node.store.room = "none"
-    effects = node.hears(to, ReplicaFetched(fetch.request, True, 0, VALUE))  # type: ignore[attr-defined]
+    effects = node.receive(to, ReplicaFetched(fetch.request, True, 0, VALUE))  # type: ignore[attr-defined]
 
     assert effects == [Reply(b"client", Refused(request_id(1), FULL, retry=True))]
 
 
 def test_a_put_that_would_be_written_once_more_when_the_disk_has_become_full_has_an_unknown_outcome() -> None:
     node = node_with("enough")
-    ((to, store), *_) = sent(node.asked(put(1)), StoreReplica)
+    ((to, store), *_) = sent(node.submit(put(1)), StoreReplica)
 
     node.store.room = "none"
-    effects = node.hears(to, ReplicaStored(store.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
+    effects = node.receive(to, ReplicaStored(store.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
 
     assert effects == [Reply(b"client", OutcomeUnknown(request_id(1), 2, 2))]
 
 
 def test_when_there_is_room_again_puts_are_taken() -> None:
     node = node_with("none")
-    node.asked(put(1))
+    node.submit(put(1))
 
     node.store.room = "enough"
 
-    assert len(sent(node.asked(put(2)), StoreReplica)) == 2
+    assert len(sent(node.submit(put(2)), StoreReplica)) == 2
 
 
 # Records of peers
@@ -132,7 +132,7 @@ def test_of_what_peers_bring_only_tombstones_use_the_reserve(
     layout = () if kind is ReplayHint else (1,)
     targets = (("c",),) if kind is StoreHint else ()
 
-    effects = node.hears("b", kind(7, 1000, *layout, 0, KEY, encoded, *targets))
+    effects = node.receive("b", kind(7, 1000, *layout, 0, KEY, encoded, *targets))
 
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(7))] * taken
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "disk"))] * (not taken)
@@ -141,10 +141,10 @@ def test_of_what_peers_bring_only_tombstones_use_the_reserve(
 
 def test_what_a_read_finds_is_not_stored_here_on_a_full_disk_also_if_it_is_a_tombstone() -> None:
     node = node_with("none")
-    asked = sent(node.asked(get(1)), FetchReplica)
+    asked = sent(node.submit(get(1)), FetchReplica)
 
     for to, fetch in asked:
-        node.hears(to, ReplicaFetched(fetch.request, True, 0, TOMBSTONE))  # type: ignore[attr-defined]
+        node.receive(to, ReplicaFetched(fetch.request, True, 0, TOMBSTONE))  # type: ignore[attr-defined]
 
     assert node.record(node.key(b"k")) == VALUE
 
@@ -153,8 +153,8 @@ def test_in_an_exchange_values_are_refused_and_deletes_taken_while_there_is_litt
     node = node_with("little")
     another = node.key(b"k")
 
-    (dead,) = node.hears("b", SwapRecords(7, PARTITION, 0, ((KEY, TOMBSTONE),)))
-    (alive,) = node.hears("b", SwapRecords(8, another[1], 0, ((another, NEWER),)))
+    (dead,) = node.receive("b", SwapRecords(7, PARTITION, 0, ((KEY, TOMBSTONE),)))
+    (alive,) = node.receive("b", SwapRecords(8, another[1], 0, ((another, NEWER),)))
 
     assert dead == Send("b", RecordsSwapped(7, PARTITION, 0, 1, 1, 0, ()))
     assert alive == Send("b", RecordsSwapped(8, another[1], 0, 1, 0, 1, ()))
@@ -174,16 +174,16 @@ ITEM = (KEY, digest(TOMBSTONE))
     ids=lambda message: type(message).__name__,
 )
 def test_on_a_full_disk_nothing_is_begun_for_which_something_would_have_to_be_written(message: PeerMessage) -> None:
-    assert node_with("little").hears("b", message) != []
-    assert node_with("none").hears("b", message) == []
+    assert node_with("little").receive("b", message) != []
+    assert node_with("none").receive("b", message) == []
 
 
 def test_a_full_disk_still_gives_what_is_on_it() -> None:
     node = node_with("none")
 
-    ((_, fetched),) = sent(node.hears("b", FetchReplica(7, 1000, 1, KEY)), ReplicaFetched)
-    ((_, page),) = sent(node.hears("b", FetchPartition(7, PARTITION, b"", 10_000, 0, 1)), PartitionPage)
-    ((_, keys),) = sent(node.hears("b", CompareKeys(7, PARTITION, 0, (), b"")), LeafKeys)
+    ((_, fetched),) = sent(node.receive("b", FetchReplica(7, 1000, 1, KEY)), ReplicaFetched)
+    ((_, page),) = sent(node.receive("b", FetchPartition(7, PARTITION, b"", 10_000, 0, 1)), PartitionPage)
+    ((_, keys),) = sent(node.receive("b", CompareKeys(7, PARTITION, 0, (), b"")), LeafKeys)
 
     assert fetched == ReplicaFetched(7, True, 0, VALUE)
     assert (KEY, VALUE) in page.records  # type: ignore[attr-defined]
@@ -210,7 +210,7 @@ def test_no_partition_is_fetched_while_the_disk_is_full() -> None:
     node, peer, asked, key = recovering()
 
     node.store.room = "none"
-    effects = node.hears(peer, page_of(asked, (key, VALUE)))
+    effects = node.receive(peer, page_of(asked, (key, VALUE)))
     for _ in range(10):
         node.monotonic_ms += AGAIN_MS
         effects += node.step(Tick())
@@ -226,7 +226,7 @@ def test_a_partition_that_lacks_nothing_settles_though_there_is_little_room() ->
     effects = node.step(Tick())
     while asked := sent(effects, FetchPartition):
         ((peer, fetch),) = asked
-        effects = node.hears(peer, page_of(fetch))  # type: ignore[arg-type]
+        effects = node.receive(peer, page_of(fetch))  # type: ignore[arg-type]
 
     assert not node.node.replica.partitions.recovering
 
@@ -237,7 +237,7 @@ def test_of_a_partition_nothing_is_passed_over_for_want_of_room_and_others_go_on
     node, peer, first, key = recovering()
 
     node.store.room = room
-    node.hears(peer, page_of(first, (key, VALUE)))
+    node.receive(peer, page_of(first, (key, VALUE)))
     node.store.room = "enough"
     pages = []
     for _ in range(3 * PARTITIONS):
@@ -247,7 +247,7 @@ def test_of_a_partition_nothing_is_passed_over_for_want_of_room_and_others_go_on
             ((to, fetch),) = asked
             assert isinstance(fetch, FetchPartition)
             pages.append((to, fetch.partition, fetch.after))
-            effects = node.hears(to, page_of(fetch, *[(key, VALUE)] * (fetch.partition == first.partition)))
+            effects = node.receive(to, page_of(fetch, *[(key, VALUE)] * (fetch.partition == first.partition)))
 
     assert (pages[0][1] != first.partition) == (room == "little")
     assert (peer, first.partition, b"") in pages
@@ -261,7 +261,7 @@ def test_what_has_expired_is_passed_over_for_want_of_room() -> None:
     node.confirm_clock()
     expired = record_of(sibling(1, expires_ms=WALL_MS - 3_600_000))
 
-    effects = node.hears(peer, page_of(asked, (key, expired)))
+    effects = node.receive(peer, page_of(asked, (key, expired)))
 
     assert [fetch.partition for _, fetch in sent(effects, FetchPartition)] == [asked.partition]  # now of the other
     assert node.record(key) == b""
@@ -270,10 +270,10 @@ def test_what_has_expired_is_passed_over_for_want_of_room() -> None:
 def test_an_old_copy_is_neither_shown_nor_written_over_while_there_is_no_room_to_move_it() -> None:
     node = node_with("none")
 
-    node.hears("b", FetchPartition(7, PARTITION, b"", 10_000, 5, 1))
+    node.receive("b", FetchPartition(7, PARTITION, b"", 10_000, 5, 1))
     node.store.commit()
-    ((_, fetched),) = sent(node.hears("b", FetchReplica(8, 1000, 1, KEY)), ReplicaFetched)
-    (refused,) = node.hears("b", StoreReplica(9, 1000, 1, 5, KEY, TOMBSTONE))
+    ((_, fetched),) = sent(node.receive("b", FetchReplica(8, 1000, 1, KEY)), ReplicaFetched)
+    (refused,) = node.receive("b", StoreReplica(9, 1000, 1, 5, KEY, TOMBSTONE))
 
     assert (fetched.settled, fetched.record) == (False, b"")  # type: ignore[attr-defined]
     assert refused == Send("b", ReplicaRefused(9, "disk"))

@@ -4,7 +4,7 @@ from random import Random
 
 import msgspec
 import pytest
-from support.nodes import CLUSTER, PARTITIONS, LoneNode, answers, get, layout_of, put, request_id, sent, view
+from support.nodes import CLUSTER, PARTITIONS, LoneNode, get, layout_of, put, request_id, responses, sent, view
 from support.records import record
 
 from zdynamo.core.events import (
@@ -63,7 +63,7 @@ from zdynamo.storage.memory import MemoryStore
 
 
 def test_a_ping_is_answered_at_once() -> None:
-    assert LoneNode().hears("b", Ping(7)) == [Send("b", Pong(7))]
+    assert LoneNode().receive("b", Ping(7)) == [Send("b", Pong(7))]
 
 
 def test_membership_messages_go_to_the_router_with_their_sender() -> None:
@@ -72,7 +72,7 @@ def test_membership_messages_go_to_the_router_with_their_sender() -> None:
         LayoutPrepare(2, Ballot(1, "b")), LayoutStatusResponse(1, 0, 0, 0),
     ]  # fmt: skip
 
-    effects = LoneNode().hears("b", *messages)
+    effects = LoneNode().receive("b", *messages)
 
     assert effects == [ToRouter(CLUSTER, "b", message) for message in messages]
 
@@ -95,7 +95,7 @@ def test_a_connection_of_nobody_that_is_known_is_no_news() -> None:
 
 
 def test_a_refusal_is_noted_with_its_reason() -> None:
-    effects = LoneNode().hears("b", Refusal("n differs"))
+    effects = LoneNode().receive("b", Refusal("n differs"))
 
     assert effects == [LogEvent("peer.refused_us", {"sender": "b", "reason": "n differs"}, "warning")]
 
@@ -107,7 +107,7 @@ def test_before_the_first_view_clients_are_told_to_try_another_and_only_hellos_a
     asked = node.step(FromClients([(b"client", [put()])]), Now(1, 1))
     heard = node.step(FromPeer(Frame(CLUSTER, "b", 1, "", 0, (Ping(1), hello))), Now(1, 1))
 
-    ((answer,),) = (answers(asked),)
+    ((answer,),) = (responses(asked),)
     assert isinstance(answer, Refused)
     assert answer.retry
     assert heard == [ToRouter(CLUSTER, "b", hello)]
@@ -115,26 +115,26 @@ def test_before_the_first_view_clients_are_told_to_try_another_and_only_hellos_a
 
 def test_a_node_that_is_stopping_takes_nothing_new_and_finishes_what_it_has() -> None:
     node = LoneNode()
-    begun = node.asked(put())
+    begun = node.submit(put())
     ((_, message), *_) = sent(begun, StoreReplica)
     node.node.stopping = True
 
-    refused = node.asked(put(2))
+    refused = node.submit(put(2))
     idle_before = node.node.idle
-    done = node.hears("b", ReplicaStored(message.request))  # type: ignore[attr-defined]
+    done = node.receive("b", ReplicaStored(message.request))  # type: ignore[attr-defined]
 
-    assert answers(refused) == [Refused(request_id(2), "this node is stopping: ask another", retry=True)]
-    assert len(answers(done)) == 1
+    assert responses(refused) == [Refused(request_id(2), "this node is stopping: ask another", retry=True)]
+    assert len(responses(done)) == 1
     assert (idle_before, node.node.idle) == (False, True)
 
 
 def test_a_node_that_is_stopping_takes_nothing_new_from_peers_but_stays_a_replica() -> None:
     node = LoneNode()
-    copy = sent(LoneNode(view(me="b", others="ac")).asked(put(5)), StoreReplica)[0][1]
+    copy = sent(LoneNode(view(me="b", others="ac")).submit(put(5)), StoreReplica)[0][1]
     node.node.stopping = True
 
-    forwarded = node.hears("b", Forward(7, 1000, 1, put(2)))
-    stored = node.hears("b", copy)  # type: ignore[arg-type]
+    forwarded = node.receive("b", Forward(7, 1000, 1, put(2)))
+    stored = node.receive("b", copy)  # type: ignore[arg-type]
 
     assert forwarded == [
         Send("b", Forwarded(7, Refused(request_id(2), "this node is stopping: ask another", retry=True)))
@@ -145,20 +145,20 @@ def test_a_node_that_is_stopping_takes_nothing_new_from_peers_but_stays_a_replic
 def test_the_topology_says_what_this_node_sees() -> None:
     node = LoneNode()
 
-    (topology,) = answers(node.asked(DescribeCluster(request_id(1), CLUSTER)))
+    (topology,) = responses(node.submit(DescribeCluster(request_id(1), CLUSTER)))
 
     assert isinstance(topology, Topology)
     assert (topology.cluster, topology.answered_by, topology.members, topology.layout) == (
         CLUSTER,
         "a",
-        node.seen.members,
-        node.seen.layout,
+        node.view.members,
+        node.view.layout,
     )
     assert len(topology.owners) == 16
 
 
 def test_a_client_of_another_cluster_is_refused_and_noted() -> None:
-    effects = LoneNode().asked(DescribeCluster(request_id(1), "another"))
+    effects = LoneNode().submit(DescribeCluster(request_id(1), "another"))
 
     reason = f"this node is of cluster {CLUSTER}, the other of another: check the address"
     assert effects == [
@@ -180,7 +180,7 @@ def test_a_node_says_what_an_operator_should_know(seen: object, notices: tuple[s
     node = LoneNode(seen)  # type: ignore[arg-type]
     node.monotonic_ms += 250
 
-    (description,) = answers(node.asked(DescribeNode(request_id(1), "")))
+    (description,) = responses(node.submit(DescribeNode(request_id(1), "")))
 
     assert isinstance(description, NodeDescription)
     assert (description.id, description.engine, description.uptime_ms) == ("a", "memory", 250)
@@ -192,13 +192,13 @@ def test_a_node_says_what_an_operator_should_know(seen: object, notices: tuple[s
 def test_mutated_frames_of_a_known_peer_never_raise_and_what_follows_can_be_sent(seed: int) -> None:
     random = Random(seed)
     node = LoneNode(view(others="bcde", layout="abcde"))
-    copy = sent(LoneNode(view(me="b", others="ac")).asked(put(5)), StoreReplica)[0][1]
-    begun = node.asked(put(6, w=3))
+    copy = sent(LoneNode(view(me="b", others="ac")).submit(put(5)), StoreReplica)[0][1]
+    begun = node.submit(put(6, w=3))
     key = node.key(b"k")
     number = partition_of_storage_key(key)
     items, records = ((key, 1), (b"", 2)), ((key, record()),)
     messages = (
-        node.hello("b"), Ping(3), Pong(4), Table((), node.seen.layout, True), copy, Forward(7, 900, 1, put(8)),
+        node.hello("b"), Ping(3), Pong(4), Table((), node.view.layout, True), copy, Forward(7, 900, 1, put(8)),
         FetchReplica(8, 900, 1, key), Forwarded(3, Refused(request_id(1), "why")), Inspect(9, 900, key),
         *(ReplicaStored(message.request, ((1, 2, 3),)) for _, message in sent(begun, StoreReplica)),  # type: ignore[attr-defined]
         StoreHint(9, 900, 1, 0, key, record(), ("c", "d")), ReplayHint(9, 900, 0, key, record()),
@@ -248,7 +248,7 @@ def test_mutated_requests_never_raise_and_get_an_answer_that_can_be_sent(seed: i
             continue
         for request in asked:
             node.monotonic_ms += random.choice([0, 0, 400])
-            for effect in node.asked(request) + node.step(Tick()):
+            for effect in node.submit(request) + node.step(Tick()):
                 if isinstance(effect, Send):
                     codec.encode(node.node.frame(effect.to, (effect.message,)))
                 elif not isinstance(effect, LogEvent):
@@ -257,11 +257,11 @@ def test_mutated_requests_never_raise_and_get_an_answer_that_can_be_sent(seed: i
 
 def test_a_new_view_in_which_a_replica_is_down_ends_the_waiting_for_it() -> None:
     node = LoneNode()
-    node.asked(put(w=3))
+    node.submit(put(w=3))
 
     effects = node.step(ViewChanged(view(number=2, down="b")))
 
-    assert [type(answer).__name__ for answer in answers(effects)] == ["OutcomeUnknown"]
+    assert [type(answer).__name__ for answer in responses(effects)] == ["OutcomeUnknown"]
 
 
 def mutated(random: Random, frame: bytes) -> bytes:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
-from support.browsers import WITHIN_MS, chromium, opened
-from support.http_server import Place, served
+from support.browsers import WITHIN_MS, chromium, open_page
+from support.http_server import RunningServer, http_server
 
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
@@ -24,8 +24,8 @@ def cluster() -> Iterator[InProcessCluster]:
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[Place]:
-    with served(cluster) as made:
+def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster) as made:
         yield made
 
 
@@ -36,8 +36,8 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def page(browser: Browser, place: Place) -> Iterator[Page]:
-    with opened(browser, place.url) as made:
+def page(browser: Browser, place: RunningServer) -> Iterator[Page]:
+    with open_page(browser, place.url) as made:
         yield made.page
         assert made.problems == []
 
@@ -128,8 +128,8 @@ def test_nothing_is_deleted_before_the_second_press_and_it_may_come_from_the_key
     expect(button).to_be_focused()
 
 
-def test_a_delete_that_is_not_pressed_again_is_forgotten(browser: Browser, place: Place) -> None:
-    with opened(browser, place.url, clock=True) as made:
+def test_a_delete_that_is_not_pressed_again_is_forgotten(browser: Browser, place: RunningServer) -> None:
+    with open_page(browser, place.url, clock=True) as made:
         button = made.page.locator("[data-do=delete]")
         ask(made.page, "Delete", "first")
         expect(button).to_have_text("Delete first?")
@@ -329,8 +329,8 @@ def test_json_that_is_broken_is_not_stored_and_says_where(page: Page) -> None:
 
 
 @pytest.mark.parametrize("width", [390, 1280])
-def test_keys_come_first(browser: Browser, place: Place, width: int) -> None:
-    with opened(browser, place.url, width=width) as made:
+def test_keys_come_first(browser: Browser, place: RunningServer, width: int) -> None:
+    with open_page(browser, place.url, width=width) as made:
         get = made.page.get_by_role("button", name="Get", exact=True)
         expect(get).to_be_in_viewport()
 
@@ -375,8 +375,10 @@ def test_markup_in_keys_and_values_is_text(page: Page, cluster: InProcessCluster
     assert page.evaluate("window.hacked") is None
 
 
-def test_a_page_that_took_text_for_markup_would_be_stopped_by_the_browser(browser: Browser, place: Place) -> None:
-    with opened(browser, place.url) as made:
+def test_a_page_that_took_text_for_markup_would_be_stopped_by_the_browser(
+    browser: Browser, place: RunningServer
+) -> None:
+    with open_page(browser, place.url) as made:
         stopped = made.page.evaluate("text => { try { document.body.innerHTML = text } catch { return true } }", MARKUP)
 
     assert stopped is True
@@ -395,10 +397,10 @@ def test_what_the_cluster_refuses_is_said(page: Page) -> None:
     expect(page.locator("#answer").get_by_role("alert")).to_be_visible()
 
 
-def test_the_routes_can_be_tried_at_docs(browser: Browser, place: Place, cluster: InProcessCluster) -> None:
+def test_the_routes_can_be_tried_at_docs(browser: Browser, place: RunningServer, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         client.put("tried", "milk")
-    with opened(browser, f"{place.url}/docs") as made:
+    with open_page(browser, f"{place.url}/docs") as made:
         route = made.page.locator("details").filter(has_text="GET/v1/buckets/{bucket}/keys/{key}")
         route.locator("summary").click()
         route.get_by_role("textbox", name="key in the path").fill("tried")

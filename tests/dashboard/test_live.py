@@ -16,8 +16,8 @@ import pytest
 from harness.cluster import kill, wait_until
 from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, expect
-from support.browsers import WITHIN_MS, chromium, opened
-from support.http_server import Place, served
+from support.browsers import WITHIN_MS, chromium, open_page
+from support.http_server import RunningServer, http_server
 from support.local import local
 from support.nodes import layout_changing
 from support.processes import Nodes
@@ -43,8 +43,8 @@ expect.set_options(timeout=WITHIN_MS)
 
 
 @pytest.fixture(scope="module")
-def place() -> Iterator[Place]:
-    with InProcessCluster(Shape()) as cluster, served(cluster) as made:
+def place() -> Iterator[RunningServer]:
+    with InProcessCluster(Shape()) as cluster, http_server(cluster) as made:
         cluster.wait_until_ready()
         yield made
 
@@ -118,8 +118,8 @@ def width_of(page: Page) -> int:
     return int(page.evaluate("document.documentElement.scrollWidth"))
 
 
-def test_it_shows_the_cluster_without_a_complaint_and_asks_nobody_else(browser: Browser, place: Place) -> None:
-    with opened(browser, place.url) as made:
+def test_it_shows_the_cluster_without_a_complaint_and_asks_nobody_else(browser: Browser, place: RunningServer) -> None:
+    with open_page(browser, place.url) as made:
         page = made.page
         expect(page.locator("#connection")).to_have_text("live")
         expect(page.locator("#headline")).to_have_text("3 of 3 nodes alive · layout 2 · all agree")
@@ -135,7 +135,7 @@ def test_it_shows_the_cluster_without_a_complaint_and_asks_nobody_else(browser: 
 def test_a_kill_is_shown_within_three_seconds(browser: Browser) -> None:
     with (
         local("--memory", f"--port={free_ports(3)}", http=True) as cluster,
-        opened(browser, cluster.nodes[0]["http"]) as made,
+        open_page(browser, cluster.nodes[0]["http"]) as made,
     ):
         page = made.page
         expect(page.locator("#headline")).to_contain_text("3 of 3 nodes alive")
@@ -155,7 +155,7 @@ def test_a_kill_is_shown_within_three_seconds(browser: Browser) -> None:
 def test_a_page_whose_node_is_gone_says_so_and_goes_on_when_it_is_back(browser: Browser, nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found", HTTP)
     wait_until(lambda: is_served(first.http))
-    with opened(browser, first.http) as made:
+    with open_page(browser, first.http) as made:
         page = made.page
         expect(page.locator("#connection")).to_have_text("live")
 
@@ -163,7 +163,7 @@ def test_a_page_whose_node_is_gone_says_so_and_goes_on_when_it_is_back(browser: 
         expect(page.get_by_role("alert").filter(has_text="Connection lost since")).to_be_visible()
         expect(page.locator("#connection")).to_have_text("connection lost")
 
-        nodes.again(first, HTTP)
+        nodes.restart(first, HTTP)
         expect(page.locator("#connection")).to_have_text("live")
         expect(page.locator("#banner")).to_be_hidden()
 
@@ -175,7 +175,7 @@ def test_where_the_cluster_has_a_key_the_page_lives_by_the_token_that_its_user_g
     node = nodes.start("a", 0, "--found", HTTP, f"--key={path}")
     wait_until(lambda: is_served(node.http))
 
-    with opened(browser, node.http, token=token_for(key, Grant("somebody"))) as made:
+    with open_page(browser, node.http, token=token_for(key, Grant("somebody"))) as made:
         expect(made.page.locator("#connection")).to_have_text("live")
         assert made.problems == []
 
@@ -189,7 +189,7 @@ def is_served(url: str) -> bool:
 
 
 @contextmanager
-def streams_used_up(place: Place) -> Iterator[str]:
+def streams_used_up(place: RunningServer) -> Iterator[str]:
     """Until one more was refused; with the words of the refusal."""
     with ExitStack() as streams:
         for _ in range(STREAMS_MAX + 1):
@@ -202,8 +202,8 @@ def streams_used_up(place: Place) -> Iterator[str]:
         pytest.fail("never refused")
 
 
-def test_a_page_too_many_says_why_and_comes_again_when_it_was_told_to(browser: Browser, place: Place) -> None:
-    with opened(browser, "about:blank", clock=True) as made:
+def test_a_page_too_many_says_why_and_comes_again_when_it_was_told_to(browser: Browser, place: RunningServer) -> None:
+    with open_page(browser, "about:blank", clock=True) as made:
         page = made.page
         asked: list[str] = []
         page.on("request", lambda request: asked.append(request.url.partition("/v1/")[2]))
@@ -224,10 +224,10 @@ def test_a_page_too_many_says_why_and_comes_again_when_it_was_told_to(browser: B
 
 
 def test_fewer_owners_alive_than_a_quorum_needs_are_told_apart_from_one_that_is_missing(
-    browser: Browser, place: Place
+    browser: Browser, place: RunningServer
 ) -> None:
     events = told(node("a", "alive"), node("b", "down", error="down"), node("c", "unreachable", error="no answer"))
-    with opened(browser, place.url, events=events) as made:
+    with open_page(browser, place.url, events=events) as made:
         page = made.page
         expect(page.locator(".ring .few")).to_have_count(1)
         expect(page.locator(".ring .fewer")).to_have_count(0)
@@ -240,10 +240,10 @@ def test_fewer_owners_alive_than_a_quorum_needs_are_told_apart_from_one_that_is_
         )
 
 
-def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Browser, place: Place) -> None:
+def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Browser, place: RunningServer) -> None:
     nodes = node("a", "alive", zone="eu"), node("b", "alive", zone="us")
     events = told(*nodes, owners=((1, 0), (0, 1), (1, 0), (0, 1)))
-    with opened(browser, place.url, events=events) as made:
+    with open_page(browser, place.url, events=events) as made:
         page, ring = made.page, made.page.get_by_role("slider", name="Partition")
         expect(page.get_by_role("group", name="zone eu")).to_have_text("zone eua")
         box = ring.bounding_box()
@@ -266,20 +266,20 @@ def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Br
         assert made.problems == []
 
 
-def test_partitions_with_the_same_owners_are_one_arc(browser: Browser, place: Place) -> None:
+def test_partitions_with_the_same_owners_are_one_arc(browser: Browser, place: RunningServer) -> None:
     events = told(node("a", "alive"), node("b", "alive"), owners=((1, 0), (0, 1), (1, 0), (0, 1)))
-    with opened(browser, place.url, events=events) as made:
+    with open_page(browser, place.url, events=events) as made:
         arcs = made.page.locator(".ring .arc")
         expect(arcs).to_have_count(4)  # two in each band
 
         assert [each.get_attribute("d").count("M") for each in arcs.all()] == [1, 1, 1, 1]  # type: ignore[union-attr]
 
 
-def test_names_from_the_cluster_are_text_wherever_they_are_shown(browser: Browser, place: Place) -> None:
+def test_names_from_the_cluster_are_text_wherever_they_are_shown(browser: Browser, place: RunningServer) -> None:
     held = [{"target": HOSTILE, "count": 1, "bytes": 1, "held_ms": 1}]
     bad = node(HOSTILE, HOSTILE, zone=HOSTILE, address=HOSTILE, notices=[HOSTILE], hints=held, uptime_ms=1)
     silent = node("b", "suspect", error=HOSTILE)
-    with opened(browser, place.url, events=told(bad, silent, cluster=HOSTILE)) as made:
+    with open_page(browser, place.url, events=told(bad, silent, cluster=HOSTILE)) as made:
         page = made.page
         expect(page.locator("#seen-by")).to_have_text(f"Cluster {HOSTILE}, as {HOSTILE} sees it.")
         for part in ("#nodes", "#legend", "#under-way"):
@@ -290,13 +290,13 @@ def test_names_from_the_cluster_are_text_wherever_they_are_shown(browser: Browse
         assert page.evaluate("window.hacked") is None
 
 
-def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, place: Place) -> None:
+def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, place: RunningServer) -> None:
     before = snapshot(description("a", uptime_ms=1_000), description("b", uptime_ms=1_000))
     after = snapshot(
         description("a", uptime_ms=2_000, partitions__recovering=3, transfers__records=40),
         description("b", uptime_ms=2_000, compare__known=1, compare__known_ms=90_000, repairs__sent=2),
     )
-    with opened(browser, place.url, events=looked_at(before, after)) as made:
+    with open_page(browser, place.url, events=looked_at(before, after)) as made:
         expect(made.page.locator("#under-way li")).to_have_text(
             [
                 "transfera gets 3 partitions from the other owners: 40 records/s",
@@ -307,16 +307,16 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
         )
 
 
-def test_what_changes_hands_comes_first(browser: Browser, place: Place) -> None:
+def test_what_changes_hands_comes_first(browser: Browser, place: RunningServer) -> None:
     seen = snapshot(*(description(name) for name in "abc"))
     joining = seen._replace(topology=replace(seen.topology, layout=layout_changing("ab", "abc")))
-    with opened(browser, place.url, events=looked_at(joining)) as made:
+    with open_page(browser, place.url, events=looked_at(joining)) as made:
         expect(made.page.locator("#under-way li").first).to_have_text(
             "change0 of 16 partitions taken over; c takes over"
         )
 
 
-def test_lines_are_of_all_nodes_or_of_the_one_that_is_chosen(browser: Browser, place: Place) -> None:
+def test_lines_are_of_all_nodes_or_of_the_one_that_is_chosen(browser: Browser, place: RunningServer) -> None:
     looks = [
         snapshot(
             description("a", uptime_ms=1_000 * at, puts_us=(700,) * 10 * at, held=(HintsHeld("b", 5, 10, 1),)),
@@ -324,7 +324,7 @@ def test_lines_are_of_all_nodes_or_of_the_one_that_is_chosen(browser: Browser, p
         )
         for at in (1, 2, 3, 4)
     ]
-    with opened(browser, place.url, events=looked_at(*looks)) as made:
+    with open_page(browser, place.url, events=looked_at(*looks)) as made:
         page = made.page
         requests, latency, held = (
             page.locator("figure.chart").filter(has_text=title)
@@ -343,9 +343,9 @@ def test_lines_are_of_all_nodes_or_of_the_one_that_is_chosen(browser: Browser, p
 
 
 def test_a_page_out_of_sight_lets_go_of_its_stream_after_half_a_minute_until_it_is_seen(
-    browser: Browser, place: Place
+    browser: Browser, place: RunningServer
 ) -> None:
-    with opened(browser, place.url, clock=True) as made:
+    with open_page(browser, place.url, clock=True) as made:
         page = made.page
         expect(page.locator("#connection")).to_have_text("live")
         ended: list[str] = []
@@ -374,10 +374,10 @@ def turn(page: Page, *, hidden: bool) -> None:
 
 
 def test_nodes_of_a_zone_have_shades_of_one_hue_and_those_of_another_zone_have_another(
-    browser: Browser, place: Place
+    browser: Browser, place: RunningServer
 ) -> None:
     zones = {"a": "eu", "b": "us", "c": "eu", "d": "us", "e": "eu"}
-    with opened(browser, place.url, events=told(*(node(name, "alive", zone=zones[name]) for name in zones))) as made:
+    with open_page(browser, place.url, events=told(*(node(name, "alive", zone=zones[name]) for name in zones))) as made:
         page = made.page
         eu, us = ([colour_of(page, name) for name in zones if zones[name] == zone] for zone in ("eu", "us"))
 
@@ -392,7 +392,7 @@ def colour_of(page: Page, name: str) -> tuple[float, ...]:
     return tuple(int(part) / 255 for part in re.findall(r"\d+", swatch.evaluate("it => it.style.backgroundColor"))[:3])
 
 
-def test_the_name_of_a_node_leads_to_its_own_page_where_it_has_one(browser: Browser, place: Place) -> None:
+def test_the_name_of_a_node_leads_to_its_own_page_where_it_has_one(browser: Browser, place: RunningServer) -> None:
     events = told(
         node("tcp", "alive", http="10.0.0.1:7403"),
         node("six", "alive", http="[::1]:7403"),
@@ -400,7 +400,7 @@ def test_the_name_of_a_node_leads_to_its_own_page_where_it_has_one(browser: Brow
         node("script", "alive", http="javascript:alert(1)"),
         node("none", "down"),
     )
-    with opened(browser, place.url, events=events) as made:
+    with open_page(browser, place.url, events=events) as made:
         links = made.page.get_by_role("table", name="Nodes").get_by_role("link")
         expect(links).to_have_text(["tcp", "six"])
 
@@ -409,11 +409,11 @@ def test_the_name_of_a_node_leads_to_its_own_page_where_it_has_one(browser: Brow
 
 @pytest.mark.parametrize(("width", "seen"), [(PHONE, False), (990, False), (1010, True), (1500, True)])
 def test_how_much_a_node_owns_is_shown_where_there_is_room(
-    browser: Browser, place: Place, width: int, seen: bool
+    browser: Browser, place: RunningServer, width: int, seen: bool
 ) -> None:
     store = {"keys": 123_456, "disk_bytes": 2**34, "free_bytes": 1}
     events = told(node("a", "alive", load=load(put=1_234.0, get=56_789.0), hints=[], store=store, uptime_ms=1))
-    with opened(browser, place.url, width=width, events=events) as made:
+    with open_page(browser, place.url, width=width, events=events) as made:
         owns = made.page.locator("[data-node=a] [data-title=Owns]")
         expect(owns).to_have_text("4")
         table, room = (made.page.locator(each).bounding_box() for each in ("#nodes table", "#nodes"))
@@ -423,11 +423,11 @@ def test_how_much_a_node_owns_is_shown_where_there_is_room(
 
 
 @pytest.mark.parametrize("name", ["a", LONG])
-def test_a_phone_never_scrolls_sideways(browser: Browser, place: Place, name: str) -> None:
+def test_a_phone_never_scrolls_sideways(browser: Browser, place: RunningServer, name: str) -> None:
     hints = [{"target": name, "count": 10**9, "bytes": 10**15, "held_ms": 10**12}]
     other = node("b", "down", error="down")
     events = told(node(name, "alive", zone=name, address=name, hints=hints, notices=[name], uptime_ms=1), other)
-    with opened(browser, place.url, width=PHONE, events=events) as made:
+    with open_page(browser, place.url, width=PHONE, events=events) as made:
         page = made.page
         expect(page.locator("#under-way li")).to_have_count(2)
         assert width_of(page) <= PHONE
@@ -441,17 +441,17 @@ def test_a_phone_never_scrolls_sideways(browser: Browser, place: Place, name: st
         assert width_of(page) <= PHONE
 
 
-def test_light_and_dark_follow_the_system(browser: Browser, place: Place) -> None:
+def test_light_and_dark_follow_the_system(browser: Browser, place: RunningServer) -> None:
     grounds = {}
     for scheme in ("light", "dark"):
-        with opened(browser, place.url, scheme=scheme) as made:
+        with open_page(browser, place.url, scheme=scheme) as made:
             grounds[scheme] = sum(map(int, ground_of(made.page).strip("rgb()").split(",")))
 
     assert grounds["dark"] < 128 < 640 < grounds["light"]
 
 
-def test_all_that_can_be_used_has_a_name(browser: Browser, place: Place) -> None:
-    with opened(browser, place.url) as made:
+def test_all_that_can_be_used_has_a_name(browser: Browser, place: RunningServer) -> None:
+    with open_page(browser, place.url) as made:
         page = made.page
         expect(page.get_by_role("meter")).to_have_count(3)
         for role in ("button", "textbox", "combobox", "checkbox", "slider", "table", "meter"):

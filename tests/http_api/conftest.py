@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from support.asgi import VALUE_BYTES_MAX, Http, over_http
+from support.asgi import VALUE_BYTES_MAX, Http, http_app
 
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
@@ -23,5 +23,5 @@ def cluster() -> Iterator[InProcessCluster]:
 
 @pytest.fixture
 def http(cluster: InProcessCluster) -> Iterator[Http]:
-    with over_http(cluster) as made:
+    with http_app(cluster) as made:
         yield made

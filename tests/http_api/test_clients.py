@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from support.asgi import VALUE_BYTES_MAX
-from support.http_server import served
+from support.http_server import http_server
 
 CLIENTS = {"Requests.java": "java", "fetch.mjs": "node", "curl.sh": "sh", "with_httpx.py": sys.executable}
 
@@ -26,7 +26,7 @@ def test_a_client_stores_its_bytes_and_receives_every_refusal(cluster, tmp_path,
     (tmp_path / "oversized").write_bytes(bytes(9 * 2**20))
     command = [CLIENTS[program], Path(__file__).parent / "clients" / program]
 
-    with served(cluster) as place:
+    with http_server(cluster) as place:
         url = f"{place.url}/v1/buckets/{program}/keys/"
         done = subprocess.run([*command, url], cwd=tmp_path, capture_output=True, text=True, check=False)
 

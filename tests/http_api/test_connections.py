@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 from harness.cluster import wait_until
-from support.http_server import Place, served
+from support.http_server import RunningServer, http_server
 
 from zdynamo.http.app_state import UNSENT_BYTES_MAX
 from zdynamo.http.connections import CONNECTIONS_MAX, HEAD_BYTES_MAX, KEEP_ALIVE_S, READING_S, REQUEST_S, SILENT_S
@@ -22,8 +22,8 @@ PONG = b'{"message":"pong"}'
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[Place]:
-    with served(cluster) as made:
+def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster) as made:
         yield made
 
 
@@ -34,7 +34,7 @@ def until_closed(connection: socket.socket) -> bytes:
     return received
 
 
-def exchange(place: Place, *pieces: bytes) -> bytes:
+def exchange(place: RunningServer, *pieces: bytes) -> bytes:
     """All that is answered until the connection is closed."""
     with place.connect() as connection:
         for piece in pieces:
@@ -42,7 +42,7 @@ def exchange(place: Place, *pieces: bytes) -> bytes:
         return until_closed(connection)
 
 
-def answers(place: Place, *pieces: bytes, ending: bytes = PONG) -> bytes:
+def answers(place: RunningServer, *pieces: bytes, ending: bytes = PONG) -> bytes:
     """What is answered up to these bytes."""
     with place.connect() as connection:
         for piece in pieces:
@@ -72,7 +72,7 @@ def answers(place: Place, *pieces: bytes, ending: bytes = PONG) -> bytes:
         b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
     ],
 )
-def test_what_is_no_http_is_400_in_the_one_shape_and_closed(place: Place, nonsense: bytes) -> None:
+def test_what_is_no_http_is_400_in_the_one_shape_and_closed(place: RunningServer, nonsense: bytes) -> None:
     answer = exchange(place, nonsense)
 
     assert answer.startswith(b"HTTP/1.1 400 ")
@@ -80,7 +80,7 @@ def test_what_is_no_http_is_400_in_the_one_shape_and_closed(place: Place, nonsen
     assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
 
 
-def test_a_head_without_end_is_refused(place: Place) -> None:
+def test_a_head_without_end_is_refused(place: RunningServer) -> None:
     line = b"GET /ping HTTP/1.1\r\nX: "
 
     answer = exchange(place, line, b"x" * (HEAD_BYTES_MAX + 1 - len(line)))
@@ -89,7 +89,7 @@ def test_a_head_without_end_is_refused(place: Place) -> None:
     assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
 
 
-def test_requests_that_come_together_are_answered_in_their_order(place: Place) -> None:
+def test_requests_that_come_together_are_answered_in_their_order(place: RunningServer) -> None:
     put = b"PUT /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\none"
     get = b"GET /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
@@ -99,7 +99,7 @@ def test_requests_that_come_together_are_answered_in_their_order(place: Place) -
     assert answer.find(b"204 No Content") < answer.find(b"\r\n\r\none") < answer.find(PONG)
 
 
-def test_a_request_in_single_bytes_is_a_request(place: Place) -> None:
+def test_a_request_in_single_bytes_is_a_request(place: RunningServer) -> None:
     body = b'{"Key":"slow","Value":1}'
     request = b"POST /kvstore HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(body) + body
 
@@ -108,7 +108,7 @@ def test_a_request_in_single_bytes_is_a_request(place: Place) -> None:
     )
 
 
-def test_a_chunked_body_is_taken_and_a_too_large_one_ends_the_connection(place: Place) -> None:
+def test_a_chunked_body_is_taken_and_a_too_large_one_ends_the_connection(place: RunningServer) -> None:
     head = b"PUT /v1/buckets/b/keys/chunked HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
 
     assert b"204 No Content" in answers(place, head, b"3\r\none\r\n", b"0\r\n\r\n", ending=b"\r\n\r\n")
@@ -118,7 +118,7 @@ def test_a_chunked_body_is_taken_and_a_too_large_one_ends_the_connection(place: 
 @pytest.mark.parametrize(
     "beginning", [b"\r\n", b"GET /ping HT", b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf"]
 )
-def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: Place, beginning: bytes) -> None:
+def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: RunningServer, beginning: bytes) -> None:
     with place.connect() as connection:
         connection.sendall(beginning)
         look_later(place, REQUEST_S + 1)
@@ -128,14 +128,14 @@ def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: Place, 
     assert answer.startswith(b"HTTP/1.1 408 ")
 
 
-def test_a_connection_that_says_nothing_is_closed_soon(place: Place) -> None:
+def test_a_connection_that_says_nothing_is_closed_soon(place: RunningServer) -> None:
     with place.connect() as connection:
         look_later(place, SILENT_S + 1)
 
         assert until_closed(connection) == b""
 
 
-def test_a_client_between_two_requests_is_not_slow(place: Place) -> None:
+def test_a_client_between_two_requests_is_not_slow(place: RunningServer) -> None:
     with place.connect() as connection:
         ping(connection)
 
@@ -144,7 +144,7 @@ def test_a_client_between_two_requests_is_not_slow(place: Place) -> None:
         ping(connection)
 
 
-def test_a_client_that_does_not_read_its_answers_is_cut_off(place: Place) -> None:
+def test_a_client_that_does_not_read_its_answers_is_cut_off(place: RunningServer) -> None:
     large = b"x" * 99_000
     put = b"PUT /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(large)
     answers(place, put + large, ending=b"204")
@@ -160,7 +160,7 @@ def test_a_client_that_does_not_read_its_answers_is_cut_off(place: Place) -> Non
 
 @pytest.mark.parametrize(("said", "status"), [(b"GET /ping HT", b"429"), (b"", b"200"), (PING, b"200")])
 def test_one_connection_too_many_takes_the_place_of_an_idle_one_or_comes_again(
-    place: Place, said: bytes, status: bytes
+    place: RunningServer, said: bytes, status: bytes
 ) -> None:
     raise_file_limit()
     with ExitStack() as stack:
@@ -175,7 +175,7 @@ def test_one_connection_too_many_takes_the_place_of_an_idle_one_or_comes_again(
 
 
 def test_a_server_that_ends_finishes_what_it_has_begun(cluster: InProcessCluster) -> None:
-    with served(cluster) as place, place.connect() as connection:
+    with http_server(cluster) as place, place.connect() as connection:
         ping(connection)
 
         place.end()
@@ -302,7 +302,7 @@ def test_a_bulk_read_waits_for_its_client_and_frees_its_memory_when_the_client_l
 def test_without_memory_for_responses_large_reads_are_refused_and_small_ones_are_served(http, large_read):
     reserved = http.state.reserve_response(UNSENT_BYTES_MAX)
 
-    assert http.get("/v1/buckets/large/keys/1").said == (429, "overloaded")
+    assert http.get("/v1/buckets/large/keys/1").status_and_code == (429, "overloaded")
     assert {each["status"] for each in http.ask("POST", "/v1/buckets/large/keys", large_read).json["answers"]} == {429}
     assert http.get("/members").status == 200
 
@@ -329,11 +329,11 @@ def ping(connection: socket.socket) -> None:
         received += connection.recv(65536) or pytest.fail("closed")
 
 
-def connections_of(place: Place) -> list[Any]:
+def connections_of(place: RunningServer) -> list[Any]:
     return list(place.server.connections)
 
 
-def look_later(place: Place, seconds: float) -> None:
+def look_later(place: RunningServer, seconds: float) -> None:
     """As if so much time had passed, once the server has all that was sent."""
     assert answers(place, PING)
     for connection in connections_of(place):

@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from support.http_server import served
+from support.http_server import http_server
 
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -29,7 +29,7 @@ def test_the_examples_do_what_they_say(cluster: InProcessCluster) -> None:
             commands.append(line.removeprefix("$ "))
         else:
             expected += line
-    with served(cluster, served_by="127.0.0.1:7400") as place:
+    with http_server(cluster, served_by="127.0.0.1:7400") as place:
         script = "".join(commands).replace("localhost:7403", f"127.0.0.1:{place.port}")
         done = subprocess.run(["sh", "-e", "-c", script], capture_output=True, text=True, timeout=60, check=False)
 

@@ -4,7 +4,7 @@ import json
 from contextlib import ExitStack
 
 from harness.cluster import wait_until
-from support.http_server import served
+from support.http_server import http_server
 
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -18,7 +18,7 @@ REQUESTS = {
 
 
 def test_of_a_write_that_is_cut_off_the_outcome_is_unknown_and_a_read_may_be_asked_elsewhere() -> None:
-    with InProcessCluster() as cluster, served(cluster) as place, ExitStack() as connections:
+    with InProcessCluster() as cluster, http_server(cluster) as place, ExitStack() as connections:
         cluster.wait_until_ready()
         for name in cluster.names:
             cluster.kill(name)

@@ -40,6 +40,6 @@ def test_after_a_standstill_writes_that_may_be_as_old_as_their_deadline_are_refu
         http.run(watched(http.state.stalls))
     later = http.ask("DELETE", KEY)
 
-    assert [answer.said for answer in given_up] == [(503, "refused_for_now")] * 3
+    assert [answer.status_and_code for answer in given_up] == [(503, "refused_for_now")] * 3
     assert {answer.headers["retry-after"] for answer in given_up} == {"1"}
     assert (read.body, patient.status, later.status) == (b"before", 204, 204)

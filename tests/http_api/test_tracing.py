@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 from support.asgi import Http
 from support.clusters import eventually, running
-from support.spans import Recorder, told
+from support.spans import Recorder, span_attribute
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.http.tracing import RequestSpans
@@ -97,7 +97,7 @@ def test_an_answer_that_is_an_error_is_told(recorder: Recorder) -> None:
 
     top = recorder.named("GET /kvstore/{key}")[0]
     assert (top.attributes or {})["http.response.status_code"] == 404
-    assert told(recorder.named("zdynamo.client.get")[0], "outcome") == "absent"
+    assert span_attribute(recorder.named("zdynamo.client.get")[0], "outcome") == "absent"
 
 
 def test_what_is_no_data_is_not_traced(recorder: Recorder) -> None:

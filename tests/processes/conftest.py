@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import wait_until
-from support.processes import Nodes, Trio, is_whole
+from support.processes import Nodes, Trio, sees_all_alive
 
 
 @contextmanager
@@ -39,5 +39,5 @@ def lasting_trio(lasting: Nodes) -> Trio:
 @pytest.fixture
 def trio(lasting_trio: Trio) -> Trio:
     """Shared by the tests of a file, each of which leaves it whole: it may restart the third node."""
-    wait_until(lambda: all(is_whole(node, lasting_trio.all) for node in lasting_trio.all))
+    wait_until(lambda: all(sees_all_alive(node, lasting_trio.all) for node in lasting_trio.all))
     return lasting_trio

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import has_recovered, kill, states_at, wait_until
-from support.processes import Nodes, is_whole, terminate
+from support.processes import Nodes, sees_all_alive, terminate
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import Child
@@ -17,7 +17,7 @@ WITHIN_SECONDS = 60.0
 
 
 def wait_ready(children: list[Child]) -> None:
-    wait_until(lambda: all(is_whole(child, children) for child in children), WITHIN_SECONDS)
+    wait_until(lambda: all(sees_all_alive(child, children) for child in children), WITHIN_SECONDS)
     wait_until(lambda: all(map(has_recovered, children)), WITHIN_SECONDS)
 
 
@@ -32,7 +32,7 @@ def test_a_cluster_is_restored_from_the_folders_of_stopped_nodes(nodes: Nodes, t
         for at, child in enumerate(trio):
             terminate(child)
             shutil.copytree(child.data, tmp_path / "backup" / child.name)
-            trio[at] = nodes.again(child)
+            trio[at] = nodes.restart(child)
             wait_ready(trio)
         put(db, "after")
     for child in trio:
@@ -40,7 +40,7 @@ def test_a_cluster_is_restored_from_the_folders_of_stopped_nodes(nodes: Nodes, t
         shutil.rmtree(child.data)
         shutil.copytree(tmp_path / "backup" / child.name, child.data)
 
-    trio = [nodes.again(child) for child in trio]
+    trio = [nodes.restart(child) for child in trio]
     wait_ready(trio)
 
     with Client(trio[0].address) as db:
@@ -56,7 +56,7 @@ def test_a_lost_node_comes_back_at_another_address_with_an_old_table_of_members(
         put(db, "key")
     kept = (a.data / "membership.json").read_bytes()
     terminate(a)
-    a = nodes.again(a)
+    a = nodes.restart(a)
     wait_ready([a, b, c])
     kill(a)
     shutil.rmtree(a.data)

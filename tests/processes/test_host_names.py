@@ -5,7 +5,7 @@ import json
 import pytest
 from harness.cluster import wait_until
 from processes.test_http import HTTP, ask
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 from support.processes import Nodes
 
 from zdynamo.client import Client
@@ -25,7 +25,7 @@ def test_nodes_at_ipv6_addresses_serve_clients_http_and_the_command_line(nodes: 
 
     assert ask(f"{http}/members") == sorted([seed, other])
     assert ask(f"{http}/kvstore/k") == {"key": "k", "value": "v", "node": other}
-    assert in_text(zdynamo("get", "k", "--node", other)).stdout == "v\n"
+    assert as_text(zdynamo("get", "k", "--node", other)).stdout == "v\n"
 
 
 def test_a_node_whose_own_name_and_that_of_a_seed_are_not_known_joins_by_another_and_is_alive(nodes: Nodes) -> None:

@@ -89,7 +89,7 @@ def test_a_script_that_starts_nodes_one_by_one_and_kills_one_sees_what_it_expect
     ask(f"{started[0].http}/kvstore", {"Key": "meanwhile", "Value": 1})
     assert ask(f"{started[1].http}/kvstore/meanwhile")["value"] == 1
 
-    again = nodes.again(started[2], "--host=localhost", HTTP, f"--seed={names[0]}")
+    again = nodes.restart(started[2], "--host=localhost", HTTP, f"--seed={names[0]}")
     for child in (*started[:2], again):
         wait_until(lambda child=child: ask(f"{child.http}/members") == sorted(names))
     assert ask(f"{again.http}/kvstore/meanwhile")["value"] == 1
@@ -120,7 +120,7 @@ def test_the_process_beside_a_node_ends_when_the_node_is_killed(nodes: Nodes) ->
     kill(node)
 
     wait_until(lambda: is_gone(served))
-    again = nodes.again(node, HTTP)
+    again = nodes.restart(node, HTTP)
     wait_until(lambda: ask(f"{again.http}/ping") == {"message": "pong"})
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trustme
 from harness.cluster import wait_until
-from support.processes import Nodes, all_own, is_whole, terminate
+from support.processes import Nodes, all_own, sees_all_alive, terminate
 from support.secured import key_file
 
 from zdynamo.client import Client
@@ -60,8 +60,8 @@ def roll(nodes: Nodes, running: list[Child], *keys: str) -> None:
     for at, child in enumerate(running):
         terminate(child)
         seeds = [f"--seed={other.address}" for other in running if other is not child]
-        running[at] = nodes.again(child, *seeds, "--min-members=3", *flags)
-        wait_until(lambda: all(is_whole(each, running) for each in running))
+        running[at] = nodes.restart(child, *seeds, "--min-members=3", *flags)
+        wait_until(lambda: all(sees_all_alive(each, running) for each in running))
 
 
 def test_no_operation_fails_while_encryption_is_switched_on_and_the_key_changed(

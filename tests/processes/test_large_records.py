@@ -19,7 +19,7 @@ def test_a_stored_record_reaches_a_node_with_lower_limits(nodes, tmp_path):
         db.put("large", value, w=3)
 
     kill(c)
-    c = nodes.again(c, f"--seed={a.address}", f"--config={config}", data=tmp_path / "empty")
+    c = nodes.restart(c, f"--seed={a.address}", f"--config={config}", data=tmp_path / "empty")
     wait_until(lambda: all_own([a, b, c]) and has_recovered(c, after_loss=True))
     kill(a)
     kill(b)

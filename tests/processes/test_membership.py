@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import kill, members_of, states_at, wait_until
-from support.processes import Nodes, Trio, all_own, is_whole, terminate
+from support.processes import Nodes, Trio, all_own, sees_all_alive, terminate
 
 from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
@@ -21,16 +21,16 @@ def test_three_nodes_list_each_other(nodes: Nodes) -> None:
     second = nodes.start("b", 1, f"--seed={first.address}")
     third = nodes.start("c", 2, f"--seed={first.address}")
 
-    wait_until(lambda: all(is_whole(node, [first, second, third]) for node in (first, second, third)))
+    wait_until(lambda: all(sees_all_alive(node, [first, second, third]) for node in (first, second, third)))
 
 
 def test_a_third_node_is_listed_by_all_soon_after_its_start(nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found")
     second = nodes.start("b", 1, f"--seed={first.address}")
-    wait_until(lambda: is_whole(first, [first, second]) and is_whole(second, [first, second]))
+    wait_until(lambda: sees_all_alive(first, [first, second]) and sees_all_alive(second, [first, second]))
 
     third = nodes.start("c", 2, f"--seed={second.address}")
-    took = wait_until(lambda: all(is_whole(node, [first, second, third]) for node in (first, second, third)))
+    took = wait_until(lambda: all(sees_all_alive(node, [first, second, third]) for node in (first, second, third)))
 
     assert took < FOUND_WITHIN_SECONDS
 
@@ -41,7 +41,7 @@ def test_a_chain_in_which_each_knows_only_the_one_before_ends_in_one_table(nodes
     for place in range(1, 5):  # all at once: a seed that is not there yet is asked again
         chain.append(nodes.start(f"e{place}", place, f"--seed={chain[-1].address}"))
 
-    wait_until(lambda: all(is_whole(node, chain) for node in chain))
+    wait_until(lambda: all(sees_all_alive(node, chain) for node in chain))
     tables = [sorted((member.record for member in members_of(node)), key=lambda record: record.id) for node in chain]
     assert all(table == tables[0] for table in tables)
 
@@ -52,7 +52,7 @@ def test_a_seed_that_comes_later_than_its_node_is_found(nodes: Nodes) -> None:
 
     late = nodes.start("a", 0, "--found")
 
-    wait_until(lambda: is_whole(late, [late, early]) and is_whole(early, [late, early]))
+    wait_until(lambda: sees_all_alive(late, [late, early]) and sees_all_alive(early, [late, early]))
 
 
 def test_a_killed_node_is_called_down_by_both_others(nodes: Nodes) -> None:
@@ -72,10 +72,12 @@ def test_a_node_that_restarts_with_its_folder_is_the_same_member(trio: Trio) -> 
     before = {member.record.name: member.record for member in members_of(trio.first)}
     kill(trio.third)
 
-    trio.third = trio.nodes.again(trio.third)  # without a seed: it knows the others
+    trio.third = trio.nodes.restart(trio.third)  # without a seed: it knows the others
 
     wait_until(
-        lambda: all(_generation(node, "c") > before["c"].generation and is_whole(node, trio.all) for node in trio.all)
+        lambda: all(
+            _generation(node, "c") > before["c"].generation and sees_all_alive(node, trio.all) for node in trio.all
+        )
     )
     after = {member.record.name: member.record for member in members_of(trio.first)}
     assert [after[name].id for name in "abc"] == [before[name].id for name in "abc"]
@@ -88,24 +90,24 @@ def test_a_node_that_restarts_at_another_port_is_one_member(trio: Trio) -> None:
     trio.third = trio.nodes.start("c", 5)
 
     moved = trio.third.address
-    wait_until(lambda: all(is_whole(node, trio.all) and _address(node, "c") == moved for node in trio.all))
+    wait_until(lambda: all(sees_all_alive(node, trio.all) and _address(node, "c") == moved for node in trio.all))
     assert {member.record.name: member.record.id for member in members_of(trio.second)} == before
 
 
 def test_a_node_that_restarts_at_its_address_with_an_empty_folder_is_one_member(trio: Trio, tmp_path: Path) -> None:
     kill(trio.third)
 
-    trio.third = trio.nodes.again(trio.third, f"--seed={trio.first.address}", data=tmp_path / "empty")
+    trio.third = trio.nodes.restart(trio.third, f"--seed={trio.first.address}", data=tmp_path / "empty")
 
-    wait_until(lambda: all(is_whole(node, trio.all) and len(members_of(node)) == 3 for node in trio.all))
+    wait_until(lambda: all(sees_all_alive(node, trio.all) and len(members_of(node)) == 3 for node in trio.all))
 
 
 def test_a_node_that_restarts_at_its_address_with_a_memory_store_is_one_member(trio: Trio) -> None:
     kill(trio.third)
 
-    trio.third = trio.nodes.again(trio.third, f"--seed={trio.first.address}", memory=True)
+    trio.third = trio.nodes.restart(trio.third, f"--seed={trio.first.address}", memory=True)
 
-    wait_until(lambda: all(is_whole(node, trio.all) and len(members_of(node)) == 3 for node in trio.all))
+    wait_until(lambda: all(sees_all_alive(node, trio.all) and len(members_of(node)) == 3 for node in trio.all))
 
 
 def test_a_node_of_another_cluster_is_refused_with_the_reason_in_both_logs(nodes: Nodes) -> None:

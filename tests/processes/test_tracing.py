@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 from harness.cluster import wait_until
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
-from support.processes import Nodes, all_own, ended, terminate
+from support.processes import Nodes, all_own, terminate, wait_for_exit
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import Child
@@ -187,7 +187,7 @@ def test_a_node_without_the_extra_says_what_to_install(
     monkeypatch.setenv("PYTHONPATH", str(missing))
     monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "otlp")
 
-    code, said = ended(nodes.start("a", 0, "--found", memory=True))
+    code, said = wait_for_exit(nodes.start("a", 0, "--found", memory=True))
 
     assert code == 2
     assert said == [
@@ -201,7 +201,7 @@ def test_a_variable_of_opentelemetry_that_is_wrong_is_told_in_one_line(
     monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "otlp")
     monkeypatch.setenv("OTEL_BSP_MAX_QUEUE_SIZE", "-1")
 
-    code, said = ended(nodes.start("a", 0, "--found", memory=True))
+    code, said = wait_for_exit(nodes.start("a", 0, "--found", memory=True))
 
     assert code == 1
     assert len(said) == 1 and said[0].startswith("zdynamo: tracing: OpenTelemetry cannot be set up (")

@@ -3,7 +3,18 @@
 from random import Random
 
 import pytest
-from support.scenarios import NAMES, ask, cluster, delete, get, held, held_values, put, request_id, values
+from support.scenarios import (
+    NAMES,
+    cluster,
+    delete,
+    get,
+    put,
+    request_id,
+    send_request,
+    stored_record,
+    stored_values,
+    values,
+)
 
 from zdynamo.core.anti_entropy.hashes import roots_of
 from zdynamo.core.replica.replica import BIRTH_BYTES
@@ -55,7 +66,7 @@ def back(simulation: Simulation, *restarted: str) -> None:
 
 
 def described(simulation: Simulation, name: str) -> NodeDescription:
-    answer = ask(simulation, name, DescribeNode(request_id(), ""))
+    answer = send_request(simulation, name, DescribeNode(request_id(), ""))
     assert isinstance(answer, NodeDescription)
     return answer
 
@@ -66,13 +77,13 @@ def notices(simulation: Simulation) -> list[str]:
 
 def repaired(simulation: Simulation, name: str, partition: int = -1) -> RepairProgress:
     """Begin a repair, and wait until it is done."""
-    answer = ask(simulation, name, Repair(request_id(), "", partition))
+    answer = send_request(simulation, name, Repair(request_id(), "", partition))
     for _ in range(1000):
         assert isinstance(answer, RepairProgress), answer
         if answer.done:
             return answer
         simulation.run(50)
-        answer = ask(simulation, name, Repair(request_id(), "", partition, answer.run))
+        answer = send_request(simulation, name, Repair(request_id(), "", partition, answer.run))
     raise AssertionError("it does not end")
 
 
@@ -94,7 +105,7 @@ def test_an_owner_that_was_cut_off_gets_what_it_has_missed_without_a_read(seed: 
     back(simulation)
     simulation.run_until(lambda: are_equal(simulation), SOON_MS)
 
-    assert all(held_values(simulation, "c", key) == {b"new"} for key in KEYS)
+    assert all(stored_values(simulation, "c", key) == {b"new"} for key in KEYS)
     assert have_equal_trees(simulation)
 
 
@@ -126,7 +137,7 @@ def test_both_sides_of_a_cut_are_brought_together() -> None:
     simulation.run_until(lambda: are_equal(simulation), SOON_MS)
 
     assert len(records(simulation, "b")) == len(KEYS) + 1
-    assert held_values(simulation, "b", b"both") == {b"here", b"there"}
+    assert stored_values(simulation, "b", b"both") == {b"here", b"there"}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -140,8 +151,8 @@ def test_writes_that_go_on_meanwhile_hinder_nothing(seed: int) -> None:
 
     for number in range(800):
         key, value = b"other-%d" % random.randrange(20), b"%d" % number
-        ask(simulation, random.choice(NAMES), Put(request_id(), "", 500, "default", key, value, ""))
-    caught_up = all(held_values(simulation, "c", key) == {b"missed"} for key in KEYS)
+        send_request(simulation, random.choice(NAMES), Put(request_id(), "", 500, "default", key, value, ""))
+    caught_up = all(stored_values(simulation, "c", key) == {b"missed"} for key in KEYS)
     simulation.network.heal()
     simulation.run_until(lambda: are_equal(simulation), SOON_MS)
 
@@ -172,7 +183,7 @@ def test_a_delete_that_was_missed_is_brought() -> None:
     delete(simulation, "a", KEYS[0])
 
     back(simulation)
-    simulation.run_until(lambda: held_values(simulation, "c", KEYS[0]) == set(), SOON_MS)
+    simulation.run_until(lambda: stored_values(simulation, "c", KEYS[0]) == set(), SOON_MS)
 
     assert have_equal_trees(simulation)
 
@@ -186,8 +197,8 @@ def test_a_tombstone_is_not_brought_to_who_has_removed_it() -> None:
 
     simulation.run(SOON_MS)
 
-    assert held(simulation, "a", KEYS[0]) is not None
-    assert held(simulation, "c", KEYS[0]) is None
+    assert stored_record(simulation, "a", KEYS[0]) is not None
+    assert stored_record(simulation, "c", KEYS[0]) is None
     assert have_equal_trees(simulation)
 
 

@@ -2,7 +2,18 @@
 
 from typing import Literal
 
-from support.scenarios import all_own, ask, cluster, delete, get, held_values, owners, put, request_id, values
+from support.scenarios import (
+    all_own,
+    cluster,
+    delete,
+    get,
+    owners,
+    put,
+    request_id,
+    send_request,
+    stored_values,
+    values,
+)
 
 from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, DescribeCluster, Topology
@@ -15,7 +26,7 @@ FIVE = ("a", "b", "c", "d", "e")
 
 
 def described(simulation: Simulation) -> BackedUpCluster:
-    topology = ask(simulation, "a", DescribeCluster(request_id(), ""))
+    topology = send_request(simulation, "a", DescribeCluster(request_id(), ""))
     assert isinstance(topology, Topology)
     return backed_up("nightly", topology)
 
@@ -23,7 +34,7 @@ def described(simulation: Simulation) -> BackedUpCluster:
 def checkpoint(simulation: Simulation, step: Literal["hold", "make"], *names: str) -> dict[str, SimulatedStore]:
     """What they are asked for, they do; returns what there is then."""
     for name in names:
-        stepped = ask(simulation, name, Checkpoint(request_id(), "", "nightly", step))
+        stepped = send_request(simulation, name, Checkpoint(request_id(), "", "nightly", step))
         assert isinstance(stepped, CheckpointStepped), stepped
     stores = {name: simulation.disks[name].store.checkpoint for name in names}
     return {name: store for name, store in stores.items() if store is not None}
@@ -41,7 +52,7 @@ def test_what_was_handed_over_between_two_checkpoints_is_in_one_of_them() -> Non
     checkpoint(simulation, "hold", *FIVE)
     stores = checkpoint(simulation, "make", *away)
     simulation.network.heal()
-    simulation.run_until(lambda: all(held_values(simulation, name, b"k") for name in away))
+    simulation.run_until(lambda: all(stored_values(simulation, name, b"k") for name in away))
     simulation.run(5_000)
     stores |= checkpoint(simulation, "make", *here)
     restore_cluster(simulation, before, stores)
@@ -88,7 +99,7 @@ def test_a_cluster_that_has_grown_begins_anew_without_a_doubt_though_a_node_is_n
 
 
 def topology_at(simulation, name):
-    return ask(simulation, name, DescribeCluster(request_id(), ""))
+    return send_request(simulation, name, DescribeCluster(request_id(), ""))
 
 
 def test_a_backup_of_an_isolated_node_is_incomplete_even_if_every_write_needs_all_replicas():

@@ -6,12 +6,12 @@ from support.scenarios import (
     DEADLINE_MS,
     NAMES,
     all_own,
-    ask,
     cluster,
     get,
-    held_values,
     put,
     request_id,
+    send_request,
+    stored_values,
     values,
 )
 
@@ -65,19 +65,19 @@ def test_disks_can_be_replaced_after_all_clocks_were_set_back():
         simulation.start(name, *(other for other in NAMES if other != name))
         simulation.run(5_000)
 
-    assert [held_values(simulation, name, b"k") for name in NAMES] == [{b"v"}] * 3
+    assert [stored_values(simulation, name, b"k") for name in NAMES] == [{b"v"}] * 3
 
 
 def test_read_repair_delivers_a_future_timestamp():
     simulation = all_ahead(limits=NO_ANTI_ENTROPY)
     put_missed_by_c(simulation)
     correct_clocks(simulation)
-    before = held_values(simulation, "c", b"k")
+    before = stored_values(simulation, "c", b"k")
 
     get(simulation, "a", b"k", r=3)
     simulation.run(100)
 
-    assert (before, held_values(simulation, "c", b"k")) == (set(), {b"future"})
+    assert (before, stored_values(simulation, "c", b"k")) == (set(), {b"future"})
 
 
 @pytest.mark.parametrize("limits", [NO_ANTI_ENTROPY, NodeLimits(hint_count_max=0)], ids=["hints", "anti-entropy"])
@@ -91,7 +91,7 @@ def test_a_returning_node_receives_a_future_timestamp(limits):
     simulation.start("c")
     simulation.run(10_000)
 
-    assert held_values(simulation, "c", b"k") == {b"v"}
+    assert stored_values(simulation, "c", b"k") == {b"v"}
 
 
 @pytest.mark.parametrize("coordinator", ["a", "c"], ids=["has-it", "missed-it"])
@@ -121,7 +121,7 @@ def test_a_node_with_a_wrong_clock_is_only_a_replica_until_the_clock_is_correcte
     simulation.run(3_000)
 
     refused = get(simulation, "c", b"k")
-    listed = ask(simulation, "a", ListKeys(request_id(), "", DEADLINE_MS, BUCKET, 0))
+    listed = send_request(simulation, "a", ListKeys(request_id(), "", DEADLINE_MS, BUCKET, 0))
     correct_clocks(simulation)
 
     assert isinstance(refused, Refused) and refused.retry
@@ -137,7 +137,7 @@ def test_the_only_owner_of_a_key_writes_and_reaps_by_the_agreed_time(offset_ms):
         put(simulation, "a", key, b"v", ttl_ms=TTL_MS)
     simulation.run(90_000)
 
-    assert any(held_values(simulation, "c", key) for key in KEYS)
+    assert any(stored_values(simulation, "c", key) for key in KEYS)
     assert [values(get(simulation, "a", key)) for key in KEYS] == [{b"v"}] * len(KEYS)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from random import Random
 
 import pytest
-from support.scenarios import BUCKET, DEADLINE_MS, NAMES, ask, cluster, delete, get, put, request_id, values
+from support.scenarios import BUCKET, DEADLINE_MS, NAMES, cluster, delete, get, put, request_id, send_request, values
 from support.simulated_client import Client
 
 from zdynamo.core.replica.tombstones import KEY as INDEX
@@ -103,7 +103,7 @@ def test_nothing_is_removed_while_a_node_is_down_and_everything_after_its_return
 
     simulation.run(300_000)
     removed_meanwhile = reaped(simulation)
-    told = ask(simulation, others[0], Explain(request_id(), "", 2_000, "default", KEYS[0]))
+    told = send_request(simulation, others[0], Explain(request_id(), "", 2_000, "default", KEYS[0]))
     back(simulation, away)
     simulation.run_until(lambda: all_is_gone(simulation), 60_000)
 
@@ -279,7 +279,7 @@ def test_a_delete_of_a_value_that_has_expired_only_by_a_wrong_clock_is_done_or_n
         simulation.start("a", "b")
     simulation.run(65_000)  # a clock that has jumped is believed by then
 
-    told = ask(simulation, "a", Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k"))
+    told = send_request(simulation, "a", Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k"))
     shown = values(get(simulation, "b", b"k", pr=2))
 
     assert not (isinstance(told, Done) and shown)

@@ -7,14 +7,14 @@ from support.scenarios import (
     BUCKET,
     DEADLINE_MS,
     NAMES,
-    ask,
     cluster,
     delete,
     get,
-    held,
-    held_values,
     put,
     request_id,
+    send_request,
+    stored_record,
+    stored_values,
     values,
 )
 
@@ -92,12 +92,12 @@ def test_actor_reuse_a_node_that_loses_its_disk_and_then_writes_eats_nothing(see
     restarted(simulation, "a")
 
     put(simulation, "a", KEY, b"after", attempt=2)  # covers nothing that it was not told of
-    there = [held_values(simulation, name, KEY) for name in ("b", "c")]
+    there = [stored_values(simulation, name, KEY) for name in ("b", "c")]
     simulation.run(10_000)  # it gets back what it lost
 
     assert there == [{b"before", b"after"}] * 2
     for name in NAMES:
-        assert held_values(simulation, name, KEY) == {b"before", b"after"}
+        assert stored_values(simulation, name, KEY) == {b"before", b"after"}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -105,14 +105,14 @@ def test_actor_reuse_a_node_that_re_creates_a_deleted_key_eats_nothing(seed: int
     simulation = cluster(seed)
     put(simulation, "a", KEY, b"before")
     delete(simulation, "a", KEY)
-    simulation.run_until(lambda: all(held(simulation, name, KEY) is None for name in NAMES), 120_000)
+    simulation.run_until(lambda: all(stored_record(simulation, name, KEY) is None for name in NAMES), 120_000)
 
     put(simulation, "a", KEY, b"again")
     put(simulation, "b", KEY, b"beside", attempt=2)
     put(simulation, "a", KEY, b"third", attempt=2)
 
     for name in NAMES:
-        assert held_values(simulation, name, KEY) == {b"again", b"beside", b"third"}
+        assert stored_values(simulation, name, KEY) == {b"again", b"beside", b"third"}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -145,7 +145,7 @@ def test_delete_at_w_2_while_the_third_is_away_then_it_returns(away: str) -> Non
 
     for node in NAMES:
         assert isinstance(get(simulation, node, KEY), Absent)
-    simulation.run_until(lambda: all(held(simulation, name, KEY) is None for name in NAMES), 120_000)
+    simulation.run_until(lambda: all(stored_record(simulation, name, KEY) is None for name in NAMES), 120_000)
     for node in NAMES:
         assert isinstance(get(simulation, node, KEY, r=3), Absent)
 
@@ -162,7 +162,7 @@ def test_expiry_against_a_stale_replica(stale: str) -> None:
 
     for node in NAMES:
         assert isinstance(get(simulation, node, KEY, r=3), Absent)
-    simulation.run_until(lambda: all(held(simulation, name, KEY) is None for name in NAMES), 120_000)
+    simulation.run_until(lambda: all(stored_record(simulation, name, KEY) is None for name in NAMES), 120_000)
     for node in NAMES:
         assert isinstance(get(simulation, node, KEY, r=3), Absent)
 
@@ -201,7 +201,7 @@ def test_a_retried_put_through_a_coordinator_that_had_not_heard_of_it_is_one_val
     isolated(simulation, "c")
     put(simulation, "a", KEY, b"value", request=request)
     simulation.network.heal()
-    assert held(simulation, "c", KEY) is None
+    assert stored_record(simulation, "c", KEY) is None
 
     message = Put(request, "", 2_000, "default", KEY, b"value", "", attempt=2)
     simulation.request("c", message, lambda answer: None)  # before it is handed what was held for it
@@ -233,12 +233,12 @@ def test_a_late_retry_of_a_delete_gives_no_context_that_covers_what_was_written_
     simulation = cluster()
     put(simulation, "a", KEY, b"old")
     request = request_id()
-    ask(simulation, "a", Delete(request, "", DEADLINE_MS, BUCKET, KEY, 1))
+    send_request(simulation, "a", Delete(request, "", DEADLINE_MS, BUCKET, KEY, 1))
     seen = get(simulation, "b", KEY)
     assert isinstance(seen, Absent)
     put(simulation, "b", KEY, b"theirs", seen.context)
 
-    retried = ask(simulation, "c", Delete(request, "", DEADLINE_MS, BUCKET, KEY, 2))
+    retried = send_request(simulation, "c", Delete(request, "", DEADLINE_MS, BUCKET, KEY, 2))
     assert isinstance(retried, Done)
     put(simulation, "c", KEY, b"next", retried.context)
 
@@ -259,4 +259,4 @@ def test_a_put_that_was_given_up_while_all_nodes_stood_still_is_not_carried_out_
         simulation.resume(name)
     simulation.run(5_000)
 
-    assert [held_values(simulation, name, b"k") for name in NAMES] == [{b"before"}] * 3
+    assert [stored_values(simulation, name, b"k") for name in NAMES] == [{b"before"}] * 3

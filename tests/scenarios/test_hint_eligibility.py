@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 from scenarios.test_hints import FIVE, hints, owners
-from support.scenarios import cluster, delete, held, held_values, put
+from support.scenarios import cluster, delete, put, stored_record, stored_values
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of
@@ -48,7 +48,7 @@ class Scene:
         )
 
     def held_by_owners(self) -> list[set[bytes]]:
-        return [held_values(self.simulation, name, b"k") for name in self.owners]
+        return [stored_values(self.simulation, name, b"k") for name in self.owners]
 
     def heal(self) -> None:
         self.simulation.network.heal()
@@ -60,7 +60,7 @@ def reaped(seed: int) -> Scene:
     owning = owners(simulation, b"k")
     put(simulation, owning[0], b"k", b"before")
     delete(simulation, owning[0], b"k")
-    simulation.run_until(lambda: all(held(simulation, name, b"k") is None for name in FIVE), 60_000)
+    simulation.run_until(lambda: all(stored_record(simulation, name, b"k") is None for name in FIVE), 60_000)
     scene = Scene(simulation, owning, [name for name in FIVE if name not in owning])
     assert {scene.round_at(name) for name in FIVE} == {2}
     return scene

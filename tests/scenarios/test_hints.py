@@ -1,7 +1,7 @@
 """Sloppy quorums and hinted handoff on simulated clusters (paper 4.6)."""
 
 import pytest
-from support.scenarios import ask, cluster, get, held_values, owners, put, request_id, values
+from support.scenarios import cluster, get, owners, put, request_id, send_request, stored_values, values
 
 from zdynamo.protocol.client import Done, Get, OutcomeUnknown, Put, QuorumNotMet
 from zdynamo.simulation.simulator import Simulation
@@ -49,8 +49,8 @@ def test_with_two_of_three_owners_down_writes_are_taken_and_read_and_come_home(s
 
     assert while_away == {b"v"}
     assert sum(held.values()) == 2
-    assert [held_values(simulation, name, b"k") for name in (here, *gone)] == [{b"v"}] * 3
-    assert [held_values(simulation, name, b"k") for name in FIVE if name not in (here, *gone)] == [set(), set()]
+    assert [stored_values(simulation, name, b"k") for name in (here, *gone)] == [{b"v"}] * 3
+    assert [stored_values(simulation, name, b"k") for name in FIVE if name not in (here, *gone)] == [set(), set()]
 
 
 def test_with_all_owners_down_two_others_take_a_write() -> None:
@@ -66,8 +66,8 @@ def test_with_all_owners_down_two_others_take_a_write() -> None:
     simulation.run_until(lambda: not hints(simulation), 20_000)
 
     assert while_away == {b"v"}
-    assert [held_values(simulation, name, b"k") for name in gone] == [{b"v"}] * 3
-    assert [held_values(simulation, name, b"k") for name in (here, other)] == [set(), set()]
+    assert [stored_values(simulation, name, b"k") for name in gone] == [{b"v"}] * 3
+    assert [stored_values(simulation, name, b"k") for name in (here, other)] == [set(), set()]
 
 
 def test_in_a_cluster_of_three_the_coordinator_keeps_the_hints() -> None:
@@ -80,7 +80,7 @@ def test_in_a_cluster_of_three_the_coordinator_keeps_the_hints() -> None:
     simulation.run_until(lambda: simulation.all_see(("a", "b", "c")) and not hints(simulation), 20_000)
 
     assert held == {"a": 1}
-    assert [held_values(simulation, name, b"k") for name in ("a", "b", "c")] == [{b"v"}] * 3
+    assert [stored_values(simulation, name, b"k") for name in ("a", "b", "c")] == [{b"v"}] * 3
 
 
 def test_a_strict_write_and_a_strict_read_need_owners() -> None:
@@ -89,8 +89,8 @@ def test_a_strict_write_and_a_strict_read_need_owners() -> None:
     put(simulation, here, b"k", b"v")
 
     take_down(simulation, *gone)
-    wrote = ask(simulation, here, Put(request_id(), "", 2_000, "default", b"k", b"w", "", pw=2))
-    read = ask(simulation, here, Get(request_id(), "", 2_000, "default", b"k", pr=2))
+    wrote = send_request(simulation, here, Put(request_id(), "", 2_000, "default", b"k", b"w", "", pw=2))
+    read = send_request(simulation, here, Get(request_id(), "", 2_000, "default", b"k", pr=2))
 
     assert isinstance(wrote, QuorumNotMet) and (wrote.needed, wrote.got) == (2, 1)
     assert isinstance(read, QuorumNotMet) and (read.needed, read.got) == (2, 1)
@@ -114,7 +114,7 @@ def test_an_owner_that_falls_silent_costs_a_replica_timeout() -> None:
     simulation.network.isolate(silent[1], FIVE)
     began_ms = simulation.time_ms
 
-    done = ask(simulation, here, Put(request_id(), "", 2_000, "default", b"k", b"after", ""))
+    done = send_request(simulation, here, Put(request_id(), "", 2_000, "default", b"k", b"after", ""))
 
     assert isinstance(done, Done)
     assert simulation.time_ms - began_ms < 2 * simulation.limits.replica_timeout_ms
@@ -129,10 +129,10 @@ def test_what_an_owner_has_and_what_is_held_for_it_are_no_two_copies() -> None:
     simulation.network.slow = {(late, here): (130, 130)}
     simulation.network.isolate(silent, FIVE)
 
-    answer = ask(simulation, here, Put(request_id(), "", 2_000, "default", b"k", b"v", "", w=3))
+    answer = send_request(simulation, here, Put(request_id(), "", 2_000, "default", b"k", b"v", "", w=3))
     simulation.run_until(lambda: other not in hints(simulation), 20_000)
 
-    assert [name for name in FIVE[:4] if held_values(simulation, name, b"k")] == sorted((here, late))
+    assert [name for name in FIVE[:4] if stored_values(simulation, name, b"k")] == sorted((here, late))
     assert isinstance(answer, OutcomeUnknown) and (answer.needed, answer.got) == (3, 2)
 
 
@@ -157,7 +157,7 @@ def test_both_halves_of_a_cluster_take_writes_and_have_siblings_afterwards() -> 
     simulation.network.heal()
     simulation.run_until(lambda: simulation.all_see(FIVE) and not hints(simulation), 30_000)
 
-    assert [held_values(simulation, name, b"k") for name in owners(simulation, b"k")] == [{b"few", b"many"}] * 3
+    assert [stored_values(simulation, name, b"k") for name in owners(simulation, b"k")] == [{b"few", b"many"}] * 3
 
 
 def test_hints_survive_the_restart_of_who_holds_them() -> None:
@@ -173,4 +173,4 @@ def test_hints_survive_the_restart_of_who_holds_them() -> None:
         simulation.start(name)
     simulation.run_until(lambda: simulation.all_see(FIVE) and not hints(simulation), 30_000)
 
-    assert [held_values(simulation, name, b"k") for name in (here, *gone)] == [{b"v"}] * 3
+    assert [stored_values(simulation, name, b"k") for name in (here, *gone)] == [{b"v"}] * 3

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from support.scenarios import BUCKET, NAMES, cluster, delete, get, held, held_values, put, request_id, values
+from support.scenarios import BUCKET, NAMES, cluster, delete, get, put, request_id, stored_record, stored_values, values
 
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.replica import BIRTH_BYTES
@@ -55,7 +55,7 @@ def down(simulation: Simulation, *names: str) -> None:
 
 
 def gone_everywhere(simulation: Simulation, key: bytes) -> None:
-    simulation.run_until(lambda: all(held(simulation, name, key) is None for name in NAMES), 120_000)
+    simulation.run_until(lambda: all(stored_record(simulation, name, key) is None for name in NAMES), 120_000)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -192,8 +192,8 @@ def test_an_old_copy_brings_back_nothing_that_was_removed_and_gets_all_that_was_
     simulation.run(30_000)
 
     for name in NAMES:
-        assert [held_values(simulation, name, key) for key in KEYS[:5]] == [set()] * 5
-        assert [held_values(simulation, name, key) for key in KEYS[5:10]] == [{b"written since"}] * 5
+        assert [stored_values(simulation, name, key) for key in KEYS[:5]] == [set()] * 5
+        assert [stored_values(simulation, name, key) for key in KEYS[5:10]] == [{b"written since"}] * 5
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
     assert list(simulation.disks["c"].store.scan(QUARANTINE, QUARANTINE + b"\xff")) == []
 
@@ -312,7 +312,7 @@ def test_what_a_power_cut_took_from_one_owner_comes_back_from_the_others(seed: i
     for number in range(5):
         put(simulation, NAMES[number % 3], b"late-%d" % number, b"late", w=3)
     simulation.cut_power("c")
-    missing = [number for number in range(5) if not held_values(simulation, "c", b"late-%d" % number)]
+    missing = [number for number in range(5) if not stored_values(simulation, "c", b"late-%d" % number)]
 
     down(simulation, "c")
     back(simulation, "c")
@@ -336,14 +336,14 @@ def test_what_was_written_while_a_node_pulled_and_lost_in_a_power_cut_is_pulled_
     simulation.network.isolate("b", ["c"])
     put(simulation, "c", b"late", b"late", w=2)
     simulation.cut_power("c")
-    lost = not held_values(simulation, "c", b"late")
+    lost = not stored_values(simulation, "c", b"late")
 
     simulation.network.heal()
     back(simulation, "c")
     all_settled(simulation, 120_000)
 
     assert lost
-    assert held_values(simulation, "c", b"late") == {b"late"}
+    assert stored_values(simulation, "c", b"late") == {b"late"}
 
 
 def test_a_cluster_that_lost_power_everywhere_settles_and_says_so() -> None:
@@ -415,7 +415,7 @@ def test_what_an_owner_has_acknowledged_before_its_disk_was_lost_does_not_count(
     simulation.network.stall({("c", "b")})
     strict = Put(request_id(), "", 10_000, BUCKET, b"k", b"v", "", w=3, pw=3)
     simulation.request("c", strict, answers.append)
-    simulation.run_until(lambda: held_values(simulation, "a", b"k") == {b"v"})
+    simulation.run_until(lambda: stored_values(simulation, "a", b"k") == {b"v"})
 
     simulation.kill("a")
     simulation.lose_disk("a")

@@ -1,7 +1,18 @@
 """Buckets that keep only what was written last, on simulated clusters: what is deleted goes, and what it hides."""
 
 import pytest
-from support.scenarios import BUCKET, DEADLINE_MS, NAMES, ask, delete, get, held_values, put, request_id, values
+from support.scenarios import (
+    BUCKET,
+    DEADLINE_MS,
+    NAMES,
+    delete,
+    get,
+    put,
+    request_id,
+    send_request,
+    stored_values,
+    values,
+)
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
@@ -60,8 +71,8 @@ def test_while_one_node_has_another_table_what_it_shows_stays_and_goes_when_it_h
     delete_beside_a_write(simulation)
     simulation.run(60_000)
     shown = [values(get(simulation, "b", key)) for key in KEYS]
-    kept = {frozenset(held_values(simulation, name, key)) for name in NAMES for key in KEYS}
-    told = ask(simulation, "a", Explain(request_id(), "", DEADLINE_MS, BUCKET, KEYS[0]))
+    kept = {frozenset(stored_values(simulation, name, key)) for name in NAMES for key in KEYS}
+    told = send_request(simulation, "a", Explain(request_id(), "", DEADLINE_MS, BUCKET, KEYS[0]))
     simulation.kill("b")
     simulation.other_buckets.clear()
     simulation.start("b", "a")

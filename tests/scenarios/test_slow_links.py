@@ -1,7 +1,7 @@
 """Large records on links with limited bandwidth. Sizes are a sixteenth of 8 MiB at 10 Mbit/s, and rates are halved."""
 
 import pytest
-from support.scenarios import BUCKET, all_own, cluster, held_values, owners, put, request_id
+from support.scenarios import BUCKET, all_own, cluster, owners, put, request_id, stored_values
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Done, Put
@@ -62,7 +62,7 @@ def test_a_cluster_at_level_1_sends_no_pieces():
 
     put(simulation, "a", b"large", VALUE)
 
-    assert (held_values(simulation, "b", b"large"), simulation.bulk_bytes) == ({VALUE}, 0)
+    assert (stored_values(simulation, "b", b"large"), simulation.bulk_bytes) == ({VALUE}, 0)
 
 
 def test_a_forwarded_write_whose_deadline_passes_in_transit_is_not_stored():
@@ -73,7 +73,7 @@ def test_a_forwarded_write_whose_deadline_passes_in_transit_is_not_stored():
     simulation.run(TRANSFER_MS + 2_000)
 
     assert copies_sent(simulation) == 1
-    assert not any(held_values(simulation, name, b"large") for name in simulation.nodes)
+    assert not any(stored_values(simulation, name, b"large") for name in simulation.nodes)
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_a_returning_node_receives_a_large_record_without_retransmission(limits,
     limit_bandwidth(simulation)
     simulation.run(2 * TRANSFER_MS + 8_000)
 
-    assert held_values(simulation, "c", b"large") == {VALUE}
+    assert stored_values(simulation, "c", b"large") == {VALUE}
     assert not returned.node.replica.partitions.recovering
     assert copies_sent(simulation) <= copies_max
     assert not any(node.links.is_active for node in simulation.nodes.values())

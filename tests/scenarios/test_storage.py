@@ -1,6 +1,6 @@
 """Lost writes and expired values in a cluster with one node down."""
 
-from support.scenarios import NAMES, cluster, get, held, held_values, put, values
+from support.scenarios import NAMES, cluster, get, put, stored_record, stored_values, values
 
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.protocol.client import QuorumNotMet
@@ -37,7 +37,11 @@ def test_values_that_were_stripped_while_a_node_was_down_are_reaped_when_it_retu
     keys = (b"overwritten", b"replicated")
 
     simulation.run(8_000)
-    assert all(held(simulation, name, key) and not held_values(simulation, name, key) for name in "ab" for key in keys)
+    assert all(
+        stored_record(simulation, name, key) and not stored_values(simulation, name, key)
+        for name in "ab"
+        for key in keys
+    )
 
     simulation.start("c")
-    simulation.run_until(lambda: not any(held(simulation, name, key) for name in NAMES for key in keys))
+    simulation.run_until(lambda: not any(stored_record(simulation, name, key) for name in NAMES for key in keys))

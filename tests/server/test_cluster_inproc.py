@@ -3,7 +3,17 @@
 from collections.abc import Iterator
 
 import pytest
-from support.clusters import alone, delete, eventually, get, new_request, own_context, put, raw, running
+from support.clusters import (
+    delete,
+    eventually,
+    get,
+    leak_checked_context,
+    new_request,
+    put,
+    raw_client,
+    running,
+    standalone_node,
+)
 
 from zdynamo.protocol.client import (
     Absent,
@@ -33,7 +43,7 @@ def cluster() -> Iterator[InProcessCluster]:
 
 def test_all_nodes_serve_all_keys_and_have_one_table() -> None:
     with running(5) as cluster:
-        clients = {name: raw(cluster, name) for name in cluster.names}
+        clients = {name: raw_client(cluster, name) for name in cluster.names}
 
         for name, client in clients.items():
             for number in range(20):
@@ -51,7 +61,7 @@ def test_all_nodes_serve_all_keys_and_have_one_table() -> None:
 
 
 def test_a_node_tells_how_long_requests_of_its_clients_and_turns_of_its_loop_took() -> None:
-    with running() as cluster, raw(cluster, "a") as a, raw(cluster, "b") as b:
+    with running() as cluster, raw_client(cluster, "a") as a, raw_client(cluster, "b") as b:
         for number in range(20):
             a.ask(put(b"%d" % number))
         a.ask(get(b"0"))
@@ -74,7 +84,7 @@ def test_a_node_tells_how_long_requests_of_its_clients_and_turns_of_its_loop_too
 
 
 def test_what_one_node_deletes_is_absent_at_all(cluster: InProcessCluster) -> None:
-    with raw(cluster, "a") as a, raw(cluster, "b") as b, raw(cluster, "c") as c:
+    with raw_client(cluster, "a") as a, raw_client(cluster, "b") as b, raw_client(cluster, "c") as c:
         assert isinstance(a.ask(put(b"deleted")), Done)
 
         deleted = b.ask(delete(b"deleted"))
@@ -88,7 +98,7 @@ def test_what_one_node_deletes_is_absent_at_all(cluster: InProcessCluster) -> No
 
 
 def test_puts_without_a_context_through_different_nodes_in_a_row_leave_one_value(cluster: InProcessCluster) -> None:
-    clients = [raw(cluster, name) for name in "abc"]
+    clients = [raw_client(cluster, name) for name in "abc"]
 
     for number in range(60):
         assert isinstance(clients[number % 3].ask(put(b"in a row", b"%d" % number)), Done)
@@ -99,7 +109,7 @@ def test_puts_without_a_context_through_different_nodes_in_a_row_leave_one_value
 
 
 def test_puts_with_a_context_read_before_a_concurrent_one_leave_both(cluster: InProcessCluster) -> None:
-    with raw(cluster, "a") as client:
+    with raw_client(cluster, "a") as client:
         client.ask(put(b"read before", b"old"))
         found = client.ask(get(b"read before"))
         assert isinstance(found, Found)
@@ -115,13 +125,13 @@ def test_puts_with_a_context_read_before_a_concurrent_one_leave_both(cluster: In
 
 
 def test_many_clients_that_pipeline_get_exactly_one_answer_to_each_request(cluster: InProcessCluster) -> None:
-    clients = [raw(cluster, "abc"[number % 3]) for number in range(12)]
+    clients = [raw_client(cluster, "abc"[number % 3]) for number in range(12)]
     requests = [[put(b"%d-%d" % (who, number), b"x" * 100) for number in range(100)] for who in range(12)]
 
     for client, batch in zip(clients, requests, strict=True):
         for request in batch:
             client.send(request)
-    answers = [client.answers_to(batch) for client, batch in zip(clients, requests, strict=True)]
+    answers = [client.responses_to(batch) for client, batch in zip(clients, requests, strict=True)]
 
     kinds = {type(answer) for each in answers for several in each.values() for answer in several}
     assert [len(each) for each in answers] == [100] * 12
@@ -132,13 +142,13 @@ def test_many_clients_that_pipeline_get_exactly_one_answer_to_each_request(clust
 
 
 def test_many_requests_in_one_frame_are_all_answered(cluster: InProcessCluster) -> None:
-    with raw(cluster, "b") as client:
+    with raw_client(cluster, "b") as client:
         puts = [put(b"%d" % number) for number in range(500)]
         client.send(*puts)
-        done = client.answers_to(puts)
+        done = client.responses_to(puts)
         gets = [get(b"%d" % number) for number in range(500)]
         client.send(*gets)
-        found = client.answers_to(gets)
+        found = client.responses_to(gets)
 
         assert {type(answer) for answers in done.values() for answer in answers} == {Done}
         assert {type(answer) for answers in found.values() for answer in answers} == {Found}
@@ -146,7 +156,7 @@ def test_many_requests_in_one_frame_are_all_answered(cluster: InProcessCluster) 
 
 
 def test_with_one_of_three_nodes_stopped_puts_and_gets_go_on() -> None:
-    with running() as cluster, raw(cluster, "a") as client:
+    with running() as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"before"))
         cluster.stop("c")
 
@@ -160,7 +170,7 @@ def test_with_one_of_three_nodes_stopped_puts_and_gets_go_on() -> None:
 
 
 def test_without_enough_nodes_the_quorum_is_not_met_and_the_answer_names_who_is_down() -> None:
-    with running() as cluster, raw(cluster, "a") as client:
+    with running() as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"k"))
         cluster.stop("b")
         cluster.stop("c")
@@ -179,7 +189,7 @@ def test_without_enough_nodes_the_quorum_is_not_met_and_the_answer_names_who_is_
 
 
 def test_a_write_that_reached_too_few_in_time_has_an_unknown_outcome() -> None:
-    with running() as cluster, raw(cluster, "a") as client:
+    with running() as cluster, raw_client(cluster, "a") as client:
         cluster.stop("b")
         cluster.stop("c")
 
@@ -191,10 +201,10 @@ def test_a_write_that_reached_too_few_in_time_has_an_unknown_outcome() -> None:
 
 
 def test_over_its_limit_of_requests_a_node_says_overloaded_and_serves_again_afterwards() -> None:
-    with running(limits={"requests_max": 5}) as cluster, raw(cluster, "a") as client:
+    with running(limits={"requests_max": 5}) as cluster, raw_client(cluster, "a") as client:
         requests = [put(b"%d" % number) for number in range(100)]
         client.send(*requests)
-        answers = client.answers_to(requests)
+        answers = client.responses_to(requests)
 
         kinds = [type(answers[request.request][0]) for request in requests]
         assert len(answers) == 100
@@ -203,17 +213,17 @@ def test_over_its_limit_of_requests_a_node_says_overloaded_and_serves_again_afte
 
 
 def test_over_its_limit_of_bytes_a_node_says_overloaded() -> None:
-    with running(limits={"in_flight_bytes_max": 10_000}) as cluster, raw(cluster, "a") as client:
+    with running(limits={"in_flight_bytes_max": 10_000}) as cluster, raw_client(cluster, "a") as client:
         requests = [put(b"%d" % number, bytes(4_000)) for number in range(50)]
         client.send(*requests)
-        answers = client.answers_to(requests)
+        answers = client.responses_to(requests)
 
         assert {type(several[0]) for several in answers.values()} == {Done, Overloaded}
         assert isinstance(client.ask(put(b"afterwards", bytes(4_000))), Done)
 
 
 def test_large_answers_to_one_client_come_in_several_frames() -> None:
-    with running(1) as cluster, raw(cluster, "a") as client:
+    with running(1) as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"large", bytes(300_000)))
         requests = [get(b"large") for _ in range(8)]
 
@@ -251,7 +261,7 @@ def test_what_cannot_be_served_is_refused_by_every_node_and_nothing_is_stored(
     small_values: InProcessCluster, request_: object
 ) -> None:
     for name in "abc":
-        with raw(small_values, name) as client:
+        with raw_client(small_values, name) as client:
             refused = client.ask(request_)
             assert isinstance(refused, Refused)
             assert not refused.retry
@@ -259,7 +269,7 @@ def test_what_cannot_be_served_is_refused_by_every_node_and_nothing_is_stored(
 
 
 def test_a_client_of_another_cluster_is_refused(cluster: InProcessCluster) -> None:
-    with raw(cluster, "a") as client:
+    with raw_client(cluster, "a") as client:
         refused = client.ask(DescribeCluster(new_request(), "another"))
 
         assert isinstance(refused, Refused)
@@ -268,7 +278,10 @@ def test_a_client_of_another_cluster_is_refused(cluster: InProcessCluster) -> No
 
 def test_a_node_that_has_not_joined_refuses_and_says_so() -> None:
     seeds = ("inproc://nobody-client",)
-    with own_context() as context, alone(context, Shape(nodes=1).config("a", "inproc://a", seeds)) as client:
+    with (
+        leak_checked_context() as context,
+        standalone_node(context, Shape(nodes=1).config("a", "inproc://a", seeds)) as client,
+    ):
         refused = client.ask(put(b"k"))
 
     assert isinstance(refused, Refused)
@@ -278,10 +291,13 @@ def test_a_node_that_has_not_joined_refuses_and_says_so() -> None:
 
 def test_a_forming_cluster_refuses_data_until_its_members_are_there() -> None:
     pair = Shape(nodes=2)
-    with own_context() as context, alone(context, pair.config("a", "inproc://a", found=True)) as client:
+    with (
+        leak_checked_context() as context,
+        standalone_node(context, pair.config("a", "inproc://a", found=True)) as client,
+    ):
         eventually(client.topology)
         refused = client.ask(put(b"k"))
-        with alone(context, pair.config("b", "inproc://b", ("inproc://a-client",))):
+        with standalone_node(context, pair.config("b", "inproc://b", ("inproc://a-client",))):
             done = eventually(lambda: isinstance(client.ask(put(b"k")), Done))
 
     assert isinstance(refused, Refused)
@@ -290,14 +306,14 @@ def test_a_forming_cluster_refuses_data_until_its_members_are_there() -> None:
 
 
 def test_a_node_alone_takes_data_at_its_first_put() -> None:
-    with running(1) as cluster, raw(cluster, "a") as client:
+    with running(1) as cluster, raw_client(cluster, "a") as client:
         answers = [client.ask(request) for request in (get(b"k"), put(b"k", b"v"), get(b"k"))]
 
     assert [type(answer) for answer in answers] == [Absent, Done, Found]
 
 
 def test_a_node_started_anew_at_its_address_is_the_same_member_and_serves() -> None:
-    with running() as cluster, raw(cluster, "b") as b:
+    with running() as cluster, raw_client(cluster, "b") as b:
         b.ask(put(b"k", b"v"))
         before = b.topology()
         cluster.stop("a")
@@ -310,5 +326,5 @@ def test_a_node_started_anew_at_its_address_is_the_same_member_and_serves() -> N
         assert before is not None
         assert after is not None
         assert [member.record.id for member in after.members] == [member.record.id for member in before.members]
-        with raw(cluster, "a") as a:
+        with raw_client(cluster, "a") as a:
             assert values_of(a.ask(get(b"k"))) == [b"v"]

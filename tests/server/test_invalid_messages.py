@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import zmq
-from support.clusters import RawClient, eventually, get, own_context, put, raw, running
+from support.clusters import RawClient, eventually, get, leak_checked_context, put, raw_client, running
 
 from zdynamo.config.options import ClusterSettings, Config, MembershipSettings, NodeSettings, StorageSettings
 from zdynamo.protocol import codec
@@ -39,7 +39,7 @@ def peer_frames(cluster: str, member: MemberRecord, known: Topology) -> list[byt
 
 def test_garbage_from_clients_is_counted_and_everybody_else_is_served() -> None:
     random = Random(1)
-    with running() as cluster, raw(cluster, "a") as client, raw(cluster, "a") as stranger:
+    with running() as cluster, raw_client(cluster, "a") as client, raw_client(cluster, "a") as stranger:
         client.ask(put(b"k", b"v"))
         known = codec.encode([put(b"k2"), get(b"k")])
 
@@ -57,7 +57,7 @@ def test_garbage_from_clients_is_counted_and_everybody_else_is_served() -> None:
 
 def test_garbage_from_peers_is_counted_and_the_cluster_goes_on() -> None:
     random = Random(2)
-    with running() as cluster, raw(cluster, "a") as client:
+    with running() as cluster, raw_client(cluster, "a") as client:
         topology = client.topology()
         assert topology is not None
         peer = cluster.context.socket(zmq.DEALER)
@@ -82,7 +82,7 @@ def test_garbage_from_peers_is_counted_and_the_cluster_goes_on() -> None:
 def test_mutated_frames_in_the_name_of_members_hurt_no_thread(seed: int) -> None:
     """Whoever can forge a cluster's frames can lie to it; but nothing dies of it."""
     random = Random(seed)
-    with running() as cluster, raw(cluster, "a") as client:
+    with running() as cluster, raw_client(cluster, "a") as client:
         topology = client.topology()
         assert topology is not None
         peer = cluster.context.socket(zmq.DEALER)
@@ -100,7 +100,7 @@ def test_mutated_frames_in_the_name_of_members_hurt_no_thread(seed: int) -> None
 
 
 def test_an_unknown_request_is_refused_and_counted():
-    with running() as cluster, raw(cluster, "a") as client:
+    with running() as cluster, raw_client(cluster, "a") as client:
         client.send_raw(codec.encode([[99, bytes(16), ""], put(b"k")]))
 
         refused, done = client.receive() + client.receive()
@@ -110,7 +110,7 @@ def test_an_unknown_request_is_refused_and_counted():
 
 
 def test_an_unknown_peer_message_is_counted_and_its_frame_is_not_malformed():
-    with running() as cluster, raw(cluster, "a") as client, cluster.context.socket(zmq.DEALER) as peer:
+    with running() as cluster, raw_client(cluster, "a") as client, cluster.context.socket(zmq.DEALER) as peer:
         peer.connect("inproc://a-peer")
 
         peer.send(codec.encode(Frame("another", "x", 1, "", 0, ([99], Ping(1), [98]))))
@@ -126,7 +126,7 @@ def several(counters: dict[str, int], name: str, least: int) -> dict[str, int] |
 def test_garbage_on_every_tcp_socket_does_no_harm() -> None:
     random = Random(3)
     with (
-        own_context() as context,
+        leak_checked_context() as context,
         node_on_tcp(context) as ports,
         RawClient(context, f"127.0.0.1:{ports[0]}") as client,
     ):
@@ -155,14 +155,14 @@ def test_garbage_that_arrives_while_a_node_stops_does_not_abort_its_process() ->
     """Most garbage looks like ZMTP 1.0, whose greeting ZeroMQ cannot take when the socket is closing."""
     random = Random(4)
     for _ in range(20):
-        with own_context() as context, node_on_tcp(context) as ports:
+        with leak_checked_context() as context, node_on_tcp(context) as ports:
             for port in ports[:2] * 40:
                 with closing(socket.create_connection(("127.0.0.1", port))) as raw:
                     raw.sendall(random.randbytes(200))
 
 
 def test_who_connects_and_says_nothing_is_cut_off() -> None:
-    with own_context() as context, node_on_tcp(context) as ports:
+    with leak_checked_context() as context, node_on_tcp(context) as ports:
         silent = [socket.create_connection(("127.0.0.1", port), timeout=15) for port in ports]
 
         for connection in silent:

@@ -6,7 +6,7 @@ import sys
 from typing import Any
 
 import pytest
-from support.terminals import terminal_of
+from support.terminals import terminal_output
 
 from zdynamo.server.log import CHANGES_MAX, Log
 
@@ -94,7 +94,7 @@ def said_by_a_process(**how: Any) -> list[str]:
         "Log('a').note('debug', 'not.shown', {})\n"
     )
     if how.get("on_a_terminal"):
-        return terminal_of([sys.executable, "-c", script]).splitlines()
+        return terminal_output([sys.executable, "-c", script]).splitlines()
     return said_by_the_script(script)
 
 

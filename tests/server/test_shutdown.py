@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import zmq
 from msgspec.structs import replace
-from support.clusters import WITHIN_S, RawClient, eventually, get, own_context, put, raw, running
+from support.clusters import WITHIN_S, RawClient, eventually, get, leak_checked_context, put, raw_client, running
 
 from zdynamo.core.membership.events import Profile, SavedMembership
 from zdynamo.core.membership.membership import Membership
@@ -57,7 +57,7 @@ def alone(context: zmq.Context[Any], store: MemoryStore | None = None) -> Server
 
 
 def test_a_node_that_starts_and_stops_leaves_no_thread_and_no_socket() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         for number in range(10):
             server = Server(Shape(nodes=1).config("a", f"inproc://a{number}", found=True), context)
             server.start()
@@ -74,7 +74,7 @@ def test_a_node_with_a_context_of_its_own_ends_it() -> None:
 
 
 def test_a_node_that_cannot_start_leaves_nothing() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         server = alone(context)
 
         with pytest.raises(Exception, match="in use"):
@@ -97,7 +97,7 @@ def test_an_idle_cluster_stops_at_once() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_a_node_stopped_under_load_gives_each_request_at_most_one_answer_and_ends_in_time(seed: int) -> None:
     with running() as cluster:
-        clients = [raw(cluster, "a") for _ in range(4)]
+        clients = [raw_client(cluster, "a") for _ in range(4)]
         requests = [
             [put(b"%d-%d" % (who, number), bytes(500), deadline_ms=1000) for number in range(300)] for who in range(4)
         ]
@@ -124,7 +124,7 @@ def test_a_node_stopped_under_load_gives_each_request_at_most_one_answer_and_end
             if isinstance(client_answers.get(request.request, [None])[0], Done)
         ]
         assert acknowledged
-        with raw(cluster, "b") as b:
+        with raw_client(cluster, "b") as b:
             cluster.wait_until_down("a")
             found = [b.ask(get(request.key)) for request in acknowledged]
         for client in clients:
@@ -135,7 +135,7 @@ def test_a_node_stopped_under_load_gives_each_request_at_most_one_answer_and_end
 
 def test_a_failing_disk_takes_the_node_down_with_one_line_that_says_so() -> None:
     for _ in range(5):
-        with own_context() as context:
+        with leak_checked_context() as context:
             server = alone(context, BreakingStore(b"poison", StoreFailed("a/store: the disk is on fire")))
             with RawClient(context, "inproc://a-client") as client:
                 eventually(client.topology)
@@ -151,7 +151,7 @@ def test_a_failing_disk_takes_the_node_down_with_one_line_that_says_so() -> None
 
 
 def test_a_thread_that_dies_of_a_bug_takes_the_node_down_and_names_it(capsys: pytest.CaptureFixture[str]) -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         server = alone(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
         with RawClient(context, "inproc://a-client") as client:
             eventually(client.topology)
@@ -172,7 +172,7 @@ def test_a_thread_that_dies_takes_the_node_down_though_nobody_reads_standard_err
     os.close(reader)
     unread = io.TextIOWrapper(io.FileIO(writer, "w"), write_through=True)
     monkeypatch.setattr(sys, "stderr", unread)
-    with suppress(BrokenPipeError), unread, own_context() as context:
+    with suppress(BrokenPipeError), unread, leak_checked_context() as context:
         server = alone(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
         with RawClient(context, "inproc://a-client") as client:
             eventually(client.topology)
@@ -185,7 +185,7 @@ def test_a_thread_that_dies_takes_the_node_down_though_nobody_reads_standard_err
 
 def test_a_full_disk_refuses_writes_and_the_node_goes_on() -> None:
     store = MemoryStore()
-    with own_context() as context:
+    with leak_checked_context() as context:
         server = alone(context, store)
         with RawClient(context, "inproc://a-client") as client:
             eventually(client.topology)
@@ -208,7 +208,10 @@ def test_a_disk_that_takes_nothing_ends_the_start_with_one_line() -> None:
         def commit(self) -> None:
             raise StoreFailed("node.data: no room for the node's own keys")
 
-    with own_context() as context, pytest.raises(StoreFailed, match=r"^node.data: no room for the node's own keys$"):
+    with (
+        leak_checked_context() as context,
+        pytest.raises(StoreFailed, match=r"^node.data: no room for the node's own keys$"),
+    ):
         alone(context, Broken())
 
 
@@ -221,7 +224,7 @@ def test_a_node_that_cannot_connect_from_its_address_says_so_and_leaves_no_socke
 
 
 def test_the_router_ends_though_nobody_takes_its_views_any_more() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         channels = Channels(context, "a")
         news_sink, views_source, mail_source = channels.sink("news"), channels.source("views"), channels.source("mail")
         pub, sub = border(context, zmq.PUB), border(context, zmq.SUB)

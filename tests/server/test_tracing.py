@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 from support.clusters import delete, get, put
-from support.spans import Recorder, context, told
+from support.spans import Recorder, context, span_attribute
 
 from zdynamo.core.events import Reply, Send
 from zdynamo.keyspace import storage_key
@@ -48,7 +48,7 @@ class Traced:
 
     @property
     def outcomes(self) -> list[tuple[str, object]]:
-        return [(span.name, told(span, "outcome")) for span in self.recorder.spans]
+        return [(span.name, span_attribute(span, "outcome")) for span in self.recorder.spans]
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def test_a_span_says_what_was_asked_and_how_it_ended(traced: Traced) -> None:
 
     span = traced.recorder.named("zdynamo.delete")[0]
     assert {name.removeprefix("zdynamo."): value for name, value in (span.attributes or {}).items()} == {
-        "node": "a", "bucket": "default", "key_hash": told(span, "key_hash"), "attempt": 2, "r": 1, "w": 3,
+        "node": "a", "bucket": "default", "key_hash": span_attribute(span, "key_hash"), "attempt": 2, "r": 1, "w": 3,
         "outcome": "quorum_not_met", "needed": 3, "got": 1,
     }  # fmt: skip
     assert not span.status.is_ok

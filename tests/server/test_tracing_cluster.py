@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 import pytest
 from opentelemetry import trace
-from support.clusters import RawClient, delete, eventually, get, put, raw, running
-from support.spans import Recorder, context, told
+from support.clusters import RawClient, delete, eventually, get, put, raw_client, running
+from support.spans import Recorder, context, span_attribute
 
 from zdynamo import AsyncClient, Client
 from zdynamo.errors import Unreachable
@@ -29,7 +29,7 @@ def recorder() -> Recorder:
 @contextmanager
 def cluster_of(recorder: Recorder, nodes: int = 3) -> Iterator[InProcessCluster]:
     with running(nodes, spans=recorder.provider) as cluster:
-        with raw(cluster, "a") as first:
+        with raw_client(cluster, "a") as first:
             assert isinstance(first.ask(put(b"first", trace=context(sampled=False))), Done)
         assert recorder.spans == []
         yield cluster
@@ -44,7 +44,7 @@ def client_of(cluster: InProcessCluster, recorder: Recorder) -> Iterator[Client]
 
 def not_owned_by(cluster: InProcessCluster, name: str) -> bytes:
     """A key."""
-    with raw(cluster, name) as client:
+    with raw_client(cluster, name) as client:
         topology = client.topology()
     assert topology
     me = topology.answered_by
@@ -64,10 +64,12 @@ def test_a_put_is_one_trace_of_client_coordinator_and_replicas(recorder: Recorde
         eventually(lambda: recorder.trees() == whole)
         coordinator = recorder.named("zdynamo.put")[0]
         replicas = recorder.named("zdynamo.replica.store")
-        assert sorted([told(coordinator, "node"), *(told(replica, "node") for replica in replicas)]) == ["a", "b", "c"]
-        assert [told(span, "outcome") for span in recorder.spans] == ["done", "done", "stored", "stored"]
-        assert len({told(span, "key_hash") for span in recorder.spans}) == 1
-        assert (told(coordinator, "bucket"), told(coordinator, "attempt")) == ("default", 1)
+        assert sorted(
+            [span_attribute(coordinator, "node"), *(span_attribute(replica, "node") for replica in replicas)]
+        ) == ["a", "b", "c"]
+        assert [span_attribute(span, "outcome") for span in recorder.spans] == ["done", "done", "stored", "stored"]
+        assert len({span_attribute(span, "key_hash") for span in recorder.spans}) == 1
+        assert (span_attribute(coordinator, "bucket"), span_attribute(coordinator, "attempt")) == ("default", 1)
         assert not any("key" in str(dict(span.attributes or {}).values()) for span in recorder.spans)
 
 
@@ -103,7 +105,7 @@ def test_many_keys_in_a_call_are_one_trace(recorder: Recorder) -> None:
 
 
 def test_a_delete_reads_and_writes_in_one_trace(recorder: Recorder) -> None:
-    with cluster_of(recorder) as cluster, raw(cluster, "a") as client:
+    with cluster_of(recorder) as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"key", trace=context(sampled=False)))
 
         client.ask(delete(b"key", trace=context()))
@@ -115,17 +117,17 @@ def test_a_request_that_is_handed_on_shows_both_nodes(recorder: Recorder) -> Non
     with cluster_of(recorder, 4) as cluster:
         stranger = "d"
         key = not_owned_by(cluster, stranger)
-        with raw(cluster, stranger) as client:
+        with raw_client(cluster, stranger) as client:
             assert isinstance(client.ask(put(key, trace=context(trace_id=7, span_id=8))), Done)
 
         eventually(lambda: recorder.trees() == [("zdynamo.put", [("zdynamo.put", [STORE, STORE])])])
         handed_on, coordinated = recorder.named("zdynamo.put")
         assert handed_on.parent and (handed_on.context.trace_id, handed_on.parent.span_id) == (7, 8)
-        assert told(handed_on, "node") == "d" != told(coordinated, "node")
+        assert span_attribute(handed_on, "node") == "d" != span_attribute(coordinated, "node")
 
 
 def test_requests_without_a_trace_are_sampled_at_their_coordinator(recorder: Recorder) -> None:
-    with running(spans=recorder.provider, sample_ratio=1.0) as cluster, raw(cluster, "b") as client:
+    with running(spans=recorder.provider, sample_ratio=1.0) as cluster, raw_client(cluster, "b") as client:
         client.ask(put(b"key"))
 
         eventually(lambda: ("zdynamo.put", [STORE, STORE]) in recorder.trees())
@@ -135,7 +137,7 @@ def test_requests_without_a_trace_are_sampled_at_their_coordinator(recorder: Rec
 
 
 def test_a_malformed_trace_is_none(recorder: Recorder) -> None:
-    with cluster_of(recorder) as cluster, raw(cluster, "a") as client:
+    with cluster_of(recorder) as cluster, raw_client(cluster, "a") as client:
         for malformed in (b"\0", bytes(25), b"\1" * 24, b"\1" * 26, b"\1" * 4_000):
             assert isinstance(client.ask(put(b"key", trace=malformed)), Done)
             assert isinstance(client.ask(get(b"key", trace=malformed)), Found)
@@ -150,7 +152,7 @@ def test_what_is_never_answered_ends_at_its_deadline(recorder: Recorder) -> None
     with cluster_of(recorder) as cluster, RawClient(cluster.context, "inproc://a-peer") as stranger:
         stranger.send_raw(codec.encode(of_a_stranger))
 
-        eventually(lambda: [told(span, "outcome") for span in recorder.spans] == ["unanswered"])
+        eventually(lambda: [span_attribute(span, "outcome") for span in recorder.spans] == ["unanswered"])
 
 
 def test_a_cluster_that_traces_nothing_serves_clients_that_do(recorder: Recorder) -> None:
@@ -166,5 +168,5 @@ def test_calls_that_fail_say_how(recorder: Recorder) -> None:
         client.get("key")
 
     failed = recorder.named("zdynamo.client.get")[0]
-    assert told(failed, "outcome") == "unreachable"
+    assert span_attribute(failed, "outcome") == "unreachable"
     assert not failed.status.is_ok

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from support.scenarios import NAMES, ask, cluster, get, held_values, put, request_id, values
+from support.scenarios import NAMES, cluster, get, put, request_id, send_request, stored_values, values
 
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
@@ -84,10 +84,10 @@ def test_a_full_disk_refuses_and_has_written_nothing(room: DiskSpace) -> None:
     simulation = cluster()
     simulation.disks["a"].store.room = room
 
-    refused = ask(simulation, "a", Put(request_id(), "", 2_000, "default", KEY, b"v", ""))
+    refused = send_request(simulation, "a", Put(request_id(), "", 2_000, "default", KEY, b"v", ""))
 
     assert isinstance(refused, Refused)
-    assert [held_values(simulation, name, KEY) for name in NAMES] == [set()] * 3
+    assert [stored_values(simulation, name, KEY) for name in NAMES] == [set()] * 3
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -101,7 +101,7 @@ def test_a_commit_that_fails_ends_the_node_and_nobody_hears_of_what_it_held(seed
 
     assert answers == []
     assert sorted(simulation.nodes) == ["b", "c"]
-    assert [held_values(simulation, name, KEY) for name in "bc"] == [set()] * 2
+    assert [stored_values(simulation, name, KEY) for name in "bc"] == [set()] * 2
 
 
 def test_a_power_cut_takes_what_was_not_fsynced_and_a_kill_does_not() -> None:
@@ -112,7 +112,7 @@ def test_a_power_cut_takes_what_was_not_fsynced_and_a_kill_does_not() -> None:
     simulation.cut_power("a")
     simulation.kill("b")
 
-    assert [held_values(simulation, name, KEY) for name in NAMES] == [set(), {b"v"}, {b"v"}]
+    assert [stored_values(simulation, name, KEY) for name in NAMES] == [set(), {b"v"}, {b"v"}]
 
 
 def test_a_power_cut_may_leave_the_earlier_ones_of_the_commits_that_were_not_fsynced() -> None:
@@ -126,7 +126,7 @@ def test_a_power_cut_may_leave_the_earlier_ones_of_the_commits_that_were_not_fsy
     kept = simulation.disks["a"].store.unsynced - before - 1
     simulation.cut_power("a", kept=before + kept)
 
-    there = [bool(held_values(simulation, "a", key)) for key in keys]
+    there = [bool(stored_values(simulation, "a", key)) for key in keys]
     assert kept > 0
     assert there == sorted(there, reverse=True) and True in there and False in there
 

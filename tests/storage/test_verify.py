@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from support.old_data import files_in, opened_store
+from support.old_data import files_in, open_store
 
 from zdynamo.errors import StoreDamaged
 from zdynamo.storage.verify import verify_checkpoint
@@ -13,7 +13,7 @@ RECORDS = {b"key-%d" % number: b"value %d" % number for number in range(100)}
 
 @pytest.fixture
 def checkpoint(tmp_path):
-    with opened_store(tmp_path) as store:
+    with open_store(tmp_path) as store:
         for key, value in RECORDS.items():
             store.put(key, value)
         store.commit()
@@ -47,7 +47,7 @@ def test_a_damaged_checkpoint_is_rejected_unless_every_record_is_readable(checkp
         except StoreDamaged:
             rejected += 1
             continue
-        with opened_store(shutil.copytree(checkpoint, tmp_path / str(offset) / "store").parent) as store:
+        with open_store(shutil.copytree(checkpoint, tmp_path / str(offset) / "store").parent) as store:
             assert {key: store.get(key) for key in RECORDS} == RECORDS
 
     assert rejected

@@ -17,7 +17,7 @@ SERVED_BY = "127.0.0.1:7400"
 VALUE_BYTES_MAX = 100_000  # The limit of the cluster that the tests share.
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
@@ -39,7 +39,7 @@ class Answer(NamedTuple):
         return dict(error)
 
     @property
-    def said(self) -> tuple[int, str]:
+    def status_and_code(self) -> tuple[int, str]:
         """The status and code of an error response."""
         return self.status, self.error["code"]
 
@@ -64,18 +64,18 @@ class Http:
         path: str | bytes,
         body: bytes | list[bytes] | dict[str, Any] = b"",
         headers: dict[str, str] | None = None,
-    ) -> Answer:
+    ) -> HttpResponse:
         """Send a request. `path` is the raw request target, including the query. A list body is sent in chunks."""
         return self.run(ask(self.app, method, path, body, headers or {}))
 
-    def get(self, path: str, **headers: str) -> Answer:
+    def get(self, path: str, **headers: str) -> HttpResponse:
         return self.ask("GET", path, headers=headers)
 
-    def put(self, path: str, body: bytes = b"", **headers: str) -> Answer:
+    def put(self, path: str, body: bytes = b"", **headers: str) -> HttpResponse:
         return self.ask("PUT", path, body, headers)
 
 
-async def ask(app: Any, method: str, path: str | bytes, body: Any, headers: dict[str, str]) -> Answer:
+async def ask(app: Any, method: str, path: str | bytes, body: Any, headers: dict[str, str]) -> HttpResponse:
     raw = path.encode() if isinstance(path, str) else path
     raw_path, _, query = raw.partition(b"?")
     if isinstance(body, dict):
@@ -103,11 +103,11 @@ async def ask(app: Any, method: str, path: str | bytes, body: Any, headers: dict
 
     await app(scope, receive, send)
     told = {name.decode(): value.decode("latin-1") for name, value in sent[0]["headers"]}
-    return Answer(sent[0]["status"], told, b"".join(message["body"] for message in sent[1:]))
+    return HttpResponse(sent[0]["status"], told, b"".join(message["body"] for message in sent[1:]))
 
 
 @contextmanager
-def over_http(cluster: InProcessCluster, *names: str, gateway: bool = False) -> Iterator[Http]:
+def http_app(cluster: InProcessCluster, *names: str, gateway: bool = False) -> Iterator[Http]:
     """Yield an application connected to the named nodes, or to all. It is the first node's sidecar, or a gateway."""
     addresses = [cluster.address(name) for name in names] or list(cluster.addresses)
     with asyncio.Runner() as runner:

@@ -14,7 +14,7 @@ MISSING = "needs Chromium: apt-get install chromium, or CHROMIUM=/path/to/it"
 NOT_LOADED = "Failed to load resource"  # Logged for the failed requests that tests cause deliberately.
 
 
-class Opened:
+class OpenPage:
     """An open page. `problems` collects script errors and console errors and warnings."""
 
     def __init__(self, page: Page, url: str, clock: bool = False) -> None:
@@ -57,7 +57,7 @@ def chromium() -> Iterator[Browser]:
 
 
 @contextmanager
-def opened(
+def open_page(
     browser: Browser,
     url: str,
     *,
@@ -66,7 +66,7 @@ def opened(
     events: str | None = None,
     clock: bool = False,
     token: str = "",
-) -> Iterator[Opened]:
+) -> Iterator[OpenPage]:
     """Open a page in a new browser context.
 
     `events` replaces the cluster's event stream. `clock` installs a clock that the test controls. `token` is sent as
@@ -79,4 +79,4 @@ def opened(
         page = context.new_page()
         if events is not None:
             page.route("**/v1/events", lambda route: route.fulfill(content_type="text/event-stream", body=events))
-        yield Opened(page, url, clock)
+        yield OpenPage(page, url, clock)

@@ -16,17 +16,17 @@ def zdynamo(*arguments: str, stdin: bytes = b"", **environment: str) -> Complete
     """Run a command, and return its exit code and output. Commands that run nodes need a subprocess instead."""
     output = TextIOWrapper(BytesIO(), "utf-8", "surrogateescape")
     errors = TextIOWrapper(BytesIO(), "utf-8", "backslashreplace")
-    with redirect_stdout(output), redirect_stderr(errors), _given(stdin, {"COLUMNS": "80", **environment}):
+    with redirect_stdout(output), redirect_stderr(errors), _process_inputs(stdin, {"COLUMNS": "80", **environment}):
         code = main(list(arguments))
     return CompletedProcess(arguments, code, _written(output), _written(errors))
 
 
-def in_text(done: CompletedProcess[bytes]) -> CompletedProcess[str]:
+def as_text(done: CompletedProcess[bytes]) -> CompletedProcess[str]:
     return CompletedProcess(done.args, done.returncode, done.stdout.decode(), done.stderr.decode())
 
 
 @contextmanager
-def _given(stdin: bytes, environment: dict[str, str]) -> Iterator[None]:
+def _process_inputs(stdin: bytes, environment: dict[str, str]) -> Iterator[None]:
     before, terminal = dict(os.environ), sys.stdin
     try:
         os.environ.clear()

@@ -79,7 +79,7 @@ class RawClient:
             return []
         return codec.decode_answers(self._dealer.recv())
 
-    def answers_to(self, requests: list[Any], within_s: float = WITHIN_S) -> dict[bytes, list[ClientAnswer]]:
+    def responses_to(self, requests: list[Any], within_s: float = WITHIN_S) -> dict[bytes, list[ClientAnswer]]:
         """By request id what was answered, until each has an answer or time is up."""
         wanted = {request.request for request in requests}
         answers: dict[bytes, list[ClientAnswer]] = {}
@@ -99,7 +99,7 @@ class RawClient:
 
     def ask(self, request: Any) -> ClientAnswer:
         self.send(request)
-        answers = self.answers_to([request]).get(request.request)
+        answers = self.responses_to([request]).get(request.request)
         assert answers, f"no answer to {request}"
         return answers[0]
 
@@ -125,7 +125,7 @@ class RawClient:
         self.close()
 
 
-def raw(cluster: InProcessCluster, name: str) -> RawClient:
+def raw_client(cluster: InProcessCluster, name: str) -> RawClient:
     return RawClient(cluster.context, cluster.address(name))
 
 
@@ -138,7 +138,7 @@ def running(nodes: int = 3, *, spans: TracerProvider | None = None, **shape: Any
 
 
 @contextmanager
-def alone(context: zmq.Context[Any], config: Config) -> Iterator[RawClient]:
+def standalone_node(context: zmq.Context[Any], config: Config) -> Iterator[RawClient]:
     """A client of a node that is no part of such a cluster."""
     server = Server(config, context)
     server.start()
@@ -150,7 +150,7 @@ def alone(context: zmq.Context[Any], config: Config) -> Iterator[RawClient]:
 
 
 @contextmanager
-def own_context() -> Iterator[zmq.Context[Any]]:
+def leak_checked_context() -> Iterator[zmq.Context[Any]]:
     """A context in which no socket may be left open."""
     context: zmq.Context[Any] = zmq.Context()
     try:

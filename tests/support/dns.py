@@ -5,25 +5,25 @@ import threading
 from types import TracebackType
 
 
-class NameServer:
+class FakeDns:
     """Replaces the system resolver. Exiting the context releases all blocked lookups."""
 
     def __init__(self, table: dict[str, list[str]]) -> None:
         """Serve `table`, the IP addresses of each host. The test may modify it at any time."""
         self.table = table
-        self.silent: set[str] = set()  # Hosts whose lookups block.
-        self.asked: list[str] = []
+        self.stalled: set[str] = set()  # Hosts whose lookups block.
+        self.lookups: list[str] = []
         self._ended = threading.Event()
 
     def __call__(self, host: str) -> list[str]:
-        self.asked.append(host)
-        if host in self.silent:
+        self.lookups.append(host)
+        if host in self.stalled:
             self._ended.wait()
         if host not in self.table:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return self.table[host]
 
-    def __enter__(self) -> "NameServer":
+    def __enter__(self) -> "FakeDns":
         return self
 
     def __exit__(

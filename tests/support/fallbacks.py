@@ -17,7 +17,7 @@ from zdynamo.storage.memory import MemoryStore
 LIMITS = NodeLimits(replica_timeout_ms=100)
 
 
-class Five(LoneNode):
+class NodeOfFive(LoneNode):
     """Node `a` and a key for which it is an owner or a fallback. `name` is the client key, `key` the storage key."""
 
     def __init__(
@@ -34,7 +34,7 @@ class Five(LoneNode):
         super().__init__(
             view(others="bcde", layout="abcde", took_over=took_over), limits=limits, store=store, buckets=buckets
         )
-        placement = Placement(self.seen)
+        placement = Placement(self.view)
         self.name, self.key = next(
             (name, key)
             for name, key in ((b"%d" % number, self.key_of(b"%d" % number)) for number in range(100))
@@ -45,7 +45,7 @@ class Five(LoneNode):
         self.owned = [partition for partition, owners in enumerate(placement.readers) if placement.me in owners]
         self.partition = partition_of_storage_key(self.key)
         if down:
-            self.sees_down(*self.others[-down:])
+            self.mark_down(*self.others[-down:])
 
     def key_of(self, name: bytes) -> bytes:
         return LoneNode.key(self, name)
@@ -56,51 +56,51 @@ class Five(LoneNode):
         inside = (key for key in names if partition_of_storage_key(key) == self.partition)
         return sorted(next(inside) for _ in range(count))
 
-    def sees_down(self, *members: str) -> list[Effect]:
+    def mark_down(self, *members: str) -> list[Effect]:
         """Deliver a view in which exactly these members are down, and return the effects."""
-        self.seen = view(others="bcde", layout="abcde", number=self.seen.number + 1, down="".join(members))
-        return self.step(ViewChanged(self.seen))
+        self.view = view(others="bcde", layout="abcde", number=self.view.number + 1, down="".join(members))
+        return self.step(ViewChanged(self.view))
 
-    def after(self, ms: int) -> list[Effect]:
+    def advance(self, ms: int) -> list[Effect]:
         """Advance both clocks by `ms`, tick, and return the effects."""
         self.monotonic_ms += ms
         self.wall_ms += ms
         return self.step(Tick())
 
     @property
-    def held(self) -> dict[str, HintBacklog]:
+    def hint_backlog(self) -> dict[str, HintBacklog]:
         """A copy of the hint backlog of each target."""
         return {target: replace(held) for target, held in self.node.replica.hints.held.items()}
 
-    def holds(self, *targets: str, key: bytes | None = None, record: bytes | None = None, round: int = 0) -> None:
+    def store_hint(self, *targets: str, key: bytes | None = None, record: bytes | None = None, round: int = 0) -> None:
         """Make the node store a hint for `targets`, as requested by a peer."""
         key, record = key or self.key, record or RECORD
-        self.hears(self.fallbacks[-1], StoreHint(0, 1000, 1, round, key, record, targets))
+        self.receive(self.fallbacks[-1], StoreHint(0, 1000, 1, round, key, record, targets))
 
 
 RECORD = record()
 
 
-def to_store(effects: list[Effect]) -> list[str]:
+def replica_recipients(effects: list[Effect]) -> list[str]:
     """Return the recipients of `StoreReplica` messages."""
     return [to for to, _ in sent(effects, StoreReplica)]
 
 
-def to_hold(effects: list[Effect]) -> dict[str, tuple[str, ...]]:
+def hint_targets(effects: list[Effect]) -> dict[str, tuple[str, ...]]:
     """Return the hint targets of each `StoreHint` message, by recipient."""
     return {to: message.targets for to, message in sent(effects, StoreHint)}  # type: ignore[attr-defined]
 
 
-def handed_over(effects: list[Effect]) -> list[ReplayHint]:
+def replayed_hints(effects: list[Effect]) -> list[ReplayHint]:
     return [message for _, message in sent(effects, ReplayHint)]  # type: ignore[misc]
 
 
-def number_of(effects: list[Effect]) -> int:
+def request_number(effects: list[Effect]) -> int:
     """Return the request number of the write that the effects replicate."""
     return (sent(effects, StoreReplica) + sent(effects, StoreHint))[0][1].request  # type: ignore[attr-defined]
 
 
-def evidence(effects: list[Effect]) -> list[PathLost]:
+def path_losses(effects: list[Effect]) -> list[PathLost]:
     """Return the `PathLost` reports sent to the router."""
     news = [effect.message for effect in effects if isinstance(effect, ToRouter)]
     return [message for message in news if isinstance(message, PathLost)]

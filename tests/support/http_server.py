@@ -17,7 +17,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 WITHIN_S = 10.0
 
 
-class Place(NamedTuple):
+class RunningServer(NamedTuple):
     port: int
     server: Server
     loop: asyncio.AbstractEventLoop
@@ -36,10 +36,10 @@ class Place(NamedTuple):
 
 
 @contextmanager
-def served(cluster: InProcessCluster, served_by: str = "") -> Iterator[Place]:
+def http_server(cluster: InProcessCluster, served_by: str = "") -> Iterator[RunningServer]:
     listening = socket.create_server(("127.0.0.1", 0))
     port = listening.getsockname()[1]
-    made: queue.SimpleQueue[Place] = queue.SimpleQueue()
+    made: queue.SimpleQueue[RunningServer] = queue.SimpleQueue()
 
     async def run() -> None:
         client = LoopClient(*cluster.addresses, deadline_ms=3_000, context=cluster.context)
@@ -47,7 +47,7 @@ def served(cluster: InProcessCluster, served_by: str = "") -> Iterator[Place]:
         settings = HttpSettings(0, (), served_by or f"127.0.0.1:{port}", names=("proxy.example",))
         state = AppState(client, settings.served_by, names=own_names(settings, listening))
         server = Server(state)
-        made.put(Place(port, server, asyncio.get_running_loop()))
+        made.put(RunningServer(port, server, asyncio.get_running_loop()))
         await server.run(listening)
 
     thread = threading.Thread(target=lambda: asyncio.run(run()))

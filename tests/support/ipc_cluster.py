@@ -8,15 +8,15 @@ from subprocess import CompletedProcess
 
 from msgspec import structs
 
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 from zdynamo.config.options import Config
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
-LOOK_S = 0.01  # Interval between checks for nodes that have left.
+POLL_INTERVAL_S = 0.01  # Interval between checks for nodes that have left.
 
 
-class ReachableCluster(InProcessCluster):
+class IpcCluster(InProcessCluster):
     """A cluster on Unix sockets. A node added while `auto_join` is False waits for an explicit join."""
 
     def __init__(self, folder: str, shape: Shape) -> None:
@@ -34,8 +34,8 @@ class ReachableCluster(InProcessCluster):
             done = pool.submit(zdynamo, *arguments, ZDYNAMO_NODES=self.address(node))
             while not done.done():
                 self._let_go()
-                wait([done], timeout=LOOK_S)
-            return in_text(done.result())
+                wait([done], timeout=POLL_INTERVAL_S)
+            return as_text(done.result())
 
     def _config(self, name: str, seeds: tuple[str, ...], *, found: bool, replace: str) -> Config:
         config = self.shape.config(name, f"ipc://{self._folder}/{name}", seeds, found=found, replace=replace)
@@ -43,7 +43,7 @@ class ReachableCluster(InProcessCluster):
 
 
 @contextmanager
-def reachable(nodes: int) -> Iterator[ReachableCluster]:
-    with tempfile.TemporaryDirectory() as folder, ReachableCluster(folder, Shape(nodes=nodes)) as cluster:
+def ipc_cluster(nodes: int) -> Iterator[IpcCluster]:
+    with tempfile.TemporaryDirectory() as folder, IpcCluster(folder, Shape(nodes=nodes)) as cluster:
         cluster.wait_until_ready()
         yield cluster

@@ -30,7 +30,7 @@ class Local:
         """Run a command against one node, in this process."""
         return zdynamo(*arguments, stdin=stdin, ZDYNAMO_NODES=self.addresses[node])
 
-    def run_apart(self, *arguments: str, stdin: bytes = b"", node: int = 0) -> subprocess.CompletedProcess[bytes]:
+    def run_subprocess(self, *arguments: str, stdin: bytes = b"", node: int = 0) -> subprocess.CompletedProcess[bytes]:
         """Run a command against one node, in a subprocess."""
         return subprocess.run(
             [sys.executable, "-m", "zdynamo", *arguments],

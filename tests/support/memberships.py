@@ -30,11 +30,11 @@ class LoneMembership:
         seeds: tuple[str, ...] = (),
         min_members: int = 1,
         buckets_digest: int = 0,
-        lots: int = 1,
+        random_seed: int = 1,
         partitions: int = 16,
         n: int = 3,
     ) -> None:
-        """Start from `saved`, join through `seeds`, or else bootstrap a cluster. `lots` is the random seed."""
+        """Start from `saved`, join through `seeds`, or else bootstrap a cluster. `random_seed` is the random seed."""
         self.ms = 1_000
         profile = Profile(
             name="a", addresses=Addresses("a:1", "a:2", "a:3", ""), zone="", weight=1, seeds=seeds, found=not seeds,
@@ -45,7 +45,7 @@ class LoneMembership:
             saved=saved or SavedMembership(),
             profile=profile,
             timing=MembershipTiming(),
-            random=Random(lots),
+            random=Random(random_seed),
             now=self.now,
         )
         self.effects = self.membership.start(self.now)
@@ -89,7 +89,7 @@ class LoneMembership:
         self.effects += effects
         return effects
 
-    def hears(self, sender: str, message: object) -> list[MembershipEffect]:
+    def receive(self, sender: str, message: object) -> list[MembershipEffect]:
         """Deliver a direct message from a peer, or from the process thread if the sender is the node itself."""
         return self.step(ToRouter(self.cluster, sender, message))  # type: ignore[arg-type]
 
@@ -107,6 +107,6 @@ class LoneMembership:
         return self.step(heartbeat)
 
 
-def noted(effects: list[MembershipEffect]) -> list[str]:
+def logged_events(effects: list[MembershipEffect]) -> list[str]:
     """Return the names of the logged events."""
     return [effect.name for effect in effects if isinstance(effect, LogEvent)]

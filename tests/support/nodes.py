@@ -143,30 +143,30 @@ class LoneNode:
         limits: NodeLimits | None = None,
         store: MemoryStore | None = None,
         buckets: tuple[Bucket, ...] = (),
-        compares: bool = False,
+        anti_entropy: bool = False,
     ):
-        """Create the node and complete its handshakes. `compares` enables periodic anti-entropy."""
+        """Create the node and complete its handshakes. `anti_entropy` enables periodic anti-entropy."""
         self.store = store or MemoryStore()
         self.monotonic_ms = 1_000
         self.wall_ms = WALL_MS
         self.limits = limits or NodeLimits()
-        if not compares:
+        if not anti_entropy:
             self.limits = replace(self.limits, repair_interval_ms=0)
-        self.seen = seen or view()
-        random = Random(self.seen.me.id)  # Each node gets a different random sequence.
+        self.view = seen or view()
+        random = Random(self.view.me.id)  # Each node gets a different random sequence.
         self.node = Node(store=self.store, limits=self.limits, random=random, now=self.now, buckets=buckets)
         self.store.commit()
-        self.step(ViewChanged(self.seen))
-        for other in self.seen.members:
-            if other.record.id != self.seen.me.id:
-                self.hears(other.record.id, self.hello(other.record.id))
+        self.step(ViewChanged(self.view))
+        for other in self.view.members:
+            if other.record.id != self.view.me.id:
+                self.receive(other.record.id, self.hello(other.record.id))
 
     @property
     def now(self) -> Now:
         return Now(self.monotonic_ms, self.wall_ms)
 
     def hello(self, peer: str, generation: int = 1) -> Hello:
-        return Hello(OLDEST_LEVEL, NEWEST_LEVEL, member(peer, generation), self.seen.constants, 1, "")
+        return Hello(OLDEST_LEVEL, NEWEST_LEVEL, member(peer, generation), self.view.constants, 1, "")
 
     def step(self, event: Event) -> list[Effect]:
         """Step and commit."""
@@ -174,21 +174,23 @@ class LoneNode:
         self.store.commit()
         return effects
 
-    def hears(self, peer: str, *messages: PeerMessage) -> list[Effect]:
+    def receive(self, peer: str, *messages: PeerMessage) -> list[Effect]:
         """Deliver a frame from a peer, and return the effects."""
-        return self.step(FromPeer(Frame(CLUSTER, peer, 1, self.seen.me.id, 1, messages)))
+        return self.step(FromPeer(Frame(CLUSTER, peer, 1, self.view.me.id, 1, messages)))
 
-    def measures(self, peer: str, wall_ms: int, *, round_trip_ms: int = 0, is_confirmed: bool = False) -> list[Effect]:
+    def receive_clock(
+        self, peer: str, wall_ms: int, *, round_trip_ms: int = 0, is_confirmed: bool = False
+    ) -> list[Effect]:
         """Deliver a pong in which the peer reports this time."""
-        return self.hears(peer, Pong(1, ClockReading(self.monotonic_ms - round_trip_ms, wall_ms, is_confirmed)))
+        return self.receive(peer, Pong(1, ClockReading(self.monotonic_ms - round_trip_ms, wall_ms, is_confirmed)))
 
     def confirm_clock(self) -> None:
         """Let every peer report this node's time. Afterwards, advance `wall_ms` and `monotonic_ms` together."""
-        for other in self.seen.members:
-            if other.record.id != self.seen.me.id:
-                self.measures(other.record.id, self.wall_ms)
+        for other in self.view.members:
+            if other.record.id != self.view.me.id:
+                self.receive_clock(other.record.id, self.wall_ms)
 
-    def asked(self, *requests: ClientRequest, waited_ms: int = 0) -> list[Effect]:
+    def submit(self, *requests: ClientRequest, waited_ms: int = 0) -> list[Effect]:
         """Deliver client requests in one frame, and return the effects."""
         return self.step(FromClients([(b"client", [*requests])], waited_ms))
 
@@ -199,7 +201,7 @@ class LoneNode:
         """Return the encoded record under a storage key, or empty bytes if there is none."""
         return self.node.replica.fetch(key)
 
-    def counted(self, name: str) -> int:
+    def counter(self, name: str) -> int:
         return self.node.counters.get(name, 0)
 
     @property
@@ -213,20 +215,20 @@ class LoneNode:
         """The nonzero counts of work in progress."""
         return {what: number for what, number in self.node.in_progress().items() if number}
 
-    def describes(self) -> NodeDescription:
+    def describe(self) -> NodeDescription:
         """Return the node's response to `DescribeNode`."""
-        (described,) = answers(self.asked(DescribeNode(request_id(0), "")))
+        (described,) = responses(self.submit(DescribeNode(request_id(0), "")))
         assert isinstance(described, NodeDescription)
         return described
 
-    def inspected(self, key: bytes) -> ReplicaState:
+    def inspect(self, key: bytes) -> ReplicaState:
         """Return the replica state that the node reports when a peer inspects a storage key."""
-        ((_, told),) = sent(self.hears("b", Inspect(0, 1000, key)), Inspected)
+        ((_, told),) = sent(self.receive("b", Inspect(0, 1000, key)), Inspected)
         assert isinstance(told, Inspected)
         return told.state
 
 
-def answers(effects: list[Effect]) -> list[ClientAnswer]:
+def responses(effects: list[Effect]) -> list[ClientAnswer]:
     return [effect.answer for effect in effects if isinstance(effect, Reply)]
 
 

@@ -32,7 +32,7 @@ def membership_in(directory):
     return decode_membership((directory / "membership.json").read_bytes(), directory)[1]
 
 
-def opened_store(directory, **options):
+def open_store(directory, **options):
     return closing(RocksStore(directory / "store", durability="never", disk_free_min=0, **options))
 
 
@@ -73,7 +73,7 @@ def is_settled(client):
     return not any(node.hints or node.counters.get("partitions.recovering") for node in nodes)
 
 
-def assert_data_is_whole(client):
+def assert_data_is_intact(client):
     expected = expectations()
     wait_until(lambda: is_settled(client))
 

@@ -37,7 +37,7 @@ class Nodes:
         wait_until(lambda: all_own([first, *rest]))
         return [first, *rest]
 
-    def again(self, child: Child, *flags: str, data: Path | None = None, memory: bool = False) -> Child:
+    def restart(self, child: Child, *flags: str, data: Path | None = None, memory: bool = False) -> Child:
         """Restart a node with the same name and address. `data` or `memory` overrides its default data directory."""
         place = (child.port - self._first_port) // PORTS_PER_NODE
         return self.start(child.name, place, *flags, data=data, memory=memory)
@@ -71,17 +71,17 @@ def terminate(child: Child, number: signal.Signals = signal.SIGTERM) -> tuple[in
     return code, time.monotonic() - began
 
 
-def ended(child: Child) -> tuple[int, list[str]]:
+def wait_for_exit(child: Child) -> tuple[int, list[str]]:
     """Wait for a node to exit, and return its exit code and log lines."""
     assert child.process
     return child.process.wait(WITHIN_SECONDS), child.log.read_text().splitlines()
 
 
-def is_whole(child: Child, nodes: list[Child]) -> bool:
+def sees_all_alive(child: Child, nodes: list[Child]) -> bool:
     """Return True if `child` lists exactly `nodes` as members, all alive."""
     return states_at(child) == {node.name: "alive" for node in nodes}
 
 
 def all_own(nodes: list[Child]) -> bool:
     """Return True if every node reports exactly these nodes as live members and as owners."""
-    return all(is_whole(node, nodes) and owners_at(node) == {each.name for each in nodes} for node in nodes)
+    return all(sees_all_alive(node, nodes) and owners_at(node) == {each.name for each in nodes} for node in nodes)

@@ -68,7 +68,7 @@ def request_id() -> bytes:
     return b"client.." + next(_requests).to_bytes(8, "big")
 
 
-def ask(simulation: Simulation, node: str, request: ClientRequest) -> ClientAnswer:
+def send_request(simulation: Simulation, node: str, request: ClientRequest) -> ClientAnswer:
     """The answer of that node."""
     answers: list[ClientAnswer] = []
     simulation.request(node, request, answers.append)
@@ -80,20 +80,20 @@ def put(simulation: Simulation, node: str, key: bytes, value: bytes, context: by
     """A put that has to succeed."""
     request = fields.pop("request", None) or request_id()
     message = Put(request, "", DEADLINE_MS, BUCKET, key, value, "", context=context, **fields)  # type: ignore[arg-type]
-    done = ask(simulation, node, message)
+    done = send_request(simulation, node, message)
     assert isinstance(done, Done), done
     return done
 
 
 def delete(simulation: Simulation, node: str, key: bytes, **fields: object) -> Done:
     """A delete that has to succeed."""
-    done = ask(simulation, node, Delete(request_id(), "", DEADLINE_MS, BUCKET, key, **fields))  # type: ignore[arg-type]
+    done = send_request(simulation, node, Delete(request_id(), "", DEADLINE_MS, BUCKET, key, **fields))  # type: ignore[arg-type]
     assert isinstance(done, Done), done
     return done
 
 
 def get(simulation: Simulation, node: str, key: bytes, **fields: object) -> ClientAnswer:
-    return ask(simulation, node, Get(request_id(), "", DEADLINE_MS, BUCKET, key, **fields))  # type: ignore[arg-type]
+    return send_request(simulation, node, Get(request_id(), "", DEADLINE_MS, BUCKET, key, **fields))  # type: ignore[arg-type]
 
 
 def values(answer: ClientAnswer) -> set[bytes]:
@@ -101,12 +101,12 @@ def values(answer: ClientAnswer) -> set[bytes]:
     return {sibling.value for sibling in answer.siblings} if isinstance(answer, Found) else set()
 
 
-def held(simulation: Simulation, name: str, key: bytes) -> Record | None:
+def stored_record(simulation: Simulation, name: str, key: bytes) -> Record | None:
     """What the disk of that node holds."""
     stored = simulation.disks[name].store.get(storage_key(BUCKET.encode(), key, simulation.partitions))
     return None if stored is None else decode_record(stored[BIRTH_BYTES:])
 
 
-def held_values(simulation: Simulation, name: str, key: bytes) -> set[bytes]:
-    record = held(simulation, name, key)
+def stored_values(simulation: Simulation, name: str, key: bytes) -> set[bytes]:
+    record = stored_record(simulation, name, key)
     return {sibling.value for sibling in record.siblings if not sibling.tombstone} if record else set()

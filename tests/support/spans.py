@@ -36,7 +36,7 @@ class Recorder:
         return span.name, sorted(self._tree(child) for child in children)
 
 
-def told(span: ReadableSpan, name: str) -> object:
+def span_attribute(span: ReadableSpan, name: str) -> object:
     """Return the span's attribute `zdynamo.<name>`, or None."""
     return (span.attributes or {}).get(f"zdynamo.{name}")
 

@@ -19,7 +19,7 @@ ROWS, COLUMNS = 24, 80
 LEAVE_SCREEN = b"\x1b[?1049l"  # Leaves the alternate screen.
 
 
-class Screen:
+class Terminal:
     """The terminal output of a process."""
 
     def __init__(self, process: subprocess.Popen[bytes], terminal: int) -> None:
@@ -37,7 +37,7 @@ class Screen:
 
 
 @contextmanager
-def terminal(address: str, *arguments: str) -> Iterator[Screen]:
+def terminal(address: str, *arguments: str) -> Iterator[Terminal]:
     """Run a command on an 80x24 terminal, against the node at `address`."""
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
@@ -45,7 +45,7 @@ def terminal(address: str, *arguments: str) -> Iterator[Screen]:
     command = [sys.executable, "-m", "zdynamo", *arguments]
     with subprocess.Popen(command, env=environment, stdin=theirs, stdout=theirs, stderr=theirs) as process:
         try:
-            yield Screen(process, ours)
+            yield Terminal(process, ours)
         finally:
             process.kill()
             process.wait()
@@ -53,7 +53,7 @@ def terminal(address: str, *arguments: str) -> Iterator[Screen]:
             os.close(ours)
 
 
-def terminal_of(command: list[str]) -> str:
+def terminal_output(command: list[str]) -> str:
     """Run a command on a terminal until it exits, and return its output."""
     ours, theirs = pty.openpty()
     with subprocess.Popen(command, env=ENVIRONMENT, stdin=theirs, stdout=theirs, stderr=theirs) as process:

@@ -20,7 +20,7 @@ VALUE = record_of(sibling(1))
 TOMBSTONE = record_of(sibling(2, tombstone=True))
 EXPIRING = record_of(sibling(2, expires_ms=EXPIRES_MS))
 RECREATED = record_of(sibling(3))
-BESIDE = record_of(sibling(2, tombstone=True), sibling(3))
+TOMBSTONE_AND_VALUE = record_of(sibling(2, tombstone=True), sibling(3))
 
 
 def digest(record: bytes) -> int:
@@ -45,7 +45,7 @@ KEY = keys_of(1)[0]
 PARTITION = partition_of_storage_key(KEY)
 
 
-def holding(
+def node_with(
     *records: tuple[bytes, bytes],
     limits: NodeLimits = LIMITS,
     store: MemoryStore | None = None,
@@ -54,7 +54,7 @@ def holding(
     """Return a node that stores these (storage key, record) pairs."""
     node = LoneNode(limits=limits, store=store, buckets=buckets)
     for key, record in records:
-        node.hears("b", StoreReplica(0, 1000, 1, node_round(node, key), key, record))
+        node.receive("b", StoreReplica(0, 1000, 1, node_round(node, key), key, record))
     return node
 
 
@@ -63,7 +63,7 @@ def node_round(node: LoneNode, key: bytes = KEY) -> int:
     return node.node.replica.partitions.of(key).round
 
 
-def pass_time(node: LoneNode, ms: int) -> None:
+def advance_clocks(node: LoneNode, ms: int) -> None:
     node.monotonic_ms += ms
     node.wall_ms += ms
 
@@ -75,7 +75,7 @@ def until_next_pass(node: LoneNode, at_most_ms: int = 60_000) -> list[Effect]:
         due_ms = node.next_due_ms
         if due_ms is None or due_ms > end_ms:
             return []
-        pass_time(node, max(0, due_ms - node.monotonic_ms))
+        advance_clocks(node, max(0, due_ms - node.monotonic_ms))
         effects = node.step(Tick())
         if effects:
             return effects

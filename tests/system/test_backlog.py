@@ -1,6 +1,6 @@
 """How old a request may be that a node takes: it must not carry out what its client has given up."""
 
-from support.nodes import LoneNode, answers, put
+from support.nodes import LoneNode, put, responses
 
 from zdynamo.protocol.client import Refused
 from zdynamo.system.backlog import AFTER_MS, STILL_MS, Backlog
@@ -34,9 +34,9 @@ def test_a_node_that_stands_still_again_has_the_same_backlog() -> None:
 def test_a_request_that_may_be_as_old_as_its_deadline_is_refused_and_may_be_sent_again() -> None:
     node = LoneNode()
 
-    late = answers(node.asked(put(1, deadline_ms=1_000), waited_ms=1_000))
-    again = node.asked(put(1, deadline_ms=900))
+    late = responses(node.submit(put(1, deadline_ms=1_000), waited_ms=1_000))
+    again = node.submit(put(1, deadline_ms=900))
 
     assert [(type(answer), getattr(answer, "retry", None)) for answer in late] == [(Refused, True)]
-    assert answers(again) == []
+    assert responses(again) == []
     assert node.node.counters["puts"] == 1

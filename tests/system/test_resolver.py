@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 import zmq
-from support.dns import NameServer
+from support.dns import FakeDns
 
 from zdynamo.system.addresses import joined, split
 from zdynamo.system.resolver import AGAIN_S, FRESH_S, LOOK_UPS_MAX, NAMES_MAX, NameResolver, Resolution
@@ -43,9 +43,9 @@ def looked_up(resolver: NameResolver, address: str) -> tuple[str, ...]:
 @contextmanager
 def asking(
     table: dict[str, list[str]], *, clock: Callable[[], float] = time.monotonic, source: str = ""
-) -> Iterator[tuple[NameServer, NameResolver]]:
+) -> Iterator[tuple[FakeDns, NameResolver]]:
     """A name server that knows this, and who asks it."""
-    with NameServer(table) as server:
+    with FakeDns(table) as server:
         yield server, NameResolver(server, clock=clock, source=source)
 
 
@@ -69,7 +69,7 @@ def test_what_has_no_name_leads_where_it_says_and_nobody_is_asked(address: str) 
         found = resolver.endpoints(address)
 
         assert found == (address if "://" in address else f"tcp://{address}",)
-        assert (server.asked, resolver.in_use) == ([], False)
+        assert (server.lookups, resolver.in_use) == ([], False)
 
 
 def test_a_name_leads_nowhere_until_it_has_been_looked_up() -> None:
@@ -84,7 +84,7 @@ def test_a_name_leads_nowhere_until_it_has_been_looked_up() -> None:
 
 def test_a_name_about_which_the_server_is_silent_holds_up_no_other() -> None:
     with asking({"b.test": ["127.0.0.2"]}) as (server, resolver):
-        server.silent = {"a.test"}
+        server.stalled = {"a.test"}
 
         assert resolver.endpoints("a.test:1") == ()
         assert looked_up(resolver, "b.test:1") == ("tcp://127.0.0.2:1",)
@@ -95,17 +95,17 @@ def test_a_name_is_looked_up_again_after_a_while_and_later_where_somebody_is_rea
     with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
         looked_up(resolver, "a.test:1")
         resolver.endpoints("a.test:1")
-        asked = [len(server.asked)]
+        asked = [len(server.lookups)]
 
         clock.now_s += AGAIN_S
         resolver.endpoints("a.test:1", reached=True)
-        asked.append(len(server.asked))
+        asked.append(len(server.lookups))
         looked_up(resolver, "a.test:1")
         clock.now_s += FRESH_S
         resolver.endpoints("a.test:1", reached=True)
         news(resolver)
 
-        assert [*asked, len(server.asked)] == [1, 1, 3]
+        assert [*asked, len(server.lookups)] == [1, 1, 3]
 
 
 def test_a_name_that_leads_elsewhere_is_followed_when_a_node_answers_there() -> None:
@@ -190,10 +190,10 @@ def test_look_ups_and_names_are_bounded() -> None:
     with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
         looked_up(resolver, "a.test:1")
         hosts = [f"{number}.test" for number in range(NAMES_MAX)]
-        server.silent = set(hosts)
+        server.stalled = set(hosts)
         for host in hosts:
             resolver.endpoints(f"{host}:1")
-        asked = len(server.asked)
+        asked = len(server.lookups)
 
         assert asked == 1 + LOOK_UPS_MAX
         assert resolver.endpoints("a.test:1") == ()
@@ -203,7 +203,7 @@ def test_as_many_names_as_there_is_room_for_are_remembered() -> None:
     with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
         looked_up(resolver, "a.test:1")
         hosts = [f"{number}.test" for number in range(NAMES_MAX - 1)]
-        server.silent = set(hosts)
+        server.stalled = set(hosts)
         for host in hosts:
             resolver.endpoints(f"{host}:1")
 
@@ -211,8 +211,8 @@ def test_as_many_names_as_there_is_room_for_are_remembered() -> None:
 
 
 def test_a_look_up_may_end_after_everybody_who_wanted_it_and_leaves_nothing_open() -> None:
-    with NameServer({"a.test": ["127.0.0.1"]}) as server:
-        server.silent = {"a.test"}
+    with FakeDns({"a.test": ["127.0.0.1"]}) as server:
+        server.stalled = {"a.test"}
         resolver = NameResolver(server)
         resolver.endpoints("a.test:1")
         resolver_of_the_thread = weakref.ref(resolver)

@@ -4,14 +4,14 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 
 from zdynamo.security.keys import read_keys
 from zdynamo.security.tokens import Grant, credentials_of, grant_of
 
 
 def run(*arguments: str, **environment: str) -> CompletedProcess[str]:
-    return in_text(zdynamo(*arguments, **environment))
+    return as_text(zdynamo(*arguments, **environment))
 
 
 def test_a_key_makes_tokens_that_say_what_was_asked_for(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from harness.sample_data import address, wait_until
 from msgspec.structs import replace
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 from support.old_data import files_in, membership_in, open_node, unpack
 
 from zdynamo import Client
@@ -75,7 +75,7 @@ def inodes(directory):
 
 
 def run(*arguments):
-    return in_text(zdynamo(*arguments, ZDYNAMO_NODES=address("a")))
+    return as_text(zdynamo(*arguments, ZDYNAMO_NODES=address("a")))
 
 
 def create_backup():

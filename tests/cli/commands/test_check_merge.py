@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Literal, TypedDict
 
 import pytest
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 
 from zdynamo.cli.merge_laws import Report, check
 from zdynamo.errors import MergeFunctionError
@@ -254,7 +254,7 @@ def here(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def check_merge_here(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return in_text(zdynamo("check-merge", *arguments))
+    return as_text(zdynamo("check-merge", *arguments))
 
 
 def check_merge(folder: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:

@@ -4,15 +4,15 @@ import json
 
 import pytest
 from msgspec.structs import replace
-from support.ipc_cluster import reachable
-from support.nodes import LoneNode, answers, request_id, view
+from support.ipc_cluster import ipc_cluster
+from support.nodes import LoneNode, request_id, responses, view
 
 from zdynamo.protocol.client import Compact
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 
 def test_compact_reports_each_node_and_fails_if_one_is_down():
-    with reachable(3) as cluster:
+    with ipc_cluster(3) as cluster:
         cluster.kill("b")
         cluster.wait_until_down("b")
 
@@ -35,7 +35,7 @@ def test_compact_reports_each_node_and_fails_if_one_is_down():
 def test_a_refused_request_starts_nothing(level, cluster, start, reason):
     node = LoneNode(replace(view(), level=level))
 
-    (refused,) = answers(node.asked(Compact(request_id(1), cluster, start)))
+    (refused,) = responses(node.submit(Compact(request_id(1), cluster, start)))
 
     assert reason in refused.reason
     assert node.store.compaction.manual == "never"

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from subprocess import CompletedProcess
 
 import pytest
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 from support.scripted_node import PARTITIONS, ScriptedCluster, ScriptedNode
 
 from zdynamo.keyspace import partition_of
@@ -32,7 +32,7 @@ def node() -> Iterator[ScriptedNode]:
 
 
 def keys(node: ScriptedNode, *arguments: str) -> CompletedProcess[str]:
-    return in_text(zdynamo("keys", "--node", node.address, *arguments))
+    return as_text(zdynamo("keys", "--node", node.address, *arguments))
 
 
 def test_what_was_listed_is_told_with_the_cursor_behind_it_and_the_error_has_its_exit_code(node: ScriptedNode) -> None:

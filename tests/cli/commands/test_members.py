@@ -4,24 +4,24 @@ import json
 from typing import Any
 
 from support.clusters import eventually
-from support.ipc_cluster import ReachableCluster, reachable
+from support.ipc_cluster import IpcCluster, ipc_cluster
 
 KEYS = {f"k{number}": number for number in range(50)}
 
 
-def told(cluster: ReachableCluster, *arguments: str) -> Any:
+def told(cluster: IpcCluster, *arguments: str) -> Any:
     done = cluster.run(*arguments, "--json")
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
 
-def owned(cluster: ReachableCluster) -> dict[str, int]:
+def owned(cluster: IpcCluster) -> dict[str, int]:
     """By name, of how many partitions each member has a copy."""
     return {member["name"]: member["owns"] for member in told(cluster, "members")}
 
 
 def test_who_leaves_has_handed_over_what_it_held_when_the_command_ends() -> None:
-    with reachable(4) as cluster:
+    with ipc_cluster(4) as cluster:
         client = cluster.client("a")
         client.put_many(KEYS)
 
@@ -33,7 +33,7 @@ def test_who_leaves_has_handed_over_what_it_held_when_the_command_ends() -> None
 
 
 def test_below_n_members_a_leave_has_to_be_meant() -> None:
-    with reachable(3) as cluster:
+    with ipc_cluster(3) as cluster:
         refused, done = cluster.run("leave", node="c"), cluster.run("leave", "--fewer-copies", node="c")
 
         assert (refused.returncode, refused.stderr.count("\n")) == (1, 1)
@@ -43,7 +43,7 @@ def test_below_n_members_a_leave_has_to_be_meant() -> None:
 
 
 def test_who_is_dead_is_removed_and_others_have_its_copies() -> None:
-    with reachable(4) as cluster:
+    with ipc_cluster(4) as cluster:
         client = cluster.client("a")
         client.put_many(KEYS)
         alive = cluster.run("remove", "d", "--yes")
@@ -62,7 +62,7 @@ def test_who_is_dead_is_removed_and_others_have_its_copies() -> None:
 
 
 def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
-    with reachable(3) as cluster:
+    with ipc_cluster(3) as cluster:
         cluster.client("a").put_many(KEYS)
         for name in "bc":
             cluster.kill(name)
@@ -85,7 +85,7 @@ def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
 
 
 def test_a_node_that_waits_owns_data_when_it_is_told_to_join() -> None:
-    with reachable(3) as cluster:
+    with ipc_cluster(3) as cluster:
         cluster.auto_join = False
         cluster.join("d")
         eventually(lambda: "d" in owned(cluster))
@@ -99,7 +99,7 @@ def test_a_node_that_waits_owns_data_when_it_is_told_to_join() -> None:
 
 
 def test_a_script_learns_whether_a_node_may_be_stopped() -> None:
-    with reachable(3) as cluster:
+    with ipc_cluster(3) as cluster:
         eventually(lambda: cluster.run("safe", "stop", "b").returncode == 0)
         cluster.kill("c")
         cluster.wait_until_down("c")

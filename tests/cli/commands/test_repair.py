@@ -2,7 +2,7 @@
 
 import pytest
 import typer
-from support.nodes import PARTITIONS, LoneNode, answers, request_id, view
+from support.nodes import PARTITIONS, LoneNode, request_id, responses, view
 
 from zdynamo.cli.commands.repair import ALL, NodeRepair, progress_of, targets
 from zdynamo.errors import Refused
@@ -11,7 +11,7 @@ from zdynamo.protocol.internal import View
 
 
 def topology(seen: View | None = None) -> Topology:
-    (answer,) = answers(LoneNode(seen).asked(DescribeCluster(request_id(1), "")))
+    (answer,) = responses(LoneNode(seen).submit(DescribeCluster(request_id(1), "")))
     assert isinstance(answer, Topology)
     return answer
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 import zmq
 from harness.cluster import wait_until
-from support.dns import NameServer
+from support.dns import FakeDns
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo.client.engine.events import Connected, Disconnected, Event
@@ -30,7 +30,7 @@ class Watched:
 
 
 @contextmanager
-def watched(server: NameServer) -> Iterator[Watched]:
+def watched(server: FakeDns) -> Iterator[Watched]:
     with zmq.Context() as context, Sockets(context, look_up=server) as sockets:
         yield Watched(sockets)
 
@@ -40,8 +40,8 @@ def node(number: str, port: str = "*") -> ScriptedNode:
 
 
 def test_a_node_is_connected_by_its_name_though_that_of_another_gets_no_answer() -> None:
-    with node("127.0.0.2") as a, NameServer({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
-        server.silent = {"b.test"}
+    with node("127.0.0.2") as a, FakeDns({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
+        server.stalled = {"b.test"}
         address = f"tcp://a.test:{a.address.rpartition(':')[2]}"
         client.sockets.connect("tcp://b.test:1")
         client.sockets.connect(address)
@@ -51,7 +51,7 @@ def test_a_node_is_connected_by_its_name_though_that_of_another_gets_no_answer()
 
 
 def test_a_node_that_has_come_back_elsewhere_is_connected_where_its_name_leads_by_now() -> None:
-    with NameServer({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
+    with FakeDns({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
         with node("127.0.0.2") as before:
             port = before.address.rpartition(":")[2]
             address = f"tcp://a.test:{port}"
@@ -66,7 +66,7 @@ def test_a_node_that_has_come_back_elsewhere_is_connected_where_its_name_leads_b
 
 
 def test_a_name_that_is_not_known_is_said_and_is_used_when_it_is() -> None:
-    with node("127.0.0.2") as a, NameServer({}) as server, watched(server) as client:
+    with node("127.0.0.2") as a, FakeDns({}) as server, watched(server) as client:
         address = f"tcp://a.test:{a.address.rpartition(':')[2]}"
         client.sockets.connect(address)
 
@@ -76,10 +76,10 @@ def test_a_name_that_is_not_known_is_said_and_is_used_when_it_is() -> None:
 
 
 def test_a_node_that_nobody_wants_any_more_is_not_connected_when_its_name_is_known() -> None:
-    with NameServer({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
+    with FakeDns({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
         client.sockets.connect("tcp://a.test:1")
         client.sockets.disconnect("tcp://a.test:1")
-        wait_until(lambda: client.sockets.wait(10) or server.asked)
+        wait_until(lambda: client.sockets.wait(10) or server.lookups)
 
         assert not client.sockets._connections
 

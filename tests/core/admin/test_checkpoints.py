@@ -1,9 +1,9 @@
 """Checkpoints for a backup: nothing that one node hands to another may be missing in those of both."""
 
-from support.fallbacks import RECORD, Five, handed_over
+from support.fallbacks import RECORD, NodeOfFive, replayed_hints
 from support.nodes import LoneNode, put, request_id, sent
 from support.tombstones import KEY, PARTITION, TOMBSTONE, digest, until_next_pass
-from support.tombstones import holding as holding_dead
+from support.tombstones import node_with as holding_dead
 
 from zdynamo.core.admin.checkpoints import HELD_MS, UNREAD_MS
 from zdynamo.core.events import Reply, Send, Tick
@@ -24,37 +24,37 @@ from zdynamo.simulation.disk import SimulatedStore
 
 def told(node: LoneNode, step: str, backup: str = "first") -> ClientAnswer:
     """What the node answers to who makes a backup."""
-    (answer,) = node.asked(Checkpoint(request_id(1), "", backup, step))  # type: ignore[arg-type]
+    (answer,) = node.submit(Checkpoint(request_id(1), "", backup, step))  # type: ignore[arg-type]
     assert isinstance(answer, Reply)
     return answer.answer
 
 
 def test_a_hint_stays_though_its_owner_has_the_record_until_the_checkpoint_is_made() -> None:
-    node = Five(owning=False)
-    node.holds(node.others[0])
+    node = NodeOfFive(owning=False)
+    node.store_hint(node.others[0])
     told(node, "hold")
-    (over,) = handed_over(node.after(0))
-    node.hears(node.others[0], ReplicaStored(over.request))
+    (over,) = replayed_hints(node.advance(0))
+    node.receive(node.others[0], ReplicaStored(over.request))
     kept = node.store.get(node.key)
     told(node, "make")
-    (again,) = (message for _ in range(4) for message in handed_over(node.after(AGAIN_MS)))
-    node.hears(node.others[0], ReplicaStored(again.request))
+    (again,) = (message for _ in range(4) for message in replayed_hints(node.advance(AGAIN_MS)))
+    node.receive(node.others[0], ReplicaStored(again.request))
 
     assert kept is not None and kept.endswith(RECORD)
-    assert (node.held, node.store.get(node.key)) == ({}, None)
+    assert (node.hint_backlog, node.store.get(node.key)) == ({}, None)
 
 
 def test_no_reaping_round_begins_until_the_checkpoint_is_made_and_tombstones_stay() -> None:
     """Else the checkpoint of who made it before the round would be taken for an old copy."""
     node = holding_dead((KEY, TOMBSTONE))
     item = (KEY, digest(TOMBSTONE))
-    node.hears("b", ReapAsk(7, PARTITION, 1, 0, (item,)))
+    node.receive("b", ReapAsk(7, PARTITION, 1, 0, (item,)))
     told(node, "hold")
 
-    begun = node.hears("b", BeginRound(7, PARTITION, 1, 1))
-    reaped = node.hears("b", Reap(7, PARTITION, 1, 0, (item,)))
+    begun = node.receive("b", BeginRound(7, PARTITION, 1, 1))
+    reaped = node.receive("b", Reap(7, PARTITION, 1, 0, (item,)))
     told(node, "make")
-    later = node.hears("b", BeginRound(7, PARTITION, 1, 1))
+    later = node.receive("b", BeginRound(7, PARTITION, 1, 1))
 
     assert begun == [Send("b", RoundBegun(7, PARTITION, 0, BACKED_UP))]
     assert reaped == [Send("b", Reaped(7, PARTITION, (0,)))]
@@ -74,10 +74,10 @@ def test_who_is_being_backed_up_leads_no_pass() -> None:
 def test_a_checkpoint_has_all_that_was_acknowledged_before() -> None:
     store = SimulatedStore()
     node = LoneNode(store=store)
-    node.asked(put(1, b"k"))
+    node.submit(put(1, b"k"))
 
     answers = told(node, "hold"), told(node, "make")
-    node.asked(put(2, b"later"))
+    node.submit(put(2, b"later"))
 
     assert answers == (CheckpointStepped(request_id(1)),) * 2
     assert store.checkpoint is not None
@@ -110,7 +110,7 @@ def test_a_checkpoint_that_nobody_reads_any_more_goes() -> None:
     for waited_ms in (UNREAD_MS - 1, UNREAD_MS - 1, UNREAD_MS):
         node.monotonic_ms += waited_ms
         node.step(Tick())
-        answers += node.asked(read)
+        answers += node.submit(read)
 
     assert [type(reply.answer) for reply in answers] == [CheckpointPart, CheckpointPart, Refused]  # type: ignore[union-attr]
 
@@ -118,7 +118,7 @@ def test_a_checkpoint_that_nobody_reads_any_more_goes() -> None:
 def test_what_turns_out_to_be_an_old_copy_is_no_checkpoint() -> None:
     """Else a cluster that begins from it would bring back what had been deleted."""
     node = LoneNode(store=SimulatedStore())  # type: ignore[arg-type]
-    node.asked(put(1, w=1))
+    node.submit(put(1, w=1))
     told(node, "hold")
     node.node.replica.partitions.of(node.key(b"k")).quarantine(5, "an old copy")
 

@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, answers, request_id, sent, view
+from support.nodes import WALL_MS, LoneNode, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.coordinator.list_keys import digest_of
@@ -28,7 +28,7 @@ def explain(**fields: object) -> Explain:
 def hold(node: LoneNode, record: Record) -> bytes:
     """The node is sent a record for keeping. Returns: its bytes."""
     encoded = encode_record(record)
-    node.hears("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), encoded))
+    node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), encoded))
     return encoded
 
 
@@ -37,7 +37,7 @@ def number_of(effects: list[Effect]) -> int:
 
 
 def explained(effects: list[Effect]) -> Explained:
-    (answer,) = answers(effects)
+    (answer,) = responses(effects)
     assert isinstance(answer, Explained)
     return answer
 
@@ -49,9 +49,9 @@ def held(node: str, digest: int = 1) -> ReplicaState:
 def test_a_key_is_explained_by_what_each_of_its_owners_holds() -> None:
     node = LoneNode()
 
-    begun = node.asked(explain())
-    first = node.hears("c", Inspected(number_of(begun), held("c", 3)))
-    done = node.hears("b", Inspected(number_of(begun), held("b", 2)))
+    begun = node.submit(explain())
+    first = node.receive("c", Inspected(number_of(begun), held("c", 3)))
+    done = node.receive("b", Inspected(number_of(begun), held("b", 2)))
 
     inspect = Inspect(number_of(begun), 500, node.key(b"k"))
     owners = explained(done).owners
@@ -79,7 +79,7 @@ def test_a_node_tells_all_of_a_record_but_its_values() -> None:
     node = LoneNode()
     encoded = hold(node, BOTH)
 
-    effects = node.hears("b", Inspect(7, 500, node.key(b"k")))
+    effects = node.receive("b", Inspect(7, 500, node.key(b"k")))
 
     state = ReplicaState(
         "a",
@@ -100,11 +100,11 @@ def test_a_node_tells_all_of_a_record_but_its_values() -> None:
 def test_two_nodes_that_hold_the_same_tell_the_same_digest() -> None:
     one, other = LoneNode(), LoneNode(view(me="b", others="ac"))
     hold(one, BOTH)
-    other.hears("a", StoreReplica(0, 1000, 1, 0, one.key(b"k"), encode_record(BOTH)))
-    other.hears("a", StoreReplica(0, 1000, 1, 0, one.key(b"other"), encode_record(Record(BOTH.clock, (VALUE,)))))
+    other.receive("a", StoreReplica(0, 1000, 1, 0, one.key(b"k"), encode_record(BOTH)))
+    other.receive("a", StoreReplica(0, 1000, 1, 0, one.key(b"other"), encode_record(Record(BOTH.clock, (VALUE,)))))
 
     def digest(node: LoneNode, name: bytes) -> int:
-        ((_, told),) = sent(node.hears("c", Inspect(7, 500, node.key(name))), Inspected)
+        ((_, told),) = sent(node.receive("c", Inspect(7, 500, node.key(name))), Inspected)
         return told.state.digest  # type: ignore[attr-defined, no-any-return]
 
     assert digest(one, b"k") == digest(other, b"k") != digest(other, b"other")
@@ -114,15 +114,15 @@ def test_two_nodes_that_hold_the_same_tell_the_same_digest() -> None:
 def test_the_fallbacks_come_in_the_order_in_which_they_would_be_asked_and_who_holds_something_tells() -> None:
     node = LoneNode(view(others="bcdefg", layout="abcdefg"))
 
-    assert node.seen.layout is not None
-    ring = Ring(node.seen.layout)
+    assert node.view.layout is not None
+    ring = Ring(node.view.layout)
     partition = partition_of_storage_key(node.key(b"k"))
     holding = ring.fallbacks(partition)[1]
 
-    begun = node.asked(explain())
+    begun = node.submit(explain())
     for asked, message in sent(begun, Inspect):
         state = held(asked) if asked in (*ring.owners[partition], holding) else ReplicaState(asked, reachable=True)
-        begun += node.hears(asked, Inspected(message.request, state))  # type: ignore[attr-defined]
+        begun += node.receive(asked, Inspected(message.request, state))  # type: ignore[attr-defined]
 
     told = explained(begun)
     assert told.owners + told.fallbacks == ring.owners[told.partition] + ring.fallbacks(told.partition)
@@ -133,8 +133,8 @@ def test_the_rules_are_those_in_force_for_the_bucket() -> None:
     rules = Bucket("sessions", pr=3, expiry_ms=5, conflict="lww")
     node = LoneNode(view(others="", layout="a"), buckets=(rules,))
 
-    ruled = explained(node.asked(explain(bucket="sessions")))
-    other = explained(node.asked(explain(bucket="others")))
+    ruled = explained(node.submit(explain(bucket="sessions")))
+    other = explained(node.submit(explain(bucket="others")))
 
     assert ruled.bucket == Bucket("sessions", 3, 2, 3, 0, 5, "lww")
     assert other.bucket == Bucket("others", 2, 2)
@@ -143,7 +143,7 @@ def test_the_rules_are_those_in_force_for_the_bucket() -> None:
 def test_owners_that_are_down_or_silent_are_not_reachable() -> None:
     node = LoneNode(view(down="b"))
 
-    begun = node.asked(explain())
+    begun = node.submit(explain())
     early = node.step(Tick())
     node.monotonic_ms += 500
     done = node.step(Tick())
@@ -156,7 +156,7 @@ def test_owners_that_are_down_or_silent_are_not_reachable() -> None:
 
 def test_a_short_deadline_is_kept() -> None:
     node = LoneNode()
-    node.asked(explain(deadline_ms=40))
+    node.submit(explain(deadline_ms=40))
 
     node.monotonic_ms += 40
 
@@ -166,22 +166,22 @@ def test_a_short_deadline_is_kept() -> None:
 def test_an_owner_that_goes_down_or_refuses_is_not_waited_for() -> None:
     node = LoneNode()
 
-    begun = node.asked(explain())
-    refused = node.hears("b", ReplicaRefused(number_of(begun), "malformed"))
+    begun = node.submit(explain())
+    refused = node.receive("b", ReplicaRefused(number_of(begun), "malformed"))
     down = node.step(ViewChanged(view(number=2, down="c")))
 
-    assert answers(refused) == []
+    assert responses(refused) == []
     assert sum(state.reachable for state in explained(down).replicas) == 1
 
 
 def test_an_owner_answers_once_for_itself_and_a_node_that_was_not_asked_never() -> None:
     node = LoneNode(view(others="bcd", layout="abc"))
 
-    begun = node.asked(explain())
+    begun = node.submit(explain())
     number = number_of(begun)
-    effects = [node.hears(peer, Inspected(number, held("c", 9))) for peer in "bbd"]
-    done = node.hears("c", Inspected(number, held("c", 3)))
-    late = node.hears("c", Inspected(number, held("c", 4)))
+    effects = [node.receive(peer, Inspected(number, held("c", 9))) for peer in "bbd"]
+    done = node.receive("c", Inspected(number, held("c", 3)))
+    late = node.receive("c", Inspected(number, held("c", 4)))
 
     assert effects == [[], [], []]
     assert {state.node: state.digest for state in explained(done).replicas} == {"a": 0, "b": 9, "c": 3}
@@ -191,9 +191,9 @@ def test_an_owner_answers_once_for_itself_and_a_node_that_was_not_asked_never() 
 def test_a_node_that_owns_nothing_explains_what_the_owners_hold() -> None:
     node = LoneNode(view(me="d", others="abc"))
 
-    begun = node.asked(explain())
+    begun = node.submit(explain())
     for owner, message in sent(begun, Inspect):
-        begun += node.hears(owner, Inspected(message.request, held(owner)))  # type: ignore[attr-defined]
+        begun += node.receive(owner, Inspected(message.request, held(owner)))  # type: ignore[attr-defined]
 
     assert all(state.reachable and state.settled for state in explained(begun).replicas)
 
@@ -201,7 +201,7 @@ def test_a_node_that_owns_nothing_explains_what_the_owners_hold() -> None:
 def test_a_replica_that_lost_its_disk_is_not_settled() -> None:
     node = LoneNode(view(others="", layout="a", took_over=True))
 
-    (state,) = explained(node.asked(explain())).replicas
+    (state,) = explained(node.submit(explain())).replicas
 
     assert (state.reachable, state.settled) == (True, False)
 
@@ -211,7 +211,7 @@ def test_what_a_dead_record_waits_for_is_told_and_of_a_living_one_nothing() -> N
         node = LoneNode()
         for record in records:
             hold(node, record)
-        return node.inspected(node.key(b"k")).waits
+        return node.inspect(node.key(b"k")).waits
 
     expired = replace(VALUE, expires_ms=WALL_MS)
     assert waits(Record(Clock((TOMBSTONE.dot,)), (TOMBSTONE,))) == "not looked at yet"
@@ -232,23 +232,23 @@ def test_what_a_dead_record_waits_for_is_told_and_of_a_living_one_nothing() -> N
 def test_what_is_beyond_a_limit_is_refused(fields: dict[str, object], reason: str) -> None:
     node = LoneNode(limits=NodeLimits(key_bytes_max=10, deadline_ms_max=1000))
 
-    assert node.asked(explain(**fields)) == [Reply(b"client", Refused(request_id(1), reason))]
+    assert node.submit(explain(**fields)) == [Reply(b"client", Refused(request_id(1), reason))]
 
 
 def test_a_node_with_as_many_requests_as_it_takes_sheds_explanations_too() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
-    node.asked(explain())
+    node.submit(explain())
 
-    assert [type(answer) for answer in answers(node.asked(explain()))] == [Overloaded]
+    assert [type(answer) for answer in responses(node.submit(explain()))] == [Overloaded]
 
 
 def test_a_request_that_waited_past_its_deadline_is_refused_and_may_be_asked_again() -> None:
-    late = answers(LoneNode().asked(explain(), waited_ms=1000))
+    late = responses(LoneNode().submit(explain(), waited_ms=1000))
 
     assert late == [Refused(request_id(1), LATE, retry=True)]
 
 
 def test_a_key_that_is_none_is_not_inspected() -> None:
-    effects = LoneNode().hears("b", Inspect(7, 500, b"\xff\xffcounter"))
+    effects = LoneNode().receive("b", Inspect(7, 500, b"\xff\xffcounter"))
 
     assert effects == [Send("b", ReplicaRefused(7, "malformed"))]

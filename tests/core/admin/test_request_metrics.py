@@ -4,7 +4,7 @@ from bisect import bisect_left
 
 from hypothesis import given
 from hypothesis import strategies as st
-from support.nodes import LoneNode, answers, get, put, request_id
+from support.nodes import LoneNode, get, put, request_id, responses
 
 from zdynamo.core.admin.request_metrics import BOUNDS_US, WAITING_MAX, DurationRecorder, RequestStatistics
 from zdynamo.core.events import Effect
@@ -111,7 +111,7 @@ def test_a_node_tells_what_its_driver_has_counted() -> None:
     node.node.request_statistics.answered([Done(request_id(1), b"")], 900)
     node.node.turns.add(70)
 
-    described = description(node.asked(DescribeNode(request_id(2), "")))
+    described = description(node.submit(DescribeNode(request_id(2), "")))
 
     assert described.statistics.requests[1] == RequestCounts("put", {"done": 1}, took(900))
     assert described.statistics.turns == took(70)
@@ -120,6 +120,6 @@ def test_a_node_tells_what_its_driver_has_counted() -> None:
 
 
 def description(effects: list[Effect]) -> NodeDescription:
-    (answer,) = answers(effects)
+    (answer,) = responses(effects)
     assert isinstance(answer, NodeDescription)
     return answer

@@ -1,8 +1,8 @@
 """What clients and operators are told about the cluster and its node."""
 
 from msgspec.structs import replace
-from support.nodes import LoneNode, answers, request_id, view
-from support.tombstones import TOMBSTONE, VALUE, holding, keys_of
+from support.nodes import LoneNode, request_id, responses, view
+from support.tombstones import TOMBSTONE, VALUE, keys_of, node_with
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import ClientLimits, DescribeCluster, DescribeNode, NodeDescription, Topology
@@ -10,13 +10,13 @@ from zdynamo.protocol.cluster import Bucket
 
 
 def topology(node: LoneNode) -> Topology:
-    (answer,) = answers(node.asked(DescribeCluster(request_id(1), "")))
+    (answer,) = responses(node.submit(DescribeCluster(request_id(1), "")))
     assert isinstance(answer, Topology)
     return answer
 
 
 def notices(node: LoneNode) -> tuple[str, ...]:
-    (answer,) = answers(node.asked(DescribeNode(request_id(1), "")))
+    (answer,) = responses(node.submit(DescribeNode(request_id(1), "")))
     assert isinstance(answer, NodeDescription)
     return answer.notices
 
@@ -70,6 +70,6 @@ def test_an_operator_is_told_that_the_cluster_is_forming() -> None:
 def test_a_node_counts_the_keys_that_have_a_value() -> None:
     first, second, deleted = keys_of(3)
 
-    node = holding((first, VALUE), (second, VALUE), (deleted, TOMBSTONE))
+    node = node_with((first, VALUE), (second, VALUE), (deleted, TOMBSTONE))
 
-    assert node.describes().statistics.store.keys == 2
+    assert node.describe().statistics.store.keys == 2

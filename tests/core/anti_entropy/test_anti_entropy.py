@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, answers, request_id, sent, view
+from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, request_id, responses, sent, view
 from support.records import merged, record, sibling
 
 from zdynamo.core.anti_entropy.exchange import AGAIN_MS, ANSWER_MS
@@ -68,13 +68,13 @@ class Comparing(LoneNode):
         store: MemoryStore | None = None,
         buckets: tuple[Bucket, ...] = (),
     ) -> None:
-        super().__init__(seen, limits=limits, store=store, buckets=buckets, compares=True)
+        super().__init__(seen, limits=limits, store=store, buckets=buckets, anti_entropy=True)
         for key, encoded in (holds or {}).items():
             self.stores(key, encoded)
 
     def stores(self, key: bytes, encoded: bytes, round: int = 0) -> None:
-        peer = "c" if self.seen.me.id != "c" else "b"
-        self.hears(peer, StoreReplica(0, 1000, 1, round, key, encoded))
+        peer = "c" if self.view.me.id != "c" else "b"
+        self.receive(peer, StoreReplica(0, 1000, 1, round, key, encoded))
 
     def waits(self, for_ms: int) -> list[Effect]:
         """Time passes, with a tick whenever one is due."""
@@ -120,11 +120,11 @@ def talk(
         answered = [
             effect.message
             for message in messages
-            for effect in other.hears("a", message)
+            for effect in other.receive("a", message)
             if isinstance(effect, Send) and effect.to == "a"
         ]
         said += answered
-        effects = [effect for message in answered for effect in one.hears("b", message)]
+        effects = [effect for message in answered for effect in one.receive("b", message)]
         if not effects:
             effects = one.waits(10)  # its own keys are looked through in a step of their own
         if not any(isinstance(effect, Send) and effect.to == "b" for effect in effects):
@@ -134,10 +134,10 @@ def talk(
 def to_the_keys(node: Comparing, other: Comparing) -> list[Effect]:
     """Up to what follows from the second look at the leaves."""
     roots = asked_by(node.waits(INTERVAL_MS))
-    first = asked_by(node.hears("b", asked_by(other.hears("a", roots), "a")))
-    assert node.hears("b", asked_by(other.hears("a", first), "a")) == []
+    first = asked_by(node.receive("b", asked_by(other.receive("a", roots), "a")))
+    assert node.receive("b", asked_by(other.receive("a", first), "a")) == []
     second = asked_by(node.waits(AGAIN_MS))
-    return node.hears("b", asked_by(other.hears("a", second), "a"))
+    return node.receive("b", asked_by(other.receive("a", second), "a"))
 
 
 # Rounds
@@ -182,8 +182,8 @@ def test_owners_that_are_alike_are_left_alone() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {KEY: VALUE})
 
     asked = asked_by(node.waits(INTERVAL_MS))
-    told = other.hears("a", asked)
-    effects = node.hears("b", asked_by(told, "a"))
+    told = other.receive("a", asked)
+    effects = node.receive("b", asked_by(told, "a"))
 
     assert isinstance(asked, CompareHashes)
     assert told == [Send("a", Hashes(asked.request, ALL, True, 0, b""))]
@@ -194,8 +194,8 @@ def test_a_partition_that_differs_is_compared_by_its_leaves() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
 
     asked = asked_by(node.waits(INTERVAL_MS))
-    told = asked_by(other.hears("a", asked), "a")
-    effects = node.hears("b", told)
+    told = asked_by(other.receive("a", asked), "a")
+    effects = node.receive("b", told)
 
     assert isinstance(told, Hashes)
     assert (told.same, len(told.hashes)) == (False, 8 * PARTITIONS)
@@ -208,18 +208,18 @@ def test_a_partition_that_differs_is_compared_by_its_leaves() -> None:
 def test_a_leaf_that_differs_only_once_was_a_write_under_way() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
     asked = asked_by(node.waits(INTERVAL_MS))
-    first = asked_by(node.hears("b", asked_by(other.hears("a", asked), "a")))
-    at_once = node.hears("b", asked_by(other.hears("a", first), "a"))
+    first = asked_by(node.receive("b", asked_by(other.receive("a", asked), "a")))
+    at_once = node.receive("b", asked_by(other.receive("a", first), "a"))
     other.stores(KEY, VALUE)
     node.stores(OTHER, VALUE)  # another one is under way by now
 
     second = asked_by(node.waits(AGAIN_MS))
-    effects = node.hears("b", asked_by(other.hears("a", second), "a"))
+    effects = node.receive("b", asked_by(other.receive("a", second), "a"))
 
     assert at_once == []
     assert effects == []
-    assert node.counted("compare.partitions") == 1
-    assert node.counted("compare.differing") == 0
+    assert node.counter("compare.partitions") == 1
+    assert node.counter("compare.differing") == 0
 
 
 def test_a_leaf_that_differs_twice_is_looked_into() -> None:
@@ -237,7 +237,7 @@ def test_only_so_many_partitions_are_compared_at_a_time() -> None:
     other = peer_of(node, {})
 
     asked = asked_by(node.waits(INTERVAL_MS))
-    effects = node.hears("b", asked_by(other.hears("a", asked), "a")) + node.waits(100)
+    effects = node.receive("b", asked_by(other.receive("a", asked), "a")) + node.waits(100)
 
     assert len(sent(effects, CompareHashes)) == EXCHANGES_MAX < PARTITIONS
 
@@ -246,7 +246,7 @@ def test_the_next_round_waits_until_all_that_differed_has_had_its_turn() -> None
     node = Comparing(holds={keys_in(partition, 1)[0]: VALUE for partition in range(PARTITIONS)})
     other = peer_of(node, {})
     asked = asked_by(node.waits(INTERVAL_MS))
-    node.hears("b", asked_by(other.hears("a", asked), "a"))
+    node.receive("b", asked_by(other.receive("a", asked), "a"))
 
     effects = node.waits(2 * INTERVAL_MS)
 
@@ -262,7 +262,7 @@ def test_what_is_not_answered_is_left_to_a_later_round() -> None:
     again = [message for to, message in sent(effects, CompareHashes) if to == "b"]
     assert again
     assert asked not in again
-    assert node.counted("compare.failed") >= 1
+    assert node.counter("compare.failed") >= 1
 
 
 # Keys and records
@@ -282,8 +282,8 @@ def test_what_one_of_two_holds_is_brought_to_the_other_both_ways() -> None:
     assert swapped == RecordsSwapped(swap.request, 3, 0, 2, 1, 0, ((THIRD, VALUE),))
     assert [node.record(key) for key in (KEY, OTHER, THIRD)] == [VALUE] * 3
     assert [other.record(key) for key in (KEY, OTHER, THIRD)] == [VALUE] * 3
-    assert (node.counted("compare.stored_here"), node.counted("compare.stored_there")) == (1, 1)
-    assert other.counted("compare.stored_here") == 1
+    assert (node.counter("compare.stored_here"), node.counter("compare.stored_there")) == (1, 1)
+    assert other.counter("compare.stored_here") == 1
 
 
 def test_concurrent_writes_are_merged_on_both_sides() -> None:
@@ -314,10 +314,10 @@ def test_what_has_expired_is_not_brought_to_who_holds_nothing_and_not_tried_agai
 
     talk(node, other, to_the_keys(node, other))
     asked = [message for _, message in sent(node.waits(INTERVAL_MS), CompareHashes)]
-    effects = node.hears("b", asked_by(other.hears("a", asked[0]), "a"))  # type: ignore[arg-type]
+    effects = node.receive("b", asked_by(other.receive("a", asked[0]), "a"))  # type: ignore[arg-type]
     node.monotonic_ms += QUIET_MS
     later = [message for to, message in sent(node.waits(INTERVAL_MS), CompareHashes) if to == "b"]
-    again = node.hears("b", asked_by(other.hears("a", later[-1]), "a"))  # type: ignore[arg-type]
+    again = node.receive("b", asked_by(other.receive("a", later[-1]), "a"))  # type: ignore[arg-type]
 
     assert (node.record(KEY), other.record(KEY)) == ((expired, b"") if here else (b"", expired))
     assert sent(effects, CompareHashes) == []
@@ -366,11 +366,11 @@ def test_the_pace_of_background_work_is_kept() -> None:
     slow = NodeLimits(background_bytes_per_s=50_000)
     node, other = Comparing(holds={KEY: VALUE}, limits=slow), peer_of(Comparing(), {})
     asked = asked_by(node.waits(INTERVAL_MS))
-    first = asked_by(node.hears("b", asked_by(other.hears("a", asked), "a")))
-    node.hears("b", asked_by(other.hears("a", first), "a"))
+    first = asked_by(node.receive("b", asked_by(other.receive("a", asked), "a")))
+    node.receive("b", asked_by(other.receive("a", first), "a"))
     second = asked_by(node.waits(AGAIN_MS))
 
-    at_once = node.hears("b", asked_by(other.hears("a", second), "a"))
+    at_once = node.receive("b", asked_by(other.receive("a", second), "a"))
     later = node.waits(5_000)
 
     assert at_once == []
@@ -380,7 +380,7 @@ def test_the_pace_of_background_work_is_kept() -> None:
 def to_the_swap(node: Comparing, other: Comparing) -> PeerMessage:
     """Up to the records that are sent."""
     keys = asked_by(to_the_keys(node, other))
-    return asked_by(node.hears("b", asked_by(other.hears("a", keys), "a")) or node.waits(0))
+    return asked_by(node.receive("b", asked_by(other.receive("a", keys), "a")) or node.waits(0))
 
 
 def test_what_the_other_refuses_stays_known() -> None:
@@ -388,10 +388,10 @@ def test_what_the_other_refuses_stays_known() -> None:
     swap = to_the_swap(node, other)
     assert isinstance(swap, SwapRecords)
 
-    node.hears("b", RecordsSwapped(swap.request, 3, 0, 1, 0, 1, ()))
+    node.receive("b", RecordsSwapped(swap.request, 3, 0, 1, 0, 1, ()))
     node.waits(0)
 
-    described = node.describes()
+    described = node.describe()
     assert described.counters["compare.known"] == described.counters["compare.refused"] == 1
     assert described.notices == (
         "1 partition differs from b, known for 0 s: what one of them lacks is being brought to it",
@@ -403,10 +403,10 @@ def test_a_partition_that_recovers_ends_the_comparison() -> None:
     keys = asked_by(to_the_keys(node, other))
     node.node.replica.partitions[3].doubt("for this test")
 
-    effects = node.hears("b", asked_by(other.hears("a", keys), "a"))
+    effects = node.receive("b", asked_by(other.receive("a", keys), "a"))
 
     assert effects == []
-    assert node.counted("compare.failed") == 1
+    assert node.counter("compare.failed") == 1
 
 
 def test_an_owner_that_goes_down_ends_the_comparison() -> None:
@@ -416,7 +416,7 @@ def test_an_owner_that_goes_down_ends_the_comparison() -> None:
     node.step(ViewChanged(view(number=2, down="b")))
     node.waits(0)
 
-    assert node.counted("compare.failed") == 1
+    assert node.counter("compare.failed") == 1
 
 
 # The other's part
@@ -427,7 +427,7 @@ def test_what_cannot_be_compared_is_told_as_such() -> None:
     node = Comparing(store=first.store)  # another process: its trees are to be built
     node.node.replica.partitions[0].doubt("for this test")
 
-    told = asked_by(node.hears("b", CompareHashes(7, 1, ALL, 0)))
+    told = asked_by(node.receive("b", CompareHashes(7, 1, ALL, 0)))
 
     assert isinstance(told, Hashes)
     assert array("Q", told.hashes).tolist() == [UNKNOWN] + [BUILDING] * (PARTITIONS - 1)
@@ -437,7 +437,7 @@ def test_no_leaves_are_given_of_what_cannot_be_compared() -> None:
     node = Comparing(holds={KEY: VALUE})
     node.node.replica.partitions[3].doubt("for this test")
 
-    effects = [node.hears("b", CompareHashes(7, 1, 3, root)) for root in (99, UNKNOWN)]
+    effects = [node.receive("b", CompareHashes(7, 1, 3, root)) for root in (99, UNKNOWN)]
 
     assert effects == [[Send("b", Hashes(7, 3, False, 0, b""))]] * 2
 
@@ -461,7 +461,7 @@ def test_no_leaves_are_given_of_what_cannot_be_compared() -> None:
 def test_what_makes_no_sense_is_dropped(message: PeerMessage) -> None:
     node = Comparing(holds={KEY: VALUE})
 
-    assert node.hears("b", message) == []
+    assert node.receive("b", message) == []
     assert node.record(KEY) == VALUE
 
 
@@ -473,7 +473,7 @@ def test_who_owns_nothing_together_with_this_node_is_not_answered() -> None:
         SwapRecords(7, 3, 0, ((OTHER, VALUE),)),
     ]
 
-    assert [node.hears("d", message) for message in stranger_asks] == [[]] * 3
+    assert [node.receive("d", message) for message in stranger_asks] == [[]] * 3
     assert node.record(OTHER) == b""
 
 
@@ -481,7 +481,7 @@ def test_records_of_other_partitions_and_no_records_are_refused_one_by_one() -> 
     node = Comparing()
     elsewhere = keys_in(4, 1)[0]
 
-    effects = node.hears("b", SwapRecords(7, 3, 0, ((elsewhere, VALUE), (KEY, b"\xc1"), (OTHER, VALUE))))
+    effects = node.receive("b", SwapRecords(7, 3, 0, ((elsewhere, VALUE), (KEY, b"\xc1"), (OTHER, VALUE))))
 
     assert effects == [Send("b", RecordsSwapped(7, 3, 0, 3, 1, 2, ()))]
     assert [node.record(key) for key in (elsewhere, KEY, OTHER)] == [b"", b"", VALUE]
@@ -491,7 +491,7 @@ def test_a_straggler_of_an_earlier_round_is_refused() -> None:
     node = Comparing()
     node.node.replica.partitions[3].begin_round(2)
 
-    effects = node.hears("b", SwapRecords(7, 3, 0, ((KEY, VALUE),)))
+    effects = node.receive("b", SwapRecords(7, 3, 0, ((KEY, VALUE),)))
 
     assert effects == [Send("b", RecordsSwapped(7, 3, 2, 1, 0, 1, ()))]
     assert node.record(KEY) == b""
@@ -504,7 +504,7 @@ def test_a_straggler_of_an_earlier_round_is_refused() -> None:
 def test_whoever_hears_a_round_far_above_its_own_finds_that_it_holds_an_old_copy(message: PeerMessage) -> None:
     node = Comparing(holds={KEY: VALUE})
 
-    effects = node.hears("b", message)
+    effects = node.receive("b", message)
 
     assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["partition.quarantined"]
     assert [effect for effect in effects if isinstance(effect, Send)] == []
@@ -516,8 +516,8 @@ def test_the_keys_of_some_leaves_are_given_and_of_all_where_none_is_named() -> N
     node = Comparing(holds=dict.fromkeys(keys, VALUE))
     place = node.place_of(keys[0])
 
-    some = node.hears("b", CompareKeys(7, 3, 0, (place,), b""))
-    all_of_them = node.hears("b", CompareKeys(8, 3, 0, (), keys[4]))
+    some = node.receive("b", CompareKeys(7, 3, 0, (place,), b""))
+    all_of_them = node.receive("b", CompareKeys(8, 3, 0, (), keys[4]))
 
     decoded = decode_record(VALUE)
     found = tuple((key, digest(key, decoded, VALUE)) for key in keys)
@@ -529,7 +529,7 @@ def test_the_keys_of_some_leaves_are_given_and_of_all_where_none_is_named() -> N
 def test_tombstones_are_not_named() -> None:
     node = Comparing(holds={KEY: record(tombstone=True), OTHER: VALUE})
 
-    told = asked_by(node.hears("b", CompareKeys(7, 3, 0, (), b"")))
+    told = asked_by(node.receive("b", CompareKeys(7, 3, 0, (), b"")))
 
     assert isinstance(told, LeafKeys)
     assert [key for key, _ in told.entries] == [OTHER]
@@ -539,7 +539,7 @@ def test_one_step_looks_through_a_bounded_number_of_keys() -> None:
     node = Comparing(holds=dict.fromkeys(keys_in(3, LOOK_RECORDS + 5), VALUE))
     nowhere = LEAVES + 1  # no key is in that leaf
 
-    told = asked_by(node.hears("b", CompareKeys(7, 3, 0, (nowhere,), b"")))
+    told = asked_by(node.receive("b", CompareKeys(7, 3, 0, (nowhere,), b"")))
 
     assert isinstance(told, LeafKeys)
     assert (told.entries, told.last) == ((), False)
@@ -553,7 +553,7 @@ def test_what_is_dead_is_not_taken_by_who_holds_nothing() -> None:
     node = Comparing()
     records = ((KEY, EXPIRED), (OTHER, record(tombstone=True)), (THIRD, VALUE))
 
-    effects = node.hears("b", SwapRecords(7, 3, 0, records))
+    effects = node.receive("b", SwapRecords(7, 3, 0, records))
 
     assert effects == [Send("b", RecordsSwapped(7, 3, 0, 3, 1, 0, ()))]
     assert [node.record(key) for key in (KEY, OTHER, THIRD)] == [b"", b"", VALUE]
@@ -562,7 +562,7 @@ def test_what_is_dead_is_not_taken_by_who_holds_nothing() -> None:
 def test_what_is_dead_is_not_given_to_who_holds_nothing() -> None:
     node = Comparing(holds={KEY: EXPIRED, OTHER: record(tombstone=True), THIRD: VALUE})
 
-    effects = node.hears("b", SwapRecords(7, 3, 0, ((KEY, b""), (OTHER, b""), (THIRD, b""))))
+    effects = node.receive("b", SwapRecords(7, 3, 0, ((KEY, b""), (OTHER, b""), (THIRD, b""))))
 
     assert effects == [Send("b", RecordsSwapped(7, 3, 0, 3, 0, 0, ((THIRD, VALUE),)))]
 
@@ -606,10 +606,10 @@ def test_keys_that_are_no_stretch_end_the_comparison(
     asked = asked_by(to_the_keys(node, other))
     assert isinstance(asked, CompareKeys)
 
-    effects = node.hears("b", LeafKeys(asked.request, 3, 0, entries, reached, last))
+    effects = node.receive("b", LeafKeys(asked.request, 3, 0, entries, reached, last))
 
     assert effects == []
-    assert node.counted("compare.failed") == 1
+    assert node.counter("compare.failed") == 1
 
 
 # Garbage
@@ -638,23 +638,23 @@ def test_no_answer_whatsoever_hurts(data: st.DataObject) -> None:
     for _ in range(6):
         asked = next((message for to, message in sent(effects, object) if to == "b"), None)
         garbage = replace(data.draw(GARBAGE), request=getattr(asked, "request", 7))
-        effects = node.hears("b", garbage) or node.waits(data.draw(st.sampled_from([0, 10, AGAIN_MS])))
+        effects = node.receive("b", garbage) or node.waits(data.draw(st.sampled_from([0, 10, AGAIN_MS])))
 
     node.waits(2 * ANSWER_MS)
-    assert 0 <= node.counted("compare.stored_there") <= 20
+    assert 0 <= node.counter("compare.stored_there") <= 20
 
 
 # Repairs that somebody asks for
 
 
 def begun(node: Comparing, partition: int = ALL) -> RepairProgress:
-    (progress,) = answers(node.asked(Repair(request_id(1), "", partition)))
+    (progress,) = responses(node.submit(Repair(request_id(1), "", partition)))
     assert isinstance(progress, RepairProgress)
     return progress
 
 
 def progress_of(node: Comparing, run: int) -> RepairProgress:
-    (progress,) = answers(node.asked(Repair(request_id(2), "", ALL, run)))
+    (progress,) = responses(node.submit(Repair(request_id(2), "", ALL, run)))
     assert isinstance(progress, RepairProgress)
     return progress
 
@@ -721,9 +721,9 @@ def test_a_repair_that_begins_while_the_trees_are_built_gives_up_none_of_them() 
     run = begun(node).run
 
     asked = next(message for to, message in sent(node.step(Tick()), CompareHashes) if to == "b")
-    node.hears("b", asked_by(other.hears("a", asked), "a"))  # type: ignore[arg-type]
+    node.receive("b", asked_by(other.receive("a", asked), "a"))  # type: ignore[arg-type]
 
-    assert node.describes().counters["trees.built"] < PARTITIONS
+    assert node.describe().counters["trees.built"] < PARTITIONS
     assert progress_of(node, run).failed == ()
 
 
@@ -734,7 +734,7 @@ def test_a_repair_looks_again_soon_at_what_it_could_not_compare_though_owners_ar
     begun(node)
 
     talk(node, other, node.step(Tick()))
-    while node.describes().counters["trees.built"] < PARTITIONS:
+    while node.describe().counters["trees.built"] < PARTITIONS:
         node.waits(10)
     effects = node.waits(SESSION_INTERVAL_MS)
 
@@ -747,7 +747,7 @@ def test_a_repair_counts_what_could_not_be_compared_and_why() -> None:
     asked = asked_by(node.waits(0))
     roots = array("Q", [UNKNOWN, BUILDING] + [node.root(0)] * (PARTITIONS - 2)).tobytes()
 
-    node.hears("b", Hashes(asked.request, ALL, False, 0, roots))  # type: ignore[union-attr]
+    node.receive("b", Hashes(asked.request, ALL, False, 0, roots))  # type: ignore[union-attr]
 
     progress = progress_of(node, run)
     assert progress.done
@@ -783,13 +783,13 @@ def test_a_repair_without_an_answer_ends_and_says_so() -> None:
     ],
 )
 def test_a_repair_that_makes_no_sense_is_refused(request_: Repair, reason: str) -> None:
-    assert answers(Comparing().asked(request_)) == [Refused(request_id(1), reason)]
+    assert responses(Comparing().submit(request_)) == [Refused(request_id(1), reason)]
 
 
 def test_a_repair_of_what_this_node_does_not_own_is_refused() -> None:
     node = Comparing(view("d", "abc"))
 
-    (answer,) = answers(node.asked(Repair(request_id(1), "", 3)))
+    (answer,) = responses(node.submit(Repair(request_id(1), "", 3)))
 
     assert isinstance(answer, Refused)
     assert "does not own the partition" in answer.reason
@@ -809,7 +809,7 @@ def test_a_repair_fails_if_a_replica_has_no_space_for_a_record():
     other.store.room = "little"
     run = begun(node).run
 
-    node.hears("b", asked_by(other.hears("a", to_the_swap(node, other)), "a"))
+    node.receive("b", asked_by(other.receive("a", to_the_swap(node, other)), "a"))
     node.waits(0)
 
     assert progress_of(node, run).failed == ((RECORDS_REFUSED, 1),)

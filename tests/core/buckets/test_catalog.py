@@ -1,7 +1,7 @@
 """The rules of buckets: a request beats its bucket, which beats the cluster."""
 
 import pytest
-from support.nodes import LoneNode, answers, delete, get, put, sent, view
+from support.nodes import LoneNode, delete, get, put, responses, sent, view
 
 from zdynamo.core.buckets.catalog import Buckets, table_digest
 from zdynamo.core.records.record import decode_record
@@ -19,25 +19,25 @@ TABLE = (ONE, ALL, STRICT)
 def copies_until_done(request: Put) -> int:
     """After how many copies a write is answered."""
     node = LoneNode(buckets=TABLE)
-    effects = node.asked(request)
+    effects = node.submit(request)
     number = sent(effects, StoreReplica)[0][1].request  # type: ignore[attr-defined]
     for copies, peer in enumerate(("b", "c", ""), start=1):
-        if answers(effects):
+        if responses(effects):
             return copies
-        effects = node.hears(peer, ReplicaStored(number))
+        effects = node.receive(peer, ReplicaStored(number))
     return 0
 
 
 def replicas_until_absent(request: Get | Delete) -> int:
     """After how many replicas a read is answered, when all hold nothing."""
     node = LoneNode(buckets=TABLE)
-    effects = node.asked(request)
-    if answers(effects):
+    effects = node.submit(request)
+    if responses(effects):
         return 1
     number = sent(effects, FetchReplica)[0][1].request  # type: ignore[attr-defined]
     for replicas, peer in enumerate("bc", start=2):
-        effects = node.hears(peer, ReplicaFetched(number, True, 0, b""))
-        if answers(effects):
+        effects = node.receive(peer, ReplicaFetched(number, True, 0, b""))
+        if responses(effects):
             return replicas
     return 0
 
@@ -83,30 +83,30 @@ def test_a_read_waits_for_as_many_replicas_as_its_request_or_bucket_or_cluster_s
 
 def test_a_delete_waits_for_as_many_copies_as_its_bucket_says() -> None:
     node = LoneNode(buckets=TABLE)
-    (done,) = answers(node.asked(put(bucket="one")))
+    (done,) = responses(node.submit(put(bucket="one")))
 
-    effects = node.asked(delete(2, bucket="one", context=done.context))  # type: ignore[union-attr]
+    effects = node.submit(delete(2, bucket="one", context=done.context))  # type: ignore[union-attr]
 
-    assert [type(answer) for answer in answers(effects)] == [Done]
+    assert [type(answer) for answer in responses(effects)] == [Done]
 
 
 def test_in_a_strict_bucket_an_owner_that_does_not_know_counts_for_nothing() -> None:
     node = LoneNode(view(took_over=True), buckets=(Bucket("strict", pr=1),))
-    found = sent(LoneNode(view(me="b", others="ac")).asked(put(bucket="strict")), StoreReplica)[0][1].record  # type: ignore[attr-defined]
+    found = sent(LoneNode(view(me="b", others="ac")).submit(put(bucket="strict")), StoreReplica)[0][1].record  # type: ignore[attr-defined]
 
-    effects = node.asked(get(2, bucket="strict"))
+    effects = node.submit(get(2, bucket="strict"))
     number = sent(effects, FetchReplica)[0][1].request  # type: ignore[attr-defined]
-    first = node.hears("b", ReplicaFetched(number, True, 0, found))
-    lost = node.hears("c", ReplicaFetched(number, False, 0, b""))
+    first = node.receive("b", ReplicaFetched(number, True, 0, found))
+    lost = node.receive("c", ReplicaFetched(number, False, 0, b""))
 
-    assert answers(first) == []
-    assert [type(answer) for answer in answers(lost)] == [QuorumNotMet]
+    assert responses(first) == []
+    assert [type(answer) for answer in responses(lost)] == [QuorumNotMet]
 
 
 def test_a_bucket_with_an_expiry_gives_it_to_what_is_put_without_one() -> None:
     node = LoneNode(buckets=(Bucket("short", expiry_ms=5000),))
 
-    effects = node.asked(put(bucket="short"))
+    effects = node.submit(put(bucket="short"))
 
     (sibling,) = decode_record(sent(effects, StoreReplica)[0][1].record).siblings  # type: ignore[attr-defined]
     assert sibling.expires_ms == node.wall_ms + 5000
@@ -138,31 +138,31 @@ def test_only_the_keys_of_lww_buckets_are_lww() -> None:
 
 def test_a_bucket_that_the_table_lacks_is_told_of_after_a_put_and_for_a_while() -> None:
     node = LoneNode(buckets=TABLE)
-    node.asked(get(1, bucket="onne"))
-    assert not [notice for notice in node.describes().notices if "onne" in notice]
+    node.submit(get(1, bucket="onne"))
+    assert not [notice for notice in node.describe().notices if "onne" in notice]
 
     for number, bucket in enumerate(("onne", "one", "default"), 2):
-        node.asked(put(number, bucket=bucket))
+        node.submit(put(number, bucket=bucket))
 
-    written = [notice for notice in node.describes().notices if "not in the configuration" in notice]
+    written = [notice for notice in node.describe().notices if "not in the configuration" in notice]
     assert written == ["written to, and not in the configuration: onne (compare the names in [buckets])"]
     node.monotonic_ms += 600_000
-    assert not [notice for notice in node.describes().notices if "onne" in notice]
+    assert not [notice for notice in node.describe().notices if "onne" in notice]
 
 
 def test_where_no_bucket_has_rules_of_its_own_any_name_is_as_good() -> None:
     node = LoneNode()
-    node.asked(put(bucket="onne"))
+    node.submit(put(bucket="onne"))
 
-    assert not [notice for notice in node.describes().notices if "onne" in notice]
+    assert not [notice for notice in node.describe().notices if "onne" in notice]
 
 
 def test_puts_into_buckets_without_a_table_of_their_own_can_be_forbidden() -> None:
     node = LoneNode(buckets=TABLE, limits=NodeLimits(buckets="named"))
 
-    (refused,) = answers(node.asked(put(1, bucket="onne")))
+    (refused,) = responses(node.submit(put(1, bucket="onne")))
 
     assert isinstance(refused, Refused)
     assert refused.reason.startswith("there is no bucket onne: use one of all, default, one, strict")
-    assert isinstance(answers(node.asked(put(2, bucket="one", w=1)))[0], Done)
-    assert isinstance(answers(node.asked(put(3, w=1)))[0], Done)
+    assert isinstance(responses(node.submit(put(2, bucket="one", w=1)))[0], Done)
+    assert isinstance(responses(node.submit(put(3, w=1)))[0], Done)

@@ -3,7 +3,7 @@
 from functools import partial
 
 from support import nodes
-from support.nodes import WALL_MS, LoneNode, answers, get, request_id, sent, view
+from support.nodes import WALL_MS, LoneNode, get, request_id, responses, sent, view
 from support.records import merged
 
 from zdynamo.core.events import Effect
@@ -35,12 +35,12 @@ def owner(*, first: bool) -> LoneNode:
 
 
 def hears_of(node: LoneNode, held: Record) -> list[Effect]:
-    peer = "b" if node.seen.me.id == "a" else "a"
-    return node.hears(peer, StoreReplica(1, 1000, 1, 0, node.key(b"k", "last"), encode_record(held)))
+    peer = "b" if node.view.me.id == "a" else "a"
+    return node.receive(peer, StoreReplica(1, 1000, 1, 0, node.key(b"k", "last"), encode_record(held)))
 
 
 def read(node: LoneNode) -> ClientAnswer:
-    (answer,) = answers(node.asked(get(999, bucket="last", r=1)))
+    (answer,) = responses(node.submit(get(999, bucket="last", r=1)))
     return answer
 
 
@@ -53,7 +53,7 @@ def siblings_of(effects: list[Effect]) -> list[bytes]:
 
 
 def conflicts(node: LoneNode) -> int:
-    return node.counted("lww.conflicts")
+    return node.counter("lww.conflicts")
 
 
 def test_a_reader_is_shown_only_what_was_written_last() -> None:
@@ -83,28 +83,28 @@ def test_what_was_deleted_or_has_expired_last_is_absent_though_something_older_i
 def test_in_other_buckets_a_reader_is_shown_all() -> None:
     node = LoneNode(buckets=(LAST,))
     together = encode_record(merged(written(1, 10), written(2, 20)))
-    node.hears("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), together))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), together))
 
-    (found,) = answers(node.asked(get(1, r=1)))
+    (found,) = responses(node.submit(get(1, r=1)))
 
     assert values(found) == [b"1@10", b"2@20"]
 
 
 def test_a_write_with_an_older_context_covers_all_that_its_coordinator_knows() -> None:
     node = owner(first=False)
-    (first,) = answers(node.asked(put(1)))
-    node.asked(put(2 + ANOTHER_CLIENT, value=b"unseen"))
+    (first,) = responses(node.submit(put(1)))
+    node.submit(put(2 + ANOTHER_CLIENT, value=b"unseen"))
 
-    effects = node.asked(put(3, value=b"mine", context=first.context))  # type: ignore[union-attr]
+    effects = node.submit(put(3, value=b"mine", context=first.context))  # type: ignore[union-attr]
 
     assert siblings_of(effects) == [b"mine"]
 
 
 def test_a_second_attempt_covers_only_what_its_context_names() -> None:
     node = owner(first=False)
-    node.asked(put(1 + ANOTHER_CLIENT, value=b"held"))
+    node.submit(put(1 + ANOTHER_CLIENT, value=b"held"))
 
-    effects = node.asked(put(2, value=b"late", attempt=2))
+    effects = node.submit(put(2, value=b"late", attempt=2))
 
     assert siblings_of(effects) == [b"held", b"late"]
 
@@ -113,7 +113,7 @@ def test_a_write_is_later_than_all_that_its_coordinator_holds_though_another_clo
     node = owner(first=False)
     hears_of(node, merged(written(1, 200)))
 
-    effects = node.asked(put(1, value=b"later"))
+    effects = node.submit(put(1, value=b"later"))
 
     (sibling,) = decode_record(sent(effects, StoreReplica)[0][1].record).siblings  # type: ignore[attr-defined]
     assert wall_ms_of(sibling.time) == WALL_MS + 200
@@ -122,10 +122,10 @@ def test_a_write_is_later_than_all_that_its_coordinator_holds_though_another_clo
 
 def test_a_put_without_a_context_through_a_lagging_coordinator_is_written_over_what_others_hold() -> None:
     node = owner(first=False)
-    begun = node.asked(put(1, w=2))
+    begun = node.submit(put(1, w=2))
     (to, message), *_ = sent(begun, StoreReplica)
 
-    again = node.hears(to, ReplicaStored(message.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
+    again = node.receive(to, ReplicaStored(message.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
 
     assert len(sent(again, StoreReplica)) == 2
 
@@ -134,10 +134,10 @@ def test_a_delete_without_a_context_leaves_nothing_that_was_hidden_behind_it() -
     node = owner(first=False)
     hears_of(node, merged(written(1, 10), written(2, 20, tombstone=True)))
 
-    effects = node.asked(delete(1))
+    effects = node.submit(delete(1))
 
     (tombstone,) = decode_record(sent(effects, StoreReplica)[0][1].record).siblings  # type: ignore[attr-defined]
-    (done,) = answers(effects)
+    (done,) = responses(effects)
     assert tombstone.tombstone
     assert isinstance(done, Done)
     assert not done.changed
@@ -145,12 +145,12 @@ def test_a_delete_without_a_context_leaves_nothing_that_was_hidden_behind_it() -
 
 def test_a_write_over_another_that_its_writer_has_not_seen_is_a_conflict() -> None:
     node = owner(first=False)
-    (first,) = answers(node.asked(put(1)))
-    node.asked(put(2 + ANOTHER_CLIENT, value=b"unseen", context=first.context))  # type: ignore[union-attr]
+    (first,) = responses(node.submit(put(1)))
+    node.submit(put(2 + ANOTHER_CLIENT, value=b"unseen", context=first.context))  # type: ignore[union-attr]
 
-    node.asked(put(3, value=b"mine", context=first.context))  # type: ignore[union-attr]
+    node.submit(put(3, value=b"mine", context=first.context))  # type: ignore[union-attr]
     once = conflicts(node)
-    node.asked(delete(4, context=first.context))  # type: ignore[union-attr]
+    node.submit(delete(4, context=first.context))  # type: ignore[union-attr]
 
     assert (once, conflicts(node)) == (1, 2)
 
@@ -160,30 +160,30 @@ def test_a_conflict_counts_once_for_a_write_also_where_each_replica_names_anothe
     context = read(node).context  # type: ignore[union-attr]
     hears_of(node, merged(written(1, 10)))
 
-    for _, message in sent(node.asked(put(1, w=3, context=context)), StoreReplica):
+    for _, message in sent(node.submit(put(1, w=3, context=context)), StoreReplica):
         for peer in "abc":
-            node.hears(peer, ReplicaStored(message.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
+            node.receive(peer, ReplicaStored(message.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
 
     assert conflicts(node) == 1
 
 
 def test_a_write_that_only_a_replica_knows_of_is_a_conflict_at_the_coordinator() -> None:
     node = owner(first=False)
-    begun = node.asked(put(1, w=2, context=read(node).context))  # type: ignore[union-attr]
+    begun = node.submit(put(1, w=2, context=read(node).context))  # type: ignore[union-attr]
     (to, message), *_ = sent(begun, StoreReplica)
 
-    done = node.hears(to, ReplicaStored(message.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
+    done = node.receive(to, ReplicaStored(message.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
 
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert [type(answer) for answer in responses(done)] == [Done]
     assert conflicts(node) == 1
 
 
 def test_what_a_context_has_seen_is_replaced_without_a_conflict() -> None:
     node = owner(first=True)
-    (first,) = answers(node.asked(put(1)))
+    (first,) = responses(node.submit(put(1)))
 
-    node.asked(put(2, context=first.context))  # type: ignore[union-attr]
-    node.asked(delete(3, context=read(node).context))  # type: ignore[union-attr]
+    node.submit(put(2, context=first.context))  # type: ignore[union-attr]
+    node.submit(delete(3, context=read(node).context))  # type: ignore[union-attr]
 
     assert conflicts(node) == 0
 
@@ -191,8 +191,8 @@ def test_what_a_context_has_seen_is_replaced_without_a_conflict() -> None:
 def test_a_write_without_a_context_asks_to_overwrite_what_is_there_and_is_no_conflict() -> None:
     node = owner(first=True)
 
-    node.asked(put(1))
-    node.asked(put(2 + ANOTHER_CLIENT))
+    node.submit(put(1))
+    node.submit(put(2 + ANOTHER_CLIENT))
 
     assert conflicts(node) == 0
 
@@ -201,7 +201,7 @@ def test_a_late_attempt_that_comes_to_stand_beside_another_write_is_a_conflict()
     node = owner(first=True)
     hears_of(node, merged(written(9, 400)))
 
-    node.asked(put(2, value=b"late", attempt=2))
+    node.submit(put(2, value=b"late", attempt=2))
 
     assert conflicts(node) == 1
 
@@ -210,7 +210,7 @@ def test_an_attempt_is_in_no_conflict_with_an_earlier_one() -> None:
     node = owner(first=True)
     hears_of(node, merged(written(1, 10, request=request_id(1))))
 
-    node.asked(put(1, attempt=2))
+    node.submit(put(1, attempt=2))
 
     assert conflicts(node) == 0
 
@@ -226,9 +226,9 @@ def test_writes_that_meet_in_a_copy_are_counted_where_they_were_coordinated_and_
 
 def test_in_other_buckets_nothing_is_counted() -> None:
     node = LoneNode(buckets=(LAST,))
-    (first,) = answers(node.asked(nodes.put(1, w=1)))
-    node.asked(nodes.put(2 + ANOTHER_CLIENT, w=1, context=first.context))  # type: ignore[union-attr]
+    (first,) = responses(node.submit(nodes.put(1, w=1)))
+    node.submit(nodes.put(2 + ANOTHER_CLIENT, w=1, context=first.context))  # type: ignore[union-attr]
 
-    node.asked(nodes.put(3, w=1, context=first.context))  # type: ignore[union-attr]
+    node.submit(nodes.put(3, w=1, context=first.context))  # type: ignore[union-attr]
 
     assert conflicts(node) == 0

@@ -3,7 +3,7 @@
 import pytest
 from support.nodes import WALL_MS, LoneNode, get, sent
 from support.records import merged, sibling
-from support.tombstones import KEY, LIMITS, PARTITION, digest, holding, node_round, pass_time, until_next_pass
+from support.tombstones import KEY, LIMITS, PARTITION, advance_clocks, digest, node_round, node_with, until_next_pass
 
 from zdynamo.core.coordinator.get import LINGER
 from zdynamo.core.events import Send, Tick
@@ -35,9 +35,11 @@ DEAD = pytest.mark.parametrize("dead", [DELETED, EXPIRED], ids=["deleted", "expi
 
 def in_round_two(node: LoneNode) -> LoneNode:
     """Take part in a pass up to the point at which the leader says to remove."""
-    node.hears("b", ASK)
+    node.receive("b", ASK)
     for number in (1, 2):
-        assert node.hears("b", BeginRound(7, PARTITION, 1, number)) == [Send("b", RoundBegun(7, PARTITION, number, ""))]
+        assert node.receive("b", BeginRound(7, PARTITION, 1, number)) == [
+            Send("b", RoundBegun(7, PARTITION, number, ""))
+        ]
     return node
 
 
@@ -47,7 +49,7 @@ def copy_and_entry(node: LoneNode) -> tuple[bool, bool]:
 
 @DEAD
 def test_a_pass_asks_for_a_record_whose_last_write_is_dead_and_removes_all_of_it(dead: bytes) -> None:
-    node = holding((KEY, dead), buckets=LWW)
+    node = node_with((KEY, dead), buckets=LWW)
 
     ((_, ask), _) = sent(until_next_pass(node), ReapAsk)
     number = ask.request  # type: ignore[attr-defined]
@@ -56,18 +58,18 @@ def test_a_pass_asks_for_a_record_whose_last_write_is_dead_and_removes_all_of_it
         RoundBegun(number, PARTITION, 2, ""), Reaped(number, PARTITION, ()),
     ):  # fmt: skip
         before = copy_and_entry(node)
-        node.hears("b", message)
-        node.hears("c", message)
+        node.receive("b", message)
+        node.receive("c", message)
 
     assert ask == ReapAsk(number, PARTITION, 1, 0, ((KEY, digest(dead)),))
     assert (before, copy_and_entry(node)) == ((True, True), (False, False))
 
 
 def test_what_was_hidden_is_refused_when_it_comes_after_the_pass() -> None:
-    node = in_round_two(holding((KEY, DELETED), buckets=LWW))
-    node.hears("b", Reap(7, PARTITION, 1, 2, (ITEM,)))
+    node = in_round_two(node_with((KEY, DELETED), buckets=LWW))
+    node.receive("b", Reap(7, PARTITION, 1, 2, (ITEM,)))
 
-    node.hears("c", StoreReplica(9, 1000, 1, 0, KEY, encode_record(merged(HIDDEN))))
+    node.receive("c", StoreReplica(9, 1000, 1, 0, KEY, encode_record(merged(HIDDEN))))
 
     assert node_round(node) == 2
     assert copy_and_entry(node) == (False, False)
@@ -77,7 +79,7 @@ def test_what_was_hidden_is_refused_when_it_comes_after_the_pass() -> None:
 def test_an_owner_says_that_it_holds_a_dead_record_only_where_the_last_write_wins(dead: bytes) -> None:
     ask = ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(dead)),))
 
-    answers = [holding((KEY, dead), buckets=table).hears("b", ask) for table in (LWW, ())]
+    answers = [node_with((KEY, dead), buckets=table).receive("b", ask) for table in (LWW, ())]
 
     assert answers == [
         [Send("b", ReapHeld(7, PARTITION, 0, "", ()))],
@@ -87,36 +89,36 @@ def test_an_owner_says_that_it_holds_a_dead_record_only_where_the_last_write_win
 
 @pytest.mark.parametrize("since", [BACK, SHOWN], ids=["written after", "shown"])
 def test_a_record_whose_last_write_is_a_value_stays(since: bytes) -> None:
-    node = holding((KEY, since), buckets=LWW)
+    node = node_with((KEY, since), buckets=LWW)
 
-    assert node.hears("b", ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(since)),))) == [
+    assert node.receive("b", ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(since)),))) == [
         Send("b", ReapHeld(7, PARTITION, 0, "", (0,)))
     ]
     assert until_next_pass(node) == []
 
 
 def test_what_has_met_a_later_write_since_it_was_proven_is_kept() -> None:
-    node = in_round_two(holding((KEY, DELETED), buckets=LWW))
-    node.hears("c", StoreReplica(9, 1000, 1, 2, KEY, BACK))
+    node = in_round_two(node_with((KEY, DELETED), buckets=LWW))
+    node.receive("c", StoreReplica(9, 1000, 1, 2, KEY, BACK))
 
-    assert node.hears("b", Reap(7, PARTITION, 1, 2, (ITEM,))) == [Send("b", Reaped(7, PARTITION, (0,)))]
+    assert node.receive("b", Reap(7, PARTITION, 1, 2, (ITEM,))) == [Send("b", Reaped(7, PARTITION, (0,)))]
     assert node.store.get(KEY)
 
 
 def test_who_has_come_to_another_table_since_it_was_asked_keeps_what_shows_there() -> None:
     """It has lost the thread of the pass with its process."""
-    before = in_round_two(holding((KEY, DELETED), buckets=LWW))
-    node = holding(store=before.store)
+    before = in_round_two(node_with((KEY, DELETED), buckets=LWW))
+    node = node_with(store=before.store)
 
-    assert node.hears("b", Reap(7, PARTITION, 1, 2, (ITEM,))) == [Send("b", Reaped(7, PARTITION, (0,)))]
+    assert node.receive("b", Reap(7, PARTITION, 1, 2, (ITEM,))) == [Send("b", Reaped(7, PARTITION, (0,)))]
     assert node.store.get(KEY)
 
 
 def test_what_was_stored_before_the_last_write_won_is_found_after_the_restart_that_made_it_so() -> None:
-    before = holding((KEY, DELETED))
+    before = node_with((KEY, DELETED))
     assert copy_and_entry(before) == (True, False)
 
-    node = holding(store=before.store, buckets=LWW)
+    node = node_with(store=before.store, buckets=LWW)
 
     ((_, ask), _) = sent(until_next_pass(node), ReapAsk)
     assert ask.items == (ITEM,)  # type: ignore[attr-defined]
@@ -129,10 +131,10 @@ def test_what_was_to_be_looked_at_years_later_is_found_so_too() -> None:
             sibling(1, actor=8, value=b"hidden", expires_ms=WALL_MS + 10**11), sibling(1, ahead_ms=1, tombstone=True)
         )
     )
-    before = holding((KEY, late))
+    before = node_with((KEY, late))
     assert copy_and_entry(before) == (True, True)
 
-    node = holding(store=before.store, buckets=LWW)
+    node = node_with(store=before.store, buckets=LWW)
 
     ((_, ask), _) = sent(until_next_pass(node), ReapAsk)
     assert ask.items == ((KEY, digest(late)),)  # type: ignore[attr-defined]
@@ -140,10 +142,10 @@ def test_what_was_to_be_looked_at_years_later_is_found_so_too() -> None:
 
 @DEAD
 def test_a_dead_record_with_a_hidden_value_is_not_swapped_with_who_holds_nothing(dead: bytes) -> None:
-    empty, holds = holding(buckets=LWW), holding((KEY, dead), buckets=LWW)
+    empty, holds = node_with(buckets=LWW), node_with((KEY, dead), buckets=LWW)
 
-    taken = empty.hears("b", SwapRecords(7, PARTITION, 0, ((KEY, dead),)))
-    given = holds.hears("b", SwapRecords(7, PARTITION, 0, ((KEY, b""),)))
+    taken = empty.receive("b", SwapRecords(7, PARTITION, 0, ((KEY, dead),)))
+    given = holds.receive("b", SwapRecords(7, PARTITION, 0, ((KEY, b""),)))
 
     assert taken == given == [Send("b", RecordsSwapped(7, PARTITION, 0, 1, 0, 0, ()))]
     assert copy_and_entry(empty) == (False, False)
@@ -155,13 +157,13 @@ def test_read_repair_brings_a_dead_record_to_who_holds_what_it_hides_but_not_to_
     dead: bytes, held: Record, sends: bool
 ) -> None:
     node = LoneNode(buckets=LWW, limits=LIMITS)
-    node.hears("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), dead))
-    begun = node.asked(get(1, r=3, deadline_ms=5000))
+    node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), dead))
+    begun = node.submit(get(1, r=3, deadline_ms=5000))
     number = sent(begun, FetchReplica)[0][1].request  # type: ignore[attr-defined]
 
-    node.hears("b", ReplicaFetched(number, True, 0, dead))
-    effects = node.hears("c", ReplicaFetched(number, True, 0, encode_record(held) if held.siblings else b""))
-    pass_time(node, LINGER * LIMITS.replica_timeout_ms)
+    node.receive("b", ReplicaFetched(number, True, 0, dead))
+    effects = node.receive("c", ReplicaFetched(number, True, 0, encode_record(held) if held.siblings else b""))
+    advance_clocks(node, LINGER * LIMITS.replica_timeout_ms)
     effects += node.step(Tick())
 
     brought = [(to, message.record) for to, message in sent(effects, StoreReplica)]  # type: ignore[attr-defined]
@@ -173,8 +175,8 @@ def test_a_dead_record_with_a_hidden_value_says_what_it_waits_for() -> None:
 
     for table, record in ((LWW, DELETED), (LWW, SHOWN), ((), DELETED)):
         node = LoneNode(buckets=table)
-        node.hears("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), record))
-        ((_, inspected),) = sent(node.hears("b", Inspect(7, 500, node.key(b"k"))), Inspected)
+        node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), record))
+        ((_, inspected),) = sent(node.receive("b", Inspect(7, 500, node.key(b"k"))), Inspected)
         told.append(inspected.state.waits)  # type: ignore[attr-defined]
 
     assert told == ["not looked at yet", "", ""]

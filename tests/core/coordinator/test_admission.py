@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, answers, delete, get, put, request_id
+from support.nodes import LoneNode, delete, get, put, request_id, responses
 
 from zdynamo.core.events import Reply
 from zdynamo.core.settings import NodeLimits
@@ -59,7 +59,7 @@ def test_what_is_beyond_a_limit_is_refused_and_nothing_of_it_is_stored(
 ) -> None:
     node = LoneNode(limits=LIMITS)
 
-    effects = node.asked(request_)
+    effects = node.submit(request_)
 
     assert effects == [Reply(b"client", Refused(request_id(1), reason))]
     assert not node.store.has_records()
@@ -79,9 +79,9 @@ def test_what_is_beyond_a_limit_is_refused_and_nothing_of_it_is_stored(
 def test_what_is_just_at_its_limit_is_taken(request_: Get | Put | Delete) -> None:
     node = LoneNode(limits=LIMITS)
 
-    effects = node.asked(request_)
+    effects = node.submit(request_)
 
-    assert answers(effects) == []
+    assert responses(effects) == []
     assert effects
 
 
@@ -89,7 +89,7 @@ def test_what_is_just_at_its_limit_is_taken(request_: Get | Put | Delete) -> Non
 def test_what_a_peer_forwards_has_the_same_limits(request_: Get | Put | Delete, reason: str) -> None:
     node = LoneNode(limits=LIMITS)
 
-    effects = node.hears("b", Forward(7, 1000, 1, request_))
+    effects = node.receive("b", Forward(7, 1000, 1, request_))
 
     assert [effect.message for effect in effects] == [Forwarded(7, Refused(request_id(1), reason))]  # type: ignore[union-attr]
     assert not node.store.has_records()

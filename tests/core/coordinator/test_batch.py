@@ -4,13 +4,13 @@ import pytest
 from support.nodes import (
     PARTITIONS,
     LoneNode,
-    answers,
     delete,
     get,
     layout_changing,
     layout_owned_by,
     put,
     request_id,
+    responses,
     sent,
     view,
 )
@@ -56,14 +56,14 @@ def grouped(effects: list[Effect], kind: type[StoreReplicas] | type[FetchReplica
 
 def told(effects: list[Effect]) -> dict[int, type]:
     """What clients are answered, by the numbers of their requests."""
-    return {int.from_bytes(answer.request, "big"): type(answer) for answer in answers(effects)}
+    return {int.from_bytes(answer.request, "big"): type(answer) for answer in responses(effects)}
 
 
 def written(node: LoneNode, *names: bytes) -> None:
     """All replicas hold these."""
-    group = grouped(node.asked(*puts(*names)))
+    group = grouped(node.submit(*puts(*names)))
     for peer in "bc":
-        node.hears(peer, ReplicasAgreed(group.request))
+        node.receive(peer, ReplicasAgreed(group.request))
 
 
 def concurrent(name: bytes, node: LoneNode) -> tuple[bytes, Record]:
@@ -76,9 +76,9 @@ def concurrent(name: bytes, node: LoneNode) -> tuple[bytes, Record]:
 def test_puts_that_arrive_together_share_a_message_to_each_owner_and_its_answer() -> None:
     node = LoneNode()
 
-    begun = node.asked(*puts(b"one", b"two", b"three"))
-    first = node.hears("b", ReplicasAgreed(grouped(begun).request))
-    second = node.hears("c", ReplicasAgreed(grouped(begun).request))
+    begun = node.submit(*puts(b"one", b"two", b"three"))
+    first = node.receive("b", ReplicasAgreed(grouped(begun).request))
+    second = node.receive("c", ReplicasAgreed(grouped(begun).request))
 
     assert [one.key for one in grouped(begun).group] == [node.key(name) for name in (b"one", b"two", b"three")]
     assert [decode_record(one.record).siblings[0].value for one in grouped(begun).group] == [b"ONE", b"TWO", b"THREE"]
@@ -90,11 +90,11 @@ def test_gets_that_arrive_together_are_answered_when_another_owner_holds_the_sam
     node = LoneNode()
     written(node, b"one", b"two")
 
-    begun = node.asked(*gets(b"one", b"two", b"none"))
-    first = node.hears("b", ReplicasAgreed(grouped(begun, FetchReplicas).request))
-    second = node.hears("c", ReplicasAgreed(grouped(begun, FetchReplicas).request))
+    begun = node.submit(*gets(b"one", b"two", b"none"))
+    first = node.receive("b", ReplicasAgreed(grouped(begun, FetchReplicas).request))
+    second = node.receive("c", ReplicasAgreed(grouped(begun, FetchReplicas).request))
 
-    found = {int.from_bytes(answer.request, "big"): answer for answer in answers(first)}
+    found = {int.from_bytes(answer.request, "big"): answer for answer in responses(first)}
     assert {number: type(answer) for number, answer in found.items()} == {100: Found, 101: Found, 102: Absent}
     assert found[101].siblings[0].value == b"TWO"  # type: ignore[union-attr]
     assert (told(begun), second, node.busy) == ({}, [], {})
@@ -102,11 +102,11 @@ def test_gets_that_arrive_together_are_answered_when_another_owner_holds_the_sam
 
 def test_the_context_of_a_put_in_company_covers_it() -> None:
     node = LoneNode()
-    begun = node.asked(*puts(b"one", b"two"))
-    first, _ = answers(node.hears("b", ReplicasAgreed(grouped(begun).request)))
+    begun = node.submit(*puts(b"one", b"two"))
+    first, _ = responses(node.receive("b", ReplicasAgreed(grouped(begun).request)))
     assert isinstance(first, Done)
 
-    node.asked(put(9, b"one", b"over", context=first.context))
+    node.submit(put(9, b"one", b"over", context=first.context))
 
     (left,) = decode_record(node.record(node.key(b"one"))).siblings
     assert left.value == b"over"
@@ -117,7 +117,7 @@ def test_a_request_that_comes_twice_is_written_once() -> None:
     written(node, b"one", b"two")
     before = node.record(node.key(b"one"))
 
-    node.asked(*puts(b"one", b"two"))
+    node.submit(*puts(b"one", b"two"))
 
     assert node.record(node.key(b"one")) == before
 
@@ -125,9 +125,9 @@ def test_a_request_that_comes_twice_is_written_once() -> None:
 def test_a_late_put_leaves_no_group_behind() -> None:
     """Its client has written later: it goes alone, and beside that."""
     node = LoneNode()
-    node.asked(put(7, b"one", b"later"))
+    node.submit(put(7, b"one", b"later"))
 
-    begun = node.asked(put(3, b"one", b"late"), put(ANOTHER_CLIENT, b"two"))
+    begun = node.submit(put(3, b"one", b"late"), put(ANOTHER_CLIENT, b"two"))
 
     assert (sent(begun, StoreReplicas), len(sent(begun, StoreReplica))) == ([], 4)
 
@@ -135,11 +135,13 @@ def test_a_late_put_leaves_no_group_behind() -> None:
 def test_puts_with_other_quorums_travel_apart() -> None:
     node = LoneNode()
 
-    begun = node.asked(*puts(b"one", b"two"), *[put(number, b"%d" % number, w=3) for number in (8, 9)])
+    begun = node.submit(*puts(b"one", b"two"), *[put(number, b"%d" % number, w=3) for number in (8, 9)])
     agreed = [
-        node.hears("b", ReplicasAgreed(message.request)) for to, message in sent(begun, StoreReplicas) if to == "b"
+        node.receive("b", ReplicasAgreed(message.request)) for to, message in sent(begun, StoreReplicas) if to == "b"
     ]  # type: ignore[attr-defined]
-    rest = [node.hears("c", ReplicasAgreed(message.request)) for to, message in sent(begun, StoreReplicas) if to == "c"]  # type: ignore[attr-defined]
+    rest = [
+        node.receive("c", ReplicasAgreed(message.request)) for to, message in sent(begun, StoreReplicas) if to == "c"
+    ]  # type: ignore[attr-defined]
 
     assert [told(effects) for effects in agreed] == [{1: Done, 2: Done}, {}]
     assert [told(effects) for effects in rest] == [{}, {8: Done, 9: Done}]
@@ -148,15 +150,15 @@ def test_puts_with_other_quorums_travel_apart() -> None:
 def test_what_a_replica_answers_apart_holds_up_nobody_else() -> None:
     """It holds something that the writer's coordinator did not know: that put is written once more, over both."""
     node = LoneNode()
-    begun = node.asked(*puts(b"one", b"two", b"three"))
+    begun = node.submit(*puts(b"one", b"two", b"three"))
     request = grouped(begun).request
 
-    first = node.hears("b", ReplicasAgreed(request, (1,)), ReplicaStored(request + 2, ((77, 1, 1),)))
+    first = node.receive("b", ReplicasAgreed(request, (1,)), ReplicaStored(request + 2, ((77, 1, 1),)))
     ((_, again), _) = sent(first, StoreReplica)
-    last = node.hears("c", ReplicaStored(again.request))  # type: ignore[attr-defined]
+    last = node.receive("c", ReplicaStored(again.request))  # type: ignore[attr-defined]
 
-    node.hears("b", ReplicaStored(again.request))  # type: ignore[attr-defined]
-    node.hears("c", ReplicasAgreed(request))
+    node.receive("b", ReplicaStored(again.request))  # type: ignore[attr-defined]
+    node.receive("c", ReplicasAgreed(request))
 
     assert told(first) == {1: Done, 3: Done}
     assert (77, 1, 1) in decode_record(again.record).clock.entries  # type: ignore[attr-defined]
@@ -166,10 +168,10 @@ def test_what_a_replica_answers_apart_holds_up_nobody_else() -> None:
 
 def test_a_refused_put_goes_on_alone_and_the_others_are_done() -> None:
     node = LoneNode()
-    request = grouped(node.asked(*puts(b"one", b"two"))).request
+    request = grouped(node.submit(*puts(b"one", b"two"))).request
 
-    first = node.hears("b", ReplicasAgreed(request, (0,)), ReplicaRefused(request + 1, "disk"))
-    second = node.hears("c", ReplicasAgreed(request))
+    first = node.receive("b", ReplicasAgreed(request, (0,)), ReplicaRefused(request + 1, "disk"))
+    second = node.receive("c", ReplicasAgreed(request))
 
     assert (told(first), told(second)) == ({2: Done}, {1: Done})
 
@@ -178,13 +180,13 @@ def test_a_read_of_which_replicas_hold_different_things_shows_both_and_is_repair
     node = LoneNode()
     written(node, b"one", b"two")
     key, other = concurrent(b"one", node)
-    request = grouped(node.asked(*gets(b"one", b"two")), FetchReplicas).request
+    request = grouped(node.submit(*gets(b"one", b"two")), FetchReplicas).request
 
     answer = ReplicaFetched(request + 1, True, 0, encode_record(other))
-    first = node.hears("b", ReplicasAgreed(request, (0,)), answer)
-    second = node.hears("c", ReplicasAgreed(request))
+    first = node.receive("b", ReplicasAgreed(request, (0,)), answer)
+    second = node.receive("c", ReplicasAgreed(request))
 
-    (one,) = [answer for answer in answers(first) if answer.request == request_id(100)]
+    (one,) = [answer for answer in responses(first) if answer.request == request_id(100)]
     assert isinstance(one, Found) and {sibling.value for sibling in one.siblings} == {b"ONE", b"other"}
     assert told(first)[101] is Found
     assert {to for to, repair in sent(second, StoreReplica) if repair.key == key} == {"b", "c"}  # type: ignore[attr-defined]
@@ -193,12 +195,12 @@ def test_a_read_of_which_replicas_hold_different_things_shows_both_and_is_repair
 @pytest.mark.parametrize("late", ["agrees", "is gone"])
 def test_who_waits_for_silent_peers_goes_on_alone_and_still_hears_them(late: str) -> None:
     node = LoneNode(limits=NodeLimits(w=3, replica_timeout_ms=TIMEOUT_MS))
-    request = grouped(node.asked(*puts(b"one", b"two"))).request
-    node.hears("b", ReplicasAgreed(request))
+    request = grouped(node.submit(*puts(b"one", b"two"))).request
+    node.receive("b", ReplicasAgreed(request))
     node.monotonic_ms += TIMEOUT_MS
     waits = node.step(Tick())
 
-    ended = node.hears("c", ReplicasAgreed(request)) if late == "agrees" else node.step(PeerUnreachable("c"))
+    ended = node.receive("c", ReplicasAgreed(request)) if late == "agrees" else node.step(PeerUnreachable("c"))
 
     assert told(waits) == {}
     assert set(told(ended)) == {1, 2}
@@ -207,8 +209,8 @@ def test_who_waits_for_silent_peers_goes_on_alone_and_still_hears_them(late: str
 
 def test_a_peer_that_is_lost_after_the_answer_is_owed_all_of_it() -> None:
     node = LoneNode()
-    request = grouped(node.asked(*puts(b"one", b"two"))).request
-    node.hears("b", ReplicasAgreed(request))
+    request = grouped(node.submit(*puts(b"one", b"two"))).request
+    node.receive("b", ReplicasAgreed(request))
 
     node.step(PeerUnreachable("c"))
 
@@ -218,7 +220,7 @@ def test_a_peer_that_is_lost_after_the_answer_is_owed_all_of_it() -> None:
 def test_a_peer_that_is_lost_before_the_answer_is_replaced_for_each_key() -> None:
     node = LoneNode(view(others="bcd", layout="abcd"))
     names = [name for name in (b"%d" % number for number in range(50)) if node.node.placement.peers[node.key(name)[1]]]  # type: ignore[union-attr]
-    begun = node.asked(*[put(number, name) for number, name in enumerate(names, 1)])
+    begun = node.submit(*[put(number, name) for number, name in enumerate(names, 1)])
     with_b = {one.key for to, message in sent(begun, StoreReplicas) if to == "b" for one in message.group}  # type: ignore[attr-defined]
 
     lost = node.step(PeerUnreachable("b"))
@@ -229,11 +231,11 @@ def test_a_peer_that_is_lost_before_the_answer_is_replaced_for_each_key() -> Non
 
 def test_what_a_process_has_agreed_to_counts_no_more_when_it_has_ended() -> None:
     node = LoneNode(limits=NodeLimits(w=3))
-    request = grouped(node.asked(*puts(b"one", b"two"))).request
-    node.hears("b", ReplicasAgreed(request))
+    request = grouped(node.submit(*puts(b"one", b"two"))).request
+    node.receive("b", ReplicasAgreed(request))
 
-    node.hears("b", node.hello("b", generation=2))
-    short = node.hears("c", ReplicasAgreed(request))
+    node.receive("b", node.hello("b", generation=2))
+    short = node.receive("c", ReplicasAgreed(request))
 
     assert told(short) == {}
 
@@ -241,11 +243,11 @@ def test_what_a_process_has_agreed_to_counts_no_more_when_it_has_ended() -> None
 def test_an_agreement_under_the_old_layout_is_none_of_the_new_owners() -> None:
     """One partition or more goes from `c` to `d`."""
     node = LoneNode(view(others="bcd", layout="abc"), limits=NodeLimits(w=2))
-    request = grouped(node.asked(*puts(b"one", b"two", b"three", b"four"))).request
+    request = grouped(node.submit(*puts(b"one", b"two", b"three", b"four"))).request
 
     again = node.step(ViewChanged(view(others="bcd", layout=layout_changing("abc", "abd"), number=2)))
     changing = {message.request for _, message in sent(again, StoreReplica)}  # type: ignore[attr-defined]
-    late = node.hears("b", ReplicasAgreed(request))
+    late = node.receive("b", ReplicasAgreed(request))
 
     assert changing and len(told(late)) == 4 - len(changing)
 
@@ -264,7 +266,7 @@ def test_an_agreement_under_the_old_layout_is_none_of_the_new_owners() -> None:
 def test_what_is_not_plain_goes_alone_and_after_what_came_before_it(other: ClientRequest) -> None:
     node = LoneNode(view(layout=layout_owned_by(*["abc"] * PARTITIONS)))
 
-    begun = node.asked(*puts(b"one", b"two"), other)
+    begun = node.submit(*puts(b"one", b"two"), other)
 
     assert len(grouped(begun).group) == 2
     kinds = [type(effect.message) for effect in begun if hasattr(effect, "message")]
@@ -272,7 +274,7 @@ def test_what_is_not_plain_goes_alone_and_after_what_came_before_it(other: Clien
 
 
 def test_a_get_that_is_traced_goes_alone() -> None:
-    begun = LoneNode().asked(*gets(b"one", b"two"), get(9, b"one", trace=TRACED))
+    begun = LoneNode().submit(*gets(b"one", b"two"), get(9, b"one", trace=TRACED))
 
     assert len(grouped(begun, FetchReplicas).group) == 2
     assert len(sent(begun, FetchReplica)) == 2
@@ -281,7 +283,7 @@ def test_a_get_that_is_traced_goes_alone() -> None:
 def test_requests_that_are_gathered_count_as_in_progress() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=2))
 
-    begun = node.asked(*puts(b"one", b"two", b"three"))
+    begun = node.submit(*puts(b"one", b"two", b"three"))
 
     assert told(begun) == {3: Overloaded}
 
@@ -289,7 +291,7 @@ def test_requests_that_are_gathered_count_as_in_progress() -> None:
 def test_no_more_is_gathered_for_a_peer_than_it_may_have_to_work_off() -> None:
     node = LoneNode(limits=NodeLimits(peer_bytes_max=10_000))
 
-    node.asked(*[put(number, b"%d" % number, bytes(1_000)) for number in range(100)])
+    node.submit(*[put(number, b"%d" % number, bytes(1_000)) for number in range(100)])
 
     assert 10_000 <= node.busy["bytes sent to one peer"] < 12_000
 
@@ -298,7 +300,7 @@ def test_many_puts_are_several_groups_and_all_have_their_own_deadline() -> None:
     node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
     many = [put(number, b"%d" % number, bytes(10_000), deadline_ms=149 - number) for number in range(100)]
 
-    begun = node.asked(*many)
+    begun = node.submit(*many)
     sizes = [sum(len(one.record) for one in message.group) for to, message in sent(begun, StoreReplicas) if to == "b"]  # type: ignore[attr-defined]
     node.monotonic_ms += 60
     late = node.step(Tick())
@@ -309,18 +311,18 @@ def test_many_puts_are_several_groups_and_all_have_their_own_deadline() -> None:
 
 def test_a_late_agreement_counts_until_the_last_deadline() -> None:
     node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
-    request = grouped(node.asked(put(1, b"one", deadline_ms=200), put(2, b"two", deadline_ms=1_000))).request
+    request = grouped(node.submit(put(1, b"one", deadline_ms=200), put(2, b"two", deadline_ms=1_000))).request
     for _ in range(5):
         node.monotonic_ms += TIMEOUT_MS
         node.step(Tick())
 
-    assert told(node.hears("b", ReplicasAgreed(request))) == {2: Done}
+    assert told(node.receive("b", ReplicasAgreed(request))) == {2: Done}
 
 
 def test_a_get_from_one_replica_asks_nobody() -> None:
     node = LoneNode()
 
-    begun = node.asked(*gets(b"one", b"two", r=1))
+    begun = node.submit(*gets(b"one", b"two", r=1))
 
     assert (told(begun), sent(begun, FetchReplicas)) == ({100: Absent, 101: Absent}, [])
 
@@ -328,11 +330,11 @@ def test_a_get_from_one_replica_asks_nobody() -> None:
 def test_a_get_from_owners_that_know_counts_no_others_when_it_goes_on_alone() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
-    request = grouped(node.asked(*gets(b"one", b"two", pr=2)), FetchReplicas).request
+    request = grouped(node.submit(*gets(b"one", b"two", pr=2)), FetchReplicas).request
 
     unsure = ReplicaFetched(request + 1, False, 0, node.record(node.key(b"one")))
-    first = node.hears("b", ReplicasAgreed(request, (0,)), unsure)
-    second = node.hears("c", ReplicasAgreed(request))
+    first = node.receive("b", ReplicasAgreed(request, (0,)), unsure)
+    second = node.receive("c", ReplicasAgreed(request))
 
     assert (told(first), told(second)) == ({101: Found}, {100: Found})
 
@@ -341,21 +343,21 @@ def test_a_get_that_goes_on_alone_has_the_answers_of_its_group() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
     _, other = concurrent(b"one", node)
-    request = grouped(node.asked(*gets(b"one", b"two", r=3)), FetchReplicas).request
-    node.hears("b", ReplicasAgreed(request))
+    request = grouped(node.submit(*gets(b"one", b"two", r=3)), FetchReplicas).request
+    node.receive("b", ReplicasAgreed(request))
 
-    last = node.hears("c", ReplicasAgreed(request, (0,)), ReplicaFetched(request + 1, True, 0, encode_record(other)))
+    last = node.receive("c", ReplicasAgreed(request, (0,)), ReplicaFetched(request + 1, True, 0, encode_record(other)))
 
     assert told(last) == {100: Found, 101: Found}
 
 
 def test_nothing_is_left_where_one_answer_is_the_first_and_the_last() -> None:
     node = LoneNode(view(others="b", layout="ab"))
-    ((_, stores),) = sent(node.asked(*puts(b"one", b"two")), StoreReplicas)
-    node.hears("b", ReplicasAgreed(stores.request))  # type: ignore[attr-defined]
-    ((_, asks),) = sent(node.asked(*gets(b"one", b"two")), FetchReplicas)
+    ((_, stores),) = sent(node.submit(*puts(b"one", b"two")), StoreReplicas)
+    node.receive("b", ReplicasAgreed(stores.request))  # type: ignore[attr-defined]
+    ((_, asks),) = sent(node.submit(*gets(b"one", b"two")), FetchReplicas)
 
-    assert told(node.hears("b", ReplicasAgreed(asks.request))) == {100: Found, 101: Found}  # type: ignore[attr-defined]
+    assert told(node.receive("b", ReplicasAgreed(asks.request))) == {100: Found, 101: Found}  # type: ignore[attr-defined]
     assert node.busy == {}
 
 
@@ -363,13 +365,13 @@ def test_nothing_is_left_where_one_answer_is_the_first_and_the_last() -> None:
 def test_w_is_no_more_than_there_are_owners(together: bool) -> None:
     """Also where one goes on alone, or finds no company."""
     node = LoneNode(view(others="b", layout="ab"), limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
-    begun = node.asked(put(1, b"one", w=3), put(2, b"two", w=3) if together else get(2, b"two", r=1))
+    begun = node.submit(put(1, b"one", w=3), put(2, b"two", w=3) if together else get(2, b"two", r=1))
     ((_, message),) = sent(begun, StoreReplicas if together else StoreReplica)
     node.monotonic_ms += TIMEOUT_MS
     node.step(Tick())
 
     agreed = ReplicasAgreed(message.request) if together else ReplicaStored(message.request)  # type: ignore[attr-defined]
-    ended = node.hears("b", agreed)
+    ended = node.receive("b", agreed)
 
     assert told(ended) == ({1: Done, 2: Done} if together else {1: Done})
 
@@ -377,7 +379,7 @@ def test_w_is_no_more_than_there_are_owners(together: bool) -> None:
 def test_puts_of_one_key_arrive_in_their_order_whatever_they_wait_for() -> None:
     node = LoneNode()
 
-    begun = node.asked(
+    begun = node.submit(
         put(ANOTHER_CLIENT + 1, b"x"),
         put(1, b"k", b"first", w=3),
         put(ANOTHER_CLIENT + 2, b"k", b"second"),
@@ -396,7 +398,7 @@ def test_a_get_is_compared_with_what_is_held_when_it_goes_out() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
 
-    begun = node.asked(*gets(b"one", b"two"), put(7, b"one", b"new"), put(8, b"two", b"new"))
+    begun = node.submit(*gets(b"one", b"two"), put(7, b"one", b"new"), put(8, b"two", b"new"))
 
     known = [one.known for one in grouped(begun, FetchReplicas).group]  # type: ignore[attr-defined]
     assert known == [digest_of(node.record(node.key(name))) for name in (b"one", b"two")]
@@ -405,8 +407,8 @@ def test_a_get_is_compared_with_what_is_held_when_it_goes_out() -> None:
 def test_reads_that_linger_for_a_silent_owner_count_and_end() -> None:
     node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
     written(node, b"one", b"two")
-    request = grouped(node.asked(*gets(b"one", b"two", deadline_ms=60_000)), FetchReplicas).request
-    node.hears("b", ReplicasAgreed(request))
+    request = grouped(node.submit(*gets(b"one", b"two", deadline_ms=60_000)), FetchReplicas).request
+    node.receive("b", ReplicasAgreed(request))
     lingering = node.busy
 
     node.monotonic_ms += 10 * TIMEOUT_MS
@@ -420,7 +422,7 @@ def test_reads_that_linger_for_a_silent_owner_count_and_end() -> None:
 def test_who_recovers_does_not_ask_whether_others_hold_the_same() -> None:
     node = LoneNode(view(took_over=True))
 
-    assert sent(node.asked(*gets(b"one", b"two")), FetchReplicas) == []
+    assert sent(node.submit(*gets(b"one", b"two")), FetchReplicas) == []
 
 
 def test_where_an_owner_is_lost_everybody_goes_alone() -> None:
@@ -428,7 +430,7 @@ def test_where_an_owner_is_lost_everybody_goes_alone() -> None:
     node.step(PeerUnreachable("b"))
 
     names = [b"%d" % number for number in range(20)]
-    begun = node.asked(*puts(*names), *gets(*names))
+    begun = node.submit(*puts(*names), *gets(*names))
 
     assert sent(begun, StoreReplicas) + sent(begun, FetchReplicas) == []
 
@@ -437,23 +439,23 @@ def test_a_full_disk_refuses_puts_that_arrive_together() -> None:
     node = LoneNode()
     node.store.room = "little"
 
-    assert told(node.asked(*puts(b"one", b"two"))) == {1: Refused, 2: Refused}
+    assert told(node.submit(*puts(b"one", b"two"))) == {1: Refused, 2: Refused}
 
 
 def test_puts_to_a_bucket_that_nobody_has_named_are_refused_together() -> None:
     node = LoneNode(limits=NodeLimits(buckets="named"))
 
-    assert told(node.asked(*puts(b"one", b"two", bucket="other"))) == {1: Refused, 2: Refused}
+    assert told(node.submit(*puts(b"one", b"two", bucket="other"))) == {1: Refused, 2: Refused}
 
 
 def test_a_stale_context_covers_nothing_that_came_later() -> None:
     node = LoneNode()
-    begun = node.asked(*puts(b"one", b"two"))
-    first, _ = answers(node.hears("b", ReplicasAgreed(grouped(begun).request)))
+    begun = node.submit(*puts(b"one", b"two"))
+    first, _ = responses(node.receive("b", ReplicasAgreed(grouped(begun).request)))
     assert isinstance(first, Done)
-    node.asked(put(ANOTHER_CLIENT, b"one", b"later"))
+    node.submit(put(ANOTHER_CLIENT, b"one", b"later"))
 
-    node.asked(put(9, b"one", b"stale", context=first.context), put(10, b"two"))
+    node.submit(put(9, b"one", b"stale", context=first.context), put(10, b"two"))
 
     assert {sibling.value for sibling in decode_record(node.record(node.key(b"one"))).siblings} == {b"later", b"stale"}
 
@@ -463,9 +465,9 @@ class TestReplica:
 
     def test_it_stores_all_and_answers_once(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
-        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+        message = grouped(coordinator.submit(*puts(b"one", b"two")))
 
-        (answer,) = sent(replica.hears("a", message), ReplicasAgreed)
+        (answer,) = sent(replica.receive("a", message), ReplicasAgreed)
 
         assert answer == ("a", ReplicasAgreed(message.request))
         for one in message.group:
@@ -474,10 +476,10 @@ class TestReplica:
     def test_it_answers_apart_where_it_holds_more(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
         key, other = concurrent(b"two", replica)
-        replica.hears("c", StoreReplica(1, 1000, 1, 0, key, encode_record(other)))
-        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+        replica.receive("c", StoreReplica(1, 1000, 1, 0, key, encode_record(other)))
+        message = grouped(coordinator.submit(*puts(b"one", b"two")))
 
-        told = replica.hears("a", message)
+        told = replica.receive("a", message)
 
         assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (1,)))]
         ((_, stored),) = sent(told, ReplicaStored)
@@ -486,11 +488,11 @@ class TestReplica:
     def test_it_says_where_it_holds_the_same(self) -> None:
         replica = LoneNode(view("b", "ac"))
         key, held = concurrent(b"one", replica)
-        replica.hears("c", StoreReplica(1, 1000, 1, 0, key, encode_record(held)))
+        replica.receive("c", StoreReplica(1, 1000, 1, 0, key, encode_record(held)))
         same, other = BatchedKey(0, key, digest_of(encode_record(held))), BatchedKey(0, key, 5)
         nothing = BatchedKey(0, replica.key(b"no"), 0)
 
-        told = replica.hears("a", FetchReplicas(7, 1000, 1, (same, other, nothing)))
+        told = replica.receive("a", FetchReplicas(7, 1000, 1, (same, other, nothing)))
 
         assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(7, (1,)))]
         assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(9, True, 0, encode_record(held)))]
@@ -499,16 +501,16 @@ class TestReplica:
     def test_who_may_lack_something_does_not_say_that_it_holds_the_same(self, round: int, took_over: bool) -> None:
         replica = LoneNode(view("b", "ac", took_over=took_over))
 
-        told = replica.hears("a", FetchReplicas(7, 1000, 1, (BatchedKey(round, replica.key(b"no"), 0),)))
+        told = replica.receive("a", FetchReplicas(7, 1000, 1, (BatchedKey(round, replica.key(b"no"), 0),)))
 
         assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(7, (0,)))]
         assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(8, not took_over, 0, b""))]
 
     def test_who_is_no_owner_takes_nothing(self) -> None:
         coordinator, other = LoneNode(), LoneNode(view("d", "abc", layout="abc"))
-        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+        message = grouped(coordinator.submit(*puts(b"one", b"two")))
 
-        told = other.hears("a", message)
+        told = other.receive("a", message)
 
         assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (0, 1)))]
         assert len(sent(told, ReplicaRefused)) == 2
@@ -516,10 +518,10 @@ class TestReplica:
 
     def test_what_is_no_storage_key_is_refused_and_the_rest_is_stored(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
-        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+        message = grouped(coordinator.submit(*puts(b"one", b"two")))
         broken = StoreReplicas(5, 1000, 1, (type(message.group[0])(0, b"", b""), message.group[1]))
 
-        told = replica.hears("a", broken)
+        told = replica.receive("a", broken)
 
         assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(5, (0,)))]
         assert sent(told, ReplicaRefused) == [("a", ReplicaRefused(6, "malformed"))]
@@ -527,10 +529,10 @@ class TestReplica:
 
     def test_under_another_layout_each_is_judged_alone(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
-        message = grouped(coordinator.asked(*puts(b"one", b"two")))
+        message = grouped(coordinator.submit(*puts(b"one", b"two")))
         newer = StoreReplicas(message.request, 1000, 2, message.group)
 
-        waits = replica.hears("a", newer)
+        waits = replica.receive("a", newer)
 
         assert sent(waits, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (0, 1)))]
         assert sent(waits, ReplicaStored) == []

@@ -5,12 +5,12 @@ from support.nodes import (
     PARTITIONS,
     WALL_MS,
     LoneNode,
-    answers,
     delete,
     get,
     layout_owned_by,
     put,
     request_id,
+    responses,
     sent,
     view,
 )
@@ -121,23 +121,23 @@ def test_an_attempt_that_its_client_has_written_over_since_comes_late() -> None:
 def test_if_r_replicas_have_nothing_the_value_is_written_to_w() -> None:
     node = owner()
 
-    begun = node.asked(if_absent(1))
-    written = node.hears("b", fetched(begun, EMPTY))
-    done = node.hears("c", ReplicaStored(sent(written, StoreReplica)[0][1].request))  # type: ignore[attr-defined]
+    begun = node.submit(if_absent(1))
+    written = node.receive("b", fetched(begun, EMPTY))
+    done = node.receive("c", ReplicaStored(sent(written, StoreReplica)[0][1].request))  # type: ignore[attr-defined]
 
     assert sent(begun, StoreReplica) == []
     assert stored_values(written) == [b"v"]
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert [type(answer) for answer in responses(done)] == [Done]
 
 
 def test_if_a_replica_has_a_value_nothing_is_written_and_the_context_covers_it() -> None:
     node = owner()
     held = merged(sibling(1))
 
-    begun = node.asked(if_absent(1))
-    failed = node.hears("b", fetched(begun, held))
+    begun = node.submit(if_absent(1))
+    failed = node.receive("b", fetched(begun, held))
 
-    assert answers(failed) == [ConditionFailed(request_id(1), context_of(held))]
+    assert responses(failed) == [ConditionFailed(request_id(1), context_of(held))]
     assert not node.store.has_records()
     assert node.node.counters["conditions.failed"] == 1
 
@@ -146,8 +146,8 @@ def test_a_put_over_an_unchanged_key_replaces_what_was_read() -> None:
     node = owner()
     held = merged(sibling(1))
 
-    begun = node.asked(unchanged(1, context_of(held)))
-    written = node.hears("b", fetched(begun, held))
+    begun = node.submit(unchanged(1, context_of(held)))
+    written = node.receive("b", fetched(begun, held))
 
     assert stored_values(written) == [b"v"]
 
@@ -156,54 +156,54 @@ def test_a_put_over_a_changed_key_writes_nothing() -> None:
     node = owner()
     before, after = merged(sibling(1)), merged(sibling(1, 2))
 
-    begun = node.asked(unchanged(1, context_of(before)))
-    failed = node.hears("b", fetched(begun, after))
+    begun = node.submit(unchanged(1, context_of(before)))
+    failed = node.receive("b", fetched(begun, after))
 
-    assert answers(failed) == [ConditionFailed(request_id(1), context_of(after))]
+    assert responses(failed) == [ConditionFailed(request_id(1), context_of(after))]
     assert not node.store.has_records()
 
 
 def test_a_reader_of_an_absent_key_can_put_if_it_is_unchanged() -> None:
     node = owner()
-    (absent,) = answers(node.asked(get(9, r=1)))
+    (absent,) = responses(node.submit(get(9, r=1)))
     assert isinstance(absent, Absent)
 
-    begun = node.asked(unchanged(1, absent.context))
-    written = node.hears("b", fetched(begun, EMPTY))
+    begun = node.submit(unchanged(1, absent.context))
+    written = node.receive("b", fetched(begun, EMPTY))
 
     assert stored_values(written) == [b"v"]
 
 
 def test_of_two_that_want_the_key_absent_and_meet_at_one_coordinator_one_wins() -> None:
     node = owner()
-    first, second = node.asked(if_absent(1, value=b"one")), node.asked(if_absent(2 + ANOTHER_CLIENT, value=b"two"))
+    first, second = node.submit(if_absent(1, value=b"one")), node.submit(if_absent(2 + ANOTHER_CLIENT, value=b"two"))
 
-    won = node.hears("b", fetched(first, EMPTY))
-    lost = node.hears("b", fetched(second, EMPTY))
+    won = node.receive("b", fetched(first, EMPTY))
+    lost = node.receive("b", fetched(second, EMPTY))
 
     assert stored_values(won) == [b"one"]
-    assert [type(answer) for answer in answers(lost)] == [ConditionFailed]
+    assert [type(answer) for answer in responses(lost)] == [ConditionFailed]
 
 
 def test_a_retry_of_what_was_written_is_done_and_writes_nothing_new() -> None:
     node = owner()
     first = merged(sibling(1, number=5))
 
-    begun = node.asked(if_absent(5, attempt=2))
-    settled = node.hears("b", fetched(begun, first))
-    done = node.hears("c", ReplicaStored(sent(settled, StoreReplica)[0][1].request))  # type: ignore[attr-defined]
+    begun = node.submit(if_absent(5, attempt=2))
+    settled = node.receive("b", fetched(begun, first))
+    done = node.receive("c", ReplicaStored(sent(settled, StoreReplica)[0][1].request))  # type: ignore[attr-defined]
 
     assert {message.record for _, message in sent(settled, StoreReplica)} == {encode_record(first)}  # type: ignore[attr-defined]
-    assert answers(done) == [Done(request_id(5), context_of(first))]
+    assert responses(done) == [Done(request_id(5), context_of(first))]
 
 
 def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() -> None:
     node = owner()
     mine, beside = sibling(1, number=5), sibling(2, 3)
 
-    begun = node.asked(if_absent(5, attempt=2))
-    settled = node.hears("b", fetched(begun, merged(mine, beside)))
-    (done,) = answers(node.hears("c", ReplicaStored(sent(settled, StoreReplica)[0][1].request)))  # type: ignore[attr-defined]
+    begun = node.submit(if_absent(5, attempt=2))
+    settled = node.receive("b", fetched(begun, merged(mine, beside)))
+    (done,) = responses(node.receive("c", ReplicaStored(sent(settled, StoreReplica)[0][1].request)))  # type: ignore[attr-defined]
 
     clock = clock_in(done.context)  # type: ignore[union-attr]
     assert (covers(clock, mine.dot), covers(clock, beside.dot)) == (True, False)
@@ -212,16 +212,16 @@ def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() ->
 def test_a_retry_that_finds_another_value_cannot_tell_whether_it_was_written_before() -> None:
     node = owner()
 
-    begun = node.asked(if_absent(1, attempt=2))
-    failed = node.hears("b", fetched(begun, merged(sibling(1))))
+    begun = node.submit(if_absent(1, attempt=2))
+    failed = node.receive("b", fetched(begun, merged(sibling(1))))
 
-    assert answers(failed) == [OutcomeUnknown(request_id(1), 2, 0)]
+    assert responses(failed) == [OutcomeUnknown(request_id(1), 2, 0)]
 
 
 def test_without_r_replicas_nothing_is_written() -> None:
     node = LoneNode(view(down="bc"))
 
-    (answer,) = answers(node.asked(if_absent(1)))
+    (answer,) = responses(node.submit(if_absent(1)))
 
     assert isinstance(answer, QuorumNotMet)
     assert not node.store.has_records()
@@ -230,20 +230,20 @@ def test_without_r_replicas_nothing_is_written() -> None:
 def test_a_conditional_put_reads_as_many_replicas_as_its_bucket_says() -> None:
     node = owner(buckets=(Bucket("default", r=1, w=1),))
 
-    first, second = node.asked(if_absent(1)), node.asked(if_absent(2 + ANOTHER_CLIENT))
+    first, second = node.submit(if_absent(1)), node.submit(if_absent(2 + ANOTHER_CLIENT))
 
-    assert [type(answer) for answer in answers(first) + answers(second)] == [Done, ConditionFailed]
+    assert [type(answer) for answer in responses(first) + responses(second)] == [Done, ConditionFailed]
 
 
 def test_a_conditional_put_is_not_written_over_what_other_replicas_hold_beyond_it() -> None:
     node = owner()
-    begun = node.asked(if_absent(1))
-    written = node.hears("b", fetched(begun, EMPTY))
+    begun = node.submit(if_absent(1))
+    written = node.receive("b", fetched(begun, EMPTY))
 
     stored = ReplicaStored(sent(written, StoreReplica)[0][1].request, beyond=((99, 1, 7),))  # type: ignore[attr-defined]
-    done = node.hears("c", stored)
+    done = node.receive("c", stored)
 
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert [type(answer) for answer in responses(done)] == [Done]
     assert sent(done, StoreReplica) == []
 
 
@@ -258,18 +258,18 @@ def test_a_conditional_put_is_not_written_over_what_other_replicas_hold_beyond_i
     ],
 )
 def test_a_condition_and_a_context_that_do_not_go_together_are_refused(request_: Put, reason: str) -> None:
-    assert answers(owner().asked(request_)) == [Refused(request_id(1), reason)]
+    assert responses(owner().submit(request_)) == [Refused(request_id(1), reason)]
 
 
 def test_what_was_read_before_the_previous_reaping_round_is_not_brought_to_anybody() -> None:
     node = owner()
-    begun = node.asked(if_absent(5, attempt=2))
+    begun = node.submit(if_absent(5, attempt=2))
     node.node.replica.partitions[partition_of_storage_key(node.key(b"k"))].begin_round(2)
     node.store.commit()
 
-    effects = node.hears("b", fetched(begun, merged(sibling(1, number=5)), round=1))
+    effects = node.receive("b", fetched(begun, merged(sibling(1, number=5)), round=1))
 
-    (refused,) = answers(effects)
+    (refused,) = responses(effects)
     assert isinstance(refused, Refused)
     assert refused.retry
     assert not node.store.has_records()
@@ -277,11 +277,11 @@ def test_what_was_read_before_the_previous_reaping_round_is_not_brought_to_anybo
 
 def test_a_key_that_was_deleted_can_be_put_if_absent() -> None:
     node = owner(buckets=(Bucket("default", r=1, w=1),))
-    node.asked(put(1))
-    node.asked(delete(2))
+    node.submit(put(1))
+    node.submit(delete(2))
 
-    node.asked(if_absent(3, value=b"again"))
-    (found,) = answers(node.asked(get(4)))
+    node.submit(if_absent(3, value=b"again"))
+    (found,) = responses(node.submit(get(4)))
 
     assert isinstance(found, Found)
     assert [value.value for value in found.siblings] == [b"again"]
@@ -290,22 +290,22 @@ def test_a_key_that_was_deleted_can_be_put_if_absent() -> None:
 @pytest.mark.parametrize(("down", "coordinator"), [("", "b"), ("b", "c")])
 @pytest.mark.parametrize("attempt", [1, 2])
 def test_an_owner_forwards_a_conditional_put_to_the_first_live_owner(down, coordinator, attempt):
-    effects = owner("bca", down=down).asked(if_absent(1, attempt=attempt))
+    effects = owner("bca", down=down).submit(if_absent(1, attempt=attempt))
 
     assert [(effect.to, type(effect.message)) for effect in effects] == [(coordinator, Forward)]
 
 
 def test_an_owner_coordinates_a_conditional_put_if_the_preceding_owners_are_down():
-    assert sent(owner("bac", down="b").asked(if_absent(1)), FetchReplica)
+    assert sent(owner("bac", down="b").submit(if_absent(1)), FetchReplica)
 
 
 def test_an_owner_does_not_forward_a_forwarded_conditional_put_again():
-    assert sent(owner("bac").hears("c", Forward(7, 1000, 1, if_absent(1))), FetchReplica)
+    assert sent(owner("bac").receive("c", Forward(7, 1000, 1, if_absent(1))), FetchReplica)
 
 
 def test_an_owner_takes_over_from_an_unresponsive_first_owner_within_a_short_deadline():
     node = owner("bac")
-    node.asked(if_absent(1, deadline_ms=200))
+    node.submit(if_absent(1, deadline_ms=200))
 
     node.monotonic_ms += 100
 
@@ -323,17 +323,17 @@ def test_an_owner_takes_over_from_an_unresponsive_first_owner_within_a_short_dea
 )
 def test_an_owner_takes_over_only_if_the_first_owner_cannot_coordinate(failure, takes_over):
     node = owner("bac")
-    ((_, forward),) = sent(node.asked(if_absent(1)), Forward)
+    ((_, forward),) = sent(node.submit(if_absent(1)), Forward)
 
-    effects = node.hears("b", Forwarded(forward.request, failure))
+    effects = node.receive("b", Forwarded(forward.request, failure))
 
     assert bool(sent(effects, FetchReplica)) == takes_over
-    assert answers(effects) == ([] if takes_over else [failure])
+    assert responses(effects) == ([] if takes_over else [failure])
 
 
 def test_a_conditional_put_waits_for_the_pr_of_its_bucket():
     node = owner(buckets=(Bucket("default", r=1, pr=2),))
 
-    effects = node.hears("b", fetched(node.asked(if_absent(1)), merged(sibling(1))))
+    effects = node.receive("b", fetched(node.submit(if_absent(1)), merged(sibling(1))))
 
-    assert [type(answer) for answer in answers(effects)] == [ConditionFailed]
+    assert [type(answer) for answer in responses(effects)] == [ConditionFailed]

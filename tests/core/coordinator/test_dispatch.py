@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 from support import nodes
-from support.nodes import CLUSTER, LoneNode, answers, delete, request_id, sent, view
+from support.nodes import CLUSTER, LoneNode, delete, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.coordinator.forwarding import CONDITIONAL_PATIENCE, HOPS_MAX, PATIENCE, REMEMBERED, Arrivals
@@ -55,8 +55,8 @@ def after(node: LoneNode, ms: int) -> list[Effect]:
 def test_a_put_to_a_node_that_is_no_replica_goes_to_one_owner_and_its_answer_to_the_client() -> None:
     node, key = one_of_five()
 
-    ((owner, forward),) = forwards(node.asked(put(key=key)))
-    effects = node.hears(owner, Forwarded(forward.request, Done(request_id(1), b"context")))
+    ((owner, forward),) = forwards(node.submit(put(key=key)))
+    effects = node.receive(owner, Forwarded(forward.request, Done(request_id(1), b"context")))
 
     assert owner in owners(node, key)
     assert (forward.hops, forward.deadline_ms, forward.message) == (1, 5000, put(key=key))
@@ -67,13 +67,13 @@ def test_a_put_to_a_node_that_is_no_replica_goes_to_one_owner_and_its_answer_to_
 def test_a_get_is_coordinated_where_it_arrives() -> None:
     node, key = one_of_five()
 
-    assert forwards(node.asked(get(key=key))) == []
+    assert forwards(node.submit(get(key=key))) == []
 
 
 def test_requests_are_spread_over_the_owners() -> None:
     node, key = one_of_five()
 
-    asked = {forwards(node.asked(put(number, key)))[0][0] for number in range(30)}
+    asked = {forwards(node.submit(put(number, key)))[0][0] for number in range(30)}
 
     assert asked == set(owners(node, key))
 
@@ -81,7 +81,7 @@ def test_requests_are_spread_over_the_owners() -> None:
 def test_conditional_puts_of_a_key_are_handed_to_the_same_owner() -> None:
     node, key = one_of_five()
 
-    asked = {forwards(node.asked(put(number, key, condition="absent")))[0][0] for number in range(30)}
+    asked = {forwards(node.submit(put(number, key, condition="absent")))[0][0] for number in range(30)}
 
     assert asked == {owners(node, key)[0]}
 
@@ -89,7 +89,7 @@ def test_conditional_puts_of_a_key_are_handed_to_the_same_owner() -> None:
 def test_who_does_not_answer_soon_is_passed_over_and_the_next_gets_a_further_attempt() -> None:
     node, key = one_of_five()
 
-    asked = forwards(node.asked(put(key=key)))
+    asked = forwards(node.submit(put(key=key)))
     too_soon = after(node, PATIENCE_MS - 1)
     asked += forwards(after(node, 1))
     asked += forwards(after(node, PATIENCE_MS))
@@ -103,19 +103,19 @@ def test_who_does_not_answer_soon_is_passed_over_and_the_next_gets_a_further_att
 
 def test_the_first_success_of_several_is_the_answer_and_later_ones_are_dropped() -> None:
     node, key = one_of_five()
-    ((first, forward),) = forwards(node.asked(put(key=key)))
+    ((first, forward),) = forwards(node.submit(put(key=key)))
     ((second, _),) = forwards(after(node, PATIENCE_MS))
 
-    answered = node.hears(second, Forwarded(forward.request, Done(request_id(1), b"second")))
-    late = node.hears(first, Forwarded(forward.request, Done(request_id(1), b"first")))
+    answered = node.receive(second, Forwarded(forward.request, Done(request_id(1), b"second")))
+    late = node.receive(first, Forwarded(forward.request, Done(request_id(1), b"first")))
 
-    assert answers(answered) == [Done(request_id(1), b"second")]
+    assert responses(answered) == [Done(request_id(1), b"second")]
     assert late == []
 
 
 def test_a_node_that_cannot_be_reached_is_passed_over_at_once() -> None:
     node, key = one_of_five()
-    ((first, _),) = forwards(node.asked(put(key=key)))
+    ((first, _),) = forwards(node.submit(put(key=key)))
 
     ((second, forward),) = forwards(node.step(PeerUnreachable(first)))
 
@@ -128,10 +128,10 @@ def test_whoever_could_not_be_reached_is_asked_last_until_heard_again() -> None:
     gone = owners(node, key)[0]
     node.step(PeerUnreachable(gone))
 
-    asked = {forwards(node.asked(put(number, key)))[0][0] for number in range(20)}
-    node.hears(gone)
-    node.hears(gone, Forwarded(1, Done(request_id(99), b"")))
-    again = {forwards(node.asked(put(number, key)))[0][0] for number in range(30, 60)}
+    asked = {forwards(node.submit(put(number, key)))[0][0] for number in range(20)}
+    node.receive(gone)
+    node.receive(gone, Forwarded(1, Done(request_id(99), b"")))
+    again = {forwards(node.submit(put(number, key)))[0][0] for number in range(30, 60)}
 
     assert asked == set(owners(node, key)) - {gone}
     assert again == set(owners(node, key))
@@ -142,24 +142,24 @@ def test_a_member_that_is_down_is_not_asked() -> None:
     down = owners(node, key)[0]
     node.step(ViewChanged(view(me="a", others="bcde", layout="abcde", number=2, down=down)))
 
-    asked = {forwards(node.asked(put(number, key)))[0][0] for number in range(30)}
+    asked = {forwards(node.submit(put(number, key)))[0][0] for number in range(30)}
 
     assert asked == set(owners(node, key)) - {down}
 
 
 def test_a_put_that_nobody_has_answered_has_an_unknown_outcome_at_its_deadline() -> None:
     node, key = one_of_five()
-    node.asked(put(key=key))
+    node.submit(put(key=key))
 
     effects = [effect for _ in range(60) for effect in after(node, 100)]
 
-    assert answers(effects) == [OutcomeUnknown(request_id(1), 2, 1)]
+    assert responses(effects) == [OutcomeUnknown(request_id(1), 2, 1)]
     assert node.node.idle
 
 
 def test_a_put_that_no_owner_answers_is_coordinated_here_as_a_further_attempt() -> None:
     node, key = one_of_five()
-    node.asked(put(key=key))
+    node.submit(put(key=key))
 
     for _ in owners(node, key):
         taken_over = after(node, PATIENCE_MS)
@@ -172,7 +172,7 @@ def test_with_all_owners_down_a_node_outside_the_layout_refuses_a_put_and_names_
     node = LoneNode(view(me="a", others="bcde", layout="bcd"), limits=LIMITS)
     node.step(ViewChanged(view(me="a", others="bcde", layout="bcd", number=2, down="bcd")))
 
-    (refused,) = answers(node.asked(put()))
+    (refused,) = responses(node.submit(put()))
 
     assert isinstance(refused, Refused)
     assert refused.retry
@@ -182,8 +182,8 @@ def test_with_all_owners_down_a_node_outside_the_layout_refuses_a_put_and_names_
 def test_a_request_is_forwarded_no_further_than_the_limit() -> None:
     node, key = one_of_five()
 
-    below = node.hears("b", Forward(7, 5000, HOPS_MAX - 1, put(1, key)))
-    beyond = node.hears("b", Forward(8, 5000, HOPS_MAX, put(2, key)))
+    below = node.receive("b", Forward(7, 5000, HOPS_MAX - 1, put(1, key)))
+    beyond = node.receive("b", Forward(8, 5000, HOPS_MAX, put(2, key)))
 
     assert [forward.hops for _, forward in forwards(below)] == [HOPS_MAX]
     assert beyond == [
@@ -197,7 +197,7 @@ def test_a_request_is_forwarded_no_further_than_the_limit() -> None:
 def test_a_forwarded_request_that_comes_too_late_is_refused_and_another_may_take_it() -> None:
     node = LoneNode()
 
-    late = node.hears("b", Forward(7, 0, 1, put()))
+    late = node.receive("b", Forward(7, 0, 1, put()))
 
     assert late == [Send("b", Forwarded(7, Refused(request_id(1), LATE, retry=True)))]
     assert not node.store.has_records()
@@ -208,9 +208,9 @@ def test_of_a_forward_that_comes_twice_one_copy_is_done() -> None:
     node = LoneNode()
     forward = Forward(7, 5000, 1, put(w=1))
 
-    once = node.hears("b", forward)
-    again = node.hears("b", forward)
-    of_another = node.hears("c", forward)
+    once = node.receive("b", forward)
+    again = node.receive("b", forward)
+    of_another = node.receive("c", forward)
 
     assert (len(sent(once, Forwarded)), again) == (1, [])
     assert len(sent(of_another, Forwarded)) == 1
@@ -228,7 +228,7 @@ def test_forwards_are_remembered_for_long_but_not_for_ever() -> None:
 def test_an_owner_answers_whoever_forwarded_to_it() -> None:
     node = LoneNode()
 
-    effects = node.hears("b", Forward(7, 5000, 1, put(w=1)))
+    effects = node.receive("b", Forward(7, 5000, 1, put(w=1)))
 
     ((to, forwarded),) = sent(effects, Forwarded)
     assert to == "b"
@@ -237,7 +237,7 @@ def test_an_owner_answers_whoever_forwarded_to_it() -> None:
 
 def test_whatever_attempt_a_client_counts_its_forwards_can_be_sent() -> None:
     node, key = one_of_five()
-    effects = node.asked(put(key=key, attempt=1_000_000))
+    effects = node.submit(put(key=key, attempt=1_000_000))
 
     effects += after(node, PATIENCE_MS)
     effects += after(node, PATIENCE_MS)
@@ -250,7 +250,7 @@ def test_whatever_attempt_a_client_counts_its_forwards_can_be_sent() -> None:
 def test_until_enough_members_have_joined_data_is_refused(request_: Put | Get | Delete | ListKeys) -> None:
     node = LoneNode(view(layout="a", min_members=4))
 
-    effects = node.asked(request_)
+    effects = node.submit(request_)
 
     reason = "the cluster is forming: 3 of 4 members have joined, start the others"
     assert effects == [Reply(b"client", Refused(request_id(1), reason, retry=True))]
@@ -259,32 +259,32 @@ def test_until_enough_members_have_joined_data_is_refused(request_: Put | Get | 
 def test_over_its_limit_of_requests_a_node_is_overloaded_and_stages_nothing() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=2))
     for number in range(2):
-        node.asked(put(number, w=3))
+        node.submit(put(number, w=3))
     stored = list(node.store.scan(b"", OWN_KEYS))
 
-    effects = node.asked(put(9, b"other", w=3))
+    effects = node.submit(put(9, b"other", w=3))
 
-    assert answers(effects) == [Overloaded(request_id(9), 50)]
+    assert responses(effects) == [Overloaded(request_id(9), 50)]
     assert list(node.store.scan(b"", OWN_KEYS)) == stored
 
 
 def test_a_replica_that_refuses_counts_as_missing() -> None:
     node = LoneNode(view(down="c"))
-    effects = node.asked(put())
+    effects = node.submit(put())
     ((_, message),) = sent(effects, StoreReplica)
 
     lost = node.step(PeerUnreachable("b"))
 
-    assert answers(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
+    assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
     assert message.request  # type: ignore[attr-defined]
 
 
 def test_with_too_few_replicas_up_nothing_is_written() -> None:
     node = LoneNode(view(down="bc"))
 
-    effects = node.asked(put())
+    effects = node.submit(put())
 
-    assert answers(effects) == [QuorumNotMet(request_id(1), 2, 1, "down: b, c")] or answers(effects) == [
+    assert responses(effects) == [QuorumNotMet(request_id(1), 2, 1, "down: b, c")] or responses(effects) == [
         QuorumNotMet(request_id(1), 2, 1, "down: c, b")
     ]
     assert not node.store.has_records()
@@ -304,40 +304,40 @@ def test_a_forwarded_request_ages_while_it_waits_to_be_taken() -> None:
 
 def test_after_a_node_that_surely_did_nothing_the_next_gets_a_first_attempt() -> None:
     node, key = one_of_five()
-    ((first, forward),) = sent(node.asked(put(key=key)), Forward)
+    ((first, forward),) = sent(node.submit(put(key=key)), Forward)
 
-    again = node.hears(first, Forwarded(forward.request, Refused(request_id(1), "stopping", retry=True)))
+    again = node.receive(first, Forwarded(forward.request, Refused(request_id(1), "stopping", retry=True)))
 
     assert [message.message.attempt for _, message in sent(again, Forward)] == [1]
 
 
 def test_a_condition_that_failed_at_the_only_node_asked_is_the_answer() -> None:
     node, key = one_of_five()
-    ((owner, forward),) = forwards(node.asked(put(key=key, condition="absent")))
+    ((owner, forward),) = forwards(node.submit(put(key=key, condition="absent")))
 
-    effects = node.hears(owner, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
+    effects = node.receive(owner, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
 
-    assert answers(effects) == [ConditionFailed(request_id(1), b"context")]
+    assert responses(effects) == [ConditionFailed(request_id(1), b"context")]
     assert node.node.idle
 
 
 def test_a_condition_that_failed_after_an_attempt_that_may_have_been_written_leaves_the_outcome_unknown() -> None:
     node, key = one_of_five()
-    ((first, _),) = forwards(node.asked(put(key=key, condition="absent")))
+    ((first, _),) = forwards(node.submit(put(key=key, condition="absent")))
     ((second, forward),) = forwards(node.step(PeerUnreachable(first)))
 
-    effects = node.hears(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
+    effects = node.receive(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
 
-    assert answers(effects) == [OutcomeUnknown(request_id(1), 1, 0)]
+    assert responses(effects) == [OutcomeUnknown(request_id(1), 1, 0)]
 
 
 def test_a_condition_that_failed_because_a_slow_attempt_was_written_is_not_the_answer() -> None:
     node, key = one_of_five()
-    ((first, _),) = forwards(node.asked(put(key=key, condition="absent")))
+    ((first, _),) = forwards(node.submit(put(key=key, condition="absent")))
     ((second, forward),) = forwards(after(node, CONDITIONAL_PATIENCE * PATIENCE_MS))
 
-    failed = node.hears(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
-    done = node.hears(first, Forwarded(forward.request, Done(request_id(1), b"mine")))
+    failed = node.receive(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
+    done = node.receive(first, Forwarded(forward.request, Done(request_id(1), b"mine")))
 
     assert failed == []
-    assert answers(done) == [Done(request_id(1), b"mine")]
+    assert responses(done) == [Done(request_id(1), b"mine")]

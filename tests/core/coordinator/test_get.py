@@ -1,7 +1,7 @@
 """Coordinating gets: what counts as an answer, and what *absent* means."""
 
 import pytest
-from support.nodes import LoneNode, answers, get, put, request_id, sent, view
+from support.nodes import LoneNode, get, put, request_id, responses, sent, view
 from support.records import merged, sibling
 
 from zdynamo.core.events import Tick
@@ -16,39 +16,39 @@ def fetch_of(effects: list[object]) -> int:
 
 def record_of(value: bytes, number: int = 9) -> bytes:
     writer = LoneNode(view(me="b", others="ac"))
-    effects = writer.asked(put(number, b"k", value))
+    effects = writer.submit(put(number, b"k", value))
     return sent(effects, StoreReplica)[0][1].record  # type: ignore[attr-defined, no-any-return]
 
 
 def test_a_key_is_absent_when_r_settled_owners_have_nothing() -> None:
     node = LoneNode()
 
-    begun = node.asked(get())
-    done = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, b""))
+    begun = node.submit(get())
+    done = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, b""))
 
-    assert answers(begun) == []
-    assert [type(answer) for answer in answers(done)] == [Absent]
+    assert responses(begun) == []
+    assert [type(answer) for answer in responses(done)] == [Absent]
 
 
 def test_an_owner_that_does_not_know_does_not_make_a_key_absent() -> None:
     node = LoneNode()
 
-    begun = node.asked(get())
-    unknown = node.hears("b", ReplicaFetched(fetch_of(begun), False, 0, b""))
-    settled = node.hears("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
+    begun = node.submit(get())
+    unknown = node.receive("b", ReplicaFetched(fetch_of(begun), False, 0, b""))
+    settled = node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
 
-    assert answers(unknown) == []
-    assert [type(answer) for answer in answers(settled)] == [Absent]
+    assert responses(unknown) == []
+    assert [type(answer) for answer in responses(settled)] == [Absent]
 
 
 def test_when_too_few_owners_know_the_quorum_is_not_met() -> None:
     node = LoneNode()
 
-    begun = node.asked(get())
-    node.hears("b", ReplicaFetched(fetch_of(begun), False, 0, b""))
-    lost = node.hears("c", ReplicaFetched(fetch_of(begun), False, 0, b""))
+    begun = node.submit(get())
+    node.receive("b", ReplicaFetched(fetch_of(begun), False, 0, b""))
+    lost = node.receive("c", ReplicaFetched(fetch_of(begun), False, 0, b""))
 
-    assert answers(lost) == [
+    assert responses(lost) == [
         QuorumNotMet(request_id(1), 2, 1, "2 replicas do not know: they stand in, or may have lost what they held")
     ]
 
@@ -56,92 +56,92 @@ def test_when_too_few_owners_know_the_quorum_is_not_met() -> None:
 def test_who_does_not_know_counts_beside_an_answer_that_found_the_key() -> None:
     node = LoneNode(view(took_over=True, down="c"))
 
-    begun = node.asked(get())
-    done = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
+    begun = node.submit(get())
+    done = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
 
-    assert isinstance(answers(done)[0], Found)
+    assert isinstance(responses(done)[0], Found)
 
 
 def test_who_does_not_know_does_not_count_while_another_owner_may() -> None:
     node = LoneNode(view(took_over=True))
 
-    begun = node.asked(get())
-    first = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
-    done = node.hears("c", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
+    begun = node.submit(get())
+    first = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
+    done = node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
 
-    assert answers(first) == []
-    assert isinstance(answers(done)[0], Found)
+    assert responses(first) == []
+    assert isinstance(responses(done)[0], Found)
 
 
 def test_who_does_not_know_never_counts_in_strict_mode() -> None:
     node = LoneNode(view(took_over=True))
 
-    begun = node.asked(get(pr=2))
-    first = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
-    second = node.hears("c", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
+    begun = node.submit(get(pr=2))
+    first = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
+    second = node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
 
-    assert answers(first) == []
-    assert isinstance(answers(second)[0], Found)
+    assert responses(first) == []
+    assert isinstance(responses(second)[0], Found)
 
 
 def test_the_answers_of_replicas_are_merged() -> None:
     node = LoneNode()
-    node.asked(put(5, b"k", b"mine", w=1))
+    node.submit(put(5, b"k", b"mine", w=1))
 
-    begun = node.asked(get())
-    done = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"other")))
+    begun = node.submit(get())
+    done = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"other")))
 
-    (found,) = answers(done)
+    (found,) = responses(done)
     assert {sibling.value for sibling in found.siblings} == {b"mine", b"other"}  # type: ignore[union-attr]
 
 
 def test_one_request_written_by_two_coordinators_is_one_value() -> None:
     node = LoneNode()
-    node.asked(put(5, b"k", b"same", w=1))
+    node.submit(put(5, b"k", b"same", w=1))
     other = LoneNode(view(me="b", others="ac"))
-    effects = other.asked(put(5, b"k", b"same", attempt=2, w=1))
+    effects = other.submit(put(5, b"k", b"same", attempt=2, w=1))
     twice = sent(effects, StoreReplica)[0][1].record  # type: ignore[attr-defined]
 
-    begun = node.asked(get())
-    done = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, twice))
+    begun = node.submit(get())
+    done = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, twice))
 
-    (found,) = answers(done)
+    (found,) = responses(done)
     assert [sibling.value for sibling in found.siblings] == [b"same"]  # type: ignore[union-attr]
 
 
 def test_a_read_short_of_r_at_its_deadline_says_needed_and_got() -> None:
     node = LoneNode()
-    node.asked(get())
+    node.submit(get())
 
     node.monotonic_ms += 1000
     late = node.step(Tick())
 
-    assert answers(late) == [QuorumNotMet(request_id(1), needed=2, got=1)]
+    assert responses(late) == [QuorumNotMet(request_id(1), needed=2, got=1)]
 
 
 def test_a_garbled_record_of_a_replica_counts_as_no_answer() -> None:
     node = LoneNode()
 
-    begun = node.asked(get())
-    garbled = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, b"\xc1garbage"))
-    done = node.hears("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
+    begun = node.submit(get())
+    garbled = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, b"\xc1garbage"))
+    done = node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
 
-    assert answers(garbled) == []
-    assert [type(answer) for answer in answers(done)] == [Absent]
+    assert responses(garbled) == []
+    assert [type(answer) for answer in responses(done)] == [Absent]
 
 
 def test_a_late_answer_to_a_finished_read_is_dropped() -> None:
     node = LoneNode()
-    begun = node.asked(get())
-    node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, b""))
+    begun = node.submit(get())
+    node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, b""))
 
-    assert node.hears("c", ReplicaFetched(fetch_of(begun), True, 0, b"")) == []
+    assert node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, b"")) == []
 
 
 def test_an_owner_that_took_over_an_empty_disk_says_that_it_does_not_know() -> None:
     node = LoneNode(view(took_over=True))
 
-    effects = node.hears("b", FetchReplica(7, 1000, 1, node.key(b"k")))
+    effects = node.receive("b", FetchReplica(7, 1000, 1, node.key(b"k")))
 
     assert [message for _, message in sent(effects, ReplicaFetched)] == [ReplicaFetched(7, False, 0, b"")]
 
@@ -149,33 +149,33 @@ def test_an_owner_that_took_over_an_empty_disk_says_that_it_does_not_know() -> N
 def test_an_owner_that_may_have_lost_the_last_write_never_counts_in_strict_mode_even_with_an_older_one() -> None:
     node = LoneNode()
 
-    begun = node.asked(get(pr=2))
-    node.hears("b", ReplicaFetched(fetch_of(begun), False, 0, record_of(b"old")))
-    done = node.hears("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
+    begun = node.submit(get(pr=2))
+    node.receive("b", ReplicaFetched(fetch_of(begun), False, 0, record_of(b"old")))
+    done = node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
 
-    assert isinstance(answers(done)[0], Found)
+    assert isinstance(responses(done)[0], Found)
 
 
 def test_one_answer_of_an_owner_that_may_have_lost_the_last_write_is_not_enough_for_a_strict_read() -> None:
     node = LoneNode(view(took_over=True))
-    node.hears("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), record_of(b"old")))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), record_of(b"old")))
 
-    begun = node.asked(get(r=1, pr=1))
+    begun = node.submit(get(r=1, pr=1))
 
-    assert answers(begun) == []
-    assert answers(node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"new", 10))))
+    assert responses(begun) == []
+    assert responses(node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"new", 10))))
 
 
 def test_a_record_that_both_have_does_not_travel() -> None:
     here, there = LoneNode(), LoneNode(view(me="b", others="ac"))
-    written = here.asked(put(1, b"k", b"v" * 1000, w=1))
-    there.hears("a", *[message for to, message in sent(written, StoreReplica) if to == "b"])  # type: ignore[misc]
+    written = here.submit(put(1, b"k", b"v" * 1000, w=1))
+    there.receive("a", *[message for to, message in sent(written, StoreReplica) if to == "b"])  # type: ignore[misc]
 
-    begun = here.asked(get(2))
+    begun = here.submit(get(2))
     (question,) = [message for to, message in sent(begun, FetchReplica) if to == "b"]
-    ((_, told),) = sent(there.hears("a", question), ReplicaFetched)  # type: ignore[arg-type]
-    (found,) = answers(here.hears("b", told))  # type: ignore[arg-type]
-    finished = here.hears("c", told)  # type: ignore[arg-type]
+    ((_, told),) = sent(there.receive("a", question), ReplicaFetched)  # type: ignore[arg-type]
+    (found,) = responses(here.receive("b", told))  # type: ignore[arg-type]
+    finished = here.receive("c", told)  # type: ignore[arg-type]
 
     assert sent(finished, StoreReplica) == []  # nobody lacks anything
     assert isinstance(told, ReplicaFetched)
@@ -186,22 +186,22 @@ def test_a_record_that_both_have_does_not_travel() -> None:
 
 def test_who_has_another_record_sends_it() -> None:
     there = LoneNode(view(me="b", others="ac"))
-    there.asked(put(1, b"k", b"v", w=1))
+    there.submit(put(1, b"k", b"v", w=1))
 
-    ((_, told),) = sent(there.hears("a", FetchReplica(7, 1000, 1, there.key(b"k"), known=5)), ReplicaFetched)
+    ((_, told),) = sent(there.receive("a", FetchReplica(7, 1000, 1, there.key(b"k"), known=5)), ReplicaFetched)
 
     assert told == ReplicaFetched(7, True, 0, there.record(there.key(b"k")))
 
 
 def test_the_same_as_nothing_is_no_answer() -> None:
     node = LoneNode()
-    begun = node.asked(get())
+    begun = node.submit(get())
 
-    garbled = node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, b"", same=True))
-    known = node.hears("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
+    garbled = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, b"", same=True))
+    known = node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, b""))
 
-    assert answers(garbled) == []
-    assert [type(answer) for answer in answers(known)] == [Absent]
+    assert responses(garbled) == []
+    assert [type(answer) for answer in responses(known)] == [Absent]
 
 
 @pytest.mark.parametrize("first", [3, 9])
@@ -209,8 +209,8 @@ def test_the_oldest_sibling_comes_first_whoever_coordinated_it(first: int) -> No
     node = LoneNode(view(took_over=True))
     both = merged(sibling(1, b"old", actor=first), sibling(1, b"new", actor=12 - first, ahead_ms=5))
 
-    begun = node.asked(get(r=1))
-    (found,) = answers(node.hears("b", ReplicaFetched(fetch_of(begun), True, 0, encode_record(both))))
+    begun = node.submit(get(r=1))
+    (found,) = responses(node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, encode_record(both))))
 
     assert isinstance(found, Found)
     assert [each.value for each in found.siblings] == [b"old", b"new"]

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, answers, request_id, sent, view
+from support.nodes import WALL_MS, LoneNode, request_id, responses, sent, view
 from support.records import record
 
 from zdynamo.core.coordinator.admission import LATE
@@ -34,7 +34,7 @@ def key_of(name: bytes, bucket: bytes = b"default") -> bytes:
 def hold(node: LoneNode, *names: bytes, encoded: bytes | None = None, bucket: bytes = b"default") -> None:
     """The node is sent these keys for keeping."""
     messages = [StoreReplica(0, 1000, 1, 0, key_of(name, bucket), encoded or record()) for name in names]
-    node.hears("b", *messages)
+    node.receive("b", *messages)
 
 
 def list_keys(number: int = 1, **fields: object) -> ListKeys:
@@ -48,7 +48,7 @@ def number_of(effects: list[Effect]) -> int:
 def list_of(node: LoneNode, begun: list[Effect]) -> ReplicaListed:
     """What another owner would say if it held the same as this node."""
     ((_, wanted), *_) = sent(begun, ListReplica)
-    ((_, listed),) = sent(node.hears("c", wanted), ReplicaListed)  # type: ignore[arg-type]
+    ((_, listed),) = sent(node.receive("c", wanted), ReplicaListed)  # type: ignore[arg-type]
     return listed  # type: ignore[return-value]
 
 
@@ -67,8 +67,8 @@ def test_r_owners_are_compared_and_what_they_agree_on_is_listed_in_order() -> No
     one, other = names(2)
     hold(node, other, one)
 
-    begun = node.asked(list_keys())
-    done = node.hears("b", list_of(node, begun))
+    begun = node.submit(list_keys())
+    done = node.receive("b", list_of(node, begun))
 
     keys = range_of(b"default", PARTITION)
     wanted = ListReplica(number_of(begun), 1000, keys.start, keys.end, 1000, 1)
@@ -81,25 +81,25 @@ def test_one_owner_is_enough_when_the_request_says_so() -> None:
     node = LoneNode()
     hold(node, *names(3))
 
-    assert answers(node.asked(list_keys(r=1))) == page(*names(3))
+    assert responses(node.submit(list_keys(r=1))) == page(*names(3))
 
 
 def test_how_many_owners_are_compared_is_a_rule_of_the_bucket() -> None:
     node = LoneNode(buckets=(Bucket("default", r=1),))
 
-    assert answers(node.asked(list_keys())) == page(last=b"")
+    assert responses(node.submit(list_keys())) == page(last=b"")
 
 
 def test_a_node_that_owns_nothing_lists_what_the_owners_say() -> None:
     node = LoneNode(view(me="d", others="abc"))
     (key,) = names(1)
 
-    begun = node.asked(list_keys())
-    node.hears("a", listed(number_of(begun), (key, 1)))
-    done = node.hears("b", listed(number_of(begun), (key, 1)))
+    begun = node.submit(list_keys())
+    node.receive("a", listed(number_of(begun), (key, 1)))
+    done = node.receive("b", listed(number_of(begun), (key, 1)))
 
     assert len(sent(begun, ListReplica)) == 3
-    assert answers(done) == page(key)
+    assert responses(done) == page(key)
 
 
 def test_other_buckets_are_not_listed() -> None:
@@ -110,7 +110,7 @@ def test_other_buckets_are_not_listed() -> None:
             hold(node, b"%d" % number, bucket=bucket)
     hold(node, key)
 
-    assert answers(node.asked(list_keys(r=1))) == page(key)
+    assert responses(node.submit(list_keys(r=1))) == page(key)
 
 
 def test_a_key_on_which_owners_differ_is_read_and_listed_if_it_shows() -> None:
@@ -118,14 +118,14 @@ def test_a_key_on_which_owners_differ_is_read_and_listed_if_it_shows() -> None:
     (key,) = names(1)
     hold(node, key)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun)))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun)))
     ((_, fetch), _) = sent(asked, FetchReplica)
-    done = node.hears("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
+    done = node.receive("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
 
     wanted = FetchReplica(fetch.request, 1000, 1, key_of(key))  # type: ignore[attr-defined]
     assert asked == [Send("c", wanted), Send("b", wanted)]
-    assert answers(done) == page(key)
+    assert responses(done) == page(key)
 
 
 def test_a_stale_owner_does_not_bring_a_deleted_key_into_the_list() -> None:
@@ -134,13 +134,13 @@ def test_a_stale_owner_does_not_bring_a_deleted_key_into_the_list() -> None:
     hold(node, stale, kept)
     tombstone = record(counter=2, tombstone=True)
 
-    begun = node.asked(list_keys())
+    begun = node.submit(list_keys())
     own = list_of(node, begun)
-    asked = node.hears("b", replace(own, entries=own.entries[1:]))
+    asked = node.receive("b", replace(own, entries=own.entries[1:]))
     ((_, fetch), _) = sent(asked, FetchReplica)
-    done = node.hears("b", ReplicaFetched(fetch.request, True, 0, tombstone))  # type: ignore[attr-defined]
+    done = node.receive("b", ReplicaFetched(fetch.request, True, 0, tombstone))  # type: ignore[attr-defined]
 
-    assert answers(done) == page(kept, last=kept)
+    assert responses(done) == page(kept, last=kept)
 
 
 def fetches_of_b(effects: list[Effect]) -> list[int]:
@@ -153,13 +153,13 @@ def test_a_key_that_all_owners_show_but_not_alike_is_read() -> None:
     one, other = names(2)
     hold(node, one, other)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun), (one, 1), (other, 1)))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun), (one, 1), (other, 1)))
     first, second = fetches_of_b(asked)
-    node.hears("b", ReplicaFetched(first, True, 0, record(counter=2, tombstone=True)))
-    done = node.hears("b", ReplicaFetched(second, True, 0, record(counter=2)))
+    node.receive("b", ReplicaFetched(first, True, 0, record(counter=2, tombstone=True)))
+    done = node.receive("b", ReplicaFetched(second, True, 0, record(counter=2)))
 
-    assert answers(done) == page(other)
+    assert responses(done) == page(other)
 
 
 def test_keys_that_were_read_stand_in_order_between_the_others() -> None:
@@ -167,13 +167,13 @@ def test_keys_that_were_read_stand_in_order_between_the_others() -> None:
     keys = names(3)
     hold(node, *keys)
 
-    begun = node.asked(list_keys())
+    begun = node.submit(list_keys())
     own = list_of(node, begun)
-    asked = node.hears("b", replace(own, entries=(own.entries[0], own.entries[2])))
+    asked = node.receive("b", replace(own, entries=(own.entries[0], own.entries[2])))
     (number,) = fetches_of_b(asked)
-    done = node.hears("b", ReplicaFetched(number, True, 0, b""))
+    done = node.receive("b", ReplicaFetched(number, True, 0, b""))
 
-    assert answers(done) == page(*keys)
+    assert responses(done) == page(*keys)
 
 
 def test_a_differing_key_of_a_bucket_of_last_writes_is_listed_only_if_the_last_write_shows() -> None:
@@ -181,32 +181,32 @@ def test_a_differing_key_of_a_bucket_of_last_writes_is_listed_only_if_the_last_w
     (key,) = names(1)
     hold(node, key)
 
-    begun = node.asked(list_keys())
-    (number,) = fetches_of_b(node.hears("b", listed(number_of(begun))))
-    done = node.hears("b", ReplicaFetched(number, True, 0, record(tombstone=True, actor=8, ahead_ms=10)))
+    begun = node.submit(list_keys())
+    (number,) = fetches_of_b(node.receive("b", listed(number_of(begun))))
+    done = node.receive("b", ReplicaFetched(number, True, 0, record(tombstone=True, actor=8, ahead_ms=10)))
 
-    assert answers(done) == page(last=key)
+    assert responses(done) == page(last=key)
 
 
 def test_reads_of_differing_keys_take_no_room_from_requests_of_clients() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=2))
 
-    begun = node.asked(list_keys())
-    node.hears("b", listed(number_of(begun), *((key, 1) for key in names(9))))
+    begun = node.submit(list_keys())
+    node.receive("b", listed(number_of(begun), *((key, 1) for key in names(9))))
 
-    assert answers(node.asked(list_keys(2))) == []
+    assert responses(node.submit(list_keys(2))) == []
 
 
 def test_a_key_that_the_asking_node_lacks_is_listed() -> None:
     node = LoneNode()
     (key,) = names(1)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun), (key, 5)))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun), (key, 5)))
     ((_, fetch), _) = sent(asked, FetchReplica)
-    done = node.hears("c", ReplicaFetched(fetch.request, True, 0, record()))  # type: ignore[attr-defined]
+    done = node.receive("c", ReplicaFetched(fetch.request, True, 0, record()))  # type: ignore[attr-defined]
 
-    assert answers(done) == page(key)
+    assert responses(done) == page(key)
 
 
 def test_what_is_dead_everywhere_is_not_even_read() -> None:
@@ -216,10 +216,10 @@ def test_what_is_dead_everywhere_is_not_even_read() -> None:
     hold(node, expired, encoded=record(expires_ms=WALL_MS))
     hold(node, kept, encoded=record(expires_ms=WALL_MS + 1))
 
-    begun = node.asked(list_keys())
-    done = node.hears("b", list_of(node, begun))
+    begun = node.submit(list_keys())
+    done = node.receive("b", list_of(node, begun))
 
-    assert answers(done) == page(kept)
+    assert responses(done) == page(kept)
 
 
 def test_a_bucket_of_last_writes_lists_a_key_only_if_the_last_write_shows() -> None:
@@ -231,7 +231,7 @@ def test_a_bucket_of_last_writes_lists_a_key_only_if_the_last_write_shows() -> N
     hold(node, written_last, encoded=new_value)
     hold(node, deleted_last, written_last, encoded=tombstone)
 
-    assert answers(node.asked(list_keys(r=1))) == page(written_last)
+    assert responses(node.submit(list_keys(r=1))) == page(written_last)
 
 
 def test_a_key_with_siblings_is_listed_once() -> None:
@@ -240,7 +240,7 @@ def test_a_key_with_siblings_is_listed_once() -> None:
     hold(node, key, encoded=record(actor=7))
     hold(node, key, encoded=record(actor=8))
 
-    assert answers(node.asked(list_keys(r=1))) == page(key)
+    assert responses(node.submit(list_keys(r=1))) == page(key)
 
 
 def test_a_list_from_an_owner_that_is_not_settled_does_not_count() -> None:
@@ -248,23 +248,23 @@ def test_a_list_from_an_owner_that_is_not_settled_does_not_count() -> None:
     (key,) = names(1)
     hold(node, key)
 
-    begun = node.asked(list_keys())
-    nothing = node.hears("b", listed(number_of(begun), settled=False))
-    done = node.hears("c", list_of(node, begun))
+    begun = node.submit(list_keys())
+    nothing = node.receive("b", listed(number_of(begun), settled=False))
+    done = node.receive("c", list_of(node, begun))
 
     assert nothing == []
-    assert answers(done) == page(key)
+    assert responses(done) == page(key)
 
 
 def test_with_too_few_settled_owners_there_is_no_list() -> None:
     node = LoneNode(view(took_over=True))
 
-    begun = node.asked(list_keys())
-    lost = node.hears("b", listed(number_of(begun), settled=False))
+    begun = node.submit(list_keys())
+    lost = node.receive("b", listed(number_of(begun), settled=False))
 
-    assert answers(begun) == []
+    assert responses(begun) == []
     reason = "2 replicas have lost their copies and do not know"
-    assert answers(lost) == [QuorumNotMet(request_id(1), 2, 0, reason)]
+    assert responses(lost) == [QuorumNotMet(request_id(1), 2, 0, reason)]
 
 
 def test_an_owner_more_than_one_reaping_round_behind_another_does_not_count() -> None:
@@ -272,12 +272,12 @@ def test_an_owner_more_than_one_reaping_round_behind_another_does_not_count() ->
     (removed,) = names(1)
     hold(node, removed)
 
-    begun = node.asked(list_keys())
-    newer = node.hears("b", listed(number_of(begun), round=2))
-    done = node.hears("c", listed(number_of(begun), round=3))
+    begun = node.submit(list_keys())
+    newer = node.receive("b", listed(number_of(begun), round=2))
+    done = node.receive("c", listed(number_of(begun), round=3))
 
     assert newer == []
-    assert answers(done) == page(last=b"")
+    assert responses(done) == page(last=b"")
 
 
 def test_a_read_of_a_differing_key_leaves_out_an_owner_that_is_rounds_behind() -> None:
@@ -285,14 +285,14 @@ def test_a_read_of_a_differing_key_leaves_out_an_owner_that_is_rounds_behind() -
     (removed,) = names(1)
     hold(node, removed)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun), round=1))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun), round=1))
     ((_, fetch), _) = sent(asked, FetchReplica)
-    behind = node.hears("b", ReplicaFetched(fetch.request, True, 2, b""))  # type: ignore[attr-defined]
-    done = node.hears("c", ReplicaFetched(fetch.request, True, 2, b""))  # type: ignore[attr-defined]
+    behind = node.receive("b", ReplicaFetched(fetch.request, True, 2, b""))  # type: ignore[attr-defined]
+    done = node.receive("c", ReplicaFetched(fetch.request, True, 2, b""))  # type: ignore[attr-defined]
 
     assert behind == []
-    assert answers(done) == page(last=removed)
+    assert responses(done) == page(last=removed)
 
 
 def test_an_owner_that_is_not_settled_does_not_count_when_a_differing_key_is_read() -> None:
@@ -300,14 +300,14 @@ def test_an_owner_that_is_not_settled_does_not_count_when_a_differing_key_is_rea
     (key,) = names(1)
     hold(node, key)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun)))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun)))
     ((_, fetch), _) = sent(asked, FetchReplica)
-    unknown = node.hears("b", ReplicaFetched(fetch.request, False, 0, record(counter=2)))  # type: ignore[attr-defined]
-    done = node.hears("c", ReplicaFetched(fetch.request, True, 0, record(counter=2, tombstone=True)))  # type: ignore[attr-defined]
+    unknown = node.receive("b", ReplicaFetched(fetch.request, False, 0, record(counter=2)))  # type: ignore[attr-defined]
+    done = node.receive("c", ReplicaFetched(fetch.request, True, 0, record(counter=2, tombstone=True)))  # type: ignore[attr-defined]
 
     assert unknown == []
-    assert answers(done) == page(last=key)
+    assert responses(done) == page(last=key)
 
 
 def test_a_page_ends_where_the_first_owner_has_more() -> None:
@@ -315,11 +315,11 @@ def test_a_page_ends_where_the_first_owner_has_more() -> None:
     keys = names(4)
     hold(node, *keys)
 
-    begun = node.asked(list_keys())
+    begun = node.submit(list_keys())
     own = list_of(node, begun)
-    done = node.hears("b", replace(own, entries=own.entries[:2], reached=key_of(keys[1]), last=False))
+    done = node.receive("b", replace(own, entries=own.entries[:2], reached=key_of(keys[1]), last=False))
 
-    assert answers(done) == page(*keys[:2], more=True)
+    assert responses(done) == page(*keys[:2], more=True)
 
 
 def test_a_page_may_reach_behind_its_last_key() -> None:
@@ -327,11 +327,11 @@ def test_a_page_may_reach_behind_its_last_key() -> None:
     keys = names(4)
     hold(node, keys[0], keys[3])
 
-    begun = node.asked(list_keys())
+    begun = node.submit(list_keys())
     own = list_of(node, begun)
-    done = node.hears("b", replace(own, entries=own.entries[:1], reached=key_of(keys[2]), last=False))
+    done = node.receive("b", replace(own, entries=own.entries[:1], reached=key_of(keys[2]), last=False))
 
-    assert answers(done) == page(keys[0], last=keys[2], more=True)
+    assert responses(done) == page(keys[0], last=keys[2], more=True)
 
 
 def test_a_page_has_no_more_keys_than_asked_for_when_owners_hold_different_ones() -> None:
@@ -339,27 +339,27 @@ def test_a_page_has_no_more_keys_than_asked_for_when_owners_hold_different_ones(
     keys = names(4)
     hold(node, keys[1], keys[3])
 
-    begun = node.asked(list_keys(limit=2))
-    asked = node.hears("b", listed(number_of(begun), (keys[0], 1), (keys[2], 1)))
+    begun = node.submit(list_keys(limit=2))
+    asked = node.receive("b", listed(number_of(begun), (keys[0], 1), (keys[2], 1)))
     first, second = (message for to, message in sent(asked, FetchReplica) if to == "b")
-    node.hears("b", ReplicaFetched(first.request, True, 0, record()))  # type: ignore[attr-defined]
-    done = node.hears("b", ReplicaFetched(second.request, True, 0, record()))  # type: ignore[attr-defined]
+    node.receive("b", ReplicaFetched(first.request, True, 0, record()))  # type: ignore[attr-defined]
+    done = node.receive("b", ReplicaFetched(second.request, True, 0, record()))  # type: ignore[attr-defined]
 
-    assert answers(done) == page(keys[0], keys[1], more=True)
+    assert responses(done) == page(keys[0], keys[1], more=True)
 
 
 def test_a_page_ends_before_more_keys_differ_than_are_read_at_a_time() -> None:
     node = LoneNode()
     keys = names(READS_MAX + 1)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun), *((key, 1) for key in keys)))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun), *((key, 1) for key in keys)))
     reads = [message for to, message in sent(asked, FetchReplica) if to == "b"]
-    done = [node.hears("b", ReplicaFetched(read.request, True, 0, record())) for read in reads]  # type: ignore[attr-defined]
+    done = [node.receive("b", ReplicaFetched(read.request, True, 0, record())) for read in reads]  # type: ignore[attr-defined]
 
     assert len(reads) == READS_MAX
-    assert [answers(effects) for effects in done[:-1]] == [[]] * (READS_MAX - 1)
-    assert answers(done[-1]) == page(*keys[:READS_MAX], more=True)
+    assert [responses(effects) for effects in done[:-1]] == [[]] * (READS_MAX - 1)
+    assert responses(done[-1]) == page(*keys[:READS_MAX], more=True)
 
 
 def test_keys_are_read_page_by_page_without_a_gap_or_a_repetition() -> None:
@@ -370,7 +370,7 @@ def test_keys_are_read_page_by_page_without_a_gap_or_a_repetition() -> None:
     after, more, pages = b"", True, 0
 
     while more:
-        ((listed),) = answers(node.asked(list_keys(r=1, limit=4, after=after)))
+        ((listed),) = responses(node.submit(list_keys(r=1, limit=4, after=after)))
         assert isinstance(listed, KeysListed)
         found += listed.keys
         after, more, pages = listed.last, listed.more, pages + 1
@@ -385,8 +385,8 @@ def test_a_range_of_deleted_keys_is_crossed_in_bounded_steps() -> None:
     hold(node, *keys[:-1], encoded=record(tombstone=True))
     hold(node, keys[-1])
 
-    first = answers(node.asked(list_keys(r=1)))
-    second = answers(node.asked(list_keys(r=1, after=keys[SCAN_RECORDS - 1])))
+    first = responses(node.submit(list_keys(r=1)))
+    second = responses(node.submit(list_keys(r=1, after=keys[SCAN_RECORDS - 1])))
 
     assert first == page(last=keys[SCAN_RECORDS - 1], more=True)
     assert second == page(keys[-1])
@@ -397,7 +397,7 @@ def test_a_page_of_large_records_is_short() -> None:
     keys = names(3)
     hold(node, *keys, encoded=record(value=bytes(SCAN_BYTES // 2)))
 
-    assert answers(node.asked(list_keys(r=1))) == page(*keys[:2], more=True)
+    assert responses(node.submit(list_keys(r=1))) == page(*keys[:2], more=True)
 
 
 @pytest.mark.parametrize(
@@ -421,7 +421,7 @@ def test_a_list_has_the_keys_behind_one_that_begin_with_a_prefix(fields: dict[st
     hold(node, *sample)
 
     for partition in range(16):
-        (listed,) = answers(node.asked(replace(list_keys(r=1, **fields), partition=partition)))
+        (listed,) = responses(node.submit(replace(list_keys(r=1, **fields), partition=partition)))
         assert isinstance(listed, KeysListed)
         assert not listed.more
         found += listed.keys
@@ -469,24 +469,24 @@ OUTSIDE = storage_key(b"other", b"k", 16)
 def test_a_list_that_cannot_be_one_counts_as_no_answer(spoilt: dict[str, object]) -> None:
     node = LoneNode()
 
-    begun = node.asked(list_keys(limit=2))
-    garbled = node.hears("b", listed(number_of(begun), **spoilt))
-    done = node.hears("c", listed(number_of(begun)))
+    begun = node.submit(list_keys(limit=2))
+    garbled = node.receive("b", listed(number_of(begun), **spoilt))
+    done = node.receive("c", listed(number_of(begun)))
 
     assert garbled == []
-    assert answers(done) == page(last=b"")
+    assert responses(done) == page(last=b"")
 
 
 def test_an_owner_counts_once_and_a_node_that_was_not_asked_never() -> None:
     node = LoneNode(view(others="bcd", layout="abc"))
 
-    begun = node.asked(list_keys(r=3))
-    effects = [node.hears(peer, listed(number_of(begun))) for peer in "bbd"]
-    done = node.hears("c", listed(number_of(begun)))
-    late = node.hears("c", listed(number_of(begun)))
+    begun = node.submit(list_keys(r=3))
+    effects = [node.receive(peer, listed(number_of(begun))) for peer in "bbd"]
+    done = node.receive("c", listed(number_of(begun)))
+    late = node.receive("c", listed(number_of(begun)))
 
     assert effects == [[], [], []]
-    assert answers(done) == page(last=b"")
+    assert responses(done) == page(last=b"")
     assert late == []
 
 
@@ -494,49 +494,49 @@ def test_an_owner_counts_once_when_a_differing_key_is_read() -> None:
     node = LoneNode(view(others="bcd", layout="abc"))
     (key,) = names(1)
 
-    begun = node.asked(list_keys(r=3))
-    node.hears("b", listed(number_of(begun), (key, 1)))
-    asked = node.hears("c", listed(number_of(begun), (key, 1)))
+    begun = node.submit(list_keys(r=3))
+    node.receive("b", listed(number_of(begun), (key, 1)))
+    asked = node.receive("c", listed(number_of(begun), (key, 1)))
     ((_, fetch), _) = sent(asked, FetchReplica)
     fetched = ReplicaFetched(fetch.request, True, 0, record())  # type: ignore[attr-defined]
-    uncounted = [node.hears(peer, fetched) for peer in "bbd"]
-    done = node.hears("c", fetched)
+    uncounted = [node.receive(peer, fetched) for peer in "bbd"]
+    done = node.receive("c", fetched)
 
     assert uncounted == [[], [], []]
-    assert answers(done) == page(key)
-    assert node.hears("c", fetched) == []
+    assert responses(done) == page(key)
+    assert node.receive("c", fetched) == []
 
 
 def test_a_garbled_record_counts_as_no_answer() -> None:
     node = LoneNode()
     (key,) = names(1)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun), (key, 1)))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun), (key, 1)))
     ((_, fetch), _) = sent(asked, FetchReplica)
-    garbled = node.hears("b", ReplicaFetched(fetch.request, True, 0, b"\xc1"))  # type: ignore[attr-defined]
-    done = node.hears("c", ReplicaFetched(fetch.request, True, 0, record()))  # type: ignore[attr-defined]
+    garbled = node.receive("b", ReplicaFetched(fetch.request, True, 0, b"\xc1"))  # type: ignore[attr-defined]
+    done = node.receive("c", ReplicaFetched(fetch.request, True, 0, record()))  # type: ignore[attr-defined]
 
     assert garbled == []
-    assert answers(done) == page(key)
+    assert responses(done) == page(key)
 
 
 def test_with_too_few_owners_up_the_quorum_is_not_met_at_once() -> None:
     node = LoneNode(view(down="bc"))
 
-    assert answers(node.asked(list_keys())) == [QuorumNotMet(request_id(1), 2, 1, "down: c, b")]
+    assert responses(node.submit(list_keys())) == [QuorumNotMet(request_id(1), 2, 1, "down: c, b")]
     assert node.node.idle
 
 
 def test_owners_that_go_down_are_not_waited_for() -> None:
     node = LoneNode()
 
-    node.asked(list_keys())
+    node.submit(list_keys())
     first = node.step(ViewChanged(view(number=2, down="b")))
     second = node.step(ViewChanged(view(number=3, down="bc")))
 
-    assert answers(first) == []
-    assert answers(second) == [QuorumNotMet(request_id(1), 2, 1)]
+    assert responses(first) == []
+    assert responses(second) == [QuorumNotMet(request_id(1), 2, 1)]
     assert node.node.idle
 
 
@@ -544,15 +544,15 @@ def test_owners_that_go_down_while_differing_keys_are_read_end_the_list_once() -
     node = LoneNode()
     keys = names(3)
 
-    begun = node.asked(list_keys())
-    asked = node.hears("b", listed(number_of(begun), *((key, 1) for key in keys)))
+    begun = node.submit(list_keys())
+    asked = node.receive("b", listed(number_of(begun), *((key, 1) for key in keys)))
     ended = node.step(ViewChanged(view(number=2, down="bc")))
     late = [
-        node.hears("b", ReplicaFetched(message.request, True, 0, record()))  # type: ignore[attr-defined]
+        node.receive("b", ReplicaFetched(message.request, True, 0, record()))  # type: ignore[attr-defined]
         for _, message in sent(asked, FetchReplica)
     ]
 
-    assert answers(ended) == [QuorumNotMet(request_id(1), 2, 1)]
+    assert responses(ended) == [QuorumNotMet(request_id(1), 2, 1)]
     assert late == [[]] * 6
     assert node.busy == {}
 
@@ -560,37 +560,37 @@ def test_owners_that_go_down_while_differing_keys_are_read_end_the_list_once() -
 def test_a_replica_that_refuses_is_not_waited_for() -> None:
     node = LoneNode()
 
-    begun = node.asked(list_keys(r=3))
-    refused = node.hears("b", ReplicaRefused(number_of(begun), "malformed"))
+    begun = node.submit(list_keys(r=3))
+    refused = node.receive("b", ReplicaRefused(number_of(begun), "malformed"))
 
-    assert answers(refused) == [QuorumNotMet(request_id(1), 3, 1)]
+    assert responses(refused) == [QuorumNotMet(request_id(1), 3, 1)]
 
 
 def test_a_list_short_of_r_at_its_deadline_says_needed_and_got() -> None:
     node = LoneNode()
-    node.asked(list_keys())
+    node.submit(list_keys())
 
     node.monotonic_ms += 1000
     late = node.step(Tick())
 
-    assert answers(late) == [QuorumNotMet(request_id(1), 2, 1)]
+    assert responses(late) == [QuorumNotMet(request_id(1), 2, 1)]
     assert node.node.idle
 
 
 def test_a_list_whose_differing_keys_are_not_read_by_its_deadline_ends_once() -> None:
     node = LoneNode()
-    begun = node.asked(list_keys())
-    node.hears("b", listed(number_of(begun), *((key, 1) for key in names(3))))
+    begun = node.submit(list_keys())
+    node.receive("b", listed(number_of(begun), *((key, 1) for key in names(3))))
 
     node.monotonic_ms += 1000
     late = node.step(Tick())
 
-    assert answers(late) == [QuorumNotMet(request_id(1), 2, 1)]
+    assert responses(late) == [QuorumNotMet(request_id(1), 2, 1)]
     assert node.next_due_ms is None
 
 
 def test_a_request_that_waited_past_its_deadline_is_refused_and_may_be_asked_again() -> None:
-    late = answers(LoneNode().asked(list_keys(), waited_ms=1000))
+    late = responses(LoneNode().submit(list_keys(), waited_ms=1000))
 
     assert late == [Refused(request_id(1), LATE, retry=True)]
 
@@ -613,27 +613,27 @@ REFUSALS = [
 def test_what_is_beyond_a_limit_is_refused_in_words(fields: dict[str, object], reason: str) -> None:
     node = LoneNode(limits=NodeLimits(key_bytes_max=10, deadline_ms_max=1000))
 
-    assert node.asked(replace(list_keys(), **fields)) == [Reply(b"client", Refused(request_id(1), reason))]
+    assert node.submit(replace(list_keys(), **fields)) == [Reply(b"client", Refused(request_id(1), reason))]
     assert node.next_due_ms is None
 
 
 def test_a_node_with_as_many_requests_as_it_takes_sheds_listings_too() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
-    node.asked(list_keys())
+    node.submit(list_keys())
 
-    assert [type(answer) for answer in answers(node.asked(list_keys(2)))] == [Overloaded]
+    assert [type(answer) for answer in responses(node.submit(list_keys(2)))] == [Overloaded]
 
 
 def test_a_node_keeps_only_so_many_lists_at_a_time() -> None:
     node = LoneNode()
-    begun = [node.asked(list_keys(number)) for number in range(LISTINGS_MAX)]
+    begun = [node.submit(list_keys(number)) for number in range(LISTINGS_MAX)]
 
-    shed = node.asked(list_keys(1000))
-    node.hears("b", listed(number_of(begun[0])))
-    taken = node.asked(list_keys(1001))
+    shed = node.submit(list_keys(1000))
+    node.receive("b", listed(number_of(begun[0])))
+    taken = node.submit(list_keys(1001))
 
-    assert [type(answer) for answer in answers(shed)] == [Overloaded]
-    assert answers(taken) == []
+    assert [type(answer) for answer in responses(shed)] == [Overloaded]
+    assert responses(taken) == []
 
 
 def test_a_cluster_that_is_forming_lists_nothing() -> None:
@@ -641,7 +641,7 @@ def test_a_cluster_that_is_forming_lists_nothing() -> None:
     node = LoneNode(view(layout="a", min_members=4))
 
     reason = "the cluster is forming: 3 of 4 members have joined, start the others"
-    assert answers(node.asked(list_keys())) == [Refused(request_id(1), reason, retry=True)]
+    assert responses(node.submit(list_keys())) == [Refused(request_id(1), reason, retry=True)]
 
 
 def test_an_owner_tells_a_peer_what_it_shows() -> None:
@@ -651,7 +651,7 @@ def test_an_owner_tells_a_peer_what_it_shows() -> None:
     hold(node, deleted, encoded=record(tombstone=True))
     start, end = range_of(b"default", PARTITION)
 
-    effects = node.hears("b", ListReplica(7, 1000, start, end, 2, 1))
+    effects = node.receive("b", ListReplica(7, 1000, start, end, 2, 1))
 
     ((_, told),) = sent(effects, ReplicaListed)
     assert isinstance(told, ReplicaListed)
@@ -665,7 +665,7 @@ def test_who_does_not_know_says_so(seen: object) -> None:
     hold(node, *names(2))
     start, end = range_of(b"default", PARTITION)
 
-    effects = node.hears("b", ListReplica(7, 1000, start, end, 2, 1))
+    effects = node.receive("b", ListReplica(7, 1000, start, end, 2, 1))
 
     assert effects == [Send("b", ReplicaListed(7, False, 0, (), b"", last=True))]
 
@@ -675,8 +675,8 @@ def test_a_range_ends_with_its_bucket_whatever_a_peer_asks_for() -> None:
     hold(node, *names(1))
     start, end = range_of(b"default", PARTITION)
 
-    within = node.hears("b", ListReplica(7, 1000, start, end, 10, 1))
-    beyond = node.hears("b", ListReplica(7, 1000, start, b"\xff" * 20, 10, 1))
+    within = node.receive("b", ListReplica(7, 1000, start, end, 10, 1))
+    beyond = node.receive("b", ListReplica(7, 1000, start, b"\xff" * 20, 10, 1))
 
     assert beyond == within
 
@@ -699,7 +699,7 @@ START = range_of(b"default", PARTITION).start
     ],
 )
 def test_a_range_that_is_none_is_refused(start: bytes, limit: int) -> None:
-    effects = LoneNode().hears("b", ListReplica(7, 1000, start, b"\xff", limit, 1))
+    effects = LoneNode().receive("b", ListReplica(7, 1000, start, b"\xff", limit, 1))
 
     assert effects == [Send("b", ReplicaRefused(7, "malformed"))]
 
@@ -707,6 +707,6 @@ def test_a_range_that_is_none_is_refused(start: bytes, limit: int) -> None:
 def test_a_listing_waits_for_the_pr_of_its_bucket():
     node = LoneNode(buckets=(Bucket("default", r=1, pr=2),))
 
-    begun = node.asked(list_keys())
+    begun = node.submit(list_keys())
 
-    assert (answers(begun), len(sent(begun, ListReplica))) == ([], 2)
+    assert (responses(begun), len(sent(begun, ListReplica))) == ([], 2)

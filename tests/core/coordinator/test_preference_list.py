@@ -7,7 +7,7 @@ from itertools import product
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from support.fallbacks import Five
+from support.fallbacks import NodeOfFive
 from support.nodes import PARTITIONS, view
 
 from zdynamo.core.coordinator.preference_list import PreferenceList, WriteTargets
@@ -168,11 +168,11 @@ def test_a_read_asks_a_fallback_for_each_owner_that_is_missing_while_there_are_a
 
 
 def test_the_next_to_stand_in_is_one_that_was_not_asked_and_can_be_reached() -> None:
-    node = Five()
+    node = NodeOfFive()
     first, second = node.fallbacks
 
     def next_of(preference_list: PreferenceList, *asked: str) -> str | None:
-        return preference_list.next_fallback(node.key, Placement(node.seen), asked)
+        return preference_list.next_fallback(node.key, Placement(node.view), asked)
 
     assert [next_of(list_of()), next_of(list_of(), first), next_of(list_of(), first, second)] == [first, second, None]
     assert next_of(list_of(full=[first])) == second

@@ -1,6 +1,6 @@
 """Coordinating puts and deletes: when they are answered, with what, and what the replicas are sent."""
 
-from support.nodes import LoneNode, answers, delete, get, put, request_id, sent, view
+from support.nodes import LoneNode, delete, get, put, request_id, responses, sent, view
 
 from zdynamo.core.events import Effect, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.records.context import clock_in, encode_context
@@ -30,63 +30,63 @@ def stored(effects: list[object]) -> StoreReplica:
 def test_a_put_goes_to_all_owners_and_is_answered_at_the_second_copy() -> None:
     node = LoneNode()
 
-    begun = node.asked(put(1))
-    first = node.hears("b", ReplicaStored(stored(begun).request))
-    second = node.hears("c", ReplicaStored(stored(begun).request))
+    begun = node.submit(put(1))
+    first = node.receive("b", ReplicaStored(stored(begun).request))
+    second = node.receive("c", ReplicaStored(stored(begun).request))
 
     assert [to for to, _ in sent(begun, StoreReplica)] == ["b", "c"] or [to for to, _ in sent(begun, StoreReplica)] == [
         "c",
         "b",
     ]
-    assert answers(begun) == []
-    assert [type(answer) for answer in answers(first)] == [Done]
+    assert responses(begun) == []
+    assert [type(answer) for answer in responses(first)] == [Done]
     assert second == []
 
 
 def test_one_replica_that_answers_twice_is_one_copy() -> None:
     node = LoneNode(limits=NodeLimits(w=3))
 
-    begun = node.asked(put(1))
-    repeated = [node.hears("b", ReplicaStored(stored(begun).request)) for _ in range(3)]
+    begun = node.submit(put(1))
+    repeated = [node.receive("b", ReplicaStored(stored(begun).request)) for _ in range(3)]
 
-    assert [answers(effects) for effects in repeated] == [[], [], []]
+    assert [responses(effects) for effects in repeated] == [[], [], []]
 
 
 def test_a_put_with_w_1_is_answered_after_the_own_commit_alone() -> None:
     node = LoneNode()
 
-    begun = node.asked(put(1, w=1))
+    begun = node.submit(put(1, w=1))
 
-    assert [type(answer) for answer in answers(begun)] == [Done]
+    assert [type(answer) for answer in responses(begun)] == [Done]
     assert len(sent(begun, StoreReplica)) == 2
 
 
 def test_a_put_short_of_w_at_its_deadline_has_an_unknown_outcome() -> None:
     node = LoneNode()
-    node.asked(put(1))
+    node.submit(put(1))
 
     node.monotonic_ms += 1000
     late = node.step(Tick())
 
-    assert answers(late) == [OutcomeUnknown(request_id(1), needed=2, got=1)]
+    assert responses(late) == [OutcomeUnknown(request_id(1), needed=2, got=1)]
 
 
 def test_a_put_is_answered_as_soon_as_w_cannot_be_reached() -> None:
     node = LoneNode()
-    begun = node.asked(put(1))
+    begun = node.submit(put(1))
 
     node.step(PeerUnreachable("b"))
-    lost = node.hears("c", ReplicaRefused(stored(begun).request, "disk"))
+    lost = node.receive("c", ReplicaRefused(stored(begun).request, "disk"))
 
-    assert answers(lost) == [OutcomeUnknown(request_id(1), needed=2, got=1)]
+    assert responses(lost) == [OutcomeUnknown(request_id(1), needed=2, got=1)]
 
 
 def test_a_put_without_enough_owners_up_leaves_nothing_behind() -> None:
     node = LoneNode(view(down="bc"))
 
-    begun = node.asked(put(1))
+    begun = node.submit(put(1))
 
-    assert answers(begun) == [QuorumNotMet(request_id(1), 2, 1, "down: b, c")] or answers(begun) == [
+    assert responses(begun) == [QuorumNotMet(request_id(1), 2, 1, "down: b, c")] or responses(begun) == [
         QuorumNotMet(request_id(1), 2, 1, "down: c, b")
     ]
     assert node.store.get(node.key(b"k")) is None
@@ -95,27 +95,27 @@ def test_a_put_without_enough_owners_up_leaves_nothing_behind() -> None:
 def test_a_node_that_is_down_is_not_sent_to() -> None:
     node = LoneNode(view(down="b"))
 
-    begun = node.asked(put(1))
+    begun = node.submit(put(1))
 
     assert [to for to, _ in sent(begun, StoreReplica)] == ["c"]
 
 
 def test_a_retried_put_mints_nothing_and_waits_for_w_again() -> None:
     node = LoneNode()
-    first = node.asked(put(1))
+    first = node.submit(put(1))
 
-    again = node.asked(put(1, attempt=2))
+    again = node.submit(put(1, attempt=2))
 
-    assert answers(again) == []
+    assert responses(again) == []
     assert stored(again).record == stored(first).record
     assert len(decode_record(stored(again).record).siblings) == 1
 
 
 def test_a_retry_that_meets_a_coordinator_without_the_first_attempt_covers_only_its_context() -> None:
     node = LoneNode()
-    node.asked(put(1, value=b"older", w=1))
+    node.submit(put(1, value=b"older", w=1))
 
-    retried = node.asked(put(2, value=b"retried", attempt=2))
+    retried = node.submit(put(2, value=b"retried", attempt=2))
 
     assert {sibling.value for sibling in decode_record(stored(retried).record).siblings} == {b"older", b"retried"}
 
@@ -123,54 +123,54 @@ def test_a_retry_that_meets_a_coordinator_without_the_first_attempt_covers_only_
 def test_puts_in_a_row_without_context_leave_one_value() -> None:
     node = LoneNode()
 
-    node.asked(put(1, value=b"one", w=1))
-    second = node.asked(put(2, value=b"two", w=1))
+    node.submit(put(1, value=b"one", w=1))
+    second = node.submit(put(2, value=b"two", w=1))
 
     assert [sibling.value for sibling in decode_record(stored(second).record).siblings] == [b"two"]
 
 
 def test_a_put_over_a_lagging_coordinator_writes_once_more_over_what_a_replica_holds_beyond() -> None:
     node = LoneNode()
-    begun = node.asked(put(1))
+    begun = node.submit(put(1))
 
-    again = node.hears("b", ReplicaStored(stored(begun).request, beyond=((99, 1, 7),)))
+    again = node.receive("b", ReplicaStored(stored(begun).request, beyond=((99, 1, 7),)))
     over = stored(again)
-    done = node.hears("b", ReplicaStored(over.request, beyond=((99, 1, 8),)))
+    done = node.receive("b", ReplicaStored(over.request, beyond=((99, 1, 8),)))
 
-    assert answers(again) == []
+    assert responses(again) == []
     record = decode_record(over.record)
     assert covers(record.clock, (99, 1, 7))
     assert len(record.siblings) == 1
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert [type(answer) for answer in responses(done)] == [Done]
 
 
 def test_a_put_with_a_context_keeps_what_the_context_has_not_seen() -> None:
     node = LoneNode()
-    (done,) = answers(node.asked(put(1, value=b"seen", w=1)))
-    node.asked(put(2, value=b"unseen", w=1, context=done.context))
+    (done,) = responses(node.submit(put(1, value=b"seen", w=1)))
+    node.submit(put(2, value=b"unseen", w=1, context=done.context))
 
-    third = node.asked(put(3, value=b"mine", w=1, context=done.context))
+    third = node.submit(put(3, value=b"mine", w=1, context=done.context))
 
     assert {sibling.value for sibling in decode_record(stored(third).record).siblings} == {b"unseen", b"mine"}
 
 
 def test_the_context_of_a_put_covers_that_put_and_nothing_it_had_not_seen() -> None:
     node = LoneNode()
-    (first,) = answers(node.asked(put(1, value=b"seen", w=1)))
-    node.asked(put(2, value=b"unseen", w=1, context=first.context))
-    (mine,) = answers(node.asked(put(3, value=b"mine", w=1, context=first.context)))
+    (first,) = responses(node.submit(put(1, value=b"seen", w=1)))
+    node.submit(put(2, value=b"unseen", w=1, context=first.context))
+    (mine,) = responses(node.submit(put(3, value=b"mine", w=1, context=first.context)))
 
-    fourth = node.asked(put(4, value=b"after mine", w=1, context=mine.context))
+    fourth = node.submit(put(4, value=b"after mine", w=1, context=mine.context))
 
     assert {sibling.value for sibling in decode_record(stored(fourth).record).siblings} == {b"unseen", b"after mine"}
 
 
 def test_two_puts_never_share_a_dot_even_after_a_restart() -> None:
     node = LoneNode()
-    first = stored(node.asked(put(1, w=1)))
+    first = stored(node.submit(put(1, w=1)))
     restarted = LoneNode(store=node.store)
 
-    second = stored(restarted.asked(put(2, key=b"other", w=1)))
+    second = stored(restarted.submit(put(2, key=b"other", w=1)))
 
     assert decode_record(first.record).siblings[0].dot != decode_record(second.record).siblings[0].dot
     assert decode_record(first.record).siblings[0].dot[2] < decode_record(second.record).siblings[0].dot[2]
@@ -178,11 +178,11 @@ def test_two_puts_never_share_a_dot_even_after_a_restart() -> None:
 
 def test_a_copy_that_was_dropped_takes_its_birth_along() -> None:
     node = LoneNode()
-    first = decode_record(stored(node.asked(put(1, w=1))).record).siblings[0].dot
+    first = decode_record(stored(node.submit(put(1, w=1))).record).siblings[0].dot
     node.store.delete(node.key(b"k"))
     node.store.commit()
 
-    second = decode_record(stored(node.asked(put(2, w=1))).record).siblings[0].dot
+    second = decode_record(stored(node.submit(put(2, w=1))).record).siblings[0].dot
 
     assert first[0] == second[0]
     assert first[1] != second[1]
@@ -191,11 +191,11 @@ def test_a_copy_that_was_dropped_takes_its_birth_along() -> None:
 def test_a_put_over_the_limit_of_siblings_is_refused_but_the_merge_of_them_is_not() -> None:
     node = LoneNode(limits=NodeLimits(siblings_max=3))
     for number in range(3):
-        node.asked(put(number, attempt=2, w=1))
-    (found,) = answers(node.asked(get(9, r=1)))
+        node.submit(put(number, attempt=2, w=1))
+    (found,) = responses(node.submit(get(9, r=1)))
 
-    refused = answers(node.asked(put(10, attempt=2, w=1)))
-    merged = answers(node.asked(put(11, w=1, context=found.context)))
+    refused = responses(node.submit(put(10, attempt=2, w=1)))
+    merged = responses(node.submit(put(11, w=1, context=found.context)))
 
     assert len(found.siblings) == 3
     assert [type(answer) for answer in refused] == [Refused]
@@ -204,71 +204,71 @@ def test_a_put_over_the_limit_of_siblings_is_refused_but_the_merge_of_them_is_no
 
 def test_a_delete_covers_what_r_replicas_hold() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1))
+    node.submit(put(1, w=1))
 
-    begun = node.asked(delete(2))
+    begun = node.submit(delete(2))
     fetch = sent(begun, FetchReplica)[0][1]
-    written = node.hears("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
-    done = node.hears("b", ReplicaStored(stored(written).request))
+    written = node.receive("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
+    done = node.receive("b", ReplicaStored(stored(written).request))
 
     record = decode_record(stored(written).record)
     assert [sibling.tombstone for sibling in record.siblings] == [True]
-    assert answers(done)[0].changed  # type: ignore[union-attr]
-    assert isinstance(answers(node.asked(get(3, r=1)))[0], Absent)
+    assert responses(done)[0].changed  # type: ignore[union-attr]
+    assert isinstance(responses(node.submit(get(3, r=1)))[0], Absent)
 
 
 def test_a_delete_of_what_is_absent_writes_nothing() -> None:
     node = LoneNode()
 
-    begun = node.asked(delete(2, r=1))
+    begun = node.submit(delete(2, r=1))
 
-    assert answers(begun) == [Done(request_id(2), b"", changed=False)]
+    assert responses(begun) == [Done(request_id(2), b"", changed=False)]
     assert sent(begun, StoreReplica) == []
 
 
 def test_a_retried_delete_still_waits_for_w_copies_of_the_tombstone() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1))
-    node.asked(delete(2, r=1))
+    node.submit(put(1, w=1))
+    node.submit(delete(2, r=1))
 
-    again = node.asked(delete(2, attempt=2, r=1))
-    done = node.hears("b", ReplicaStored(stored(again).request))
+    again = node.submit(delete(2, attempt=2, r=1))
+    done = node.receive("b", ReplicaStored(stored(again).request))
 
-    assert answers(again) == []
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert responses(again) == []
+    assert [type(answer) for answer in responses(done)] == [Done]
 
 
 def test_a_node_over_its_requests_answers_overloaded_and_stages_nothing() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=2))
-    node.asked(put(1, key=b"1"))
-    node.asked(put(2, key=b"2"))
+    node.submit(put(1, key=b"1"))
+    node.submit(put(2, key=b"2"))
 
-    third = node.asked(put(3, key=b"3"))
+    third = node.submit(put(3, key=b"3"))
 
-    assert [type(answer) for answer in answers(third)] == [Overloaded]
+    assert [type(answer) for answer in responses(third)] == [Overloaded]
     assert node.store.get(node.key(b"3")) is None
 
 
 def test_answered_requests_make_room_again() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
     for number in range(5):
-        begun = node.asked(put(number, key=b"%d" % number))
-        node.hears("b", ReplicaStored(stored(begun).request))
+        begun = node.submit(put(number, key=b"%d" % number))
+        node.receive("b", ReplicaStored(stored(begun).request))
 
     assert node.node.idle
-    assert [type(answer) for answer in answers(node.asked(put(9, w=1)))] == [Done]
+    assert [type(answer) for answer in responses(node.submit(put(9, w=1)))] == [Done]
 
 
 def test_a_peer_far_behind_is_left_out_and_caught_up_with_later() -> None:
     node = LoneNode(limits=NodeLimits(peer_bytes_max=2000))
-    begun = [node.asked(put(number, key=b"%d" % number, value=bytes(600))) for number in range(2)]
+    begun = [node.submit(put(number, key=b"%d" % number, value=bytes(600))) for number in range(2)]
     for effects in begun:
-        node.hears("c", ReplicaStored(stored(effects).request))
+        node.receive("c", ReplicaStored(stored(effects).request))
 
-    behind = node.asked(put(3))
+    behind = node.submit(put(3))
     for effects in begun:
-        node.hears("b", ReplicaStored(stored(effects).request))
-    after = node.asked(put(4))
+        node.receive("b", ReplicaStored(stored(effects).request))
+    after = node.submit(put(4))
 
     assert [to for to, _ in sent(behind, StoreReplica)] == ["c"]
     assert {to for to, _ in sent(after, StoreReplica)} == {"b", "c"}
@@ -276,11 +276,11 @@ def test_a_peer_far_behind_is_left_out_and_caught_up_with_later() -> None:
 
 def test_a_replica_answers_after_merging_and_names_what_it_holds_beyond() -> None:
     other = LoneNode(view(me="b", others="ac"))
-    mine = stored(LoneNode().asked(put(1, value=b"mine")))
-    held = other.asked(put(2 + ANOTHER_CLIENT, value=b"held", w=1))
+    mine = stored(LoneNode().submit(put(1, value=b"mine")))
+    held = other.submit(put(2 + ANOTHER_CLIENT, value=b"held", w=1))
     own = decode_record(stored(held).record).clock.entries
 
-    effects = other.hears("a", mine)
+    effects = other.receive("a", mine)
 
     ((to, answer),) = sent(effects, ReplicaStored)
     assert to == "a"
@@ -289,18 +289,18 @@ def test_a_replica_answers_after_merging_and_names_what_it_holds_beyond() -> Non
 
 def test_a_pending_put_ends_when_its_replicas_are_called_down() -> None:
     node = LoneNode()
-    node.asked(put(1))
+    node.submit(put(1))
 
     effects = node.step(ViewChanged(view(number=2, down="bc")))
 
-    assert answers(effects) == [OutcomeUnknown(request_id(1), needed=2, got=1)]
+    assert responses(effects) == [OutcomeUnknown(request_id(1), needed=2, got=1)]
 
 
 def test_what_was_put_is_found_again() -> None:
     node = LoneNode()
-    node.asked(put(1, value=b"milk", w=1))
+    node.submit(put(1, value=b"milk", w=1))
 
-    (found,) = answers(node.asked(get(2, r=1)))
+    (found,) = responses(node.submit(get(2, r=1)))
 
     assert isinstance(found, Found)
     assert [sibling.value for sibling in found.siblings] == [b"milk"]
@@ -309,38 +309,38 @@ def test_what_was_put_is_found_again() -> None:
 
 def test_a_late_first_attempt_does_not_eat_what_its_client_has_written_since() -> None:
     node = LoneNode()
-    node.asked(put(2, value=b"second", w=1))
+    node.submit(put(2, value=b"second", w=1))
 
-    late = node.asked(put(1, value=b"first", w=1))
+    late = node.submit(put(1, value=b"first", w=1))
 
     assert {sibling.value for sibling in decode_record(stored(late).record).siblings} == {b"first", b"second"}
 
 
 def test_the_context_of_a_late_first_attempt_does_not_cover_what_was_written_since() -> None:
     node = LoneNode()
-    node.asked(put(2, value=b"second", w=1))
-    (late,) = answers(node.asked(put(1, value=b"first", w=1)))
+    node.submit(put(2, value=b"second", w=1))
+    (late,) = responses(node.submit(put(1, value=b"first", w=1)))
 
-    after = node.asked(put(3, value=b"third", w=1, context=late.context))
+    after = node.submit(put(3, value=b"third", w=1, context=late.context))
 
     assert {sibling.value for sibling in decode_record(stored(after).record).siblings} == {b"second", b"third"}
 
 
 def test_a_replica_does_not_ask_a_late_attempt_to_write_over_what_its_client_has_written_since() -> None:
     other = LoneNode(view(me="b", others="ac"))
-    other.asked(put(2, value=b"second", w=1))
+    other.submit(put(2, value=b"second", w=1))
 
-    effects = other.hears("a", stored(LoneNode().asked(put(1, value=b"first"))))
+    effects = other.receive("a", stored(LoneNode().submit(put(1, value=b"first"))))
 
     assert [message.beyond for _, message in sent(effects, ReplicaStored)] == [()]  # type: ignore[attr-defined]
 
 
 def test_a_retried_delete_says_that_there_was_something() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1))
-    (first,) = answers(node.asked(delete(2, r=1, w=1)))
+    node.submit(put(1, w=1))
+    (first,) = responses(node.submit(delete(2, r=1, w=1)))
 
-    (again,) = answers(node.asked(delete(2, attempt=2, r=1, w=1)))
+    (again,) = responses(node.submit(delete(2, attempt=2, r=1, w=1)))
 
     assert (first.changed, again.changed) == (True, True)
 
@@ -348,9 +348,9 @@ def test_a_retried_delete_says_that_there_was_something() -> None:
 def test_writing_once_more_covers_the_whole_past_of_what_a_replica_holds() -> None:
     """Else what that past has covered would come back from a replica that missed it."""
     node = LoneNode()
-    begun = node.asked(put(1))
+    begun = node.submit(put(1))
 
-    over = node.hears("b", ReplicaStored(stored(begun).request, beyond=((98, 1, 3), (99, 1, 7))))
+    over = node.receive("b", ReplicaStored(stored(begun).request, beyond=((98, 1, 3), (99, 1, 7))))
 
     clock = decode_record(stored(over).record).clock
     assert covers(clock, (98, 1, 3))
@@ -364,37 +364,37 @@ def in_round(node: LoneNode, round: int) -> None:
 
 def test_what_came_too_late_for_a_replicas_round_is_sent_again_as_it_is_held_by_now() -> None:
     node = LoneNode()
-    first = stored(node.asked(put(1, value=b"one")))
-    node.asked(put(2, value=b"two"))
+    first = stored(node.submit(put(1, value=b"one")))
+    node.submit(put(2, value=b"two"))
     in_round(node, 2)
 
-    again = node.hears("b", ReplicaRefused(first.request, "stale round", 2))
-    done = node.hears("b", ReplicaStored(first.request))
+    again = node.receive("b", ReplicaRefused(first.request, "stale round", 2))
+    done = node.receive("b", ReplicaStored(first.request))
 
     ((to, message),) = sent(again, StoreReplica)
     assert (to, message.request, message.round) == ("b", first.request, 2)  # type: ignore[attr-defined]
     assert [sibling.value for sibling in decode_record(message.record).siblings] == [b"two"]  # type: ignore[attr-defined]
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert [type(answer) for answer in responses(done)] == [Done]
 
 
 def test_it_is_sent_again_once_then_the_replica_counts_as_missing() -> None:
     node = LoneNode(view(down="c"))
-    first = stored(node.asked(put(1)))
+    first = stored(node.submit(put(1)))
     in_round(node, 2)
 
-    node.hears("b", ReplicaRefused(first.request, "stale round", 2))
-    lost = node.hears("b", ReplicaRefused(first.request, "stale round", 3))
+    node.receive("b", ReplicaRefused(first.request, "stale round", 2))
+    lost = node.receive("b", ReplicaRefused(first.request, "stale round", 3))
 
-    assert answers(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
+    assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
 
 
 def test_who_is_more_than_one_round_behind_sends_nothing_again_that_may_be_gone_for_good() -> None:
     node = LoneNode()
-    older = stored(LoneNode(view(me="b", others="ac")).asked(put(5 + ANOTHER_CLIENT, value=b"older")))
-    node.hears("b", older)
-    first = stored(node.asked(put(1, value=b"mine", attempt=2)))
+    older = stored(LoneNode(view(me="b", others="ac")).submit(put(5 + ANOTHER_CLIENT, value=b"older")))
+    node.receive("b", older)
+    first = stored(node.submit(put(1, value=b"mine", attempt=2)))
 
-    effects = node.hears("b", ReplicaRefused(first.request, "stale round", 2))
+    effects = node.receive("b", ReplicaRefused(first.request, "stale round", 2))
 
     assert [sibling.value for sibling in decode_record(first.record).siblings] == [b"mine", b"older"]
     assert not any(b"older" in message.record for _, message in sent(effects, StoreReplica))  # type: ignore[attr-defined]
@@ -402,14 +402,14 @@ def test_who_is_more_than_one_round_behind_sends_nothing_again_that_may_be_gone_
 
 def test_what_is_no_longer_held_is_not_sent_again() -> None:
     node = LoneNode(view(down="c"))
-    first = stored(node.asked(put(1)))
+    first = stored(node.submit(put(1)))
     in_round(node, 2)
     node.store.delete(node.key(b"k"))
     node.store.commit()
 
-    lost = node.hears("b", ReplicaRefused(first.request, "stale round", 2))
+    lost = node.receive("b", ReplicaRefused(first.request, "stale round", 2))
 
-    assert answers(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
+    assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
     assert sent(lost, StoreReplica) == []
 
 
@@ -418,25 +418,25 @@ def test_a_delete_brings_what_it_read_under_the_round_it_was_read_under() -> Non
     in_round(node, 2)
     tombstone = decode_record(stored(_deleting(LoneNode())).record)
 
-    begun = node.asked(delete(3))
+    begun = node.submit(delete(3))
     fetch = sent(begun, FetchReplica)[0][1]
-    settled = node.hears("b", ReplicaFetched(fetch.request, True, 1, encode_record(tombstone)))  # type: ignore[attr-defined]
+    settled = node.receive("b", ReplicaFetched(fetch.request, True, 1, encode_record(tombstone)))  # type: ignore[attr-defined]
 
     assert {message.round for _, message in sent(settled, StoreReplica)} == {1}  # type: ignore[attr-defined]
 
 
 def _deleting(node: LoneNode) -> list[Effect]:
-    node.asked(put(1, w=1))
-    return node.asked(delete(2, r=1))
+    node.submit(put(1, w=1))
+    return node.submit(delete(2, r=1))
 
 
 def test_a_value_or_a_number_of_siblings_that_is_large_is_told_of_with_its_key_and_without_its_content() -> None:
     node = LoneNode(limits=NodeLimits(value_warn_bytes=100, siblings_warn=3))
 
-    small = node.asked(put(1, value=bytes(99)))
-    large = node.asked(put(2, value=bytes(100)))
-    second = node.asked(put(3, attempt=2))
-    third = node.asked(put(4, attempt=2))
+    small = node.submit(put(1, value=bytes(99)))
+    large = node.submit(put(2, value=bytes(100)))
+    second = node.submit(put(3, attempt=2))
+    third = node.submit(put(4, attempt=2))
 
     assert [notes(effects) for effects in (small, large, second, third)] == [
         [],
@@ -457,9 +457,9 @@ def test_a_record_that_has_seen_a_replica_but_not_its_past_brings_nothing_back()
     brings = Record(Clock((past.dot, held.dot, late.dot)), (past, late))
     node = LoneNode()
     for record in (knows, brings):
-        node.hears("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), encode_record(record)))
+        node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), encode_record(record)))
 
-    (found,) = answers(node.asked(get(9, r=1)))
+    (found,) = responses(node.submit(get(9, r=1)))
 
     assert decode_record(node.store.get(node.key(b"k"))[8:]).siblings == (late,)  # type: ignore[index]
     assert len(found.siblings) == 1
@@ -467,20 +467,20 @@ def test_a_record_that_has_seen_a_replica_but_not_its_past_brings_nothing_back()
 
 def test_a_context_of_somebodys_making_does_not_eat_what_is_written_with_it() -> None:
     node = LoneNode()
-    (done,) = answers(node.asked(put(1, w=1)))
+    (done,) = responses(node.submit(put(1, w=1)))
     assert isinstance(done, Done)
     ((actor, birth, counter),) = clock_in(done.context).entries
     forged = encode_context(Clock(((actor, birth, counter + 1000),)), node.key(b"k"))
 
-    record = decode_record(stored(node.asked(put(2, value=b"new", context=forged, w=1))).record)
+    record = decode_record(stored(node.submit(put(2, value=b"new", context=forged, w=1))).record)
     other = LoneNode(view(me="b", others="ac"))
-    other.hears("a", StoreReplica(1, 1000, 1, 0, other.key(b"k"), encode_record(record)))
+    other.receive("a", StoreReplica(1, 1000, 1, 0, other.key(b"k"), encode_record(record)))
 
     assert [sibling.value for sibling in record.siblings] == [b"new"]
     assert not covers(Clock(((actor, birth, counter + 1000),)), record.siblings[0].dot)
 
 
 def test_a_context_longer_than_any_read_gives_is_refused() -> None:
-    (refused,) = answers(LoneNode().asked(put(1, context=bytes(100_000))))
+    (refused,) = responses(LoneNode().submit(put(1, context=bytes(100_000))))
 
     assert refused == Refused(request_id(1), "the context has 100000 bytes: pass on what a get or put gave")

@@ -1,7 +1,7 @@
 """After a read: whoever holds less than the others is sent the rest, when the client has its answer; and healing."""
 
 import pytest
-from support.nodes import LoneNode, answers, get, sent, view
+from support.nodes import LoneNode, get, responses, sent, view
 
 from zdynamo.core.coordinator.get import HEALS_MAX, LINGER, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
@@ -32,19 +32,19 @@ class Reading:
 
     def __init__(self, node: LoneNode | None = None, **fields: object) -> None:
         self.node = node or LoneNode()
-        effects = self.node.asked(get(deadline_ms=5000, **fields))
+        effects = self.node.submit(get(deadline_ms=5000, **fields))
         self.number: int = sent(effects, FetchReplica)[0][1].request  # type: ignore[attr-defined]
 
-    def hears(self, replica: str, record: Record, *, round: int = 0, settled: bool = True) -> list[Effect]:
+    def receive(self, replica: str, record: Record, *, round: int = 0, settled: bool = True) -> list[Effect]:
         encoded = encode_record(record) if record.siblings else b""
-        return self.node.hears(replica, ReplicaFetched(self.number, settled, round, encoded))
+        return self.node.receive(replica, ReplicaFetched(self.number, settled, round, encoded))
 
 
 def holding(record: Record, **fields: object) -> LoneNode:
     """An owner that holds this record."""
     node = LoneNode(**fields)  # type: ignore[arg-type]
     if record.siblings:
-        node.hears("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), encode_record(record)))
+        node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), encode_record(record)))
     return node
 
 
@@ -59,10 +59,10 @@ def stored(effects: list[Effect]) -> dict[str, Record]:
 def test_a_replica_that_answers_late_with_less_is_sent_what_the_others_hold() -> None:
     reading = Reading(holding(NEW))
 
-    answered = reading.hears("b", NEW)
-    late = reading.hears("c", OLD)
+    answered = reading.receive("b", NEW)
+    late = reading.receive("c", OLD)
 
-    assert isinstance(answers(answered)[0], Found)
+    assert isinstance(responses(answered)[0], Found)
     assert stored(answered) == {}
     assert stored(late) == {"c": NEW}
     assert reading.node.node.counters["repairs.sent"] == 1
@@ -71,8 +71,8 @@ def test_a_replica_that_answers_late_with_less_is_sent_what_the_others_hold() ->
 def test_replicas_that_hold_different_writes_are_all_sent_both() -> None:
     reading = Reading(holding(NEW))
 
-    reading.hears("b", BESIDE)
-    late = reading.hears("c", OLD)
+    reading.receive("b", BESIDE)
+    late = reading.receive("c", OLD)
 
     both = merge(NEW, BESIDE)
     assert stored(late) == {"b": both, "c": both}
@@ -83,7 +83,7 @@ def test_replicas_that_hold_different_writes_are_all_sent_both() -> None:
 def test_replicas_that_agree_are_sent_nothing() -> None:
     reading = Reading(holding(NEW))
 
-    effects = reading.hears("b", NEW) + reading.hears("c", NEW)
+    effects = reading.receive("b", NEW) + reading.receive("c", NEW)
 
     assert stored(effects) == {}
     assert reading.node.node.counters["repairs.sent"] == 0
@@ -92,9 +92,9 @@ def test_replicas_that_agree_are_sent_nothing() -> None:
 def test_a_replica_that_holds_nothing_is_sent_a_value() -> None:
     reading = Reading(holding(NEW))
 
-    reading.hears("b", NEW)
+    reading.receive("b", NEW)
 
-    assert stored(reading.hears("c", EMPTY)) == {"c": NEW}
+    assert stored(reading.receive("c", EMPTY)) == {"c": NEW}
 
 
 @pytest.mark.parametrize(
@@ -103,31 +103,31 @@ def test_a_replica_that_holds_nothing_is_sent_a_value() -> None:
 def test_what_is_dead_is_not_sent_to_who_holds_nothing(gone: Record) -> None:
     reading = Reading(holding(gone))
 
-    reading.hears("b", gone)
+    reading.receive("b", gone)
 
-    assert stored(reading.hears("c", EMPTY)) == {}
+    assert stored(reading.receive("c", EMPTY)) == {}
 
 
 def test_a_tombstone_is_sent_to_who_holds_the_value_still() -> None:
     reading = Reading(holding(DEAD))
 
-    reading.hears("b", DEAD)
+    reading.receive("b", DEAD)
 
-    assert stored(reading.hears("c", OLD)) == {"c": DEAD}
+    assert stored(reading.receive("c", OLD)) == {"c": DEAD}
 
 
 def test_the_client_has_its_answer_before_anything_is_repaired() -> None:
     reading = Reading(holding(OLD))
 
-    answered = reading.hears("b", NEW)
+    answered = reading.receive("b", NEW)
 
-    assert [type(answer) for answer in answers(answered)] == [Found]
+    assert [type(answer) for answer in responses(answered)] == [Found]
     assert stored(answered) == {}
 
 
 def test_after_a_short_while_those_that_have_answered_are_repaired_without_the_rest() -> None:
     reading = Reading(holding(OLD))
-    reading.hears("b", NEW)
+    reading.receive("b", NEW)
     node = reading.node
 
     node.monotonic_ms += LINGER_MS - 1
@@ -141,7 +141,7 @@ def test_after_a_short_while_those_that_have_answered_are_repaired_without_the_r
 
 def test_a_replica_that_cannot_be_reached_is_not_waited_for() -> None:
     reading = Reading(holding(OLD))
-    reading.hears("b", NEW)
+    reading.receive("b", NEW)
 
     reading.node.step(PeerUnreachable("c"))
 
@@ -151,7 +151,7 @@ def test_a_replica_that_cannot_be_reached_is_not_waited_for() -> None:
 def test_a_read_that_lingers_keeps_no_client_waiting_and_takes_no_room_of_others() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
     for number in range(5):
-        Reading(node, number=number).hears("b", EMPTY)
+        Reading(node, number=number).receive("b", EMPTY)
 
     assert node.node.idle
 
@@ -159,12 +159,12 @@ def test_a_read_that_lingers_keeps_no_client_waiting_and_takes_no_room_of_others
 def test_who_has_an_old_copy_counts_for_nothing_and_nothing_of_it_is_passed_on() -> None:
     reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
-    first = reading.hears("b", OLD, round=3)
-    second = reading.hears("c", NEW, round=5)
-    third = reading.hears("d", NEW, round=4)
+    first = reading.receive("b", OLD, round=3)
+    second = reading.receive("c", NEW, round=5)
+    third = reading.receive("d", NEW, round=4)
 
-    assert (answers(first), answers(second)) == ([], [])
-    (found,) = answers(third)
+    assert (responses(first), responses(second)) == ([], [])
+    (found,) = responses(third)
     assert isinstance(found, Found)
     assert [value.value for value in found.siblings] == [b"7.2"]
     assert stored(third) == {}
@@ -173,20 +173,20 @@ def test_who_has_an_old_copy_counts_for_nothing_and_nothing_of_it_is_passed_on()
 def test_a_value_of_an_old_copy_is_not_shown_where_the_others_have_removed_it() -> None:
     reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
-    reading.hears("b", OLD, round=1)
-    reading.hears("c", EMPTY, round=3)
-    done = reading.hears("d", EMPTY, round=3)
+    reading.receive("b", OLD, round=1)
+    reading.receive("c", EMPTY, round=3)
+    done = reading.receive("d", EMPTY, round=3)
 
-    assert [type(answer) for answer in answers(done)] == [Absent]
+    assert [type(answer) for answer in responses(done)] == [Absent]
     assert stored(done) == {}
 
 
 def test_a_repair_carries_the_least_round_that_it_was_read_under() -> None:
     reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
-    reading.hears("b", OLD, round=4)
-    reading.hears("c", NEW, round=5)
-    effects = reading.hears("d", NEW, round=5)
+    reading.receive("b", OLD, round=4)
+    reading.receive("c", NEW, round=5)
+    effects = reading.receive("d", NEW, round=5)
 
     assert [(to, message.round) for to, message in sent(effects, StoreReplica)] == [("b", 4)]  # type: ignore[attr-defined]
 
@@ -194,11 +194,11 @@ def test_a_repair_carries_the_least_round_that_it_was_read_under() -> None:
 def test_nothing_is_repaired_with_what_was_read_before_the_previous_round_of_this_node() -> None:
     node = holding(NEW)
     reading = Reading(node)
-    reading.hears("b", BESIDE)
+    reading.receive("b", BESIDE)
     node.node.replica.partitions[partition_of_storage_key(node.key(b"k"))].begin_round(2)
     node.store.commit()
 
-    effects = reading.hears("c", NEW)
+    effects = reading.receive("c", NEW)
 
     assert stored(effects) == {}
     assert held(node) == encode_record(NEW)
@@ -210,14 +210,14 @@ def test_repairs_in_flight_are_bounded_and_make_room_when_they_are_answered() ->
 
     def repair() -> list[tuple[str, object]]:
         reading = Reading(node)
-        reading.hears("b", NEW)
-        reading.hears("c", NEW)
-        return sent(reading.hears("d", OLD), StoreReplica)
+        reading.receive("b", NEW)
+        reading.receive("c", NEW)
+        return sent(reading.receive("d", OLD), StoreReplica)
 
     begun = [repair() for _ in range(REPAIRS_MAX)]
     beyond = repair()
-    node.hears("d", ReplicaStored(begun[0][0][1].request))  # type: ignore[attr-defined]
-    node.hears("d", ReplicaRefused(begun[1][0][1].request, "disk"))  # type: ignore[attr-defined]
+    node.receive("d", ReplicaStored(begun[0][0][1].request))  # type: ignore[attr-defined]
+    node.receive("d", ReplicaRefused(begun[1][0][1].request, "disk"))  # type: ignore[attr-defined]
     again = [repair() for _ in range(3)]
 
     assert all(len(messages) == 1 for messages in begun)
@@ -230,7 +230,7 @@ def test_repairs_that_are_never_answered_make_room_after_a_while() -> None:
     node = LoneNode(view(me="a", others="bcd", layout="bcd"))
     reading = Reading(node)
     for replica, record in (("b", NEW), ("c", NEW), ("d", OLD)):
-        reading.hears(replica, record)
+        reading.receive(replica, record)
     assert node.next_due_ms is not None
 
     for _ in range(3):
@@ -243,11 +243,11 @@ def test_repairs_that_are_never_answered_make_room_after_a_while() -> None:
 def test_reads_that_linger_are_bounded_beyond_they_repair_at_once() -> None:
     node = holding(OLD)
     for number in range(LINGERING_MAX):
-        Reading(node, number=number).hears("b", OLD)
+        Reading(node, number=number).receive("b", OLD)
 
-    beyond = Reading(node, number=LINGERING_MAX).hears("b", NEW)
+    beyond = Reading(node, number=LINGERING_MAX).receive("b", NEW)
 
-    assert isinstance(answers(beyond)[0], Found)
+    assert isinstance(responses(beyond)[0], Found)
     assert held(node) == encode_record(NEW)
     assert node.busy["operations"] == LINGERING_MAX
 
@@ -257,13 +257,13 @@ def test_fetched_records_have_a_budget_and_beyond_it_the_node_is_overloaded() ->
     big = write(EMPTY, NOTHING_SEEN, sibling(7, 1).__class__((7, 1, 1), 0, 0, False, "", bytes(2000), b"r"))
     reading = Reading(node, r=3)
 
-    reading.hears("b", big)
-    beyond = node.asked(get(2, deadline_ms=5000))
-    reading.hears("c", big)
-    after = node.asked(get(3, deadline_ms=5000))
+    reading.receive("b", big)
+    beyond = node.submit(get(2, deadline_ms=5000))
+    reading.receive("c", big)
+    after = node.submit(get(3, deadline_ms=5000))
 
-    assert [type(answer).__name__ for answer in answers(beyond)] == ["Overloaded"]
-    assert answers(after) == []
+    assert [type(answer).__name__ for answer in responses(beyond)] == ["Overloaded"]
+    assert responses(after) == []
 
 
 class Healing:
@@ -274,28 +274,28 @@ class Healing:
         placement = node.node.placement
         self.begun = node.node._requests.heal(node.key(b"k"), placement, node.now)  # type: ignore[arg-type]
 
-    def hears(self, replica: str, record: Record, *, round: int = 0) -> list[Effect]:
+    def receive(self, replica: str, record: Record, *, round: int = 0) -> list[Effect]:
         (number,) = {message.request for _, message in sent(self.begun, FetchReplica)}  # type: ignore[attr-defined]
         encoded = encode_record(record) if record.siblings else b""
-        return self.node.hears(replica, ReplicaFetched(number, True, round, encoded))
+        return self.node.receive(replica, ReplicaFetched(number, True, round, encoded))
 
 
 def test_healing_brings_what_is_dead_also_to_those_that_hold_nothing() -> None:
     healing = Healing(holding(DEAD))
 
-    first = healing.hears("b", OLD)
-    second = healing.hears("c", EMPTY)
+    first = healing.receive("b", OLD)
+    second = healing.receive("c", EMPTY)
 
     assert {to for to, _ in sent(healing.begun, FetchReplica)} == {"b", "c"}
     assert first == []
     assert stored(second) == {"b": DEAD, "c": DEAD}
-    assert answers(second) == []
+    assert responses(second) == []
 
 
 def test_healing_what_nobody_holds_any_more_stores_nothing_though_not_all_are_in_one_round() -> None:
     healing = Healing(holding(EMPTY))
 
-    effects = [*healing.hears("b", EMPTY, round=1), *healing.hears("c", EMPTY)]
+    effects = [*healing.receive("b", EMPTY, round=1), *healing.receive("c", EMPTY)]
 
     assert sent(effects, StoreReplica) == []
     assert held(healing.node) == b""
@@ -304,15 +304,15 @@ def test_healing_what_nobody_holds_any_more_stores_nothing_though_not_all_are_in
 def test_healing_takes_what_others_hold() -> None:
     healing = Healing(holding(EMPTY))
 
-    healing.hears("b", DEAD)
-    healing.hears("c", DEAD)
+    healing.receive("b", DEAD)
+    healing.receive("c", DEAD)
 
     assert held(healing.node) == encode_record(DEAD)
 
 
 def test_healing_does_with_those_that_answer() -> None:
     healing = Healing(holding(DEAD))
-    healing.hears("b", EMPTY)
+    healing.receive("b", EMPTY)
 
     effects = healing.node.step(PeerUnreachable("c"))
 
@@ -328,8 +328,8 @@ def test_healings_are_bounded_and_make_room_when_they_are_over() -> None:
     begun = [Healing(node) for _ in range(HEALS_MAX)]
 
     beyond = Healing(node).begun
-    begun[0].hears("b", DEAD)
-    begun[0].hears("c", DEAD)
+    begun[0].receive("b", DEAD)
+    begun[0].receive("c", DEAD)
 
     assert beyond == []
     assert len(Healing(node).begun) == 2
@@ -342,10 +342,10 @@ def test_an_object_over_its_limits_can_still_be_repaired_and_healed() -> None:
     limits = NodeLimits(siblings_max=2, record_bytes_max=10)
     reading, healing = Reading(holding(EMPTY, limits=limits)), Healing(holding(crowd, limits=limits))
 
-    reading.hears("b", crowd)
-    repaired = reading.hears("c", EMPTY)
-    healing.hears("b", EMPTY)
-    healed = healing.hears("c", EMPTY)
+    reading.receive("b", crowd)
+    repaired = reading.receive("c", EMPTY)
+    healing.receive("b", EMPTY)
+    healed = healing.receive("c", EMPTY)
 
     assert stored(repaired) == {"c": crowd}
     assert held(reading.node) == encode_record(crowd)

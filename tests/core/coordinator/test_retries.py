@@ -1,7 +1,7 @@
 """A retried write replaces the values that precede its call, and no attempt replaces a later value."""
 
 import pytest
-from support.nodes import WALL_MS, LoneNode, answers, delete, get, put, request_id, sent, view
+from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.admission import LATE, WRITE_WAIT_MS_MAX
 from zdynamo.core.records.record import GONE_MAX, decode_record, shown
@@ -32,22 +32,22 @@ def values(node):
 
 def replicate(effects, a, b):
     """Exchange the messages of a write between coordinator a and replica b, and return the type of the response."""
-    while not answers(effects):
-        ((_, stored),) = sent(b.hears("a", dict(sent(effects, StoreReplica))["b"]), ReplicaStored)
-        effects = a.hears("b", stored)
-    return type(answers(effects)[0])
+    while not responses(effects):
+        ((_, stored),) = sent(b.receive("a", dict(sent(effects, StoreReplica))["b"]), ReplicaStored)
+        effects = a.receive("b", stored)
+    return type(responses(effects)[0])
 
 
 @pytest.mark.parametrize("earlier_on", [0, 1], ids=["earlier on coordinator", "earlier on replica"])
 @pytest.mark.parametrize("later_on", [0, 1], ids=["later on coordinator", "later on replica"])
 def test_a_retry_replaces_earlier_values_and_keeps_later_ones(earlier_on, later_on):
     a, b = nodes = pair()
-    (absent,) = answers(a.asked(get(r=1)))
-    nodes[earlier_on].asked(put(OTHER_CLIENT, value=b"earlier", w=1))
+    (absent,) = responses(a.submit(get(r=1)))
+    nodes[earlier_on].submit(put(OTHER_CLIENT, value=b"earlier", w=1))
     advance(100, a, b)
-    nodes[later_on].asked(put(OTHER_CLIENT + 1, value=b"later", context=absent.context, w=1))
+    nodes[later_on].submit(put(OTHER_CLIENT + 1, value=b"later", context=absent.context, w=1))
 
-    assert replicate(a.asked(retry(elapsed_ms=100)), a, b) is Done
+    assert replicate(a.submit(retry(elapsed_ms=100)), a, b) is Done
     assert values(b) == {b"retried", b"later"}
 
 
@@ -59,47 +59,47 @@ def test_a_retry_replaces_earlier_values_and_keeps_later_ones(earlier_on, later_
 def test_a_retry_keeps_a_later_value_if_its_start_is_uncertain(started_at_ms, elapsed_ms):
     node = LoneNode()
     advance(100, node)
-    node.asked(put(OTHER_CLIENT, value=b"later", w=1))
+    node.submit(put(OTHER_CLIENT, value=b"later", w=1))
 
-    node.asked(retry(started_at_ms, elapsed_ms))
+    node.submit(retry(started_at_ms, elapsed_ms))
 
     assert values(node) == {b"retried", b"later"}
 
 
 def test_a_retry_replaces_an_earlier_value_of_its_own_client_despite_a_slow_clock():
     node = LoneNode()
-    node.asked(put(4, w=1))
+    node.submit(put(4, w=1))
 
-    node.asked(retry(WALL_MS - HOUR_MS))
+    node.submit(retry(WALL_MS - HOUR_MS))
 
     assert values(node) == {b"retried"}
 
 
 def test_a_retry_completes_the_overwrite_that_its_first_attempt_began():
     a, b = pair()
-    a.asked(put(OTHER_CLIENT, value=b"earlier", w=1))
-    a.hears("b", dict(sent(b.asked(put(5, value=b"retried")), StoreReplica))["a"])
+    a.submit(put(OTHER_CLIENT, value=b"earlier", w=1))
+    a.receive("b", dict(sent(b.submit(put(5, value=b"retried")), StoreReplica))["a"])
 
-    assert replicate(a.asked(retry()), a, b) is Done
+    assert replicate(a.submit(retry()), a, b) is Done
     assert values(a) == values(b) == {b"retried"}
 
 
 def test_a_late_first_attempt_does_not_replace_the_successor_of_its_retry():
     a, b = pair()
-    b.asked(retry(w=1))
-    b.asked(put(OTHER_CLIENT, value=b"later", w=1))
+    b.submit(retry(w=1))
+    b.submit(put(OTHER_CLIENT, value=b"later", w=1))
 
-    replicate(a.asked(put(5, value=b"retried")), a, b)
+    replicate(a.submit(put(5, value=b"retried")), a, b)
 
     assert values(b) == {b"later"}
 
 
 def test_an_overwrite_by_a_stale_coordinator_remembers_the_retry_that_it_replaced():
     a, b = pair()
-    b.asked(retry(w=1))
-    replicate(a.asked(put(OTHER_CLIENT, value=b"later")), a, b)
+    b.submit(retry(w=1))
+    replicate(a.submit(put(OTHER_CLIENT, value=b"later")), a, b)
 
-    a.asked(put(5, value=b"retried"))
+    a.submit(put(5, value=b"retried"))
 
     assert values(a) == {b"later"}
 
@@ -107,9 +107,9 @@ def test_an_overwrite_by_a_stale_coordinator_remembers_the_retry_that_it_replace
 @pytest.mark.parametrize(("deadline_ms", "later_retries"), [(WRITE_WAIT_MS_MAX, 1), (5_000, GONE_MAX)])
 def test_a_paused_put_does_not_replace_values_that_may_be_later_than_its_call(deadline_ms, later_retries):
     a, b = pair()
-    unsent = a.asked(put(5, deadline_ms=deadline_ms))
+    unsent = a.submit(put(5, deadline_ms=deadline_ms))
     for number in range(later_retries):
-        b.asked(put(OTHER_CLIENT + number, value=b"later", attempt=2, started_at_ms=WALL_MS, w=1))
+        b.submit(put(OTHER_CLIENT + number, value=b"later", attempt=2, started_at_ms=WALL_MS, w=1))
     advance(WRITE_WAIT_MS_MAX, a, b)
 
     assert replicate(unsent, a, b) is OutcomeUnknown
@@ -118,10 +118,10 @@ def test_a_paused_put_does_not_replace_values_that_may_be_later_than_its_call(de
 
 def test_a_late_delete_keeps_a_value_written_after_its_retry_found_the_key_absent():
     node = LoneNode()
-    (done,) = answers(node.asked(delete(5, attempt=2, r=1, w=1)))
-    node.asked(put(OTHER_CLIENT, value=b"later", w=1))
+    (done,) = responses(node.submit(delete(5, attempt=2, r=1, w=1)))
+    node.submit(put(OTHER_CLIENT, value=b"later", w=1))
 
-    node.asked(delete(5, r=1, w=1))
+    node.submit(delete(5, r=1, w=1))
 
     assert not done.changed
     assert values(node) == {b"later"}
@@ -130,7 +130,7 @@ def test_a_late_delete_keeps_a_value_written_after_its_retry_found_the_key_absen
 def test_a_resumed_node_refuses_queued_writes_and_serves_queued_reads():
     requests = put(1, deadline_ms=5_000), get(2, deadline_ms=5_000, r=1)
 
-    refused, read = answers(LoneNode().asked(*requests, waited_ms=WRITE_WAIT_MS_MAX))
+    refused, read = responses(LoneNode().submit(*requests, waited_ms=WRITE_WAIT_MS_MAX))
 
     assert refused == Refused(request_id(1), LATE, retry=True)
     assert isinstance(read, Absent)

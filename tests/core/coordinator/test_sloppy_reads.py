@@ -1,8 +1,8 @@
 """Reads where owners are missing: whom they ask, what counts, and what they say they do not know (paper 4.5, 4.6)."""
 
 import pytest
-from support.fallbacks import LIMITS, RECORD, Five, evidence
-from support.nodes import answers, delete, get, put, request_id, sent
+from support.fallbacks import LIMITS, RECORD, NodeOfFive, path_losses
+from support.nodes import delete, get, put, request_id, responses, sent
 from support.records import record
 
 from zdynamo.core.coordinator.get import LINGER
@@ -28,23 +28,23 @@ def number_of(effects: list[Effect]) -> int:
 
 
 def kinds(effects: list[Effect]) -> list[type]:
-    return [type(answer) for answer in answers(effects)]
+    return [type(answer) for answer in responses(effects)]
 
 
-class Reading(Five):
+class Reading(NodeOfFive):
     """A node, and what its peers say about the one read that it works on."""
 
     def __init__(self, *, owning: bool = True, down: int = 0, has: bytes = RECORD, **fields: int) -> None:
         super().__init__(owning=owning, down=down)
         if has and owning:
-            self.hears(self.others[0], StoreReplica(0, 1000, 1, 0, self.key, has))
+            self.receive(self.others[0], StoreReplica(0, 1000, 1, 0, self.key, has))
         elif has:
-            self.holds(self.others[0], record=has)
-        self.begun = self.asked(get(1, self.name, **fields))
+            self.store_hint(self.others[0], record=has)
+        self.begun = self.submit(get(1, self.name, **fields))
         self.number = number_of(self.begun) if asked(self.begun) else 0
 
     def told(self, peer: str, record: bytes = b"", *, settled: bool = True, round: int = 0) -> list[Effect]:
-        return self.hears(peer, ReplicaFetched(self.number, settled, round, record))
+        return self.receive(peer, ReplicaFetched(self.number, settled, round, record))
 
 
 # Who is asked
@@ -63,18 +63,18 @@ def test_paper_4_6_for_an_owner_that_is_down_a_fallback_is_asked() -> None:
 
 
 def test_for_an_owner_whose_connection_is_lost_a_fallback_is_asked() -> None:
-    node = Five()
+    node = NodeOfFive()
     node.step(PeerUnreachable(node.others[1]))
 
-    assert asked(node.asked(get(1, node.name))) == [node.others[0], node.fallbacks[0]]
+    assert asked(node.submit(get(1, node.name))) == [node.others[0], node.fallbacks[0]]
 
 
 def test_for_an_owner_that_is_silent_a_fallback_is_asked_after_its_timeout() -> None:
     node = Reading(r=3)
     node.told(node.others[0], RECORD)
 
-    early = node.after(TIMEOUT_MS - 1)
-    late = node.after(1)
+    early = node.advance(TIMEOUT_MS - 1)
+    late = node.advance(1)
     done = node.told(node.fallbacks[0], RECORD, settled=False)
 
     assert (early, asked(late), kinds(done)) == ([], [node.fallbacks[0]], [Found])
@@ -82,7 +82,7 @@ def test_for_an_owner_that_is_silent_a_fallback_is_asked_after_its_timeout() -> 
 
 def test_who_stands_in_is_not_slow_because_it_was_asked_late() -> None:
     node = Reading()
-    node.after(TIMEOUT_MS)
+    node.advance(TIMEOUT_MS)
 
     node.told(node.fallbacks[0], RECORD, settled=False)
 
@@ -90,25 +90,25 @@ def test_who_stands_in_is_not_slow_because_it_was_asked_late() -> None:
 
 
 def test_silent_owners_that_nobody_suspects_are_replaced_in_a_tenth_of_the_requests() -> None:
-    node = Five()
+    node = NodeOfFive()
     for number in range(200):
-        node.asked(get(number, node.name))
+        node.submit(get(number, node.name))
 
-    assert len(sent(node.after(TIMEOUT_MS), FetchReplica)) == SAVED_MAX
+    assert len(sent(node.advance(TIMEOUT_MS), FetchReplica)) == SAVED_MAX
 
 
 @pytest.mark.parametrize("r", [2, 3])
 def test_an_owner_that_lets_several_reads_in_a_row_time_out_is_suspected_whether_or_not_they_have_their_answer(
     r: int,
 ) -> None:
-    node = Five()
+    node = NodeOfFive()
     heard, silent = node.others
 
     told = []
     for number in range(TIMEOUTS):
-        begun = node.asked(get(number, node.name, r=r))
-        node.hears(heard, ReplicaFetched(number_of(begun), True, 0, b""))
-        told.append(evidence(node.after(TIMEOUT_MS if r == 3 else LINGER * TIMEOUT_MS)))
+        begun = node.submit(get(number, node.name, r=r))
+        node.receive(heard, ReplicaFetched(number_of(begun), True, 0, b""))
+        told.append(path_losses(node.advance(TIMEOUT_MS if r == 3 else LINGER * TIMEOUT_MS)))
 
     assert told == [[]] * (TIMEOUTS - 1) + [[PathLost(silent, "timeouts")]]
 
@@ -117,7 +117,7 @@ def test_an_owner_that_lets_several_reads_in_a_row_time_out_is_suspected_whether
 def test_for_an_owner_that_cannot_read_a_fallback_is_asked_once(reason: str) -> None:
     node = Reading(r=3)
 
-    effects = [node.hears(node.others[0], ReplicaRefused(node.number, reason)) for _ in range(2)]
+    effects = [node.receive(node.others[0], ReplicaRefused(node.number, reason)) for _ in range(2)]
 
     assert [asked(each) for each in effects] == [[node.fallbacks[0]], []]
 
@@ -125,7 +125,7 @@ def test_for_an_owner_that_cannot_read_a_fallback_is_asked_once(reason: str) -> 
 def test_a_fallback_that_goes_down_is_replaced_by_the_next() -> None:
     node = Reading(down=1, r=3)
 
-    effects = node.sees_down(node.others[1], node.fallbacks[0])
+    effects = node.mark_down(node.others[1], node.fallbacks[0])
 
     assert asked(effects) == [node.fallbacks[1]]
 
@@ -147,7 +147,7 @@ def test_what_fallbacks_hold_is_merged_with_what_owners_do() -> None:
     node.told(node.others[0], RECORD)
     done = node.told(node.fallbacks[0], record(b"beside", 2, actor=8), settled=False)
 
-    (found,) = answers(done)
+    (found,) = responses(done)
     assert isinstance(found, Found)
     assert {sibling.value for sibling in found.siblings} == {b"v", b"beside"}
 
@@ -158,7 +158,7 @@ def test_fallbacks_without_the_key_do_not_make_it_absent() -> None:
     effects = [node.told(fallback, settled=False) for fallback in node.fallbacks]
 
     reason = "2 replicas do not know: they stand in, or may have lost what they held"
-    assert [answers(each) for each in effects] == [[], [QuorumNotMet(request_id(1), 2, 1, reason)]]
+    assert [responses(each) for each in effects] == [[], [QuorumNotMet(request_id(1), 2, 1, reason)]]
 
 
 def test_a_tombstone_of_one_owner_does_not_make_it_absent() -> None:
@@ -196,21 +196,21 @@ def test_who_does_not_know_does_not_count_while_an_owner_that_may_know_is_waited
     done = node.told(node.others[0], record(b"later", 2))
 
     assert kinds(unknown) == []
-    assert [sibling.value for sibling in answers(done)[0].siblings] == [b"later"]  # type: ignore[union-attr]
+    assert [sibling.value for sibling in responses(done)[0].siblings] == [b"later"]  # type: ignore[union-attr]
 
 
 def test_who_does_not_know_counts_when_the_owner_that_may_is_silent_for_its_timeout() -> None:
     node = Reading(down=1)
     node.told(node.fallbacks[0], settled=False)
 
-    assert kinds(node.after(TIMEOUT_MS)) == [Found]
+    assert kinds(node.advance(TIMEOUT_MS)) == [Found]
 
 
 def test_who_does_not_know_counts_when_the_owner_that_may_drops_out() -> None:
     node = Reading(down=1)
     node.told(node.fallbacks[0], settled=False)
 
-    assert kinds(node.sees_down(*node.others)) == [Found]
+    assert kinds(node.mark_down(*node.others)) == [Found]
 
 
 def test_a_fallback_that_has_the_key_counts_at_once() -> None:
@@ -225,7 +225,7 @@ def test_an_old_copy_of_a_fallback_does_not_count() -> None:
     node.node.replica.partitions[node.partition].begin_round(2)
 
     node.told(node.others[0], round=2)
-    begun = node.asked(get(2, node.name))
+    begun = node.submit(get(2, node.name))
     node.number = number_of(begun)
     old = node.told(node.fallbacks[0], RECORD, settled=False, round=0)
     done = node.told(node.others[0], round=2)
@@ -254,10 +254,10 @@ def test_a_node_that_holds_nothing_of_the_key_does_not_count_itself() -> None:
 
 
 def test_with_too_few_left_to_ask_the_quorum_is_not_met_at_once() -> None:
-    node = Five()
-    node.sees_down("b", "c", "d", "e")
+    node = NodeOfFive()
+    node.mark_down("b", "c", "d", "e")
 
-    (refused,) = answers(node.asked(get(1, node.name)))
+    (refused,) = responses(node.submit(get(1, node.name)))
 
     assert isinstance(refused, QuorumNotMet)
     assert (refused.needed, refused.got) == (2, 1)
@@ -276,8 +276,8 @@ def test_paper_6_a_strict_read_asks_owners_only_and_counts_no_other() -> None:
 def test_a_strict_read_replaces_nobody() -> None:
     node = Reading(pr=2)
 
-    silent = node.after(TIMEOUT_MS)
-    refused = node.hears(node.others[0], ReplicaRefused(node.number, "disk"))
+    silent = node.advance(TIMEOUT_MS)
+    refused = node.receive(node.others[0], ReplicaRefused(node.number, "disk"))
 
     assert (asked(silent), asked(refused)) == ([], [])
 
@@ -285,7 +285,7 @@ def test_a_strict_read_replaces_nobody() -> None:
 def test_a_strict_read_with_too_few_owners_up_is_not_met_at_once() -> None:
     node = Reading(down=2, pr=2)
 
-    assert answers(node.begun) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(node.others)}")]
+    assert responses(node.begun) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(node.others)}")]
 
 
 def test_a_strict_read_at_a_fallback_does_not_count_what_is_held_there() -> None:
@@ -319,11 +319,11 @@ def test_pr_of_1_needs_r_owners_that_know() -> None:
 )
 def test_what_is_written_over_has_to_be_read_from_owners_that_know(request_: Delete) -> None:
     """A fallback that has nothing proves nothing, and what it covers unseen would be lost."""
-    node = Five(down=2)
+    node = NodeOfFive(down=2)
 
-    effects = node.asked(type(request_)(**{**_fields(request_), "key": node.name}))
+    effects = node.submit(type(request_)(**{**_fields(request_), "key": node.name}))
 
-    assert answers(effects) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(node.others)}")]
+    assert responses(effects) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(node.others)}")]
     assert sent(effects, FetchReplica) == []
 
 
@@ -332,11 +332,11 @@ def _fields(message: object) -> dict[str, object]:
 
 
 def test_a_delete_with_a_context_needs_no_owner() -> None:
-    node = Five(owning=False, down=3, limits=NodeLimits(w=1))
-    (done,) = answers(node.asked(put(1, node.name)))
+    node = NodeOfFive(owning=False, down=3, limits=NodeLimits(w=1))
+    (done,) = responses(node.submit(put(1, node.name)))
     assert isinstance(done, Done)
 
-    (deleted,) = answers(node.asked(delete(2, node.name, context=done.context)))
+    (deleted,) = responses(node.submit(delete(2, node.name, context=done.context)))
 
     assert isinstance(deleted, Done)
     assert ends_ms(decode_record((node.store.get(node.key) or b"")[BIRTH_BYTES:]), lww=False) == 0
@@ -346,11 +346,11 @@ def test_a_delete_with_a_context_needs_no_owner() -> None:
 
 
 def test_a_fallback_tells_what_it_holds_and_that_it_does_not_know_the_rest() -> None:
-    node = Five(owning=False)
-    node.holds(node.others[0])
+    node = NodeOfFive(owning=False)
+    node.store_hint(node.others[0])
     other = node.more_keys(1)[0]
 
-    told = [node.hears("b", FetchReplica(number, 100, 1, key)) for number, key in enumerate((node.key, other))]
+    told = [node.receive("b", FetchReplica(number, 100, 1, key)) for number, key in enumerate((node.key, other))]
 
     assert [sent(each, ReplicaFetched) for each in told] == [
         [("b", ReplicaFetched(0, False, 0, RECORD))],
@@ -380,7 +380,7 @@ def test_a_fallback_is_never_repaired() -> None:
 
 def test_nothing_is_left_in_memory_when_all_have_answered() -> None:
     node = Reading(r=3)
-    node.after(TIMEOUT_MS)
+    node.advance(TIMEOUT_MS)
     for peer in (*node.others, *node.fallbacks):
         node.told(peer, RECORD, settled=peer in node.others)
 

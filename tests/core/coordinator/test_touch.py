@@ -1,7 +1,7 @@
 """Touches: a value lives longer without being written again, and competes with nothing."""
 
 import pytest
-from support.nodes import WALL_MS, LoneNode, answers, get, put, sent, touch
+from support.nodes import WALL_MS, LoneNode, get, put, responses, sent, touch
 from support.records import merged, sibling
 
 from zdynamo.core.records.context import clock_in
@@ -23,7 +23,7 @@ def pass_ms(node: LoneNode, ms: int) -> None:
 
 
 def changed(effects: list[object]) -> bool:
-    (done,) = answers(effects)  # type: ignore[arg-type]
+    (done,) = responses(effects)  # type: ignore[arg-type]
     assert isinstance(done, Done)
     return done.changed
 
@@ -34,11 +34,11 @@ def changed(effects: list[object]) -> bool:
 )
 def test_a_touched_value_lives_so_long_from_now_but_never_shorter(bucket: str, ttl_ms: int, expected: int) -> None:
     node = LoneNode(buckets=(SHORT,))
-    node.asked(put(1, bucket=bucket, w=1, ttl_ms=1000))
+    node.submit(put(1, bucket=bucket, w=1, ttl_ms=1000))
     before = held(node, bucket)
     pass_ms(node, 400)
 
-    assert changed(node.asked(touch(2, bucket=bucket, ttl_ms=ttl_ms, r=1, w=1)))  # type: ignore[arg-type]
+    assert changed(node.submit(touch(2, bucket=bucket, ttl_ms=ttl_ms, r=1, w=1)))  # type: ignore[arg-type]
 
     after = held(node, bucket)
     assert [each.expires_ms for each in after.siblings] == [WALL_MS + expected if expected else 0]
@@ -50,38 +50,38 @@ def test_a_touched_value_lives_so_long_from_now_but_never_shorter(bucket: str, t
 
 def test_what_has_expired_or_never_was_is_not_touched() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1, ttl_ms=5_000))
+    node.submit(put(1, w=1, ttl_ms=5_000))
     pass_ms(node, 5_000)
 
-    assert not changed(node.asked(touch(2, ttl_ms=1000, r=1, w=1)))  # type: ignore[arg-type]
-    assert not changed(node.asked(touch(3, b"never", ttl_ms=1000, r=1, w=1)))  # type: ignore[arg-type]
-    assert isinstance(answers(node.asked(get(4, r=1)))[0], Absent)
+    assert not changed(node.submit(touch(2, ttl_ms=1000, r=1, w=1)))  # type: ignore[arg-type]
+    assert not changed(node.submit(touch(3, b"never", ttl_ms=1000, r=1, w=1)))  # type: ignore[arg-type]
+    assert isinstance(responses(node.submit(get(4, r=1)))[0], Absent)
 
 
 def test_with_a_context_only_what_that_has_seen_is_touched() -> None:
     node = LoneNode()
-    (mine,) = answers(node.asked(put(1, w=1, ttl_ms=5_000)))
+    (mine,) = responses(node.submit(put(1, w=1, ttl_ms=5_000)))
     assert isinstance(mine, Done)
 
-    assert changed(node.asked(touch(2, ttl_ms=9_000, context=mine.context, r=1, w=1)))  # type: ignore[arg-type]
-    node.asked(put(3, value=b"other", w=1, ttl_ms=5_000))
-    assert not changed(node.asked(touch(4, ttl_ms=9_000, context=mine.context, r=1, w=1)))  # type: ignore[arg-type]
+    assert changed(node.submit(touch(2, ttl_ms=9_000, context=mine.context, r=1, w=1)))  # type: ignore[arg-type]
+    node.submit(put(3, value=b"other", w=1, ttl_ms=5_000))
+    assert not changed(node.submit(touch(4, ttl_ms=9_000, context=mine.context, r=1, w=1)))  # type: ignore[arg-type]
 
     assert [each.expires_ms for each in held(node).siblings] == [WALL_MS + 5_000]
 
 
 def test_what_may_have_expired_by_another_clock_is_not_touched() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1, ttl_ms=5_000))
+    node.submit(put(1, w=1, ttl_ms=5_000))
 
     pass_ms(node, 5_000 - node.limits.clock_skew_ms - 1)
-    assert changed(node.asked(touch(2, ttl_ms=2_000, r=1, w=1)))  # type: ignore[arg-type]
+    assert changed(node.submit(touch(2, ttl_ms=2_000, r=1, w=1)))  # type: ignore[arg-type]
     pass_ms(node, 2_000 - node.limits.clock_skew_ms)
-    assert not changed(node.asked(touch(3, ttl_ms=2_000, r=1, w=1)))  # type: ignore[arg-type]
+    assert not changed(node.submit(touch(3, ttl_ms=2_000, r=1, w=1)))  # type: ignore[arg-type]
 
 
 def test_a_touch_with_a_wrong_span_is_refused() -> None:
-    (refused,) = answers(LoneNode().asked(touch(1, ttl_ms=-2)))
+    (refused,) = responses(LoneNode().submit(touch(1, ttl_ms=-2)))
 
     assert isinstance(refused, Refused)
     assert "ttl_ms is -2" in refused.reason
@@ -89,14 +89,14 @@ def test_a_touch_with_a_wrong_span_is_refused() -> None:
 
 def test_who_has_written_meanwhile_stays_alone_and_the_touch_says_so() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1, ttl_ms=5_000))
-    asked = node.asked(touch(2, ttl_ms=1000, r=1, w=2))
+    node.submit(put(1, w=1, ttl_ms=5_000))
+    asked = node.submit(touch(2, ttl_ms=1000, r=1, w=2))
     ((to, message), *_) = sent(asked, StoreReplica)
     assert isinstance(message, StoreReplica)
     another = sibling(1, b"another", actor=9)
     there = write(held(node), held(node).clock, another)
 
-    done = node.hears(to, ReplicaStored(message.request, there.clock.entries))
+    done = node.receive(to, ReplicaStored(message.request, there.clock.entries))
 
     assert not changed(done)  # type: ignore[arg-type]
     assert merge(there, decode_record(message.record)) == there
@@ -104,13 +104,13 @@ def test_who_has_written_meanwhile_stays_alone_and_the_touch_says_so() -> None:
 
 def test_what_was_written_here_while_the_touch_was_reading_keeps_its_own_time() -> None:
     node = LoneNode()
-    node.asked(put(1, value=b"old", w=1, ttl_ms=5_000))
-    ((to, message), *_) = sent(node.asked(touch(2, ttl_ms=60_000, r=2, w=1)), FetchReplica)
+    node.submit(put(1, value=b"old", w=1, ttl_ms=5_000))
+    ((to, message), *_) = sent(node.submit(touch(2, ttl_ms=60_000, r=2, w=1)), FetchReplica)
     assert isinstance(message, FetchReplica)
     before = node.record(node.key(b"k"))
-    node.asked(put(1 << 70, value=b"new", w=1, ttl_ms=100))
+    node.submit(put(1 << 70, value=b"new", w=1, ttl_ms=100))
 
-    done = node.hears(to, ReplicaFetched(message.request, True, 0, before))
+    done = node.receive(to, ReplicaFetched(message.request, True, 0, before))
 
     assert not changed(done)  # type: ignore[arg-type]
     assert [(each.value, each.expires_ms) for each in held(node).siblings] == [(b"new", WALL_MS + 100)]
@@ -118,9 +118,9 @@ def test_what_was_written_here_while_the_touch_was_reading_keeps_its_own_time() 
 
 def test_a_touch_without_a_span_needs_a_bucket_whose_values_expire() -> None:
     node = LoneNode(buckets=(SHORT,))
-    node.asked(put(1, w=1, ttl_ms=5_000))
+    node.submit(put(1, w=1, ttl_ms=5_000))
 
-    (refused,) = answers(node.asked(touch(2, r=1, w=1)))
+    (refused,) = responses(node.submit(touch(2, r=1, w=1)))
 
     assert isinstance(refused, Refused)
     assert "say how long" in refused.reason
@@ -129,9 +129,9 @@ def test_a_touch_without_a_span_needs_a_bucket_whose_values_expire() -> None:
 
 def test_the_context_of_a_touch_covers_nothing_since_its_client_has_read_nothing() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1))
+    node.submit(put(1, w=1))
 
-    (done,) = answers(node.asked(touch(2, ttl_ms=0, r=1, w=1)))
+    (done,) = responses(node.submit(touch(2, ttl_ms=0, r=1, w=1)))
 
     assert isinstance(done, Done)
     assert clock_in(done.context) == NOTHING_SEEN
@@ -139,10 +139,10 @@ def test_the_context_of_a_touch_covers_nothing_since_its_client_has_read_nothing
 
 def test_on_a_disk_that_is_nearly_full_a_touch_is_refused_as_a_put_is() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1))
+    node.submit(put(1, w=1))
     node.store.room = "little"
 
-    (refused,) = answers(node.asked(touch(2, ttl_ms=0, r=1, w=1)))
+    (refused,) = responses(node.submit(touch(2, ttl_ms=0, r=1, w=1)))
 
     assert isinstance(refused, Refused)
     assert "nearly full" in refused.reason
@@ -151,10 +151,10 @@ def test_on_a_disk_that_is_nearly_full_a_touch_is_refused_as_a_put_is() -> None:
 def test_a_touch_prolongs_what_r_replicas_show_also_where_the_coordinator_has_less() -> None:
     node = LoneNode()
     there = merged(sibling(1, expires_ms=WALL_MS + 1_000))
-    ((to, message), *_) = sent(node.asked(touch(1, ttl_ms=0, r=2, w=1)), FetchReplica)
+    ((to, message), *_) = sent(node.submit(touch(1, ttl_ms=0, r=2, w=1)), FetchReplica)
     assert isinstance(message, FetchReplica)
 
-    effects = node.hears(to, ReplicaFetched(message.request, True, 0, encode_record(there)))
+    effects = node.receive(to, ReplicaFetched(message.request, True, 0, encode_record(there)))
 
     assert changed(effects)  # type: ignore[arg-type]
     assert held(node) == merged(sibling(1))

@@ -2,8 +2,8 @@
 
 import pytest
 from msgspec.structs import replace
-from support.fallbacks import RECORD, Five, to_hold
-from support.nodes import PARTITIONS, LoneNode, answers, put, sent, view
+from support.fallbacks import RECORD, NodeOfFive, hint_targets
+from support.nodes import PARTITIONS, LoneNode, put, responses, sent, view
 
 from zdynamo.core.events import Effect, Send, ViewChanged
 from zdynamo.core.replica.startup_check import OLD_FOLDER, POWER_CUT
@@ -14,31 +14,31 @@ from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, Sto
 NOTICE = "may hold no hints for others in"
 
 
-def fallback(*, down: int = 0, store: object = None) -> Five:
+def fallback(*, down: int = 0, store: object = None) -> NodeOfFive:
     """A node that has taken over the place of a lost member, and owns nothing of the key."""
-    return Five(owning=False, took_over=True, down=down, store=store)  # type: ignore[arg-type]
+    return NodeOfFive(owning=False, took_over=True, down=down, store=store)  # type: ignore[arg-type]
 
 
 def asks(effects: list[Effect]) -> list[str]:
     return [to for to, _ in sent(effects, RoundsRequest)]
 
 
-def hold(node: Five, round: int = 0) -> list[Effect]:
-    return node.hears("b", StoreHint(7, 1000, 1, round, node.key, RECORD, (node.others[0],)))
+def hold(node: NodeOfFive, round: int = 0) -> list[Effect]:
+    return node.receive("b", StoreHint(7, 1000, 1, round, node.key, RECORD, (node.others[0],)))
 
 
-def told(node: Five, *, round: int = 0, but_not: int | None = None) -> RoundsResponse:
+def told(node: NodeOfFive, *, round: int = 0, but_not: int | None = None) -> RoundsResponse:
     return RoundsResponse(tuple(-1 if partition == but_not else round for partition in range(PARTITIONS)))
 
 
-def notices(node: Five) -> str:
-    return "\n".join(node.describes().notices)
+def notices(node: NodeOfFive) -> str:
+    return "\n".join(node.describe().notices)
 
 
-def tell_all(node: Five, round: int = 0) -> None:
+def tell_all(node: NodeOfFive, round: int = 0) -> None:
     for peer in "bcde":
-        node.hears(peer, told(node, round=round))
-    node.after(1)
+        node.receive(peer, told(node, round=round))
+    node.advance(1)
 
 
 @pytest.mark.parametrize("round", [0, 1, 5])
@@ -46,7 +46,7 @@ def test_a_fallback_that_has_lost_what_it_knew_takes_nothing_before_an_owner_has
     node = fallback()
 
     before = hold(node)
-    node.hears(node.others[0], told(node, round=round))
+    node.receive(node.others[0], told(node, round=round))
     after = hold(node, round=round)
 
     assert before == [Send("b", ReplicaRefused(7, "recovering"))]
@@ -60,12 +60,12 @@ def test_who_leaves_the_cluster_takes_nothing_for_others() -> None:
     leaves = replace(stays, number=2, me=replace(stays.me, status="leaving"))
     node = LoneNode(stays)
     for peer in "bcde":
-        node.hears(peer, RoundsResponse((0,) * PARTITIONS))
+        node.receive(peer, RoundsResponse((0,) * PARTITIONS))
     hint = StoreHint(7, 1000, 1, 0, node.key(b"k"), RECORD, tuple("bcde"))
 
-    before = node.hears("b", hint)
+    before = node.receive("b", hint)
     node.step(ViewChanged(leaves))
-    after = node.hears("b", replace(hint, request=8))
+    after = node.receive("b", replace(hint, request=8))
 
     assert sent(before, ReplicaStored) == [("b", ReplicaStored(7))]
     assert sent(after, ReplicaRefused) == [("b", ReplicaRefused(8, "limit"))]
@@ -74,25 +74,25 @@ def test_who_leaves_the_cluster_takes_nothing_for_others() -> None:
 def test_it_coordinates_nothing_in_their_place_either() -> None:
     node = fallback(down=3)
 
-    (before,) = answers(node.asked(put(1, node.name, w=2)))
-    node.hears(node.others[0], told(node))
-    after = node.asked(put(2, node.name, w=2))
+    (before,) = responses(node.submit(put(1, node.name, w=2)))
+    node.receive(node.others[0], told(node))
+    after = node.submit(put(2, node.name, w=2))
 
     assert isinstance(before, Refused) and before.retry and "has not heard from an owner" in before.reason
-    assert set(to_hold(after)) == set(node.fallbacks)
+    assert set(hint_targets(after)) == set(node.fallbacks)
 
 
 def test_whoever_owns_a_key_takes_it_whatever_it_has_lost() -> None:
-    node = Five(took_over=True, down=2)
+    node = NodeOfFive(took_over=True, down=2)
 
-    assert to_hold(node.asked(put(1, node.name, w=2)))
+    assert hint_targets(node.submit(put(1, node.name, w=2)))
     assert [to for to, _ in sent(hold(node), ReplicaStored)] == ["b"]
 
 
 def test_a_node_that_has_lost_nothing_asks_nobody() -> None:
-    node = Five(owning=False)
+    node = NodeOfFive(owning=False)
 
-    assert asks(node.after(5_000)) == []
+    assert asks(node.advance(5_000)) == []
     assert sent(hold(node), ReplicaStored) == [("b", ReplicaStored(7))]
     assert NOTICE not in notices(node)
 
@@ -100,20 +100,20 @@ def test_a_node_that_has_lost_nothing_asks_nobody() -> None:
 def test_owners_are_asked_each_second_until_they_have_told_all() -> None:
     node = fallback()
 
-    asked = [asks(node.after(1)), asks(node.after(500)), asks(node.after(500))]
+    asked = [asks(node.advance(1)), asks(node.advance(500)), asks(node.advance(500))]
     waiting = notices(node)
     tell_all(node)
 
     assert asked == [list("bcde"), [], list("bcde")]
     assert NOTICE in waiting and NOTICE not in notices(node)
-    assert asks(node.after(5_000)) == []
+    assert asks(node.advance(5_000)) == []
 
 
 def test_who_is_down_is_waited_for_but_not_asked() -> None:
     node = fallback(down=3)
     up = [peer for peer in "bcde" if peer not in node.others]
 
-    assert asks(node.after(1)) == up
+    assert asks(node.advance(1)) == up
     assert f"waiting for {', '.join(sorted(node.others))}" in notices(node)
 
 
@@ -121,7 +121,7 @@ def test_who_is_down_is_waited_for_but_not_asked() -> None:
 def test_what_is_no_round_tells_nothing(round: int) -> None:
     node = fallback()
 
-    node.hears(node.others[0], told(node, round=round))
+    node.receive(node.others[0], told(node, round=round))
 
     assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
@@ -129,17 +129,17 @@ def test_what_is_no_round_tells_nothing(round: int) -> None:
 def test_who_owns_nothing_of_a_partition_has_nothing_to_tell_of_it() -> None:
     node = fallback()
 
-    node.hears(node.fallbacks[0], told(node, round=5))
-    node.hears(node.others[0], RoundsResponse((0,)))
+    node.receive(node.fallbacks[0], told(node, round=5))
+    node.receive(node.others[0], RoundsResponse((0,)))
 
     assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
 
 def test_an_owner_tells_the_rounds_of_what_it_owns() -> None:
-    node = Five()
+    node = NodeOfFive()
     node.node.replica.partitions[node.partition].begin_round(4)
 
-    ((_, answer),) = sent(node.hears("b", RoundsRequest()), RoundsResponse)
+    ((_, answer),) = sent(node.receive("b", RoundsRequest()), RoundsResponse)
 
     rounds = answer.rounds  # type: ignore[attr-defined]
     assert rounds[node.partition] == 4
@@ -151,48 +151,48 @@ def test_the_highest_round_that_an_owner_tells_counts() -> None:
     node = fallback()
 
     for round, peer in enumerate(node.others):
-        node.hears(peer, told(node, round=2 + 2 * round))
-    node.hears(node.others[0], told(node, round=2))
+        node.receive(peer, told(node, round=2 + 2 * round))
+    node.receive(node.others[0], told(node, round=2))
 
     assert node.node.replica.partitions[node.partition].round == 6
 
 
 @pytest.mark.parametrize(("worse", "rounds"), [(POWER_CUT, {0}), (OLD_FOLDER, {-1})])
 def test_an_owner_knows_its_rounds_after_a_power_cut_and_after_nothing_worse(worse: str, rounds: set[int]) -> None:
-    node = Five()
+    node = NodeOfFive()
     for reason in (POWER_CUT, worse):
         node.node.replica.partitions.doubt_owned(reason)
 
-    ((_, answer),) = sent(node.hears("b", RoundsRequest()), RoundsResponse)
+    ((_, answer),) = sent(node.receive("b", RoundsRequest()), RoundsResponse)
 
     assert {answer.rounds[partition] for partition in node.owned} == rounds  # type: ignore[attr-defined]
 
 
 def test_an_owner_that_is_not_sure_itself_tells_none() -> None:
-    node = Five(took_over=True)
+    node = NodeOfFive(took_over=True)
 
-    assert sent(node.hears("b", RoundsRequest()), RoundsResponse) == [("b", RoundsResponse((-1,) * PARTITIONS))]
+    assert sent(node.receive("b", RoundsRequest()), RoundsResponse) == [("b", RoundsResponse((-1,) * PARTITIONS))]
 
 
 def test_a_restart_does_not_make_up_for_what_was_lost() -> None:
     before = fallback()
 
-    node = Five(owning=False, store=before.store)
+    node = NodeOfFive(owning=False, store=before.store)
 
     assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
     tell_all(node)
-    assert sent(hold(Five(owning=False, store=before.store)), ReplicaStored) == [("b", ReplicaStored(7))]
+    assert sent(hold(NodeOfFive(owning=False, store=before.store)), ReplicaStored) == [("b", ReplicaStored(7))]
 
 
 def test_what_is_held_from_two_rounds_before_goes_when_an_owner_tells_the_round() -> None:
     """It was there before the disk was set back: all owners would refuse it."""
-    held = Five(owning=False)
+    held = NodeOfFive(owning=False)
     held.holds(held.others[0])
     node = fallback(store=held.store)
     node.node.replica.partitions.mark_rounds(lost=True)
 
-    node.hears(node.others[0], told(node, round=2))
-    effects = [effect for _ in range(20) for effect in node.after(100)]
+    node.receive(node.others[0], told(node, round=2))
+    effects = [effect for _ in range(20) for effect in node.advance(100)]
 
     assert node.store.get(node.key) in (None, b"")
     assert sent(effects, ReplayHint) == []

@@ -1,7 +1,7 @@
 """What a node holds for owners that are away: it is kept, it comes home whole, and only then is it forgotten."""
 
 import pytest
-from support.nodes import PARTITIONS, LoneNode, answers, get, put, request_id, sent, view
+from support.nodes import PARTITIONS, LoneNode, get, put, request_id, responses, sent, view
 from support.tombstones import RECREATED, VALUE, digest, node_round
 
 from zdynamo.core.events import Effect, Send, Tick
@@ -53,7 +53,7 @@ def fallback(store: MemoryStore | None = None, down: str = "", **limits: int) ->
 
 
 def told_to_hold(node: LoneNode, *targets: NodeId, record: bytes = VALUE) -> list[Effect]:
-    return node.hears(OWNERS[0], StoreHint(1, 1000, 1, node_round(node, KEY), KEY, record, targets))
+    return node.receive(OWNERS[0], StoreHint(1, 1000, 1, node_round(node, KEY), KEY, record, targets))
 
 
 def held(node: LoneNode) -> dict[NodeId, HintBacklog]:
@@ -98,7 +98,7 @@ def test_a_fallback_that_holds_as_much_as_it_may_refuses_more() -> None:
     told_to_hold(node, OWNERS[1])
     other = next(key for key in keys_of_partition() if key != KEY)
 
-    answered = node.hears(OWNERS[0], StoreHint(2, 1000, 1, 0, other, VALUE, (OWNERS[1],)))
+    answered = node.receive(OWNERS[0], StoreHint(2, 1000, 1, 0, other, VALUE, (OWNERS[1],)))
 
     assert answered == sent_one(OWNERS[0], ReplicaRefused(2, "limit"))
     assert held(node) == {OWNERS[1]: HintBacklog(1, SIZE)}
@@ -109,7 +109,7 @@ def test_a_fallback_that_is_full_takes_what_is_newer_of_what_it_holds() -> None:
     node = fallback(hint_count_max=1)
     told_to_hold(node, OWNERS[1])
 
-    answered = node.hears(OWNERS[0], StoreHint(2, 1000, 1, 0, KEY, RECREATED, (OWNERS[1],)))
+    answered = node.receive(OWNERS[0], StoreHint(2, 1000, 1, 0, KEY, RECREATED, (OWNERS[1],)))
 
     assert sent(answered, ReplicaStored) == [(OWNERS[0], ReplicaStored(2))]
     assert node.node.replica.fetch(KEY) == RECREATED
@@ -120,7 +120,7 @@ def test_hint_and_copy_go_when_the_target_has_it() -> None:
     told_to_hold(node, OWNERS[1])
 
     ((target, handed),) = ticked(node)
-    node.hears(target, ReplicaStored(handed.request))
+    node.receive(target, ReplicaStored(handed.request))
 
     assert (target, handed.key, handed.record) == (OWNERS[1], KEY, VALUE)
     assert held(node) == {}
@@ -132,9 +132,9 @@ def test_the_copy_stays_until_the_last_target_has_it() -> None:
     told_to_hold(node, *OWNERS[1:])
 
     (first, handed), (second, also) = ticked(node)
-    node.hears(first, ReplicaStored(handed.request))
+    node.receive(first, ReplicaStored(handed.request))
     between = node.node.replica.fetch(KEY)
-    node.hears(second, ReplicaStored(also.request))
+    node.receive(second, ReplicaStored(also.request))
 
     assert between == VALUE
     assert held(node) == {}
@@ -161,7 +161,7 @@ def test_what_has_changed_on_its_way_is_handed_over_again_as_it_is_now() -> None
     ((target, handed),) = ticked(node)
     told_to_hold(node, OWNERS[1], record=RECREATED)
 
-    node.hears(target, ReplicaStored(handed.request))
+    node.receive(target, ReplicaStored(handed.request))
     after = held(node).copy()
     ((_, again),) = soon(node)
 
@@ -173,9 +173,9 @@ def test_what_is_handed_over_is_fsynced_before_it_is_acknowledged_also_what_was_
     store = SimulatedStore()
     node = LoneNode(view(others="bcde", layout=LAYOUT), store=store)
     for key, record in ((OWN_KEY, RECREATED), (OWN_KEY, RECREATED)):
-        node.hears("b", StoreReplica(1, 1000, 1, 0, key, record))
+        node.receive("b", StoreReplica(1, 1000, 1, 0, key, record))
 
-    answered = node.hears("e", ReplayHint(2, 1000, 0, OWN_KEY, RECREATED))
+    answered = node.receive("e", ReplayHint(2, 1000, 0, OWN_KEY, RECREATED))
     store.cut_power()
 
     assert sent(answered, ReplicaStored) == [("e", ReplicaStored(2))]
@@ -186,9 +186,9 @@ def test_a_fallback_says_what_it_holds_and_never_that_there_is_nothing() -> None
     node = fallback()
     question = FetchReplica(3, 1000, 1, KEY)
 
-    nothing = node.hears("b", question)
+    nothing = node.receive("b", question)
     told_to_hold(node, OWNERS[1])
-    something = node.hears("b", question)
+    something = node.receive("b", question)
 
     assert nothing == sent_one("b", ReplicaFetched(3, False, 0, b""))
     assert something == sent_one("b", ReplicaFetched(3, False, 0, VALUE))
@@ -196,38 +196,38 @@ def test_a_fallback_says_what_it_holds_and_never_that_there_is_nothing() -> None
 
 def test_of_a_write_with_pw_fallbacks_count_for_w_and_owners_alone_for_pw() -> None:
     node = fallback(down=PEERS[0])
-    begun = node.asked(put(1, OWN_NAME, w=2, pw=2))
+    begun = node.submit(put(1, OWN_NAME, w=2, pw=2))
     ((standing, holding),) = sent(begun, StoreHint)
     ((owner, storing),) = sent(begun, StoreReplica)
 
-    by_fallback = node.hears(standing, ReplicaStored(holding.request))  # type: ignore[attr-defined]
-    by_owner = node.hears(owner, ReplicaStored(storing.request))  # type: ignore[attr-defined]
+    by_fallback = node.receive(standing, ReplicaStored(holding.request))  # type: ignore[attr-defined]
+    by_owner = node.receive(owner, ReplicaStored(storing.request))  # type: ignore[attr-defined]
 
-    assert (owner, answers(by_fallback)) == (PEERS[1], [])
-    assert [type(answer) for answer in answers(by_owner)] == [Done]
+    assert (owner, responses(by_fallback)) == (PEERS[1], [])
+    assert [type(answer) for answer in responses(by_owner)] == [Done]
 
 
 def test_a_read_with_pr_asks_owners_only() -> None:
     node = fallback(down=PEERS[0])
-    node.hears(PEERS[1], StoreReplica(1, 1000, 1, 0, OWN_KEY, VALUE))
-    strict = node.asked(get(1, OWN_NAME, r=2, pr=2))
-    sloppy = node.asked(get(2, OWN_NAME, r=2))
+    node.receive(PEERS[1], StoreReplica(1, 1000, 1, 0, OWN_KEY, VALUE))
+    strict = node.submit(get(1, OWN_NAME, r=2, pr=2))
+    sloppy = node.submit(get(2, OWN_NAME, r=2))
     standing = next(peer for peer, _ in sent(sloppy, FetchReplica) if peer not in PEERS)
 
-    by_fallback = node.hears(standing, ReplicaFetched(number_to(standing, sloppy), False, 0, VALUE))
-    by_owner = node.hears(PEERS[1], ReplicaFetched(number_to(PEERS[1], strict), True, 0, VALUE))
+    by_fallback = node.receive(standing, ReplicaFetched(number_to(standing, sloppy), False, 0, VALUE))
+    by_owner = node.receive(PEERS[1], ReplicaFetched(number_to(PEERS[1], strict), True, 0, VALUE))
 
     assert [peer for peer, _ in sent(strict, FetchReplica)] == [PEERS[1]]
-    assert [type(answer) for answer in answers(by_fallback)] == [Found]
-    assert [type(answer) for answer in answers(by_owner)] == [Found]
+    assert [type(answer) for answer in responses(by_fallback)] == [Found]
+    assert [type(answer) for answer in responses(by_owner)] == [Found]
 
 
 def test_with_too_few_owners_up_a_strict_read_fails_at_once() -> None:
     node = fallback(down="".join(PEERS))
 
-    answered = node.asked(get(1, OWN_NAME, r=2, pr=2))
+    answered = node.submit(get(1, OWN_NAME, r=2, pr=2))
 
-    assert answers(answered) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(PEERS)}")]
+    assert responses(answered) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(PEERS)}")]
 
 
 def test_a_fallback_that_holds_something_new_takes_back_that_it_holds_nothing() -> None:
@@ -235,9 +235,9 @@ def test_a_fallback_that_holds_something_new_takes_back_that_it_holds_nothing() 
     leader = OWNERS[0]
     other = next(key for key in keys_of_partition() if key != KEY)
 
-    told = node.hears(leader, ReapAsk(7, PARTITION, 1, 0, ((other, digest(VALUE)),)))
+    told = node.receive(leader, ReapAsk(7, PARTITION, 1, 0, ((other, digest(VALUE)),)))
     told_to_hold(node, OWNERS[1])
-    begun = node.hears(leader, BeginRound(7, PARTITION, 1, 1))
+    begun = node.receive(leader, BeginRound(7, PARTITION, 1, 1))
 
     assert told == sent_one(leader, ReapHeld(7, PARTITION, 0, "", ()))
     assert begun == sent_one(leader, RoundBegun(7, PARTITION, 0, RESTARTED))

@@ -1,7 +1,7 @@
 """Does a node find out that it goes on from an old copy of its data folder? The members remember its later starts."""
 
 import pytest
-from support.memberships import WALL_MS, LoneMembership, noted
+from support.memberships import WALL_MS, LoneMembership, logged_events
 from support.nodes import layout_of, member
 
 from zdynamo.core.membership.events import NewView, Persist, SavedMembership
@@ -31,7 +31,7 @@ def test_a_later_start_that_others_remember_makes_the_folder_an_old_copy_and_tha
     saves = [effect.saved for effect in effects if isinstance(effect, Persist)]
     assert [(view.me.generation, view.old_copy) for view in views] == [(8, 8)]
     assert [(save.generation, save.old_copy) for save in saves] == [(8, 8)]
-    assert noted(effects) == ["member.old_copy"]
+    assert logged_events(effects) == ["member.old_copy"]
 
 
 def test_an_old_copy_that_was_found_is_told_again_after_a_restart() -> None:
@@ -54,4 +54,4 @@ def test_the_start_before_this_one_makes_no_old_copy() -> None:
     effects = a.rumor(remembered(generation=4))
 
     assert a.view.old_copy == 0
-    assert noted(effects) == []
+    assert logged_events(effects) == []

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 from support.memberships import LoneMembership
-from support.nodes import LoneNode, answers, member, request_id, view
+from support.nodes import LoneNode, member, request_id, responses, view
 
 from zdynamo.core.buckets.catalog import table_digest
 from zdynamo.core.events import LogEvent, Tick
@@ -99,7 +99,7 @@ def test_heartbeats_with_another_table_of_members_for_long_make_a_new_view_that_
 def test_an_operator_is_told_who_sees_another_cluster_for_long() -> None:
     node = LoneNode(replace(view(), views_differ=("c",)))
 
-    (described,) = answers(node.asked(DescribeNode(request_id(1), "")))
+    (described,) = responses(node.submit(DescribeNode(request_id(1), "")))
 
     assert isinstance(described, NodeDescription) and described.statistics is not None
     assert described.statistics.views_differ == ("c",)

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 from support.memberships import LoneMembership
-from support.nodes import CLUSTER, LoneNode, answers, layout_changing, member, request_id, sent, view
+from support.nodes import CLUSTER, LoneNode, layout_changing, member, request_id, responses, sent, view
 
 from zdynamo.core.events import FromPeer, SendToAddress, Tick, ToRouter, ViewChanged
 from zdynamo.core.membership.events import Persist
@@ -31,14 +31,14 @@ def test_a_new_cluster_starts_at_the_newest_level():
 
 
 def test_finalizing_is_passed_to_the_router_when_every_member_supports_the_level():
-    effects = level_1_node().asked(FINALIZE)
+    effects = level_1_node().submit(FINALIZE)
 
     assert effects[0] == ToRouter(CLUSTER, "a", PrepareLevel(2))
-    assert answers(effects) == [FinalizeStarted(FINALIZE.request)]
+    assert responses(effects) == [FinalizeStarted(FINALIZE.request)]
 
 
 def test_finalizing_again_succeeds_while_a_member_is_down():
-    assert answers(LoneNode(view(down="b")).asked(FINALIZE)) == [FinalizeStarted(FINALIZE.request)]
+    assert responses(LoneNode(view(down="b")).submit(FINALIZE)) == [FinalizeStarted(FINALIZE.request)]
 
 
 @pytest.mark.parametrize(
@@ -52,16 +52,16 @@ def test_finalizing_again_succeeds_while_a_member_is_down():
     ],
 )
 def test_finalizing_is_refused_with_the_reason(seen, request_, reason):
-    (reply,) = level_1_node(seen).asked(request_)
+    (reply,) = level_1_node(seen).submit(request_)
 
     assert reason in reply.answer.reason
 
 
 def test_finalizing_is_refused_while_a_member_runs_an_older_release():
     node = level_1_node()
-    node.hears("b", replace(node.hello("b"), highest=1))
+    node.receive("b", replace(node.hello("b"), highest=1))
 
-    (reply,) = node.asked(FINALIZE)
+    (reply,) = node.submit(FINALIZE)
 
     assert reply.answer.reason.startswith("b does not support feature level 2")
 
@@ -69,13 +69,13 @@ def test_finalizing_is_refused_while_a_member_runs_an_older_release():
 def test_a_prepared_node_rejects_a_peer_that_was_rolled_back_after_the_check():
     node = level_1_node()
     old_hello = replace(node.hello("b"), highest=1)
-    assert sent(node.hears("b", old_hello, Ping(1)), Pong)
+    assert sent(node.receive("b", old_hello, Ping(1)), Pong)
 
-    node.step(ViewChanged(replace(node.seen, number=2, level=PREPARED)))
+    node.step(ViewChanged(replace(node.view, number=2, level=PREPARED)))
 
-    assert not sent(node.hears("b", Ping(2)), Pong)
-    assert SendToAddress in map(type, node.hears("b", old_hello))
-    assert sent(node.hears("c", Ping(3)), Pong)
+    assert not sent(node.receive("b", Ping(2)), Pong)
+    assert SendToAddress in map(type, node.receive("b", old_hello))
+    assert sent(node.receive("c", Ping(3)), Pong)
 
 
 def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_peer():
@@ -84,7 +84,7 @@ def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_pe
     frame = FromPeer(Frame(CLUSTER, "b", 2, "a", 1, (hello, Ping(1))))
 
     before = node.step(frame)
-    node.step(ViewChanged(replace(node.seen, number=2, level=NEWEST)))
+    node.step(ViewChanged(replace(node.view, number=2, level=NEWEST)))
 
     assert before == [ToRouter(CLUSTER, "b", hello)]
     assert sent(node.step(frame), Pong)
@@ -93,7 +93,7 @@ def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_pe
 def test_a_level_is_persisted_before_any_other_effect():
     a = level_1_membership()
 
-    first, *_ = a.hears(a.id, PrepareLevel(2))
+    first, *_ = a.receive(a.id, PrepareLevel(2))
 
     assert isinstance(first, Persist)
     assert first.saved.level == PREPARED
@@ -113,7 +113,7 @@ def test_a_level_becomes_active_only_when_every_member_has_prepared_with_the_sam
 
 def test_removing_the_last_unprepared_member_completes_finalizing():
     a = level_1_membership()
-    a.hears(a.id, PrepareLevel(2))
+    a.receive(a.id, PrepareLevel(2))
 
     a.rumor(member("c", status="removed"))
     a.heartbeat("b", level=PREPARED)
@@ -132,5 +132,5 @@ def test_an_invalid_or_lower_level_is_ignored(level):
 
 
 def test_status_reports_an_upgrade_that_is_not_finalized():
-    assert any("zdynamo upgrade finalize" in notice for notice in level_1_node().describes().notices)
-    assert LoneNode().describes().notices == ()
+    assert any("zdynamo upgrade finalize" in notice for notice in level_1_node().describe().notices)
+    assert LoneNode().describe().notices == ()

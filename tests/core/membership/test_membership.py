@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.memberships import LoneMembership, noted
+from support.memberships import LoneMembership, logged_events
 from support.nodes import layout_of, member
 
 from zdynamo.core.events import LogEvent, Send, Tick
@@ -95,10 +95,10 @@ def test_a_table_that_wants_an_answer_gets_ours() -> None:
     a = LoneMembership()
     a.rumor(member("b"))
 
-    effects = a.hears("b", Table((member("c"),), a.view.layout, answer=True))
+    effects = a.receive("b", Table((member("c"),), a.view.layout, answer=True))
 
     assert effects[-1] == Send("b", Table(a.records, a.view.layout, answer=False))
-    assert a.hears("b", Table((member("c"),), a.view.layout, answer=False)) == []
+    assert a.receive("b", Table((member("c"),), a.view.layout, answer=False)) == []
 
 
 def test_who_sees_his_own_record_at_a_higher_version_publishes_it_anew_above_that() -> None:
@@ -136,7 +136,7 @@ def test_a_member_that_was_removed_is_gone_for_good_whatever_it_says() -> None:
     removed = a.rumor(member("b", status="removed"))
     a.rumor(member("b", generation=2, version=9))
 
-    assert noted(removed) == ["member.removed"]
+    assert logged_events(removed) == ["member.removed"]
     assert a.names == ["a"]
 
 
@@ -156,7 +156,7 @@ def test_as_soon_as_enough_have_joined_all_of_them_own_the_data() -> None:
 
     assert before == layout_of([a.id])
     assert a.view.layout == numbered(layout_of(["b", "c", a.id]), 2)
-    assert noted(a.effects).count("layout.decided") == 1
+    assert logged_events(a.effects).count("layout.decided") == 1
 
 
 def test_of_two_layouts_the_one_with_the_higher_number_is_taken() -> None:
@@ -166,7 +166,7 @@ def test_of_two_layouts_the_one_with_the_higher_number_is_taken() -> None:
     a.rumor(member("b"), layout=later)
     for number in (1, 2, 3):
         a.rumor(layout=numbered(others, number))
-        a.hears("b", Table((), numbered(others, number), answer=False))
+        a.receive("b", Table((), numbered(others, number), answer=False))
     kept = a.view.layout
     a.rumor(layout=numbered(others, 4))
 
@@ -181,7 +181,7 @@ def test_a_layout_is_told_by_who_has_decided_it_and_by_nobody_else() -> None:
     a.step(Tick())
     own = a.view.layout
     a.rumor(member("c"), layout=numbered(layout_of([a.id, "b", "c"]), 3))
-    a.hears("b", Table((), numbered(layout_of([a.id, "b"]), 4), answer=False))
+    a.receive("b", Table((), numbered(layout_of([a.id, "b"]), 4), answer=False))
 
     restarted = LoneMembership(a.membership.cluster.saved)
     joined = LoneMembership(seeds=("s:1",))
@@ -233,8 +233,8 @@ def test_a_record_with_figures_that_cannot_be_is_not_believed(hostile: dict[str,
     told = member(node, **{"version": 5, **hostile})  # type: ignore[arg-type]
 
     a.rumor(told)
-    a.hears("b", Table((told,), a.view.layout, answer=True))
-    a.hears("b", Hello(1, 1, told, Constants(16, 3, HASH_VERSION, 1), 0, ""))
+    a.receive("b", Table((told,), a.view.layout, answer=True))
+    a.receive("b", Hello(1, 1, told, Constants(16, 3, HASH_VERSION, 1), 0, ""))
     a.rumor(member("c"))  # enough to own the data
     a.ms += 100
     a.step(Tick())
@@ -258,7 +258,7 @@ def test_the_table_is_bounded() -> None:
 
 
 def test_a_pong_of_nobody_has_no_effect() -> None:
-    assert LoneMembership().hears("nobody", Pong(1)) == []
+    assert LoneMembership().receive("nobody", Pong(1)) == []
 
 
 def test_a_member_is_suspect_until_its_first_pong_and_then_alive() -> None:
@@ -268,12 +268,12 @@ def test_a_member_is_suspect_until_its_first_pong_and_then_alive() -> None:
     a.ms += 50
     ticked = a.step(Tick())
 
-    effects = a.hears("b", Pong(1))
+    effects = a.receive("b", Pong(1))
 
     assert before == {"a": "alive", "b": "suspect"}
     assert [effect for effect in ticked if isinstance(effect, Send)] == [Send("b", Ping(1)), Send(a.id, Ping(0))]
     assert [type(effect) for effect in effects] == [LogEvent, NewView]
-    assert noted(effects) == ["member.alive"]
+    assert logged_events(effects) == ["member.alive"]
 
 
 def test_a_node_that_was_a_member_goes_on_in_the_next_generation_and_persists_it_first() -> None:
@@ -328,7 +328,7 @@ def test_a_node_that_belongs_to_a_cluster_never_ends_for_what_a_seed_says() -> N
     told = a.step(SeedResponded("s:1", Topology(bytes(16), "theirs", "x", CONSTANTS, (), layout, 1, 1)))
 
     assert [type(effect) for effect in refused + told] == [LogEvent, LogEvent]
-    assert noted(refused + told) == ["cluster.refused"] * 2
+    assert logged_events(refused + told) == ["cluster.refused"] * 2
 
 
 def test_a_node_that_its_seed_has_let_in_outlives_that_another_cluster_takes_the_address() -> None:

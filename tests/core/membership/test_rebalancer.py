@@ -28,11 +28,11 @@ class Founder(LoneMembership):
                 if not isinstance(sent, Send) or sent.to not in (*alive, self.id):
                     continue
                 if isinstance(sent.message, Ping):
-                    self.hears(sent.to, Pong(sent.message.sequence))
+                    self.receive(sent.to, Pong(sent.message.sequence))
                 elif isinstance(sent.message, LayoutStatusRequest):
                     mine = sent.to == self.id
                     told = LayoutStatusResponse(sent.message.number, 0 if mine else lacking, 0 if mine else left, 0)
-                    self.hears(sent.to, told)
+                    self.receive(sent.to, told)
 
     @property
     def proposed(self) -> bool:
@@ -202,7 +202,7 @@ def test_a_ballot_that_nobody_can_have_come_to_is_not_heard() -> None:
     a = Founder()
     a.rumor(member("b"))
 
-    a.hears("b", LayoutPrepare(2, Ballot(2**64 - 1, "b")))
+    a.receive("b", LayoutPrepare(2, Ballot(2**64 - 1, "b")))
     a.run(3 * STABLE_MS, "b", lacking=1)
 
     assert a.decided == ["taking"]

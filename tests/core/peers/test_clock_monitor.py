@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, answers, delete, get, put, request_id, touch, view
+from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, touch, view
 
 from zdynamo.core.events import LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.peers.clock_monitor import MEASURING
@@ -33,15 +33,15 @@ def state(node):
 
 
 def test_a_pong_echoes_the_ping_and_reports_the_system_clock():
-    assert LoneNode().hears("b", Ping(7, 123)) == [Send("b", Pong(7, ClockReading(123, WALL_MS, False)))]
+    assert LoneNode().receive("b", Ping(7, 123)) == [Send("b", Pong(7, ClockReading(123, WALL_MS, False)))]
 
 
 def test_a_node_refuses_requests_until_a_peer_has_confirmed_its_clock():
     node = starting()
 
-    before = answers(node.asked(put(1, w=1)))
-    node.measures("b", node.wall_ms)
-    after = answers(node.asked(put(2, w=1)))
+    before = responses(node.submit(put(1, w=1)))
+    node.receive_clock("b", node.wall_ms)
+    after = responses(node.submit(put(2, w=1)))
 
     assert before == [Refused(request_id(1), MEASURING, retry=True)]
     assert [type(answer) for answer in after] == [Done]
@@ -66,7 +66,7 @@ def test_the_majority_decides(offsets_ms, expected):
     node = starting(peers)
 
     for peer, offset_ms in zip(peers, offsets_ms, strict=True):
-        node.measures(peer, node.wall_ms + offset_ms)
+        node.receive_clock(peer, node.wall_ms + offset_ms)
 
     assert state(node) == expected
     assert node.node.replica.clock.is_confirmed == (expected == "confirmed")
@@ -78,11 +78,11 @@ def test_a_clock_step_stops_coordination_before_the_next_ping(request_):
     node.confirm_clock()
 
     node.wall_ms -= HOUR_MS
-    effects = node.asked(request_)
+    effects = node.submit(request_)
 
-    (notice,) = node.describes().notices
+    (notice,) = node.describe().notices
     assert "clock is 3600.0 s behind" in notice
-    assert answers(effects) == [Refused(request_id(1), notice, retry=True)]
+    assert responses(effects) == [Refused(request_id(1), notice, retry=True)]
     assert [effect.fields["state"] for effect in effects if isinstance(effect, LogEvent)] == ["skewed"]
 
 
@@ -91,7 +91,7 @@ def test_a_skewed_node_refuses_a_forwarded_request_that_another_owner_can_coordi
     node.confirm_clock()
     node.wall_ms += HOUR_MS
 
-    effects = node.hears("b", Forward(7, 900, 1, put()))
+    effects = node.receive("b", Forward(7, 900, 1, put()))
 
     assert effects[-1] == Send("b", Forwarded(7, Refused(request_id(1), node.node.clock_monitor.refusal, retry=True)))
 
@@ -111,7 +111,7 @@ def test_network_delay_is_not_mistaken_for_skew(return_trip_ms):
     node = starting()
 
     for peer in "bc":
-        node.measures(peer, node.wall_ms - return_trip_ms, round_trip_ms=8_000)
+        node.receive_clock(peer, node.wall_ms - return_trip_ms, round_trip_ms=8_000)
 
     assert state(node) == "confirmed"
 
@@ -119,10 +119,10 @@ def test_network_delay_is_not_mistaken_for_skew(return_trip_ms):
 def test_a_delayed_pong_does_not_hide_skew_that_was_measured_precisely():
     node = starting()
     for peer in "bc":
-        node.measures(peer, node.wall_ms + 2_000)
+        node.receive_clock(peer, node.wall_ms + 2_000)
 
     pass_time(node, 30_000)
-    node.measures("b", node.wall_ms + 2_000 - 15_000, round_trip_ms=30_000)
+    node.receive_clock("b", node.wall_ms + 2_000 - 15_000, round_trip_ms=30_000)
 
     assert state(node) == "skewed"
 
@@ -131,7 +131,7 @@ def test_peers_that_report_no_time_neither_block_nor_confirm():
     node = starting()
 
     for peer in "bc":
-        node.hears(peer, Pong(1))
+        node.receive(peer, Pong(1))
 
     assert (state(node), node.node.clock_monitor.refusal, node.node.replica.clock.is_confirmed) == ("alone", "", False)
 

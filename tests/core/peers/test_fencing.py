@@ -49,7 +49,7 @@ def test_what_was_sent_before_a_partition_began_to_change_hands_is_refused(messa
     node = settled_node()
     adopts(node)
 
-    assert node.hears("b", message) == [Send("b", ReplicaRefused(7, "stale layout", layout=2))]
+    assert node.receive("b", message) == [Send("b", ReplicaRefused(7, "stale layout", layout=2))]
     assert node.record(MOVES) == b""
 
 
@@ -57,22 +57,22 @@ def test_where_the_owners_stay_it_makes_no_difference_under_which_layout_somethi
     node = settled_node()
     adopts(node)
 
-    assert node.hears("b", StoreReplica(7, 1000, 1, 0, STAYS, record())) == [Send("b", ReplicaStored(7))]
+    assert node.receive("b", StoreReplica(7, 1000, 1, 0, STAYS, record())) == [Send("b", ReplicaStored(7))]
 
 
 def test_what_comes_under_a_later_layout_is_done_when_that_is_adopted() -> None:
     node = settled_node()
 
-    at_first = node.hears("d", FetchReplica(7, 1000, 2, MOVES))
+    at_first = node.receive("d", FetchReplica(7, 1000, 2, MOVES))
     then = adopts(node)
 
-    assert at_first == [ToRouter(node.seen.cluster, "a", LayoutOutdated("d"))]
+    assert at_first == [ToRouter(node.view.cluster, "a", LayoutOutdated("d"))]
     assert sent(then, ReplicaFetched) == [("d", ReplicaFetched(7, True, 0, b""))]
 
 
 def test_nothing_is_done_for_which_nobody_waits_any_more() -> None:
     node = settled_node()
-    node.hears("d", FetchReplica(7, 1000, 2, MOVES))
+    node.receive("d", FetchReplica(7, 1000, 2, MOVES))
 
     node.monotonic_ms += 1000
 
@@ -82,7 +82,7 @@ def test_nothing_is_done_for_which_nobody_waits_any_more() -> None:
 def test_what_waits_for_a_layout_is_bounded_and_the_latest_is_kept() -> None:
     node = settled_node()
     for number in range(EARLY_MAX + 5):
-        node.hears("d", FetchReplica(number, 1000, 2, MOVES))
+        node.receive("d", FetchReplica(number, 1000, 2, MOVES))
 
     answered = [fetched.request for _, fetched in sent(adopts(node), ReplicaFetched)]  # type: ignore[attr-defined]
 

@@ -37,8 +37,8 @@ class Heard:
 def silent_node() -> Heard:
     """Its peers have not said Hello, and its own Hellos are long out."""
     node = LoneNode(view(me="a", others=""))
-    node.seen = view()
-    node.step(ViewChanged(node.seen))
+    node.view = view()
+    node.step(ViewChanged(node.view))
     node.monotonic_ms += HELLO_EVERY_MS
     return Heard(node)
 
@@ -241,7 +241,7 @@ def test_who_cannot_work_with_this_node_is_refused_and_told_why(said: dict[str, 
     heard = silent_node()
     versions = {key: value for key, value in said.items() if key in ("lowest", "highest")}
     constants = {key: value for key, value in said.items() if key not in versions}
-    theirs = hello(heard.node, constants=replace(heard.node.seen.constants, **constants), **versions)
+    theirs = hello(heard.node, constants=replace(heard.node.view.constants, **constants), **versions)
 
     effects = heard.frame(theirs, Ping(1))
 
@@ -318,9 +318,9 @@ def test_a_forged_hello_of_a_later_process_does_not_keep_out_the_one_that_is_the
     node = LoneNode()
     members = tuple(
         replace(known, record=replace(known.record, version=3)) if known.record.id == "b" else known
-        for known in node.seen.members
+        for known in node.view.members
     )
-    node.step(ViewChanged(replace(node.seen, number=2, members=members)))
+    node.step(ViewChanged(replace(node.view, number=2, members=members)))
 
     Heard(node).frame(replace(node.hello("b"), member=member("b", **forged)), generation=forged["generation"])
 

@@ -15,7 +15,7 @@ NO_STORAGE_KEYS = [b"", b"\x00", b"\x00\x00\x03abc", b"\x7f\xff\x01bk", b"\xff\x
 def test_a_fetch_of_what_is_no_storage_key_is_refused(key: bytes) -> None:
     node = LoneNode()
 
-    effects = node.hears("b", FetchReplica(7, 100, 1, key))
+    effects = node.receive("b", FetchReplica(7, 100, 1, key))
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "malformed"))]
 
@@ -25,7 +25,7 @@ def test_a_copy_under_what_is_no_storage_key_is_refused_and_not_stored(key: byte
     node = LoneNode()
     before = node.store.get(key)
 
-    effects = node.hears("b", StoreReplica(7, 100, 1, 0, key, b"\x92\x92\x90\x90\x90"))
+    effects = node.receive("b", StoreReplica(7, 100, 1, 0, key, b"\x92\x92\x90\x90\x90"))
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "malformed"))]
     assert node.store.get(key) == before
@@ -35,7 +35,7 @@ def test_a_record_of_nothing_is_refused_and_not_stored() -> None:
     """It would be a key that nobody can see or remove."""
     node = LoneNode()
 
-    effects = node.hears("b", StoreReplica(7, 100, 1, 0, node.key(b"k"), encode_record(EMPTY)))
+    effects = node.receive("b", StoreReplica(7, 100, 1, 0, node.key(b"k"), encode_record(EMPTY)))
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "malformed"))]
     assert node.store.get(node.key(b"k")) is None
@@ -44,6 +44,6 @@ def test_a_record_of_nothing_is_refused_and_not_stored() -> None:
 @pytest.mark.parametrize("key", NO_STORAGE_KEYS)
 def test_what_is_no_storage_key_is_held_by_nobody_who_is_asked_for_what_is_dead(key: bytes) -> None:
     for partition in range(PARTITIONS):
-        effects = LoneNode().hears("b", ReapAsk(7, partition, 1, 0, ((key, 1),)))
+        effects = LoneNode().receive("b", ReapAsk(7, partition, 1, 0, ((key, 1),)))
 
         assert effects == [Send("b", ReapHeld(7, partition, 0, "", (0,)))]

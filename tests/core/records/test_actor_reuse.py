@@ -14,7 +14,7 @@ KEY = b"cart"
 
 def written(node: LoneNode, number: int, value: bytes) -> bytes:
     """The record that a put of this node sends to the others; it covers nothing that it was not told of."""
-    return sent(node.asked(put(number, KEY, value, attempt=2, w=1)), StoreReplica)[0][1].record  # type: ignore[attr-defined, no-any-return]
+    return sent(node.submit(put(number, KEY, value, attempt=2, w=1)), StoreReplica)[0][1].record  # type: ignore[attr-defined, no-any-return]
 
 
 def values(*records: bytes) -> set[bytes]:
@@ -42,13 +42,13 @@ def test_an_owner_that_lost_a_partition_and_got_it_back_eats_nothing() -> None:
     owner = LoneNode()
     first = written(owner, 1, b"first")
     other = LoneNode(view(me="b", others="ac"))
-    other.hears("a", StoreReplica(1, 1000, 1, 0, other.key(KEY), first))
+    other.receive("a", StoreReplica(1, 1000, 1, 0, other.key(KEY), first))
     second = written(other, 2, b"second")
     owner.store.delete(owner.key(KEY))
     owner.store.commit()
 
     early = written(owner, 3, b"early")  # before it has got anything back
-    owner.hears("b", StoreReplica(1, 1000, 1, 0, owner.key(KEY), second))
+    owner.receive("b", StoreReplica(1, 1000, 1, 0, owner.key(KEY), second))
     late = written(owner, 4, b"late")
 
     everything = {b"first", b"second", b"early", b"late"}

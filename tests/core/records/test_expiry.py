@@ -1,7 +1,7 @@
 """Expiry: inside the record, absent for readers at once."""
 
 import pytest
-from support.nodes import WALL_MS, LoneNode, answers, delete, get, put, sent
+from support.nodes import WALL_MS, LoneNode, delete, get, put, responses, sent
 
 from zdynamo.core.records.context import clock_in
 from zdynamo.core.records.record import covers, decode_record
@@ -37,52 +37,52 @@ def pass_ms(node: LoneNode, ms: int) -> None:
 def test_a_put_expires_as_it_says_or_else_as_its_bucket_says(bucket: str, ttl_ms: int, expected: int) -> None:
     node = LoneNode(buckets=(SHORT,))
 
-    effects = node.asked(put(1, bucket=bucket, w=1, ttl_ms=ttl_ms))
+    effects = node.submit(put(1, bucket=bucket, w=1, ttl_ms=ttl_ms))
 
     assert expires_ms(effects) == [expected]  # type: ignore[arg-type]
 
 
 def test_a_value_is_there_until_it_expires_and_absent_from_then_on() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1, ttl_ms=500))
+    node.submit(put(1, w=1, ttl_ms=500))
 
     pass_ms(node, 499)
-    before = answers(node.asked(get(99, r=1)))
+    before = responses(node.submit(get(99, r=1)))
     pass_ms(node, 1)
-    after = answers(node.asked(get(99, r=1)))
+    after = responses(node.submit(get(99, r=1)))
 
     assert [type(answer) for answer in before + after] == [Found, Absent]
 
 
 def test_the_context_of_what_has_expired_covers_it() -> None:
     node = LoneNode()
-    dot = decode_record(sent(node.asked(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1].record).siblings[0].dot  # type: ignore[attr-defined]
+    dot = decode_record(sent(node.submit(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1].record).siblings[0].dot  # type: ignore[attr-defined]
     pass_ms(node, 500)
 
-    (absent,) = answers(node.asked(get(99, r=1)))
+    (absent,) = responses(node.submit(get(99, r=1)))
 
     assert covers(clock_in(absent.context), dot)  # type: ignore[union-attr]
 
 
 def test_an_expired_sibling_is_left_out_and_the_other_is_shown() -> None:
     node = LoneNode()
-    (first,) = answers(node.asked(put(1, value=b"stays", w=1)))
-    node.asked(put(2, value=b"goes", w=1, attempt=2, ttl_ms=500))
+    (first,) = responses(node.submit(put(1, value=b"stays", w=1)))
+    node.submit(put(2, value=b"goes", w=1, attempt=2, ttl_ms=500))
     assert isinstance(first, Done)
 
     pass_ms(node, 500)
-    (found,) = answers(node.asked(get(99, r=1)))
+    (found,) = responses(node.submit(get(99, r=1)))
 
     assert [value.value for value in found.siblings] == [b"stays"]  # type: ignore[union-attr]
 
 
 def test_a_jump_of_the_wall_clock_ahead_lets_nothing_expire_at_once() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1, ttl_ms=60_000))
+    node.submit(put(1, w=1, ttl_ms=60_000))
 
     node.wall_ms += 3_600_000
 
-    assert [type(answer) for answer in answers(node.asked(get(99, r=1)))] == [Found]
+    assert [type(answer) for answer in responses(node.submit(get(99, r=1)))] == [Found]
 
 
 def test_a_ttl_starts_from_an_unconfirmed_step_forward() -> None:
@@ -90,19 +90,19 @@ def test_a_ttl_starts_from_an_unconfirmed_step_forward() -> None:
     node = LoneNode()
     node.wall_ms += 3_600_000
 
-    effects = node.asked(put(1, w=1, ttl_ms=500))
+    effects = node.submit(put(1, w=1, ttl_ms=500))
 
     assert expires_ms(effects) == [node.wall_ms + 500]  # type: ignore[arg-type]
 
 
 def test_a_delete_of_what_has_expired_writes_a_tombstone_for_the_clock_here_may_be_wrong() -> None:
     node = LoneNode()
-    written = sent(node.asked(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1]
+    written = sent(node.submit(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1]
     pass_ms(node, 500 + node.limits.clock_skew_ms)
 
-    effects = node.asked(delete(2, r=1, w=1))
+    effects = node.submit(delete(2, r=1, w=1))
 
-    (done,) = answers(effects)
+    (done,) = responses(effects)
     assert isinstance(done, Done)
     assert not done.changed
     assert written.record not in {message.record for _, message in sent(effects, StoreReplica)}  # type: ignore[attr-defined]
@@ -110,20 +110,20 @@ def test_a_delete_of_what_has_expired_writes_a_tombstone_for_the_clock_here_may_
 
 def test_a_delete_of_what_may_not_have_expired_by_other_clocks_writes_a_tombstone() -> None:
     node = LoneNode()
-    written = sent(node.asked(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1]
+    written = sent(node.submit(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1]
     pass_ms(node, 500)
 
-    effects = node.asked(delete(2, r=1, w=1))
+    effects = node.submit(delete(2, r=1, w=1))
 
     assert {message.record for _, message in sent(effects, StoreReplica)} != {written.record}  # type: ignore[attr-defined]
 
 
 def test_a_put_over_what_has_expired_replaces_it() -> None:
     node = LoneNode()
-    node.asked(put(1, w=1, ttl_ms=500))
+    node.submit(put(1, w=1, ttl_ms=500))
     pass_ms(node, 500)
 
-    record = decode_record(sent(node.asked(put(2, value=b"new", w=1)), StoreReplica)[0][1].record)  # type: ignore[attr-defined]
+    record = decode_record(sent(node.submit(put(2, value=b"new", w=1)), StoreReplica)[0][1].record)  # type: ignore[attr-defined]
 
     assert [sibling.value for sibling in record.siblings] == [b"new"]
     assert not is_dead(record, node.wall_ms, lww=False)
@@ -131,7 +131,7 @@ def test_a_put_over_what_has_expired_replaces_it() -> None:
 
 def test_a_retried_put_keeps_the_expiry_of_its_first_attempt() -> None:
     node = LoneNode()
-    first = expires_ms(node.asked(put(1, w=1, ttl_ms=500)))  # type: ignore[arg-type]
+    first = expires_ms(node.submit(put(1, w=1, ttl_ms=500)))  # type: ignore[arg-type]
     pass_ms(node, 100)
 
-    assert expires_ms(node.asked(put(1, w=1, ttl_ms=500, attempt=2))) == first  # type: ignore[arg-type]
+    assert expires_ms(node.submit(put(1, w=1, ttl_ms=500, attempt=2))) == first  # type: ignore[arg-type]

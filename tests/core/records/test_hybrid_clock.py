@@ -174,19 +174,19 @@ def test_the_writes_of_a_node_whose_wall_clock_jumps_ahead_are_taken_by_its_peer
     node.wall_ms += HOUR_MS
     node.monotonic_ms += 10
 
-    ((_, message),) = sent(node.asked(put(1)), StoreReplica)[:1]
-    answered = peer.hears("a", message)  # type: ignore[arg-type]
+    ((_, message),) = sent(node.submit(put(1)), StoreReplica)[:1]
+    answered = peer.receive("a", message)  # type: ignore[arg-type]
 
     assert len(sent(answered, ReplicaStored)) == 1
 
 
 def test_a_node_whose_wall_clock_jumped_back_goes_on_taking_what_its_peers_write() -> None:
     node, peer = LoneNode(), LoneNode(view(me="b", others="ac"))
-    node.asked(put(9, b"before"))
+    node.submit(put(9, b"before"))
     node.wall_ms -= HOUR_MS
 
-    effects = peer.asked(put(1))
-    answered = node.hears("b", sent(effects, StoreReplica)[0][1])  # type: ignore[arg-type]
+    effects = peer.submit(put(1))
+    answered = node.receive("b", sent(effects, StoreReplica)[0][1])  # type: ignore[arg-type]
 
     assert (len(sent(answered, ReplicaStored)), len(sent(answered, ReplicaRefused))) == (1, 0)
 
@@ -194,11 +194,11 @@ def test_a_node_whose_wall_clock_jumped_back_goes_on_taking_what_its_peers_write
 def test_a_write_is_later_than_what_it_replaces_where_its_coordinator_has_restarted() -> None:
     peer, node = LoneNode(view(me="b", others="ac")), LoneNode()
     peer.wall_ms += 200
-    first = sent(peer.asked(put(1)), StoreReplica)[0][1]
-    node.hears("b", first)  # type: ignore[arg-type]
+    first = sent(peer.submit(put(1)), StoreReplica)[0][1]
+    node.receive("b", first)  # type: ignore[arg-type]
     restarted = LoneNode(store=node.store)
 
-    second = sent(restarted.asked(put(2, b"k", b"w")), StoreReplica)[0][1]
+    second = sent(restarted.submit(put(2, b"k", b"w")), StoreReplica)[0][1]
 
     (before,), (after,) = (decode_record(message.record).siblings for message in (first, second))  # type: ignore[attr-defined]
     assert before.time < after.time

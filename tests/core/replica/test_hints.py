@@ -1,6 +1,6 @@
 """The index of what is held for others: what it counts, what it refuses, and what is left of it (paper 4.6)."""
 
-from support.fallbacks import RECORD, Five
+from support.fallbacks import RECORD, NodeOfFive
 from support.nodes import sent
 from support.records import record
 
@@ -121,7 +121,11 @@ def test_what_was_kept_is_counted_again_after_a_restart() -> None:
             hints.add(target, key(number), 100 + number)
     store.commit()
 
-    assert index(store).held == hints.held == {"b": HintBacklog(3, 303), "long-name-of-a-node": HintBacklog(2, 201)}
+    assert (
+        index(store).hint_backlog
+        == hints.held
+        == {"b": HintBacklog(3, 303), "long-name-of-a-node": HintBacklog(2, 201)}
+    )
 
 
 def test_what_is_held_anew_is_counted_by_partition() -> None:
@@ -150,106 +154,106 @@ def test_the_first_hint_wakes_who_brings_them_home() -> None:
 # At a node
 
 
-def hold(node: Five, *targets: str, number: int = 7, round: int = 0) -> StoreHint:
+def hold(node: NodeOfFive, *targets: str, number: int = 7, round: int = 0) -> StoreHint:
     return StoreHint(number, 1000, 1, round, node.key, RECORD, targets)
 
 
 def test_paper_4_6_a_fallback_stores_the_record_and_a_hint_that_tells_whose_it_is() -> None:
-    node = Five(owning=False)
+    node = NodeOfFive(owning=False)
 
-    effects = node.hears("b", hold(node, node.others[1]))
+    effects = node.receive("b", hold(node, node.others[1]))
 
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(7))]
     assert node.store.get(node.key) == bytes(8) + RECORD
-    assert node.held == {node.others[1]: HintBacklog(1, len(RECORD))}
+    assert node.hint_backlog == {node.others[1]: HintBacklog(1, len(RECORD))}
 
 
 def test_what_is_held_for_nobody_is_not_taken() -> None:
-    node = Five(owning=False)
+    node = NodeOfFive(owning=False)
 
     for targets in ((), ("a",), ("nobody",), (node.fallbacks[0],), ("",)):
-        effects = node.hears("b", hold(node, *targets))
+        effects = node.receive("b", hold(node, *targets))
 
         assert effects == [Send("b", ReplicaRefused(7, "limit"))]
-    assert (node.store.get(node.key), node.held) == (None, {})
+    assert (node.store.get(node.key), node.hint_backlog) == (None, {})
 
 
 def test_only_owners_are_held_for() -> None:
-    node = Five(owning=False)
+    node = NodeOfFive(owning=False)
 
-    node.hears("b", hold(node, "a", "nobody", node.fallbacks[0], node.others[0], node.others[0]))
+    node.receive("b", hold(node, "a", "nobody", node.fallbacks[0], node.others[0], node.others[0]))
 
-    assert node.held == {node.others[0]: HintBacklog(1, len(RECORD))}
+    assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
 
 
 def test_a_refused_hint_is_no_acknowledgement() -> None:
-    node = Five(owning=False, limits=NodeLimits(hint_count_max=0))
+    node = NodeOfFive(owning=False, limits=NodeLimits(hint_count_max=0))
 
-    effects = node.hears("b", hold(node, node.others[0]))
+    effects = node.receive("b", hold(node, node.others[0]))
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "limit"))]
     assert sent(effects, ReplicaStored) == []
-    assert (node.store.get(node.key), node.held) == (None, {})
+    assert (node.store.get(node.key), node.hint_backlog) == (None, {})
     assert node.node.counters["hints.refused"] == 1
 
 
 def test_what_is_held_for_one_of_two_is_acknowledged_and_comes_to_that_one() -> None:
-    node = Five(owning=False, limits=NodeLimits(hint_count_max=1))
+    node = NodeOfFive(owning=False, limits=NodeLimits(hint_count_max=1))
     full, other = node.others[:2]
-    node.holds(full, key=node.more_keys(1)[0])
+    node.store_hint(full, key=node.more_keys(1)[0])
 
-    effects = node.hears("b", hold(node, full, other))
+    effects = node.receive("b", hold(node, full, other))
 
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(7))]
     assert node.node.replica.hints.targets_of(node.key) == [other]
 
 
 def test_a_record_that_is_refused_leaves_no_hint() -> None:
-    node = Five(owning=False)
+    node = NodeOfFive(owning=False)
     node.node.replica.partitions[node.partition].begin_round(2)
 
-    effects = node.hears("b", hold(node, node.others[0]))
+    effects = node.receive("b", hold(node, node.others[0]))
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "stale round", 2))]
-    assert (node.store.get(node.key), node.held) == (None, {})
+    assert (node.store.get(node.key), node.hint_backlog) == (None, {})
 
 
 def test_an_owner_that_is_asked_to_hold_takes_it_as_an_owner() -> None:
-    node = Five()
+    node = NodeOfFive()
 
-    effects = node.hears("b", hold(node, "a"))
+    effects = node.receive("b", hold(node, "a"))
 
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(7))]
-    assert (node.store.get(node.key), node.held) == (bytes(8) + RECORD, {})
+    assert (node.store.get(node.key), node.hint_backlog) == (bytes(8) + RECORD, {})
 
 
 def test_a_later_record_is_merged_into_what_is_held() -> None:
-    node = Five(owning=False)
-    node.holds(node.others[0])
+    node = NodeOfFive(owning=False)
+    node.store_hint(node.others[0])
 
-    node.holds(node.others[0], record=record(b"longer", 2))
+    node.store_hint(node.others[0], record=record(b"longer", 2))
 
     assert node.store.get(node.key) == bytes(8) + record(b"longer", 2)
-    assert node.held == {node.others[0]: HintBacklog(1, len(record(b"longer", 2)))}
+    assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(record(b"longer", 2)))}
 
 
 def test_hints_are_described_after_a_restart_as_before() -> None:
-    node = Five(owning=False)
-    node.holds(*node.others)
+    node = NodeOfFive(owning=False)
+    node.store_hint(*node.others)
 
-    again = Five(owning=False, store=node.store)
+    again = NodeOfFive(owning=False, store=node.store)
 
     described = tuple(HintsHeld(target, 1, len(RECORD), 0) for target in sorted(node.others))
-    assert again.describes().hints == node.describes().hints == described
+    assert again.describe().hints == node.describe().hints == described
 
 
 def test_how_long_something_is_held_is_told_from_when_there_was_nothing() -> None:
-    node = Five(owning=False)
-    node.holds("b")
+    node = NodeOfFive(owning=False)
+    node.store_hint("b")
     node.step(Tick())
 
     node.monotonic_ms += 5_000
-    node.holds("b", "c")
+    node.store_hint("b", "c")
 
-    held_ms = {held.target: held.held_ms for held in node.describes().hints}
+    held_ms = {held.target: held.held_ms for held in node.describe().hints}
     assert held_ms == {"b": 5_000, "c": 0}

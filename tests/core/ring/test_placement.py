@@ -45,8 +45,8 @@ def test_who_takes_a_partition_over_stores_records_and_vouches_for_nothing() -> 
     node = LoneNode(view("d", "abc", layout=TAKING))
     assert partition_of_storage_key(KEY) in CHANGING
 
-    stored = sent(node.hears("b", StoreReplica(1, 1000, 2, 0, KEY, record())), ReplicaStored)
-    fetched = sent(node.hears("b", FetchReplica(2, 1000, 2, KEY)), ReplicaFetched)
+    stored = sent(node.receive("b", StoreReplica(1, 1000, 2, 0, KEY, record())), ReplicaStored)
+    fetched = sent(node.receive("b", FetchReplica(2, 1000, 2, KEY)), ReplicaFetched)
 
     assert stored == [("b", ReplicaStored(1))]
     assert fetched == [("b", ReplicaFetched(2, False, 0, record()))]

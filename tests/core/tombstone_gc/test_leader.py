@@ -5,11 +5,10 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 from support import nodes
-from support.fallbacks import Five
+from support.fallbacks import NodeOfFive
 from support.nodes import CLUSTER, WALL_MS, LoneNode, delete, put, sent, view
 from support.records import record_of, sibling
 from support.tombstones import (
-    BESIDE,
     EXPIRES_MS,
     EXPIRING,
     KEY,
@@ -17,12 +16,13 @@ from support.tombstones import (
     PARTITION,
     RECREATED,
     TOMBSTONE,
+    TOMBSTONE_AND_VALUE,
     VALUE,
+    advance_clocks,
     digest,
-    holding,
     keys_of,
     node_round,
-    pass_time,
+    node_with,
     until_next_pass,
 )
 
@@ -67,8 +67,8 @@ def asked(node: LoneNode) -> ReapAsk:
 
 def both_say(node: LoneNode, message: PeerMessage) -> list[Effect]:
     """What follows when b and then c say this; nothing may follow from b's answer alone."""
-    assert node.hears("b", message) == []
-    return by_peer(node.hears("c", message))
+    assert node.receive("b", message) == []
+    return by_peer(node.receive("c", message))
 
 
 def held_by(ask: ReapAsk, *, round: int = 0, blocked: str = "", differs: tuple[int, ...] = ()) -> ReapHeld:
@@ -91,17 +91,17 @@ def has_copy_and_entry(node: LoneNode, key: bytes = KEY) -> tuple[bool, bool]:
 
 def waits(node: LoneNode, key: bytes = KEY) -> str:
     """Why a dead record is still there."""
-    return node.inspected(key).waits.partition("; ")[0]
+    return node.inspect(key).waits.partition("; ")[0]
 
 
 def entries(node: LoneNode) -> int:
     """Of the index of what is dead, or will be, as far as it has been looked through."""
-    return node.describes().counters["tombstones.waiting"]
+    return node.describe().counters["tombstones.waiting"]
 
 
 def test_a_pass_asks_every_other_owner_for_exactly_what_is_dead_here() -> None:
     keys = keys_of(3)
-    node = holding((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE))
+    node = node_with((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE))
 
     ask = asked(node)
 
@@ -111,7 +111,7 @@ def test_a_pass_asks_every_other_owner_for_exactly_what_is_dead_here() -> None:
 
 def test_a_node_tells_how_many_entries_it_has_found_in_the_index_of_what_is_dead() -> None:
     keys = keys_of(4)
-    node = holding((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE), (keys[3], EXPIRING))
+    node = node_with((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE), (keys[3], EXPIRING))
     before = entries(node)
 
     ask = asked(node)
@@ -126,7 +126,7 @@ def test_a_node_tells_how_many_entries_it_has_found_in_the_index_of_what_is_dead
 
 
 def test_two_rounds_are_begun_one_after_the_other_and_only_then_is_anything_removed() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
     first = both_say(node, held_by(ask))
@@ -147,12 +147,12 @@ def test_two_rounds_are_begun_one_after_the_other_and_only_then_is_anything_remo
 
 
 def test_the_rounds_go_two_above_the_highest_that_an_owner_is_in() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
-    node.hears("b", held_by(ask, round=1))
-    begun = by_peer(node.hears("c", held_by(ask, round=0)))
-    node.hears("c", RoundBegun(ask.request, PARTITION, 1, ""))
+    node.receive("b", held_by(ask, round=1))
+    begun = by_peer(node.receive("c", held_by(ask, round=0)))
+    node.receive("c", RoundBegun(ask.request, PARTITION, 1, ""))
     both_say(node, RoundBegun(ask.request, PARTITION, 2, ""))
     reap = both_say(node, RoundBegun(ask.request, PARTITION, 3, ""))
 
@@ -161,12 +161,12 @@ def test_the_rounds_go_two_above_the_highest_that_an_owner_is_in() -> None:
 
 
 def test_a_late_copy_from_before_the_removal_is_refused_and_one_from_after_it_is_taken() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     both_say(node, Reaped(proven(node), PARTITION, ()))
 
-    late = node.hears("b", StoreReplica(9, 1000, 1, 0, KEY, VALUE))
+    late = node.receive("b", StoreReplica(9, 1000, 1, 0, KEY, VALUE))
     held = node.store.get(KEY)
-    new = node.hears("b", StoreReplica(10, 1000, 1, 1, KEY, RECREATED))
+    new = node.receive("b", StoreReplica(10, 1000, 1, 1, KEY, RECREATED))
 
     assert sent(late, ReplicaRefused) == [("b", ReplicaRefused(9, "stale round", 2))]
     assert held is None
@@ -175,11 +175,11 @@ def test_a_late_copy_from_before_the_removal_is_refused_and_one_from_after_it_is
 
 def test_what_one_owner_does_not_hold_stays_and_the_rest_goes_on() -> None:
     keys = keys_of(3)
-    node = holding(*((key, TOMBSTONE) for key in keys))
+    node = node_with(*((key, TOMBSTONE) for key in keys))
     ask = asked(node)
 
-    node.hears("b", held_by(ask, differs=(1,)))
-    node.hears("c", held_by(ask))
+    node.receive("b", held_by(ask, differs=(1,)))
+    node.receive("c", held_by(ask))
     both_say(node, RoundBegun(ask.request, PARTITION, 1, ""))
     reap = both_say(node, RoundBegun(ask.request, PARTITION, 2, ""))
     both_say(node, Reaped(ask.request, PARTITION, ()))
@@ -189,11 +189,11 @@ def test_what_one_owner_does_not_hold_stays_and_the_rest_goes_on() -> None:
 
 
 def test_nothing_begins_when_an_owner_holds_none_of_it() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
-    node.hears("b", held_by(ask))
-    last = node.hears("c", held_by(ask, differs=(0,)))
+    node.receive("b", held_by(ask))
+    last = node.receive("c", held_by(ask, differs=(0,)))
 
     assert sent(last, BeginRound) == []
     assert has_copy_and_entry(node) == (True, True)
@@ -201,7 +201,7 @@ def test_nothing_begins_when_an_owner_holds_none_of_it() -> None:
 
 
 def test_nothing_is_asked_while_an_owner_is_down() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     node.step(ViewChanged(view(number=2, down="b")))
 
     effects = until_next_pass(node, 300_000)
@@ -213,7 +213,7 @@ def test_nothing_is_asked_while_an_owner_is_down() -> None:
 
 
 def test_a_pass_goes_on_after_the_owner_that_was_down_is_back() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     node.step(ViewChanged(view(number=2, down="b")))
     until_next_pass(node, 30_000)
 
@@ -223,11 +223,11 @@ def test_a_pass_goes_on_after_the_owner_that_was_down_is_back() -> None:
 
 
 def test_a_pass_ends_when_an_owner_goes_down_in_the_middle() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     number = proven(node)
     node.step(ViewChanged(view(number=2, down="b")))
 
-    last = node.hears("c", Reaped(number, PARTITION, ()))
+    last = node.receive("c", Reaped(number, PARTITION, ()))
 
     assert last == []
     assert has_copy_and_entry(node) == (True, True)
@@ -236,14 +236,14 @@ def test_a_pass_ends_when_an_owner_goes_down_in_the_middle() -> None:
 
 @pytest.mark.parametrize("step", ["ask", "begin"])
 def test_a_pass_ends_when_something_is_against_it_at_an_owner(step: str) -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
     answer: PeerMessage = held_by(ask, blocked="is recovering")
     if step == "begin":
         both_say(node, held_by(ask))
         answer = RoundBegun(ask.request, PARTITION, 1, "is recovering")
 
-    effects = [node.hears("c", answer), node.hears("b", answer)]
+    effects = [node.receive("c", answer), node.receive("b", answer)]
 
     assert effects == [[], []]
     assert has_copy_and_entry(node) == (True, True)
@@ -252,12 +252,12 @@ def test_a_pass_ends_when_something_is_against_it_at_an_owner(step: str) -> None
 
 
 def test_a_pass_ends_when_an_owner_does_not_answer() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
-    node.hears("b", held_by(ask))
+    node.receive("b", held_by(ask))
 
     effects = until_next_pass(node, ANSWER_MS)
-    late = node.hears("c", held_by(ask))
+    late = node.receive("c", held_by(ask))
 
     assert (effects, late) == ([], [])
     assert waits(node) == "c did not answer"
@@ -265,15 +265,15 @@ def test_a_pass_ends_when_an_owner_does_not_answer() -> None:
 
 
 def test_an_owner_that_answers_twice_counts_once() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
-    twice = [node.hears("b", held_by(ask)) for _ in range(2)]
-    node.hears("c", held_by(ask))
-    again = [node.hears("b", RoundBegun(ask.request, PARTITION, 1, "")) for _ in range(2)]
-    node.hears("c", RoundBegun(ask.request, PARTITION, 1, ""))
-    late = [node.hears(peer, RoundBegun(ask.request, PARTITION, 1, "")) for peer in "bcbc"]
-    once = node.hears("b", RoundBegun(ask.request, PARTITION, 2, ""))
+    twice = [node.receive("b", held_by(ask)) for _ in range(2)]
+    node.receive("c", held_by(ask))
+    again = [node.receive("b", RoundBegun(ask.request, PARTITION, 1, "")) for _ in range(2)]
+    node.receive("c", RoundBegun(ask.request, PARTITION, 1, ""))
+    late = [node.receive(peer, RoundBegun(ask.request, PARTITION, 1, "")) for peer in "bcbc"]
+    once = node.receive("b", RoundBegun(ask.request, PARTITION, 2, ""))
 
     assert twice == again == [[], []]
     assert late == [[]] * 4  # said of the first round, once more, in the second
@@ -281,14 +281,14 @@ def test_an_owner_that_answers_twice_counts_once() -> None:
 
 
 def test_a_leader_two_behind_another_owner_finds_out_that_it_holds_an_old_copy() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
-    effects = node.hears("b", held_by(ask, round=2))
+    effects = node.receive("b", held_by(ask, round=2))
 
     assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["partition.quarantined"]
-    assert node.hears("c", held_by(ask)) == []
-    assert not node.inspected(KEY).settled
+    assert node.receive("c", held_by(ask)) == []
+    assert not node.inspect(KEY).settled
 
 
 @pytest.mark.parametrize(("leader", "latest", "behind"), [(5, 5, 3), (1, 2, 0)])
@@ -296,19 +296,19 @@ def test_an_owner_far_behind_another_ends_the_pass_and_hears_of_the_latest_round
     leader: int, latest: int, behind: int
 ) -> None:
     """Else no pass would ever end where the leader's own round tells it nothing."""
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     node.node.replica.partitions[PARTITION].begin_round(leader)
     ask = asked(node)
 
-    node.hears("b", held_by(ask, round=latest))
-    last = node.hears("c", held_by(ask, round=behind))
+    node.receive("b", held_by(ask, round=latest))
+    last = node.receive("c", held_by(ask, round=behind))
 
     assert last == [Send("c", ReapAsk(ask.request, PARTITION, ask.layout, latest, ()))]
     assert waits(node) == "c is behind the others"
 
 
 def test_a_clock_that_jumps_ahead_removes_nothing_that_has_not_expired() -> None:
-    node = holding((KEY, EXPIRING))
+    node = node_with((KEY, EXPIRING))
     node.wall_ms += 3_600_000
 
     effects = until_next_pass(node, 30_000)
@@ -318,37 +318,37 @@ def test_a_clock_that_jumps_ahead_removes_nothing_that_has_not_expired() -> None
 
 def test_what_somebody_has_kept_stays_with_the_leader() -> None:
     keys = keys_of(2)
-    node = holding(*((key, TOMBSTONE) for key in keys))
+    node = node_with(*((key, TOMBSTONE) for key in keys))
     number = proven(node)
 
-    node.hears("b", Reaped(number, PARTITION, (0,)))
-    node.hears("c", Reaped(number, PARTITION, ()))
+    node.receive("b", Reaped(number, PARTITION, (0,)))
+    node.receive("c", Reaped(number, PARTITION, ()))
 
     assert [has_copy_and_entry(node, key) for key in keys] == [(True, True), (False, False)]
 
 
 def test_what_changes_at_the_leader_between_proof_and_removal_stays() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     number = proven(node)
 
-    node.hears("b", StoreReplica(0, 1000, 1, 2, KEY, BESIDE))
+    node.receive("b", StoreReplica(0, 1000, 1, 2, KEY, TOMBSTONE_AND_VALUE))
     both_say(node, Reaped(number, PARTITION, ()))
 
-    assert node.store.get(KEY) == bytes(8) + BESIDE
+    assert node.store.get(KEY) == bytes(8) + TOMBSTONE_AND_VALUE
 
 
 def test_the_leader_removes_nothing_when_one_owner_has_not_said_that_it_has() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     number = proven(node)
 
-    node.hears("b", Reaped(number, PARTITION, ()))
+    node.receive("b", Reaped(number, PARTITION, ()))
     until_next_pass(node, ANSWER_MS)
 
     assert has_copy_and_entry(node) == (True, True)
 
 
 def test_an_expired_value_is_asked_for_when_it_is_past_its_expiry_by_every_clock() -> None:
-    node = holding((KEY, EXPIRING))
+    node = node_with((KEY, EXPIRING))
 
     early = until_next_pass(node, EXPIRES_MS + LIMITS.clock_skew_ms - 1 - WALL_MS)
     ask = asked(node)
@@ -359,7 +359,7 @@ def test_an_expired_value_is_asked_for_when_it_is_past_its_expiry_by_every_clock
 
 
 def test_an_entry_whose_record_has_a_value_again_is_dropped() -> None:
-    node = holding((KEY, TOMBSTONE), (KEY, RECREATED))
+    node = node_with((KEY, TOMBSTONE), (KEY, RECREATED))
     before = has_copy_and_entry(node)
 
     effects = until_next_pass(node, 300_000)
@@ -370,7 +370,7 @@ def test_an_entry_whose_record_has_a_value_again_is_dropped() -> None:
 
 
 def test_an_entry_without_a_record_is_dropped() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     node.store.delete(KEY)
     node.store.commit()
 
@@ -380,7 +380,7 @@ def test_an_entry_without_a_record_is_dropped() -> None:
 
 
 def test_an_entry_whose_record_will_expire_later_than_it_says_is_mended() -> None:
-    node = holding((KEY, EXPIRING))
+    node = node_with((KEY, EXPIRING))
     node.store.put(INDEX + KEY, (1).to_bytes(8, "big"))
     node.store.commit()
 
@@ -390,11 +390,11 @@ def test_an_entry_whose_record_will_expire_later_than_it_says_is_mended() -> Non
 
 
 def test_a_node_that_holds_nothing_dead_does_nothing() -> None:
-    assert holding((KEY, VALUE)).next_due_ms is None
+    assert node_with((KEY, VALUE)).next_due_ms is None
 
 
 def test_after_everything_is_removed_there_is_nothing_to_do() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     both_say(node, Reaped(proven(node), PARTITION, ()))
 
     assert until_next_pass(node, 300_000) == []
@@ -402,7 +402,7 @@ def test_after_everything_is_removed_there_is_nothing_to_do() -> None:
 
 
 def test_what_is_dead_is_found_again_after_a_restart() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
 
     restarted = LoneNode(limits=LIMITS, store=node.store)
 
@@ -411,8 +411,8 @@ def test_what_is_dead_is_found_again_after_a_restart() -> None:
 
 def test_the_only_owner_removes_by_itself_and_its_rounds_go_on() -> None:
     node = LoneNode(view(n=1, others="", layout="a"), limits=LIMITS)
-    node.asked(put(1))
-    node.asked(delete(2))
+    node.submit(put(1))
+    node.submit(delete(2))
     key = node.key(b"k")
     before = has_copy_and_entry(node, key)
 
@@ -425,7 +425,7 @@ def test_the_only_owner_removes_by_itself_and_its_rounds_go_on() -> None:
 
 def test_a_pass_takes_so_many_records_at_most_and_the_next_follows_soon() -> None:
     keys = keys_of(KEYS_MAX + 5)
-    node = holding(*((key, TOMBSTONE) for key in keys))
+    node = node_with(*((key, TOMBSTONE) for key in keys))
 
     number = proven(node)
     both_say(node, Reaped(number, PARTITION, ()))
@@ -439,15 +439,15 @@ def test_a_pass_takes_so_many_records_at_most_and_the_next_follows_soon() -> Non
 def test_a_look_loads_so_many_bytes_at_most() -> None:
     keys = keys_of(3)
     large = record_of(replace(sibling(2, expires_ms=EXPIRES_MS), value=bytes(BYTES_MAX)))
-    node = holding(*((key, large) for key in keys))
-    pass_time(node, EXPIRES_MS + LIMITS.clock_skew_ms - node.wall_ms)
+    node = node_with(*((key, large) for key in keys))
+    advance_clocks(node, EXPIRES_MS + LIMITS.clock_skew_ms - node.wall_ms)
 
     assert [item[0] for item in asked(node).items] == keys[:1]
 
 
 def test_another_owner_leads_only_if_the_first_has_left_something() -> None:
     key = keys_of(1, first="b")[0]
-    node = holding((key, TOMBSTONE))
+    node = node_with((key, TOMBSTONE))
 
     early = until_next_pass(node, LIMITS.reap_interval_ms * 2 - 1)
 
@@ -456,17 +456,17 @@ def test_another_owner_leads_only_if_the_first_has_left_something() -> None:
 
 
 def test_an_owner_that_is_asked_for_proof_does_not_begin_a_pass_of_its_own() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     until_next_pass(node, 5_000)
 
     for _ in range(20):
-        node.hears("b", ReapAsk(1, PARTITION, 1, 0, (ITEM,)))
+        node.receive("b", ReapAsk(1, PARTITION, 1, 0, (ITEM,)))
         assert until_next_pass(node, LIMITS.reap_interval_ms - 1) == []
     assert waits(node) == "b has asked the owners for proof"
 
 
 def test_a_leader_that_recovers_begins_nothing_and_says_so() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     node.node.replica.partitions[PARTITION].doubt(LOST_DISK)
 
     effects = until_next_pass(node, 60_000)
@@ -486,27 +486,27 @@ def test_a_leader_that_recovers_begins_nothing_and_says_so() -> None:
     ],
 )
 def test_answers_to_nothing_are_ignored(garbage: PeerMessage) -> None:
-    node = holding((KEY, TOMBSTONE))
-    idle = node.hears("b", garbage)
+    node = node_with((KEY, TOMBSTONE))
+    idle = node.receive("b", garbage)
     ask = asked(node)
 
     assert idle == []
-    assert node.hears("b", garbage) == []
+    assert node.receive("b", garbage) == []
     assert both_say(node, held_by(ask)) == to_others(BeginRound(ask.request, PARTITION, 1, 1))
 
 
 def test_places_that_were_not_asked_for_are_ignored() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
-    node.hears("b", held_by(ask, differs=(-1, 1, 2**40)))
-    begun = node.hears("c", held_by(ask))
+    node.receive("b", held_by(ask, differs=(-1, 1, 2**40)))
+    begun = node.receive("c", held_by(ask))
 
     assert by_peer(begun) == to_others(BeginRound(ask.request, PARTITION, 1, 1))
 
 
 def test_a_lost_connection_alone_ends_no_pass() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
     node.step(PeerUnreachable("b"))
 
@@ -514,7 +514,7 @@ def test_a_lost_connection_alone_ends_no_pass() -> None:
 
 
 def test_a_node_that_is_stopping_begins_nothing() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     node.node.stopping = True
 
     assert until_next_pass(node) == []
@@ -523,11 +523,11 @@ def test_a_node_that_is_stopping_begins_nothing() -> None:
 
 def test_what_is_deleted_in_the_very_batch_in_which_nothing_is_found_is_found_later() -> None:
     old, new = keys_of(2)
-    node = holding((old, TOMBSTONE), (old, RECREATED))
+    node = node_with((old, TOMBSTONE), (old, RECREATED))
     assert until_next_pass(node, 15_000) == []  # the entry that is out of date goes
     due_ms = node.next_due_ms
     assert due_ms is not None
-    pass_time(node, due_ms - node.monotonic_ms)
+    advance_clocks(node, due_ms - node.monotonic_ms)
 
     stored = StoreReplica(0, 1000, 1, 0, new, TOMBSTONE)
     node.node.step(FromPeer(Frame(CLUSTER, "b", 1, "a", 1, (stored,))), node.now)
@@ -538,7 +538,7 @@ def test_what_is_deleted_in_the_very_batch_in_which_nothing_is_found_is_found_la
 
 def test_what_is_dead_behind_much_that_is_not_is_found() -> None:
     keys = keys_of(ENTRIES_MAX + 2)
-    node = holding(*((key, EXPIRING) for key in keys[:-1]), (keys[-1], TOMBSTONE))
+    node = node_with(*((key, EXPIRING) for key in keys[:-1]), (keys[-1], TOMBSTONE))
 
     assert asked(node).items == ((keys[-1], digest(TOMBSTONE)),)
 
@@ -561,7 +561,7 @@ def dead_in(count: int, *, each: int = 1, first: str = "abc") -> dict[int, list[
 def bury(node: LoneNode, keys: dict[int, list[bytes]]) -> None:
     """It is sent tombstones under all of these."""
     buried = (key for of_partition in keys.values() for key in of_partition)
-    node.hears("b", *(StoreReplica(0, 1000, 1, 0, key, TOMBSTONE) for key in buried))
+    node.receive("b", *(StoreReplica(0, 1000, 1, 0, key, TOMBSTONE) for key in buried))
 
 
 def holding_dead(keys: dict[int, list[bytes]]) -> LoneNode:
@@ -569,9 +569,9 @@ def holding_dead(keys: dict[int, list[bytes]]) -> LoneNode:
     node = LoneNode(limits=LIMITS)
     bury(node, keys)
     while node.node.replica.tombstones.fresh:
-        pass_time(node, 1_000)
+        advance_clocks(node, 1_000)
         node.step(Tick())
-    pass_time(node, 5 * LIMITS.reap_interval_ms)
+    advance_clocks(node, 5 * LIMITS.reap_interval_ms)
     return node
 
 
@@ -584,8 +584,8 @@ def test_passes_over_several_partitions_begin_in_one_step_and_share_its_commit()
     node = holding_dead(keys)
 
     begun = asks(node.step(Tick()))
-    node.hears("b", *(held_by(ask) for ask in begun))
-    rounds = node.hears("c", *(held_by(ask) for ask in begun))
+    node.receive("b", *(held_by(ask) for ask in begun))
+    rounds = node.receive("c", *(held_by(ask) for ask in begun))
 
     assert {ask.partition for ask in begun} == set(keys)
     assert {key for ask in begun for key, _ in ask.items} == {key for many in keys.values() for key in many}
@@ -598,15 +598,15 @@ def test_each_of_several_passes_goes_its_own_way() -> None:
     node = holding_dead(dead_in(3))
     blocked, slow, quick = asks(node.step(Tick()))
 
-    node.hears("b", held_by(blocked, blocked="is recovering"), held_by(slow), held_by(quick))
-    node.hears("c", held_by(blocked), held_by(quick))
+    node.receive("b", held_by(blocked, blocked="is recovering"), held_by(slow), held_by(quick))
+    node.receive("c", held_by(blocked), held_by(quick))
     for number in (1, 2):
         for peer in "bc":
-            reap = node.hears(peer, RoundBegun(quick.request, quick.partition, number, ""))
+            reap = node.receive(peer, RoundBegun(quick.request, quick.partition, number, ""))
     for peer in "bc":
-        node.hears(peer, Reaped(quick.request, quick.partition, ()))
+        node.receive(peer, Reaped(quick.request, quick.partition, ()))
     silent = waits(node, slow.items[0][0])
-    pass_time(node, ANSWER_MS)
+    advance_clocks(node, ANSWER_MS)
     node.step(Tick())
 
     assert {message.partition for _, message in sent(reap, Reap) if isinstance(message, Reap)} == {quick.partition}
@@ -622,7 +622,7 @@ def test_an_answer_about_another_partition_counts_for_no_pass() -> None:
     one, other = asks(node.step(Tick()))
 
     for peer in "bc":
-        assert node.hears(peer, ReapHeld(one.request, other.partition, 0, "", ())) == []
+        assert node.receive(peer, ReapHeld(one.request, other.partition, 0, "", ())) == []
 
 
 def test_so_many_keys_and_passes_are_in_progress_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -634,8 +634,8 @@ def test_so_many_keys_and_passes_are_in_progress_at_most(monkeypatch: pytest.Mon
     for _ in range(50):
         begun += asks(node.step(Tick()))
         of_deep.append(sum(len(ask.items) for ask in asks(deep.step(Tick()))))
-        pass_time(node, 20)
-        pass_time(deep, 20)
+        advance_clocks(node, 20)
+        advance_clocks(deep, 20)
 
     assert len(begun) == len({ask.partition for ask in begun}) == PASSES_MAX
     assert sum(of_deep) == 2_048
@@ -647,11 +647,11 @@ def test_a_pass_that_ends_makes_room_for_another(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(nodes, "PARTITIONS", 256)
     node = holding_dead(dead_in(PASSES_MAX + 1))
     begun = asks(node.step(Tick()))
-    pass_time(node, 1_000)
+    advance_clocks(node, 1_000)
     none = asks(node.step(Tick()))
 
-    node.hears("b", held_by(begun[0], blocked="is recovering"))
-    pass_time(node, SLOW_MS)
+    node.receive("b", held_by(begun[0], blocked="is recovering"))
+    advance_clocks(node, SLOW_MS)
     more = asks(node.step(Tick()))
 
     assert (len(begun), none, len(more)) == (PASSES_MAX, [], 1)
@@ -667,13 +667,13 @@ def test_with_an_owner_down_a_step_looks_at_a_few_partitions_and_all_have_their_
     bury(node, dead_in(1_024))
     blocked = node.node.counters
     most = steps = 0
-    pass_time(node, 2_000)
+    advance_clocks(node, 2_000)
     node.step(Tick())
     left = len(node.node.replica.tombstones.fresh)
     for _ in range(1_024 // TAKEN_MAX):
-        pass_time(node, SOON_MS)
+        advance_clocks(node, SOON_MS)
         node.step(Tick())
-    pass_time(node, 5 * LIMITS.reap_interval_ms)
+    advance_clocks(node, 5 * LIMITS.reap_interval_ms)
     began_ms = node.monotonic_ms
 
     while blocked["reap.blocked"] < 1_024:
@@ -682,7 +682,7 @@ def test_with_an_owner_down_a_step_looks_at_a_few_partitions_and_all_have_their_
         most, steps = max(most, blocked["reap.blocked"] - before), steps + 1
         due_ms = node.next_due_ms
         assert due_ms is not None
-        pass_time(node, max(0, due_ms - node.monotonic_ms))
+        advance_clocks(node, max(0, due_ms - node.monotonic_ms))
 
     assert left == 1_024 - TAKEN_MAX
     assert most == LOOKS_MAX
@@ -700,7 +700,7 @@ def test_a_step_finds_so_many_keys_at_most_in_all_partitions_and_then_rests_as_l
         due_ms = node.next_due_ms
         assert due_ms is not None
         pauses.append(due_ms - node.monotonic_ms)
-        pass_time(node, pauses[-1])
+        advance_clocks(node, pauses[-1])
 
     assert found == [[100, 100, KEYS_OF_STEP_MAX - 200], [100]]
     assert 25 <= pauses[0] <= 50
@@ -711,9 +711,9 @@ def test_what_passes_have_done_makes_room_for_what_others_will() -> None:
     begun: list[ReapAsk] = []
     for _ in range(200):
         new = asks(node.step(Tick()))
-        node.hears("b", *(held_by(ask, blocked="is recovering") for ask in new))
+        node.receive("b", *(held_by(ask, blocked="is recovering") for ask in new))
         begun += new
-        pass_time(node, 40)
+        advance_clocks(node, 40)
 
     assert {ask.partition for ask in begun} == set(range(16))
     assert sum(len(ask.items) for ask in begun) == 16 * KEYS_MAX
@@ -721,8 +721,8 @@ def test_what_passes_have_done_makes_room_for_what_others_will() -> None:
 
 def test_after_a_pass_that_failed_a_few_are_asked_for_before_all() -> None:
     keys = keys_of(2 * KEYS_AFTER_FAILURE + 5)
-    node = holding(*((key, TOMBSTONE) for key in keys))
-    node.hears("b", held_by(asked(node), blocked="is recovering"))
+    node = node_with(*((key, TOMBSTONE) for key in keys))
+    node.receive("b", held_by(asked(node), blocked="is recovering"))
 
     few = asked(node)
     both_say(node, held_by(few))
@@ -738,12 +738,12 @@ def test_after_a_pass_that_failed_a_few_are_asked_for_before_all() -> None:
 
 
 def test_when_a_pass_takes_its_time_the_next_one_comes_later() -> None:
-    node = holding(*((key, TOMBSTONE) for key in keys_of(2 * KEYS_MAX + 5)))
+    node = node_with(*((key, TOMBSTONE) for key in keys_of(2 * KEYS_MAX + 5)))
     rests = []
     for took_ms in (0, 100):
         ask = asked(node)
         both_say(node, held_by(ask, round=ask.round))
-        pass_time(node, took_ms)
+        advance_clocks(node, took_ms)
         for number in (1, 2):
             both_say(node, RoundBegun(ask.request, PARTITION, ask.round + number, ""))
         both_say(node, Reaped(ask.request, PARTITION, ()))
@@ -756,10 +756,10 @@ def test_when_a_pass_takes_its_time_the_next_one_comes_later() -> None:
 
 
 def test_after_the_longest_pass_a_node_rests_a_second() -> None:
-    node = holding(*((key, TOMBSTONE) for key in keys_of(KEYS_MAX + 5)))
+    node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_MAX + 5)))
     ask = asked(node)
     both_say(node, held_by(ask))
-    pass_time(node, ANSWER_MS - 1)
+    advance_clocks(node, ANSWER_MS - 1)
     for number in (1, 2):
         both_say(node, RoundBegun(ask.request, PARTITION, number, ""))
     both_say(node, Reaped(ask.request, PARTITION, ()))
@@ -769,12 +769,12 @@ def test_after_the_longest_pass_a_node_rests_a_second() -> None:
 
 
 def test_a_partition_has_one_pass_at_a_time_however_long_it_takes() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
     effects: list[Effect] = []
     for answer in (held_by(ask), RoundBegun(ask.request, PARTITION, 1, ""), RoundBegun(ask.request, PARTITION, 2, "")):
         for _ in range(5):
-            pass_time(node, 900)
+            advance_clocks(node, 900)
             effects += node.step(Tick())
         both_say(node, answer)
 
@@ -786,11 +786,11 @@ def test_a_partition_has_one_pass_at_a_time_however_long_it_takes() -> None:
 def test_each_pass_has_its_own_time_to_be_answered_in() -> None:
     node = holding_dead(dead_in(2))
     first, second = asks(node.step(Tick()))
-    pass_time(node, ANSWER_MS - 1)
+    advance_clocks(node, ANSWER_MS - 1)
     for peer in "bc":
-        node.hears(peer, held_by(first))
+        node.receive(peer, held_by(first))
 
-    pass_time(node, 1)
+    advance_clocks(node, 1)
     due_ms = node.next_due_ms
     node.step(Tick())
 
@@ -803,19 +803,19 @@ def test_each_pass_has_its_own_time_to_be_answered_in() -> None:
 # With members that own nothing of the partition
 
 
-def leading() -> Five:
+def leading() -> NodeOfFive:
     """An owner of five members that holds one tombstone."""
-    node = Five(limits=LIMITS)
-    node.hears(node.others[0], StoreReplica(0, 1000, 1, 0, node.key, TOMBSTONE))
+    node = NodeOfFive(limits=LIMITS)
+    node.receive(node.others[0], StoreReplica(0, 1000, 1, 0, node.key, TOMBSTONE))
     return node
 
 
 def all_say(
-    node: Five, effects: list[Effect], kind: type, answer: Callable[[PeerMessage], PeerMessage]
+    node: NodeOfFive, effects: list[Effect], kind: type, answer: Callable[[PeerMessage], PeerMessage]
 ) -> list[Effect]:
     """Whoever was asked this answers; what follows from the last of them."""
     for to, message in sent(effects, kind):
-        last = node.hears(to, answer(message))  # type: ignore[arg-type]
+        last = node.receive(to, answer(message))  # type: ignore[arg-type]
     return last
 
 
@@ -848,9 +848,9 @@ def test_what_a_fallback_holds_something_under_stays() -> None:
     asks = until_next_pass(node)
     ask = asks[0].message  # type: ignore[union-attr]
     for peer in (*node.others, node.fallbacks[0]):
-        node.hears(peer, nothing_differs(ask))  # type: ignore[arg-type]
+        node.receive(peer, nothing_differs(ask))  # type: ignore[arg-type]
 
-    effects = node.hears(node.fallbacks[1], ReapHeld(ask.request, ask.partition, 0, "", (0,)))  # type: ignore[union-attr]
+    effects = node.receive(node.fallbacks[1], ReapHeld(ask.request, ask.partition, 0, "", (0,)))  # type: ignore[union-attr]
 
     assert sent(effects, BeginRound) == []
     assert node.store.get(node.key) == bytes(8) + TOMBSTONE
@@ -862,7 +862,7 @@ def test_without_the_word_of_every_fallback_nothing_goes_on(silent: int) -> None
     asks = until_next_pass(node)
 
     effects = [
-        node.hears(to, nothing_differs(ask))  # type: ignore[arg-type]
+        node.receive(to, nothing_differs(ask))  # type: ignore[arg-type]
         for to, ask in sent(asks, ReapAsk)
         if to != node.fallbacks[silent]
     ]
@@ -873,35 +873,35 @@ def test_without_the_word_of_every_fallback_nothing_goes_on(silent: int) -> None
 def test_nothing_is_asked_while_a_fallback_is_down() -> None:
     """It may hold what the tombstone covers."""
     node = leading()
-    node.sees_down(node.fallbacks[1])
+    node.mark_down(node.fallbacks[1])
 
     assert until_next_pass(node) == []
-    assert node.inspected(node.key).waits.startswith(f"{node.fallbacks[1]} is down; next pass in")
+    assert node.inspect(node.key).waits.startswith(f"{node.fallbacks[1]} is down; next pass in")
 
 
 def test_a_pass_ends_when_a_fallback_goes_down_in_the_middle() -> None:
     node = leading()
     asks = until_next_pass(node)
-    node.sees_down(node.fallbacks[1])
+    node.mark_down(node.fallbacks[1])
 
-    effects = [node.hears(to, nothing_differs(ask)) for to, ask in sent(asks, ReapAsk)]  # type: ignore[arg-type]
+    effects = [node.receive(to, nothing_differs(ask)) for to, ask in sent(asks, ReapAsk)]  # type: ignore[arg-type]
 
     assert not any(effects)
 
 
 def test_members_outside_the_layout_have_no_part_in_it() -> None:
     node = LoneNode(view(others="bcd", layout="abc", down="d"), limits=LIMITS)
-    node.hears("b", StoreReplica(0, 1000, 1, 0, KEY, TOMBSTONE))
+    node.receive("b", StoreReplica(0, 1000, 1, 0, KEY, TOMBSTONE))
 
     assert sorted(to for to, _ in sent(until_next_pass(node), ReapAsk)) == ["b", "c"]
 
 
 def test_who_holds_a_tombstone_for_others_leads_no_pass_and_looks_for_none() -> None:
-    node = Five(owning=False, limits=LIMITS)
-    node.holds(node.others[0], record=TOMBSTONE)
-    node.sees_down(*node.others)
+    node = NodeOfFive(owning=False, limits=LIMITS)
+    node.store_hint(node.others[0], record=TOMBSTONE)
+    node.mark_down(*node.others)
 
     effects = until_next_pass(node)
 
     assert sent(effects, ReapAsk) == []
-    assert (entries(node), node.counted("reap.blocked")) == (0, 0)
+    assert (entries(node), node.counter("reap.blocked")) == (0, 0)

@@ -2,11 +2,10 @@
 
 import pytest
 from support import nodes
-from support.fallbacks import Five
+from support.fallbacks import NodeOfFive
 from support.nodes import PARTITIONS, LoneNode, sent, view
 from support.records import record_of, sibling
 from support.tombstones import (
-    BESIDE,
     EXPIRES_MS,
     EXPIRING,
     KEY,
@@ -14,12 +13,13 @@ from support.tombstones import (
     PARTITION,
     RECREATED,
     TOMBSTONE,
+    TOMBSTONE_AND_VALUE,
     VALUE,
+    advance_clocks,
     digest,
-    holding,
     keys_of,
     node_round,
-    pass_time,
+    node_with,
 )
 
 from zdynamo.core.events import LogEvent, Send, ViewChanged
@@ -36,7 +36,7 @@ ASK = ReapAsk(7, PARTITION, 1, 0, (ITEM,))
 
 def says(node: LoneNode, message: PeerMessage, leader: str = "b") -> PeerMessage | None:
     """What the node answers to the leader of a pass, if anything."""
-    effects = node.hears(leader, message)
+    effects = node.receive(leader, message)
     assert len(effects) <= 1
     if not effects:
         return None
@@ -52,10 +52,12 @@ def in_round(round: int, node: LoneNode) -> LoneNode:
     return node
 
 
-@pytest.mark.parametrize("held", [VALUE, RECREATED, BESIDE, EXPIRING, record_of(sibling(1, tombstone=True)), b""])
+@pytest.mark.parametrize(
+    "held", [VALUE, RECREATED, TOMBSTONE_AND_VALUE, EXPIRING, record_of(sibling(1, tombstone=True)), b""]
+)
 def test_an_owner_says_what_it_does_not_hold_exactly_like_that(held: bytes) -> None:
     keys = keys_of(3)
-    node = holding((keys[0], TOMBSTONE), (keys[2], TOMBSTONE), *([(keys[1], held)] if held else []))
+    node = node_with((keys[0], TOMBSTONE), (keys[2], TOMBSTONE), *([(keys[1], held)] if held else []))
 
     answer = says(node, ReapAsk(7, PARTITION, 1, 0, tuple((key, digest(TOMBSTONE)) for key in keys)))
 
@@ -63,32 +65,32 @@ def test_an_owner_says_what_it_does_not_hold_exactly_like_that(held: bytes) -> N
 
 
 def test_an_owner_whose_clock_is_not_past_the_expiry_does_not_call_it_dead() -> None:
-    node = holding((KEY, EXPIRING))
+    node = node_with((KEY, EXPIRING))
     ask = ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(EXPIRING)),))
 
     answers = []
     for ahead_ms in (-1, 0):
-        pass_time(node, EXPIRES_MS + LIMITS.clock_skew_ms + ahead_ms - node.wall_ms)
+        advance_clocks(node, EXPIRES_MS + LIMITS.clock_skew_ms + ahead_ms - node.wall_ms)
         answers.append(says(node, ask))
 
     assert answers == [ReapHeld(7, PARTITION, 0, "", (0,)), ReapHeld(7, PARTITION, 0, "", ())]
 
 
 def test_an_expired_value_is_removed_only_when_it_is_past_its_expiry_here() -> None:
-    node = holding((KEY, EXPIRING))
+    node = node_with((KEY, EXPIRING))
     item = (KEY, digest(EXPIRING))
-    pass_time(node, EXPIRES_MS + LIMITS.clock_skew_ms - 1 - node.wall_ms)
+    advance_clocks(node, EXPIRES_MS + LIMITS.clock_skew_ms - 1 - node.wall_ms)
     in_round(2, node)
 
     early = says(node, Reap(7, PARTITION, 1, 2, (item,)))
-    pass_time(node, 1)
+    advance_clocks(node, 1)
     late = says(node, Reap(7, PARTITION, 1, 2, (item,)))
 
     assert (early, late) == (Reaped(7, PARTITION, (0,)), Reaped(7, PARTITION, ()))
 
 
 def test_what_was_proven_is_removed_with_its_entry() -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE)))
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     answer = says(node, Reap(7, PARTITION, 1, 2, (ITEM,)))
 
@@ -98,7 +100,7 @@ def test_what_was_proven_is_removed_with_its_entry() -> None:
 
 
 def test_to_remove_it_twice_is_to_remove_it_once() -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE)))
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     answers = [says(node, Reap(7, PARTITION, 1, 2, (ITEM, ITEM))) for _ in range(2)]
 
@@ -106,10 +108,10 @@ def test_to_remove_it_twice_is_to_remove_it_once() -> None:
     assert node.node.counters["tombstones.reaped"] == 1
 
 
-@pytest.mark.parametrize("later", [RECREATED, BESIDE])
+@pytest.mark.parametrize("later", [RECREATED, TOMBSTONE_AND_VALUE])
 def test_a_record_that_changes_between_proof_and_removal_stays(later: bytes) -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE)))
-    node.hears("c", StoreReplica(0, 1000, 1, 2, KEY, later))
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
+    node.receive("c", StoreReplica(0, 1000, 1, 2, KEY, later))
 
     answer = says(node, Reap(7, PARTITION, 1, 2, (ITEM,)))
 
@@ -118,14 +120,14 @@ def test_a_record_that_changes_between_proof_and_removal_stays(later: bytes) -> 
 
 
 def test_nothing_is_removed_before_its_round_is_begun() -> None:
-    node = in_round(1, holding((KEY, TOMBSTONE)))
+    node = in_round(1, node_with((KEY, TOMBSTONE)))
 
     assert says(node, Reap(7, PARTITION, 1, 2, (ITEM,))) == Reaped(7, PARTITION, (0,))
     assert node.store.get(KEY) is not None
 
 
 def test_a_round_is_begun_only_after_the_one_before_it() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     says(node, ASK)
 
     answer = says(node, BeginRound(7, PARTITION, 1, 2))
@@ -134,21 +136,21 @@ def test_a_round_is_begun_only_after_the_one_before_it() -> None:
 
 
 def test_a_round_that_is_begun_already_is_said_and_never_goes_back() -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE)))
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     assert says(node, BeginRound(7, PARTITION, 1, 1)) == RoundBegun(7, PARTITION, 2, "")
     assert says(node, BeginRound(7, PARTITION, 1, -5)) == RoundBegun(7, PARTITION, 2, "")
 
 
 def test_the_round_is_kept_over_a_restart() -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE)))
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     assert node_round(LoneNode(limits=LIMITS, store=node.store)) == 2
 
 
 def test_an_owner_that_has_restarted_takes_no_further_part() -> None:
     """It may have lost what it said that it holds, if its disk had not kept that yet."""
-    node = in_round(1, holding((KEY, TOMBSTONE)))
+    node = in_round(1, node_with((KEY, TOMBSTONE)))
     restarted = LoneNode(limits=LIMITS, store=node.store)
 
     begun = says(restarted, BeginRound(7, PARTITION, 1, 2))
@@ -159,7 +161,7 @@ def test_an_owner_that_has_restarted_takes_no_further_part() -> None:
 
 
 def test_an_owner_takes_part_in_the_latest_pass_of_a_leader_only() -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE)))
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     says(node, ReapAsk(8, PARTITION, 1, 2, (ITEM,)))
 
@@ -167,7 +169,7 @@ def test_an_owner_takes_part_in_the_latest_pass_of_a_leader_only() -> None:
 
 
 def test_two_leaders_may_lead_at_a_time() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     says(node, ASK, "b")
     says(node, ReapAsk(9, PARTITION, 1, 0, (ITEM,)), "c")
 
@@ -178,7 +180,7 @@ def test_two_leaders_may_lead_at_a_time() -> None:
 
 def test_one_leader_may_lead_in_several_partitions_at_a_time() -> None:
     other = partition_of_storage_key(keys_of(1, first="b")[0])
-    node = in_round(1, holding((KEY, TOMBSTONE)))
+    node = in_round(1, node_with((KEY, TOMBSTONE)))
     says(node, ReapAsk(8, other, 1, 0, ()))
 
     begun = [says(node, BeginRound(7, PARTITION, 1, 2)), says(node, BeginRound(8, other, 1, 1))]
@@ -206,22 +208,22 @@ def test_an_owner_remembers_so_many_passes_of_a_leader_and_forgets_the_oldest(mo
 
 
 def test_an_owner_one_behind_the_leader_takes_part() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
 
     assert says(node, ReapAsk(7, PARTITION, 1, 1, (ITEM,))) == ReapHeld(7, PARTITION, 0, "", ())
 
 
 def test_an_owner_two_behind_the_leader_finds_out_that_it_holds_an_old_copy() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
 
-    effects = node.hears("b", ReapAsk(7, PARTITION, 1, 2, (ITEM,)))
+    effects = node.receive("b", ReapAsk(7, PARTITION, 1, 2, (ITEM,)))
 
     assert sent(effects, ReapHeld) == [("b", ReapHeld(7, PARTITION, 2, "is recovering", ()))]
     assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["partition.quarantined"]
 
 
 def test_a_round_that_no_owner_can_be_in_is_not_believed() -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
 
     assert says(node, ReapAsk(7, PARTITION, 1, 2**63, (ITEM,))) == ReapHeld(7, PARTITION, 0, OLD_COPY, ())
 
@@ -233,7 +235,7 @@ def test_a_round_that_no_owner_can_be_in_is_not_believed() -> None:
 )
 def test_an_owner_that_recovers_takes_no_part(message: PeerMessage) -> None:
     node = LoneNode(view(took_over=True), limits=LIMITS)
-    node.hears("b", StoreReplica(0, 1000, 1, 0, KEY, TOMBSTONE))
+    node.receive("b", StoreReplica(0, 1000, 1, 0, KEY, TOMBSTONE))
 
     answer = says(node, message)
 
@@ -247,7 +249,7 @@ def test_an_owner_that_recovers_takes_no_part(message: PeerMessage) -> None:
 
 @pytest.mark.parametrize("partition", [-1, PARTITIONS, 2**40])
 def test_a_partition_that_does_not_exist_is_no_question(partition: int) -> None:
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
 
     assert says(node, ReapAsk(7, partition, 1, 0, (ITEM,))) is None
     assert says(node, BeginRound(7, partition, 1, 1)) is None
@@ -269,7 +271,7 @@ def test_a_node_that_owns_nothing_takes_no_part() -> None:
 
 
 def test_more_than_a_pass_may_hold_is_no_question() -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE)))
+    node = in_round(2, node_with((KEY, TOMBSTONE)))
     items = (ITEM,) * (KEYS_MAX + 1)
 
     assert says(node, ReapAsk(7, PARTITION, 1, 0, items)) is None
@@ -278,7 +280,7 @@ def test_more_than_a_pass_may_hold_is_no_question() -> None:
 
 @pytest.mark.parametrize("key", [b"", b"\xff\xffcounter", b"\x00", KEY + b"x", keys_of(1, first="b")[0]])
 def test_keys_of_elsewhere_are_not_held_and_not_removed(key: bytes) -> None:
-    node = in_round(2, holding((KEY, TOMBSTONE), (keys_of(1, first="b")[0], TOMBSTONE)))
+    node = in_round(2, node_with((KEY, TOMBSTONE), (keys_of(1, first="b")[0], TOMBSTONE)))
     item = (key, digest(TOMBSTONE))
     before = node.store.get(key)
 
@@ -290,7 +292,7 @@ def test_keys_of_elsewhere_are_not_held_and_not_removed(key: bytes) -> None:
 
 def test_an_owner_that_is_called_down_may_still_lead() -> None:
     """Being down is an opinion; what it asks is answered."""
-    node = holding((KEY, TOMBSTONE))
+    node = node_with((KEY, TOMBSTONE))
     node.step(ViewChanged(view(number=2, down="b")))
 
     assert says(node, ASK) == ReapHeld(7, PARTITION, 0, "", ())
@@ -299,15 +301,15 @@ def test_an_owner_that_is_called_down_may_still_lead() -> None:
 # A member of the layout that owns nothing of the partition
 
 
-def stand_in(*records: tuple[bytes, bytes], store: MemoryStore | None = None, round: int = 0) -> Five:
+def stand_in(*records: tuple[bytes, bytes], store: MemoryStore | None = None, round: int = 0) -> NodeOfFive:
     """It holds these records for an owner."""
-    node = Five(owning=False, store=store)
+    node = NodeOfFive(owning=False, store=store)
     for key, record in records:
-        node.holds(node.others[0], key=key, record=record, round=round)
+        node.store_hint(node.others[0], key=key, record=record, round=round)
     return node
 
 
-def ask_of(node: Five, *keys: bytes, number: int = 7, round: int = 0) -> ReapAsk:
+def ask_of(node: NodeOfFive, *keys: bytes, number: int = 7, round: int = 0) -> ReapAsk:
     return ReapAsk(number, node.partition, 1, round, tuple((key, digest(TOMBSTONE)) for key in keys or (node.key,)))
 
 
@@ -317,12 +319,12 @@ def test_who_stands_in_says_that_it_holds_nothing_under_the_keys() -> None:
     assert says(node, ask_of(node), node.others[0]) == ReapHeld(7, node.partition, 0, "", ())
 
 
-@pytest.mark.parametrize("held", [VALUE, TOMBSTONE, BESIDE, EXPIRING])
+@pytest.mark.parametrize("held", [VALUE, TOMBSTONE, TOMBSTONE_AND_VALUE, EXPIRING])
 def test_whatever_it_holds_under_a_key_keeps_what_is_dead_there(held: bytes) -> None:
     """It may be what the tombstone covers; also a tombstone is still to be brought to its owner."""
     node = stand_in()
     other = node.more_keys(1)[0]
-    node.holds(node.others[0], key=other, record=held)
+    node.store_hint(node.others[0], key=other, record=held)
 
     answer = says(node, ask_of(node, node.key, other), node.others[0])
 
@@ -335,11 +337,11 @@ def test_who_stands_in_begins_the_rounds_and_takes_nothing_older_afterwards() ->
     says(node, ask_of(node), leader)
 
     begun = [says(node, BeginRound(7, node.partition, 1, round), leader) for round in (1, 2)]
-    late = node.hears("b", StoreHint(8, 1000, 1, 0, node.key, VALUE, (leader,)))
+    late = node.receive("b", StoreHint(8, 1000, 1, 0, node.key, VALUE, (leader,)))
 
     assert begun == [RoundBegun(7, node.partition, round, "") for round in (1, 2)]
     assert sent(late, ReplicaRefused) == [("b", ReplicaRefused(8, "stale round", 2))]
-    assert (node.store.get(node.key), node.held) == (None, {})
+    assert (node.store.get(node.key), node.hint_backlog) == (None, {})
 
 
 @pytest.mark.parametrize("begun", [0, 1])
@@ -351,7 +353,7 @@ def test_what_it_is_given_to_hold_after_it_has_spoken_ends_the_pass(begun: int) 
     for round in range(1, begun + 1):
         says(node, BeginRound(7, node.partition, 1, round), leader)
 
-    node.holds(leader, record=VALUE)
+    node.store_hint(leader, record=VALUE)
 
     assert says(node, BeginRound(7, node.partition, 1, begun + 1), leader) == RoundBegun(
         7, node.partition, begun, RESTARTED
@@ -367,7 +369,7 @@ def test_what_it_is_given_to_hold_of_another_partition_ends_no_pass() -> None:
     says(node, ask_of(node), leader)
 
     owner = next(name for name in "bcde" if name in node.node.placement.readers_of(elsewhere))  # type: ignore[union-attr]
-    node.hears("b", StoreHint(8, 1000, 1, 0, elsewhere, VALUE, (owner,)))
+    node.receive("b", StoreHint(8, 1000, 1, 0, elsewhere, VALUE, (owner,)))
 
     assert says(node, BeginRound(7, node.partition, 1, 1), leader) == RoundBegun(7, node.partition, 1, "")
 
@@ -388,16 +390,16 @@ def test_once_it_has_handed_over_what_it_held_it_says_so() -> None:
     node = stand_in((stand_in().key, VALUE))
     leader = node.others[0]
     before = says(node, ask_of(node), leader)
-    ((_, over),) = sent(node.after(0), ReplayHint)
+    ((_, over),) = sent(node.advance(0), ReplayHint)
 
-    node.hears(leader, ReplicaStored(over.request))  # type: ignore[attr-defined]
+    node.receive(leader, ReplicaStored(over.request))  # type: ignore[attr-defined]
 
     assert before == ReapHeld(7, node.partition, 0, "", (0,))
     assert says(node, ask_of(node), leader) == ReapHeld(7, node.partition, 0, "", ())
 
 
 def test_who_stands_in_may_not_lead() -> None:
-    node = Five()
+    node = NodeOfFive()
 
     assert says(node, ask_of(node), node.fallbacks[0]) is None
 
@@ -418,7 +420,7 @@ def test_who_stands_in_and_holds_nothing_learns_the_round_without_a_doubt() -> N
     """It may have lost its disk; what is not there cannot be old."""
     node = stand_in()
 
-    effects = node.hears(node.others[0], ask_of(node, round=5))
+    effects = node.receive(node.others[0], ask_of(node, round=5))
 
     assert sent(effects, ReapHeld) == [(node.others[0], ReapHeld(7, node.partition, 5, "", ()))]
 
@@ -426,6 +428,6 @@ def test_who_stands_in_and_holds_nothing_learns_the_round_without_a_doubt() -> N
 def test_who_stands_in_with_an_old_copy_takes_no_part() -> None:
     node = stand_in((stand_in().key, VALUE))
 
-    effects = node.hears(node.others[0], ask_of(node, round=5))
+    effects = node.receive(node.others[0], ask_of(node, round=5))
 
     assert sent(effects, ReapHeld) == [(node.others[0], ReapHeld(7, node.partition, 5, "is recovering", ()))]

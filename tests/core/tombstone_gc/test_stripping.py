@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, answers, delete, get, view
+from support.nodes import WALL_MS, LoneNode, delete, get, responses, view
 from support.records import merged, record, sibling
 
 from zdynamo.core.events import Tick, ViewChanged
@@ -43,7 +43,7 @@ def test_an_expired_value_that_is_not_reaped_loses_its_body_and_keeps_its_versio
 
     assert BODY not in node.record(key)
     assert decode_record(node.record(key)).clock == decode_record(EXPIRING).clock
-    assert [type(answer) for answer in answers(node.asked(get(r=1)))] == [Absent]
+    assert [type(answer) for answer in responses(node.submit(get(r=1)))] == [Absent]
     assert node.store.garbage[key[:2]] == len(EXPIRING)
 
 
@@ -60,11 +60,11 @@ def test_after_a_restart_a_sweep_of_several_steps_strips_only_expired_values():
     before, _ = node_with(TOUCHED)
     for number in range(600):
         before.node.replica.merge(0, before.key(b"%d" % number), EXPIRING, 0)
-    node = LoneNode(before.seen, store=before.store)
+    node = LoneNode(before.view, store=before.store)
 
     run(node, 5000)
 
-    assert (node.counted("expired.stripped"), node.record(node.key(b"k"))) == (600, TOUCHED)
+    assert (node.counter("expired.stripped"), node.record(node.key(b"k"))) == (600, TOUCHED)
 
 
 def test_an_unconfirmed_clock_strips_nothing():
@@ -80,7 +80,7 @@ def test_nothing_is_stripped_until_the_upgrade_is_finalized():
     run(node, 5000)
     assert node.record(key) == EXPIRING
 
-    node.step(ViewChanged(replace(node.seen, number=2, level=NEWEST)))
+    node.step(ViewChanged(replace(node.view, number=2, level=NEWEST)))
     run(node, 250)
 
     assert BODY not in node.record(key)
@@ -91,7 +91,7 @@ def test_a_touched_copy_restores_a_stripped_value_unless_the_key_was_deleted(is_
     node, key = node_with()
     run(node, 4000)
     if is_deleted:
-        node.asked(delete(r=1, w=1))
+        node.submit(delete(r=1, w=1))
 
     node.node.replica.merge(0, key, TOUCHED, 0)
 

@@ -26,31 +26,31 @@ class FormerOwner(LoneNode):
         super().__init__(view(others="bcd"))
         keys = (self.key(b"%d" % number) for number in range(99))
         self.left = next(key for key in keys if "a" not in REST.owners[partition_of_storage_key(key)])
-        self.hears("b", StoreReplica(0, 1000, 1, 0, self.left, RECORD))
+        self.receive("b", StoreReplica(0, 1000, 1, 0, self.left, RECORD))
         for layout in (TAKING, LEAVING, REST):
             self.adopts(layout)
 
     def adopts(self, layout: Layout) -> None:
         self.step(ViewChanged(view(others="bcd", layout=layout, number=layout.number)))
 
-    def after(self, ms: int) -> list[Effect]:
+    def advance(self, ms: int) -> list[Effect]:
         self.monotonic_ms += ms
         return self.step(Tick())
 
     def compared(self, *holding: str, lacking: str = "") -> list[Effect]:
         """It asks the owners: these hold the same record, and those do not."""
-        asked = dict(sent(self.after(AGAIN_MS), CompareRecords))
+        asked = dict(sent(self.advance(AGAIN_MS), CompareRecords))
         assert sorted(asked) == ["b", "c", "d"]
         request = asked["b"].request  # type: ignore[attr-defined]
         effects: list[Effect] = []
         for owner in (*holding, *lacking):
-            effects += self.hears(owner, RecordsCompared(request, 4, (0,) if owner in lacking else ()))
+            effects += self.receive(owner, RecordsCompared(request, 4, (0,) if owner in lacking else ()))
         return effects
 
     @property
     def partitions_left(self) -> int:
         """What it tells of itself."""
-        ((_, told),) = sent(self.hears("b", LayoutStatusRequest(4)), LayoutStatusResponse)
+        ((_, told),) = sent(self.receive("b", LayoutStatusRequest(4)), LayoutStatusResponse)
         assert isinstance(told, LayoutStatusResponse)
         return told.left
 
@@ -60,7 +60,7 @@ def test_what_is_left_is_dropped_when_the_owners_have_it() -> None:
     before = node.partitions_left
 
     node.compared("b", "c", "d")
-    node.after(0)
+    node.advance(0)
 
     assert (before, node.partitions_left) == (1, 0)
     assert node.store.get(node.left) is None
@@ -72,9 +72,9 @@ def test_what_is_left_stays_until_the_checkpoint_of_a_backup_is_made() -> None:
     kept = []
 
     for step in ("hold", "make"):
-        node.asked(Checkpoint(bytes(16), "", "backup", step))  # type: ignore[arg-type]
+        node.submit(Checkpoint(bytes(16), "", "backup", step))  # type: ignore[arg-type]
         node.compared("b", "c", "d")
-        node.after(0)
+        node.advance(0)
         kept.append(node.store.get(node.left) is not None)
 
     assert kept == [True, False]
@@ -86,7 +86,7 @@ def test_an_owner_that_holds_another_record_or_none_is_sent_this_one() -> None:
     effects = node.compared("b", "c", lacking="d")
     held = node.record(node.left)
     ((to, message),) = sent(effects, ReplayHint)
-    node.hears("d", ReplicaStored(message.request))  # type: ignore[attr-defined]
+    node.receive("d", ReplicaStored(message.request))  # type: ignore[attr-defined]
 
     assert (to, message.key, message.record) == ("d", node.left, RECORD)  # type: ignore[attr-defined]
     assert (held, node.record(node.left)) == (RECORD, b"")
@@ -96,36 +96,36 @@ def test_what_too_few_owners_are_known_to_hold_stays_and_is_tried_again() -> Non
     node = FormerOwner()
 
     node.compared("b")
-    node.after(ANSWER_MS)
+    node.advance(ANSWER_MS)
 
     assert node.record(node.left) == RECORD
-    assert sent(node.after(AGAIN_MS), CompareRecords)
+    assert sent(node.advance(AGAIN_MS), CompareRecords)
 
 
 def test_what_has_changed_since_the_owners_were_asked_stays() -> None:
     """It is held for an owner, and will be handed over to it."""
     node = FormerOwner()
     newer = record(b"newer", counter=2)
-    asked = dict(sent(node.after(AGAIN_MS), CompareRecords))
+    asked = dict(sent(node.advance(AGAIN_MS), CompareRecords))
 
-    node.hears("b", StoreHint(1, 1000, 4, 0, node.left, newer, ("c",)))
+    node.receive("b", StoreHint(1, 1000, 4, 0, node.left, newer, ("c",)))
     for owner, message in asked.items():
-        node.hears(owner, RecordsCompared(message.request, 4, ()))  # type: ignore[attr-defined]
+        node.receive(owner, RecordsCompared(message.request, 4, ()))  # type: ignore[attr-defined]
 
     assert node.record(node.left) == newer
 
 
 def test_an_owner_tells_which_records_it_does_not_hold_like_that() -> None:
     former = FormerOwner()
-    ((_, message), *_) = sent(former.after(AGAIN_MS), CompareRecords)
+    ((_, message), *_) = sent(former.advance(AGAIN_MS), CompareRecords)
     assert isinstance(message, CompareRecords)
     owner = LoneNode(view("b", "acd"))
     for layout in (TAKING, LEAVING, REST):
         owner.step(ViewChanged(view("b", "acd", layout=layout, number=layout.number)))
 
-    lacks = owner.hears("a", message)
-    owner.hears("c", StoreReplica(0, 1000, 4, 0, former.left, RECORD))
-    holds = owner.hears("a", message)
+    lacks = owner.receive("a", message)
+    owner.receive("c", StoreReplica(0, 1000, 4, 0, former.left, RECORD))
+    holds = owner.receive("a", message)
 
     assert lacks == [Send("a", RecordsCompared(message.request, 4, (0,)))]
     assert holds == [Send("a", RecordsCompared(message.request, 4, ()))]
@@ -134,27 +134,27 @@ def test_an_owner_tells_which_records_it_does_not_hold_like_that() -> None:
 def test_an_owner_that_may_lack_newer_records_itself_never_says_that_it_holds_one() -> None:
     """Else the last copy of what is newest could be dropped."""
     former = FormerOwner()
-    ((_, message), *_) = sent(former.after(AGAIN_MS), CompareRecords)
+    ((_, message), *_) = sent(former.advance(AGAIN_MS), CompareRecords)
     assert isinstance(message, CompareRecords)
     emptied = LoneNode(view("b", "acd", layout=REST))
 
-    emptied.hears("c", StoreReplica(0, 1000, 4, 0, former.left, RECORD))
+    emptied.receive("c", StoreReplica(0, 1000, 4, 0, former.left, RECORD))
 
-    assert emptied.hears("a", message) == [Send("a", RecordsCompared(message.request, 4, (0,)))]
+    assert emptied.receive("a", message) == [Send("a", RecordsCompared(message.request, 4, (0,)))]
 
 
 def test_an_owner_in_whose_place_nobody_comes_lacks_something_until_those_who_stay_have_all() -> None:
     """Three nodes become two: reads must not move before."""
     node = LoneNode()
     key = node.key(b"k")
-    node.hears("b", StoreReplica(0, 1000, 1, 0, key, RECORD))
+    node.receive("b", StoreReplica(0, 1000, 1, 0, key, RECORD))
     node.step(ViewChanged(view(layout=layout_changing("abc", "bc"), number=2)))
 
     early = lacking(node)
     for _ in range(PARTITIONS):
         node.monotonic_ms += AGAIN_MS
         for owner, message in sent(node.step(Tick()), CompareRecords):
-            node.hears(owner, RecordsCompared(message.request, 2, ()))  # type: ignore[attr-defined]
+            node.receive(owner, RecordsCompared(message.request, 2, ()))  # type: ignore[attr-defined]
 
     assert (early, lacking(node)) == (PARTITIONS, 0)
     assert node.record(key) == RECORD
@@ -162,7 +162,7 @@ def test_an_owner_in_whose_place_nobody_comes_lacks_something_until_those_who_st
 
 def lacking(node: LoneNode) -> int:
     """Partitions that it still has to take over, or to bring to others."""
-    ((_, told),) = sent(node.hears("b", LayoutStatusRequest(2)), LayoutStatusResponse)
+    ((_, told),) = sent(node.receive("b", LayoutStatusRequest(2)), LayoutStatusResponse)
     assert isinstance(told, LayoutStatusResponse)
     return told.lacking
 
@@ -172,6 +172,6 @@ def test_a_record_is_kept_if_all_its_owners_are_removed_before_they_confirm_it()
     node.compared()
 
     node.step(ViewChanged(view(others="", layout=REST, number=REST.number + 1)))
-    node.after(ANSWER_MS)
+    node.advance(ANSWER_MS)
 
     assert node.record(node.left) == RECORD

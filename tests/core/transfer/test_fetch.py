@@ -3,15 +3,15 @@
 from collections.abc import Callable
 
 import pytest
-from support.fallbacks import Five
+from support.fallbacks import NodeOfFive
 from support.nodes import (
     CLUSTER,
     PARTITIONS,
     LoneNode,
-    answers,
     get,
     layout_changing,
     put,
+    responses,
     sent,
     view,
 )
@@ -95,7 +95,9 @@ class RecoveringNode(LoneNode):
         assert self.asked_for is not None
         (peer, asked), self.asked_for = self.asked_for, None
         return self.follow(
-            self.hears(peer, PartitionPage(asked.request, asked.partition, settled, round, records, last, asked.layout))
+            self.receive(
+                peer, PartitionPage(asked.request, asked.partition, settled, round, records, last, asked.layout)
+            )
         )
 
     def gets_all(self, peer_gives: Callable[[str, FetchPartition], PartitionPage] | None = None) -> list[Effect]:
@@ -104,7 +106,7 @@ class RecoveringNode(LoneNode):
         for _ in range(10_000):
             if self.asked_for is not None and peer_gives is not None:
                 (peer, asked), self.asked_for = self.asked_for, None
-                effects += self.follow(self.hears(peer, peer_gives(peer, asked)))
+                effects += self.follow(self.receive(peer, peer_gives(peer, asked)))
             elif self.asked_for is not None:
                 effects += self.gets()
             elif not self.recovering:
@@ -119,7 +121,7 @@ class RecoveringNode(LoneNode):
 
     @property
     def notices(self) -> tuple[str, ...]:
-        return self.describes().notices
+        return self.describe().notices
 
     def transfer(self, peer: str = "b") -> Transfer:
         """How much of partition 0 a peer has given."""
@@ -127,7 +129,7 @@ class RecoveringNode(LoneNode):
 
     def fetched(self, key: bytes) -> ReplicaFetched:
         """What it answers to whoever reads the key."""
-        ((_, fetched),) = sent(self.hears("b", FetchReplica(5, 1000, 1, key)), ReplicaFetched)
+        ((_, fetched),) = sent(self.receive("b", FetchReplica(5, 1000, 1, key)), ReplicaFetched)
         assert isinstance(fetched, ReplicaFetched)
         return fetched
 
@@ -168,7 +170,7 @@ def test_the_next_page_begins_behind_the_last() -> None:
 def test_what_is_given_is_merged_with_what_was_written_meanwhile() -> None:
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
-    node.hears("c", StoreReplica(1, 1000, 1, 0, key, record(b"new", actor=8)))
+    node.receive("c", StoreReplica(1, 1000, 1, 0, key, record(b"new", actor=8)))
 
     node.gets(((key, record(b"old", actor=7)),))
 
@@ -200,24 +202,24 @@ def test_all_is_settled_in_the_end_and_absent_keys_are_answered_again() -> None:
     node = RecoveringNode()
 
     effects = node.gets_all()
-    asked = node.asked(get(1, b"nothing"))
+    asked = node.submit(get(1, b"nothing"))
     ((_, fetch), _) = sent(asked, FetchReplica)
-    answered = node.hears("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
+    answered = node.receive("b", ReplicaFetched(fetch.request, True, 0, b""))  # type: ignore[attr-defined]
 
     assert names_noted(effects) == ["partitions.settled"]
-    assert [type(answer) for answer in answers(answered)] == [Absent]
+    assert [type(answer) for answer in responses(answered)] == [Absent]
     assert node.notices == ()
 
 
 def test_until_then_an_absent_key_is_not_answered_by_its_word() -> None:
     node = RecoveringNode()
 
-    asked = node.asked(get(1, b"nothing"))
+    asked = node.submit(get(1, b"nothing"))
     ((_, fetch), _) = sent(asked, FetchReplica)
     for peer in "bc":
-        last = node.hears(peer, ReplicaFetched(fetch.request, peer == "b", 0, b""))  # type: ignore[attr-defined]
+        last = node.receive(peer, ReplicaFetched(fetch.request, peer == "b", 0, b""))  # type: ignore[attr-defined]
 
-    assert [type(answer) for answer in answers(last)] == [QuorumNotMet]
+    assert [type(answer) for answer in responses(last)] == [QuorumNotMet]
 
 
 def test_owners_that_are_in_doubt_themselves_settle_it_only_loudly() -> None:
@@ -272,7 +274,7 @@ def test_a_peer_is_asked_once_it_has_said_hello() -> None:
     """Before, it would drop the question."""
     node = Stranger()
 
-    node.hears("c", LoneNode.hello(node, "c"))
+    node.receive("c", LoneNode.hello(node, "c"))
     later = node.tick(LINK_MS)
 
     assert fetches(node.effects) == []
@@ -312,7 +314,7 @@ def test_a_page_that_nobody_asked_for_is_not_taken() -> None:
     request = node.asked_for[1].request
 
     for peer, number, partition in (("c", request, 0), ("b", request + 1, 0), ("b", request, 1), ("b", request, -1)):
-        node.hears(peer, PartitionPage(number, partition, True, 0, ((key, record(b"v")),), last=True, layout=1))
+        node.receive(peer, PartitionPage(number, partition, True, 0, ((key, record(b"v")),), last=True, layout=1))
 
     assert node.store.get(key) is None
     assert len(node.recovering) == PARTITIONS
@@ -410,7 +412,7 @@ def test_a_round_is_learnt_from_whoever_gives() -> None:
 def test_what_an_owner_gives_of_an_old_copy_is_not_taken() -> None:
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
-    node.hears("c", StoreReplica(1, 1000, 1, 5, key, record(b"new")))
+    node.receive("c", StoreReplica(1, 1000, 1, 5, key, record(b"new")))
 
     node.tick()
     node.tick()
@@ -426,12 +428,12 @@ def test_what_an_owner_gives_of_an_old_copy_is_not_taken() -> None:
 def giver(*keys: bytes, value: bytes = b"v") -> LoneNode:
     node = LoneNode()
     for key in keys:
-        node.hears("b", StoreReplica(1, 1000, 1, 0, key, record(value)))
+        node.receive("b", StoreReplica(1, 1000, 1, 0, key, record(value)))
     return node
 
 
 def page_of(node: LoneNode, message: FetchPartition, peer: str = "b") -> PartitionPage | None:
-    pages = sent(node.hears(peer, message), PartitionPage)
+    pages = sent(node.receive(peer, message), PartitionPage)
     return pages[0][1] if pages else None  # type: ignore[return-value]
 
 
@@ -514,7 +516,7 @@ OLD, NEW, THIRD = keys_in(0, 3)
 def old_copy(*, buckets: tuple[Bucket, ...] = ()) -> RecoveringNode:
     """A settled node that holds a value which the others have removed: they are in round 5."""
     node = RecoveringNode(view(), buckets=buckets)
-    node.hears("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
     return node
 
 
@@ -530,7 +532,7 @@ def given(
 def test_an_owner_two_rounds_behind_knows_nothing_of_the_partition_any_more() -> None:
     node = old_copy()
 
-    effects = node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    effects = node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     assert names_noted(effects) == ["partition.quarantined"]
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(2))]
@@ -542,7 +544,7 @@ def test_an_owner_two_rounds_behind_knows_nothing_of_the_partition_any_more() ->
 def test_one_round_behind_is_no_old_copy() -> None:
     node = old_copy()
 
-    node.hears("b", StoreReplica(2, 1000, 1, 1, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 1, NEW, record(b"new", actor=8)))
 
     assert node.recovering == []
     assert node.fetched(OLD).record == record(b"removed since")
@@ -551,14 +553,14 @@ def test_one_round_behind_is_no_old_copy() -> None:
 def test_only_owners_are_believed_to_be_ahead() -> None:
     node = RecoveringNode(view(others="bcd", layout="abc"))
 
-    node.hears("d", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("d", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     assert node.recovering == []
 
 
 def test_what_was_removed_elsewhere_does_not_come_back_from_an_old_copy() -> None:
     node = old_copy()
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     given(node, ((NEW, record(b"new", actor=8)),))
 
@@ -570,7 +572,7 @@ def test_what_was_removed_elsewhere_does_not_come_back_from_an_old_copy() -> Non
 
 def test_where_nobody_else_is_sure_an_old_copy_comes_back_and_the_node_says_so() -> None:
     node = old_copy()
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     given(node, (), settled=False)
 
@@ -582,7 +584,7 @@ def test_where_nobody_else_is_sure_an_old_copy_comes_back_and_the_node_says_so()
 def test_an_old_copy_does_not_come_back_because_a_power_cut_has_made_the_others_unsure() -> None:
     """What it holds was on their disks when they began the rounds since."""
     node = old_copy()
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     given(node, (), settled=False, durable=True)
 
@@ -592,7 +594,7 @@ def test_an_old_copy_does_not_come_back_because_a_power_cut_has_made_the_others_
 
 def test_who_has_not_begun_the_round_by_which_a_copy_is_old_may_have_lost_what_is_in_it() -> None:
     node = old_copy()
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     given(node, (), settled=False, durable=True, round=4)
 
@@ -603,8 +605,8 @@ def test_of_an_old_copy_only_what_is_in_buckets_without_proof_comes_back() -> No
     """Where one copy is enough for a write, two others cannot know all; elsewhere they do."""
     (cached,) = keys_in(0, 1, b"cache")
     node = old_copy(buckets=(Bucket("cache", w=1), Bucket("strict", w=3)))
-    node.hears("b", StoreReplica(1, 1000, 1, 0, cached, record(b"cached")))
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, cached, record(b"cached")))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     effects = given(node, ((NEW, record(b"new", actor=8)),))
 
@@ -630,7 +632,7 @@ def test_a_node_says_which_buckets_were_settled_without_proof(
     sure: str, buckets: tuple[Bucket, ...], told: str
 ) -> None:
     node = old_copy(buckets=buckets)
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     node.gets_all(
         lambda peer, asked: PartitionPage(asked.request, asked.partition, peer in sure, 5, (), last=True, layout=1)
@@ -641,21 +643,21 @@ def test_a_node_says_which_buckets_were_settled_without_proof(
 
 def test_an_old_copy_is_found_by_a_page_a_question_a_refusal_and_a_read() -> None:
     by_page, by_question, by_refusal, by_read = RecoveringNode(), old_copy(), old_copy(), old_copy()
-    by_page.hears("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
+    by_page.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
 
     by_page.gets(round=5)
-    by_question.hears("b", FetchPartition(1, 0, b"", PAGE_BYTES, 5, 1))
+    by_question.receive("b", FetchPartition(1, 0, b"", PAGE_BYTES, 5, 1))
     name = next(b"%d" % at for at in range(999) if partition_of_storage_key(by_refusal.key(b"%d" % at)) == 0)
-    effects = by_refusal.asked(put(1, name, b"mine"))
+    effects = by_refusal.submit(put(1, name, b"mine"))
     ((_, store), _) = sent(effects, StoreReplica)
-    by_refusal.hears("b", ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
-    ((_, fetch), _) = sent(by_read.asked(get(1, name)), FetchReplica)
-    by_read.hears("b", ReplicaFetched(fetch.request, True, 5, b""))  # type: ignore[attr-defined]
+    by_refusal.receive("b", ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
+    ((_, fetch), _) = sent(by_read.submit(get(1, name)), FetchReplica)
+    by_read.receive("b", ReplicaFetched(fetch.request, True, 5, b""))  # type: ignore[attr-defined]
 
     for node in (by_page, by_question, by_refusal, by_read):
         assert node.node.replica.partitions[0].round == 5
         assert 0 in node.recovering
-        assert node.counted("partitions.quarantined") == 1
+        assert node.counter("partitions.quarantined") == 1
 
 
 def test_what_recovers_and_holds_nothing_has_nothing_to_hide_but_what_it_was_given_may_be_out_of_date() -> None:
@@ -664,7 +666,7 @@ def test_what_recovers_and_holds_nothing_has_nothing_to_hide_but_what_it_was_giv
 
     node.gets(round=5)
 
-    assert node.counted("partitions.quarantined") == 0
+    assert node.counter("partitions.quarantined") == 0
     assert list(node.node.replica.partitions[0].transfers) == ["c"]
     assert node.asked_for is not None
     assert (node.asked_for[0], node.asked_for[1].partition, node.asked_for[1].round) == ("b", 0, 5)
@@ -673,11 +675,11 @@ def test_what_recovers_and_holds_nothing_has_nothing_to_hide_but_what_it_was_giv
 def test_what_this_process_has_written_over_nothing_is_not_quarantined() -> None:
     node = old_copy()
     assert node.key(NEW[10:]) == NEW
-    node.asked(put(1, NEW[10:], b"mine", w=1))
+    node.submit(put(1, NEW[10:], b"mine", w=1))
 
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
     given(node, ())
-    found = answers(node.asked(get(2, NEW[10:], r=1)))[0]
+    found = responses(node.submit(get(2, NEW[10:], r=1)))[0]
 
     assert isinstance(found, Found)
     assert {sibling.value for sibling in found.siblings} == {b"mine", b"new"}
@@ -687,19 +689,19 @@ def test_what_this_process_has_written_over_an_old_copy_is_written_anew_by_a_ret
     """Its record cannot be taken apart into what was seen in the old copy and what the writer had seen."""
     node = old_copy()
     assert node.key(OLD[10:]) == OLD
-    effects = node.asked(put(1, OLD[10:], b"mine"))
+    effects = node.submit(put(1, OLD[10:], b"mine"))
     ((_, store), _) = sent(effects, StoreReplica)
 
     refused = [
         effect
         for peer in "bc"
-        for effect in node.hears(peer, ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
+        for effect in node.receive(peer, ReplicaRefused(store.request, "stale round", 5))  # type: ignore[attr-defined]
     ]
-    retried = node.asked(put(1, OLD[10:], b"mine", attempt=2))
+    retried = node.submit(put(1, OLD[10:], b"mine", attempt=2))
     ((_, again), _) = sent(retried, StoreReplica)
 
     assert sent(refused, StoreReplica) == []
-    assert [type(answer) for answer in answers(refused)] == [OutcomeUnknown]
+    assert [type(answer) for answer in responses(refused)] == [OutcomeUnknown]
     assert isinstance(again, StoreReplica)
     assert again.round == 5
     assert [sibling.value for sibling in decode_record(again.record).siblings] == [b"mine"]
@@ -708,28 +710,28 @@ def test_what_this_process_has_written_over_an_old_copy_is_written_anew_by_a_ret
 def test_what_another_has_written_since_is_not_taken_for_what_was_quarantined() -> None:
     """Else the first would be acknowledged, and be nowhere."""
     node = old_copy()
-    effects = node.asked(put(1, OLD[10:], b"mine"))
+    effects = node.submit(put(1, OLD[10:], b"mine"))
     ((_, store), _) = sent(effects, StoreReplica)
     refused = ReplicaRefused(store.request, "stale round", 5)  # type: ignore[attr-defined]
-    node.hears("b", refused)
-    node.asked(put(2, OLD[10:], b"another's"))
+    node.receive("b", refused)
+    node.submit(put(2, OLD[10:], b"another's"))
 
-    lost = node.hears("c", refused)
+    lost = node.receive("c", refused)
 
     assert sent(lost, StoreReplica) == []
-    assert [type(answer) for answer in answers(lost)] == [OutcomeUnknown]
+    assert [type(answer) for answer in responses(lost)] == [OutcomeUnknown]
 
 
 def test_what_is_written_behind_the_first_slice_of_an_old_copy_is_new() -> None:
     first, *keys = keys_in(0, SLICE_RECORDS + 50)
     node = RecoveringNode(view())
     for key in keys:
-        node.hears("b", StoreReplica(1, 1000, 1, 0, key, record(b"removed since")))
-    node.hears("b", StoreReplica(2, 1000, 1, 5, keys[-1], record(b"new", actor=8)))
+        node.receive("b", StoreReplica(1, 1000, 1, 0, key, record(b"removed since")))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, keys[-1], record(b"new", actor=8)))
 
     node.tick()
-    node.hears("b", StoreReplica(3, 1000, 1, 5, first, record(b"first", actor=8)))
-    node.hears("b", StoreReplica(4, 1000, 1, 5, first, record(b"second", actor=9)))
+    node.receive("b", StoreReplica(3, 1000, 1, 5, first, record(b"first", actor=8)))
+    node.receive("b", StoreReplica(4, 1000, 1, 5, first, record(b"second", actor=9)))
 
     assert node.node.replica.partitions[0].state == "quarantining"
     assert {sibling.value for sibling in node.node.replica.load(first).record.siblings} == {b"first", b"second"}
@@ -740,7 +742,7 @@ def test_what_is_written_behind_the_first_slice_of_an_old_copy_is_new() -> None:
 
 def test_moving_into_quarantine_goes_on_after_a_restart() -> None:
     node = old_copy()
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     again = RecoveringNode(view(), store=node.store)
 
@@ -753,14 +755,14 @@ def test_moving_into_quarantine_goes_on_after_a_restart() -> None:
 def test_a_backup_made_while_an_older_one_was_in_quarantine_is_an_old_copy_as_a_whole(settled: bool) -> None:
     """What had come in sight by then is as old as what was hidden, also under a key that has been moved before."""
     node = old_copy()
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
     node.tick()
     assert node.node.replica.partitions[0].state == "quarantined"
     for key in (OLD, THIRD):
-        node.hears("b", StoreReplica(3, 1000, 1, 5, key, record(b"removed later", actor=9)))
+        node.receive("b", StoreReplica(3, 1000, 1, 5, key, record(b"removed later", actor=9)))
     backup = RecoveringNode(view(), store=node.store)
 
-    backup.hears("b", StoreReplica(2, 1000, 1, 7, NEW, record(b"newer", actor=9)))
+    backup.receive("b", StoreReplica(2, 1000, 1, 7, NEW, record(b"newer", actor=9)))
     assert [backup.fetched(key) for key in (OLD, THIRD)] == [ReplicaFetched(5, False, 7, b"")] * 2
     backup.gets_all(lambda _, asked: PartitionPage(asked.request, asked.partition, settled, 7, (), last=True, layout=1))
 
@@ -774,7 +776,7 @@ def test_a_backup_made_while_an_older_one_was_in_quarantine_is_an_old_copy_as_a_
 
 def test_while_an_old_copy_is_on_its_way_out_of_sight_nothing_of_it_is_given() -> None:
     node = old_copy()
-    node.hears("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
+    node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     assert page_of(node, FetchPartition(7, 0, b"", PAGE_BYTES, 5, 1)) == PartitionPage(
         7, 0, False, 5, (), last=False, layout=1
@@ -784,16 +786,16 @@ def test_while_an_old_copy_is_on_its_way_out_of_sight_nothing_of_it_is_given() -
 # Old copies of what is held for others
 
 
-def stand_in(round: int = 0, **of: MemoryStore) -> Five:
+def stand_in(round: int = 0, **of: MemoryStore) -> NodeOfFive:
     """It holds a value for an owner, under that round."""
-    node = Five(owning=False, **of)
-    node.holds(node.others[0], round=round)
+    node = NodeOfFive(owning=False, **of)
+    node.store_hint(node.others[0], round=round)
     return node
 
 
-def until_settled(node: Five) -> None:
+def until_settled(node: NodeOfFive) -> None:
     for _ in range(100):
-        node.after(100)
+        node.advance(100)
         if not node.node.replica.partitions.recovering:
             return
     raise AssertionError("it does not come to an end")
@@ -803,18 +805,18 @@ def test_an_old_copy_of_what_is_held_for_others_goes_with_its_hint() -> None:
     """It may be what was removed since; as with a lost disk, others have it, or it is among the copies lost."""
     node = stand_in()
 
-    effects = node.hears(node.others[1], ReplicaRefused(0, "nothing"), _held_elsewhere(node, round=5))
+    effects = node.receive(node.others[1], ReplicaRefused(0, "nothing"), _held_elsewhere(node, round=5))
     until_settled(node)
 
     assert "partition.quarantined" in names_noted(effects)
     assert node.store.get(node.key) is None
     assert quarantined(node) == []
     for _ in range(3):
-        node.after(5000)
+        node.advance(5000)
     assert node.node.replica.hints.targets_of(node.key) == []
 
 
-def _held_elsewhere(node: Five, round: int) -> StoreHint:
+def _held_elsewhere(node: NodeOfFive, round: int) -> StoreHint:
     """A record of the same partition, to be held under that round."""
     return StoreHint(3, 1000, 1, round, node.more_keys(1)[0], record(b"new", actor=8), (node.others[0],))
 
@@ -823,7 +825,7 @@ def test_what_it_is_given_under_the_new_round_stays() -> None:
     node = stand_in()
     later = _held_elsewhere(node, round=5)
 
-    effects = node.hears(node.others[1], later)
+    effects = node.receive(node.others[1], later)
     until_settled(node)
 
     assert sent(effects, ReplicaStored) == [(node.others[1], ReplicaStored(3))]
@@ -835,27 +837,27 @@ def test_an_old_copy_goes_away_also_when_it_was_moved_in_the_same_turn() -> None
     """A page comes and a tick follows, before anything is committed."""
     node = stand_in()
     first, second, owner = _owned_behind(node)
-    node.hears(owner, StoreReplica(1, 1000, 1, 0, first, record(b"an old one, too")))
-    node.hears(owner, StoreReplica(2, 1000, 1, 5, second, record(b"new", actor=8)))
+    node.receive(owner, StoreReplica(1, 1000, 1, 0, first, record(b"an old one, too")))
+    node.receive(owner, StoreReplica(2, 1000, 1, 5, second, record(b"new", actor=8)))
     asks: list[tuple[str, FetchPartition]] = []
     while not asks:
-        asks = fetches(node.after(1))
+        asks = fetches(node.advance(1))
     ((peer, asked),) = asks
-    node.hears(node.others[1], ReapAsk(3, node.partition, 1, 5, ((node.key, 1),)))
+    node.receive(node.others[1], ReapAsk(3, node.partition, 1, 5, ((node.key, 1),)))
     page = PartitionPage(asked.request, asked.partition, True, 5, (), last=True, layout=1)
 
     node.node.step(FromPeer(Frame(CLUSTER, peer, 1, "a", 1, (page,))), node.now)
     node.step(Tick())
     for _ in range(100):
-        for peer, asked in fetches(node.after(100)):
-            node.hears(peer, PartitionPage(asked.request, asked.partition, True, 5, (), last=True, layout=1))
+        for peer, asked in fetches(node.advance(100)):
+            node.receive(peer, PartitionPage(asked.request, asked.partition, True, 5, (), last=True, layout=1))
 
     assert node.node.replica.partitions.recovering == []
     assert node.store.get(node.key) is None
     assert quarantined(node) == []
 
 
-def _owned_behind(node: Five) -> tuple[bytes, bytes, str]:
+def _owned_behind(node: NodeOfFive) -> tuple[bytes, bytes, str]:
     """Two keys of a partition that it owns, behind the one that it does not, and another owner of that."""
     keys: dict[int, bytes] = {}
     for number in range(100_000):
@@ -871,10 +873,10 @@ def _owned_behind(node: Five) -> tuple[bytes, bytes, str]:
 
 def test_an_old_copy_is_noticed_also_where_it_was_only_just_taken() -> None:
     """Both in one turn: nothing is committed yet."""
-    node = Five(owning=False)
+    node = NodeOfFive(owning=False)
     old = StoreHint(2, 1000, 1, 0, node.key, record(b"removed since"), (node.others[0],))
 
-    node.hears(node.others[1], old, _held_elsewhere(node, round=5))
+    node.receive(node.others[1], old, _held_elsewhere(node, round=5))
     until_settled(node)
 
     assert node.store.get(node.key) is None
@@ -882,37 +884,37 @@ def test_an_old_copy_is_noticed_also_where_it_was_only_just_taken() -> None:
 
 def test_what_a_fallback_has_minted_itself_stays_when_it_hears_the_round() -> None:
     """It has seen nothing else, so it cannot be what was removed."""
-    node = Five(owning=False, down=3)
-    begun = node.asked(put(1, node.name, b"mine"))
+    node = NodeOfFive(owning=False, down=3)
+    begun = node.submit(put(1, node.name, b"mine"))
     ((fallback, held),) = sent(begun, StoreHint)
 
-    again = node.hears(fallback, ReplicaRefused(held.request, "stale round", 5))  # type: ignore[attr-defined]
-    done = node.hears(fallback, ReplicaStored(held.request))  # type: ignore[attr-defined]
+    again = node.receive(fallback, ReplicaRefused(held.request, "stale round", 5))  # type: ignore[attr-defined]
+    done = node.receive(fallback, ReplicaStored(held.request))  # type: ignore[attr-defined]
     until_settled(node)
 
     ((_, resent),) = sent(again, StoreHint)
     assert (resent.round, resent.record) == (5, held.record)  # type: ignore[attr-defined]
-    assert len(answers(done)) == 1
+    assert len(responses(done)) == 1
     assert node.store.get(node.key) is not None
     assert node.node.replica.hints.targets_of(node.key)
 
 
 def test_an_owner_that_refuses_what_is_handed_over_under_an_old_round_ends_it() -> None:
     node = stand_in()
-    ((owner, over),) = sent(node.after(0), ReplayHint)
+    ((owner, over),) = sent(node.advance(0), ReplayHint)
 
-    node.hears(owner, ReplicaRefused(over.request, "stale round", 5))  # type: ignore[attr-defined]
+    node.receive(owner, ReplicaRefused(over.request, "stale round", 5))  # type: ignore[attr-defined]
     until_settled(node)
-    node.after(5000)
-    node.after(5000)
+    node.advance(5000)
+    node.advance(5000)
 
-    assert (node.store.get(node.key), node.held) == (None, {})
+    assert (node.store.get(node.key), node.hint_backlog) == (None, {})
 
 
 def test_one_round_behind_what_is_held_is_no_old_copy() -> None:
     node = stand_in()
 
-    node.hears(node.others[1], _held_elsewhere(node, round=1))
+    node.receive(node.others[1], _held_elsewhere(node, round=1))
 
     assert node.node.replica.partitions.recovering == []
     assert node.store.get(node.key) is not None
@@ -920,9 +922,9 @@ def test_one_round_behind_what_is_held_is_no_old_copy() -> None:
 
 def test_a_fallback_that_holds_nothing_takes_the_round_as_it_is() -> None:
     """Its disk may have been lost."""
-    node = Five(owning=False)
+    node = NodeOfFive(owning=False)
 
-    node.hears(node.others[1], later := _held_elsewhere(node, round=5))
+    node.receive(node.others[1], later := _held_elsewhere(node, round=5))
 
     assert node.node.replica.partitions.recovering == []
     assert node.node.replica.partitions[node.partition].round == 5
@@ -937,9 +939,9 @@ def test_a_node_outside_the_layout_is_not_believed_to_be_ahead_of_a_fallback() -
         if "a" not in node.node.placement.readers_of(key := node.key(b"%d" % number))  # type: ignore[union-attr]
     )
     owner = node.node.placement.readers_of(key)[0]  # type: ignore[union-attr]
-    node.hears(owner, StoreHint(1, 1000, 1, 0, key, record(b"v"), (owner,)))
+    node.receive(owner, StoreHint(1, 1000, 1, 0, key, record(b"v"), (owner,)))
 
-    node.hears("f", StoreHint(2, 1000, 1, 5, key, record(b"w", actor=8), (owner,)))
+    node.receive("f", StoreHint(2, 1000, 1, 5, key, record(b"w", actor=8), (owner,)))
 
     assert node.node.replica.partitions.of(key).round == 0
     assert node.node.replica.partitions.recovering == []
@@ -981,7 +983,7 @@ def test_an_owner_that_leaves_and_is_not_sure_of_its_copy_is_not_enough() -> Non
 
 def test_nothing_is_given_to_who_has_adopted_another_layout() -> None:
     node = LoneNode()
-    node.hears("b", StoreReplica(1, 1000, 1, 0, OLD, record()))
+    node.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record()))
 
     page = page_of(node, FetchPartition(9, 0, b"", PAGE_BYTES, 0, 2))
 
@@ -994,7 +996,7 @@ def test_what_is_given_under_another_layout_counts_for_nothing() -> None:
     peer, asked = node.asked_for
     key = keys_in(asked.partition, 1)[0]
 
-    node.hears(peer, PartitionPage(asked.request, asked.partition, True, 0, ((key, record()),), last=True, layout=1))
+    node.receive(peer, PartitionPage(asked.request, asked.partition, True, 0, ((key, record()),), last=True, layout=1))
 
     assert node.record(key) == b""
     assert node.node.replica.partitions[asked.partition].transfers == {}
@@ -1006,7 +1008,7 @@ def test_no_more_is_asked_for_before_a_giver_has_served_its_clients() -> None:
     (peer, asked), node.asked_for = node.asked_for, None
     page = PartitionPage(asked.request, asked.partition, True, 0, (), last=True, layout=asked.layout, rest_ms=500)
 
-    node.follow(node.hears(peer, page))
+    node.follow(node.receive(peer, page))
     node.tick(499)
     early = node.asked_for
     node.tick(1)
@@ -1021,14 +1023,14 @@ def test_a_giver_whose_clients_wait_lets_others_wait_longer() -> None:
     for slow in (False, True):
         node = LoneNode(store=MemoryStore())
         for number in range(300):
-            node.hears("b", StoreReplica(number, 1000, 1, 0, node.key(b"%d" % number), record(b"x" * 1000)))
+            node.receive("b", StoreReplica(number, 1000, 1, 0, node.key(b"%d" % number), record(b"x" * 1000)))
         for number in range(200 * slow):
-            asked = node.asked(put(number, b"k%d" % number, w=2))
+            asked = node.submit(put(number, b"k%d" % number, w=2))
             node.monotonic_ms += 5 if number < 100 else 50
             ((_, message), *_) = sent(asked, StoreReplica)
-            node.hears("b", ReplicaStored(message.request))  # type: ignore[attr-defined]
-            node.hears("b", FetchPartition(number, 0, b"", PAGE_BYTES, 0, 1))
-        ((_, page),) = sent(node.hears("b", FetchPartition(999, 0, b"", PAGE_BYTES, 0, 1)), PartitionPage)
+            node.receive("b", ReplicaStored(message.request))  # type: ignore[attr-defined]
+            node.receive("b", FetchPartition(number, 0, b"", PAGE_BYTES, 0, 1))
+        ((_, page),) = sent(node.receive("b", FetchPartition(999, 0, b"", PAGE_BYTES, 0, 1)), PartitionPage)
         rests.append(page.rest_ms)  # type: ignore[attr-defined]
 
     assert rests[0] < rests[1]

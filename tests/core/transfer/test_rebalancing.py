@@ -1,7 +1,7 @@
 """Requests for keys that change hands: W of the owners until now have a write, and W of those to be."""
 
 import pytest
-from support.nodes import LoneNode, answers, get, layout_changing, put, request_id, sent, view
+from support.nodes import LoneNode, get, layout_changing, put, request_id, responses, sent, view
 
 from zdynamo.core.events import Effect, ViewChanged
 from zdynamo.core.ring.layout import at_rest, with_reads_moved
@@ -32,7 +32,7 @@ class Coordinator(LoneNode):
     def stored(self, effects: list[Effect], *peers: str) -> list[Effect]:
         """What follows when these say that they have what they are sent there."""
         numbers = {to: message.request for to, message in sent(effects, StoreReplica)}  # type: ignore[attr-defined]
-        return [effect for peer in peers for effect in self.hears(peer, ReplicaStored(numbers[peer]))]
+        return [effect for peer in peers for effect in self.receive(peer, ReplicaStored(numbers[peer]))]
 
 
 @pytest.mark.parametrize(
@@ -45,18 +45,18 @@ def test_a_put_is_done_when_w_owners_until_now_have_it_and_w_of_those_to_be(
     node = Coordinator()
     node.adopts(TAKING)
 
-    begun = node.asked(put(1, node.name, w=w))
+    begun = node.submit(put(1, node.name, w=w))
     early = node.stored(begun, *not_enough)
     done = node.stored(begun, enough)
 
     assert sorted(to for to, _ in sent(begun, StoreReplica)) == ["b", "c", "d"]
-    assert (answers(begun), answers(early)) == ([], [])
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert (responses(begun), responses(early)) == ([], [])
+    assert [type(answer) for answer in responses(done)] == [Done]
 
 
 def test_a_put_under_way_when_its_key_begins_to_change_hands_goes_to_all_owners_of_both_kinds() -> None:
     node = Coordinator()
-    before = node.asked(put(1, node.name, w=3))
+    before = node.submit(put(1, node.name, w=3))
     node.stored(before, "b")
 
     again = node.adopts(TAKING)
@@ -64,15 +64,15 @@ def test_a_put_under_way_when_its_key_begins_to_change_hands_goes_to_all_owners_
     done = node.stored(again, "d")
 
     assert sorted(to for to, _ in sent(again, StoreReplica)) == ["b", "c", "d"]
-    assert answers(early) == []
-    assert [type(answer) for answer in answers(done)] == [Done]
+    assert responses(early) == []
+    assert [type(answer) for answer in responses(done)] == [Done]
 
 
 def test_a_get_under_way_when_others_begin_to_answer_reads_asks_those() -> None:
     node = Coordinator()
     node.adopts(TAKING)
 
-    before = node.asked(get(1, node.name))
+    before = node.submit(get(1, node.name))
     again = node.adopts(LEAVING)
 
     assert sorted(to for to, _ in sent(before, FetchReplica)) == ["b", "c"]
@@ -83,7 +83,7 @@ def test_a_listing_under_way_when_others_begin_to_answer_reads_asks_those() -> N
     node = Coordinator()
     node.adopts(TAKING)
 
-    before = node.asked(ListKeys(request_id(1), "", 1000, "default", node.partition_of(node.name)))
+    before = node.submit(ListKeys(request_id(1), "", 1000, "default", node.partition_of(node.name)))
     again = node.adopts(LEAVING)
 
     assert sorted(to for to, _ in sent(before, ListReplica)) == ["b", "c"]
@@ -97,11 +97,11 @@ def test_requests_for_keys_whose_owners_stay_go_on_as_they_were() -> None:
         name for name in (b"%d" % number for number in range(99)) if not TAKING.others[node.partition_of(name)]
     )
 
-    begun = node.asked(put(1, stays))
+    begun = node.submit(put(1, stays))
     changed = node.adopts(TAKING)
 
-    assert (sent(changed, StoreReplica), answers(changed)) == ([], [])
-    assert [type(answer) for answer in answers(node.stored(begun, "b"))] == [Done]
+    assert (sent(changed, StoreReplica), responses(changed)) == ([], [])
+    assert [type(answer) for answer in responses(node.stored(begun, "b"))] == [Done]
 
 
 @pytest.mark.parametrize("w", [1, 2])
@@ -109,13 +109,13 @@ def test_a_coordinator_that_owns_the_key_no_more_is_none_of_the_w_that_have_a_pu
     """All owners are there: who reads R of them, with R+W > N, has to see it."""
     node = Coordinator()
     node.adopts(TAKING)
-    node.asked(put(1, node.name, w=w))
+    node.submit(put(1, node.name, w=w))
     node.adopts(LEAVING)
 
     again = node.adopts(REST)
     early = node.stored(again, *"bcd"[: w - 1])
 
-    assert (answers(again), answers(early)) == ([], [])
+    assert (responses(again), responses(early)) == ([], [])
 
 
 def test_a_put_that_a_replica_has_refused_under_a_later_layout_goes_to_it_again_when_that_is_adopted() -> None:
@@ -123,9 +123,9 @@ def test_a_put_that_a_replica_has_refused_under_a_later_layout_goes_to_it_again_
     node = Coordinator()
     names = (b"%d" % number for number in range(99))
     stays = next(name for name in names if not TAKING.others[node.partition_of(name)])
-    begun = dict(sent(node.asked(put(1, stays, w=3)), StoreReplica))
+    begun = dict(sent(node.submit(put(1, stays, w=3)), StoreReplica))
 
-    node.hears("c", ReplicaRefused(begun["c"].request, "stale layout", layout=2))  # type: ignore[attr-defined]
+    node.receive("c", ReplicaRefused(begun["c"].request, "stale layout", layout=2))  # type: ignore[attr-defined]
     again = node.adopts(TAKING)
 
     assert "c" in [to for to, _ in sent(again, StoreReplica)]

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 from structlog.testing import capture_logs
-from support.asgi import Http, ask, over_http
+from support.asgi import Http, ask, http_app
 from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
@@ -62,7 +62,7 @@ def test_every_route_but_those_for_probes_wants_a_token(
     if path in OPEN:
         assert answer.status == 200
     else:
-        assert answer.said == (401, "token")
+        assert answer.status_and_code == (401, "token")
         assert answer.headers["www-authenticate"].startswith("Basic ")
 
 
@@ -81,8 +81,8 @@ def test_a_token_is_taken_as_a_bearer_and_as_the_password_of_any_user(http: Http
     headers = way(token(reads=("default",)))  # type: ignore[operator]
 
     assert http.ask("GET", "/v1/buckets/default/keys/a", headers=headers).body == b"secret"
-    assert http.ask("PUT", "/v1/buckets/default/keys/a", b"mine", headers).said == (403, "rights")
-    assert http.ask("GET", "/v1/buckets/others/keys/a", headers=headers).said == (403, "rights")
+    assert http.ask("PUT", "/v1/buckets/default/keys/a", b"mine", headers).status_and_code == (403, "rights")
+    assert http.ask("GET", "/v1/buckets/others/keys/a", headers=headers).status_and_code == (403, "rights")
 
 
 def test_requests_that_are_served_at_a_time_keep_their_own_tokens(http: Http) -> None:
@@ -124,17 +124,20 @@ def beside(address: str, text: str) -> Iterator[Http]:
 def test_a_request_without_a_token_never_gets_the_rights_of_the_process(http: Http) -> None:
     with beside(http.state.node, f"{token(writes=('*',))} none") as gateway:
         for path in ("/v1/buckets/default/keys/a", "/members", "/v1/events?limit=1", "/"):
-            assert gateway.get(path).said == (401, "token")
-        assert gateway.ask("GET", "/v1/buckets/default/keys/a", headers=bearer(token())).said == (403, "rights")
+            assert gateway.get(path).status_and_code == (401, "token")
+        assert gateway.ask("GET", "/v1/buckets/default/keys/a", headers=bearer(token())).status_and_code == (
+            403,
+            "rights",
+        )
 
 
 def test_a_token_that_the_cluster_cannot_be_asked_about_lets_nobody_in() -> None:
     with beside("127.0.0.1:9", token()) as gateway:
-        assert gateway.ask("GET", "/v1/events", headers=bearer(token("forged"))).said == (503, "unreachable")
+        assert gateway.ask("GET", "/v1/events", headers=bearer(token("forged"))).status_and_code == (503, "unreachable")
 
 
 def test_without_a_key_nobody_is_asked_who_he_is(cluster: InProcessCluster) -> None:
-    with over_http(cluster) as open_to_all:
+    with http_app(cluster) as open_to_all:
         answer = open_to_all.ask("GET", "/members", headers={"authorization": "Basic bm9ib2R5OnBhc3N3b3Jk"})
 
     assert answer.status == 200

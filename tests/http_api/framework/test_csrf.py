@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from support.http_server import Place, served
+from support.http_server import RunningServer, http_server
 
 from zdynamo.http.framework.csrf import check_host
 from zdynamo.http.framework.problems import Problem
@@ -13,19 +13,19 @@ NAMES = frozenset({"node-1", "proxy.example"})
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[Place]:
-    with served(cluster, "node-1:7400") as made:
+def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster, "node-1:7400") as made:
         yield made
 
 
-def status(place: Place, host: str, method: str = "GET", path: str = "/ping") -> int:
+def status(place: RunningServer, host: str, method: str = "GET", path: str = "/ping") -> int:
     with place.connect() as connection:
         connection.sendall(f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: 0\r\n\r\n".encode())
         return int(connection.recv(4096).split(b" ")[1])
 
 
 @pytest.mark.parametrize("path", ["/ping", "/", "/kvstore/k", "/v1/events", "/metrics", "/docs"])
-def test_on_loopback_nothing_is_served_under_a_name_of_somebody_else(place: Place, path: str) -> None:
+def test_on_loopback_nothing_is_served_under_a_name_of_somebody_else(place: RunningServer, path: str) -> None:
     assert status(place, "evil.example:7403", path=path) == 403
     assert status(place, "evil.example", "DELETE", "/kvstore/k") == 403
 
@@ -33,7 +33,7 @@ def test_on_loopback_nothing_is_served_under_a_name_of_somebody_else(place: Plac
 @pytest.mark.parametrize(
     "host", ["127.0.0.1:7403", "localhost", "LOCALHOST:80", "[::1]:7403", "node-1:7403", "proxy.example"]
 )
-def test_on_loopback_it_is_served_under_its_own_names(place: Place, host: str) -> None:
+def test_on_loopback_it_is_served_under_its_own_names(place: RunningServer, host: str) -> None:
     assert status(place, host) == 200
 
 

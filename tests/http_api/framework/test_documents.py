@@ -2,7 +2,7 @@
 
 import msgpack
 import pytest
-from support.asgi import over_http
+from support.asgi import http_app
 
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.values import MSGPACK
@@ -38,7 +38,7 @@ def test_kvstore_accepts_lower_case_fields_and_a_ttl(http):
 
 @pytest.mark.parametrize("fields", [{}, {"value": 1, "ttl_ms": -1}, {"value": 1, "bucket": "other"}])
 def test_kvstore_refuses_fields_that_it_cannot_honour(http, fields):
-    assert http.ask("POST", "/kvstore", {"key": "refused", **fields}).said == (400, "malformed")
+    assert http.ask("POST", "/kvstore", {"key": "refused", **fields}).status_and_code == (400, "malformed")
     assert http.get("/kvstore/refused").status == 404
 
 
@@ -90,12 +90,12 @@ def test_a_document_that_is_too_complex_is_never_decoded_but_its_stored_bytes_ar
     documents = {JSON: b"[0" + b",[]" * CONTAINERS_MAX + b"]", MSGPACK: msgpack.packb([[]] * CONTAINERS_MAX)}
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
-        with over_http(cluster) as http:
+        with http_app(cluster) as http:
             assert http.ask("POST", "/kvstore", b'{"Key":"k","Value":%b}' % documents[JSON]).status == 413
             for kind, document in documents.items():
-                assert http.put(f"{KEYS}/{kind}", document, content_type=kind).said == (413, "too_large")
+                assert http.put(f"{KEYS}/{kind}", document, content_type=kind).status_and_code == (413, "too_large")
 
                 http.run(http.client.ask(make_put(kind, (kind, document), "default")))
 
-                assert http.get(f"/kvstore/{kind}").said == (406, "too_complex")
+                assert http.get(f"/kvstore/{kind}").status_and_code == (406, "too_complex")
                 assert http.get(f"{KEYS}/{kind}").body == document

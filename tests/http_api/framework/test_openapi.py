@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from support.asgi import Http
-from support.http_server import Place, served
+from support.http_server import RunningServer, http_server
 
 from zdynamo.http.app import OPERATIONS as DESCRIBED
 from zdynamo.http.framework.openapi import document
@@ -29,8 +29,8 @@ def has_wrong_requests(method: str, path: str) -> bool:
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[Place]:
-    with served(cluster) as made:
+def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster) as made:
         yield made
 
 
@@ -47,7 +47,7 @@ def api() -> "schemathesis.BaseSchema":
     + [("negative", *operation) for operation in OPERATIONS if has_wrong_requests(*operation)],
 )
 def test_the_application_keeps_to_the_document(
-    mode: str, method: str, path: str, api: "schemathesis.BaseSchema", place: Place
+    mode: str, method: str, path: str, api: "schemathesis.BaseSchema", place: RunningServer
 ) -> None:
     from schemathesis import GenerationMode
     from schemathesis.checks import not_a_server_error

@@ -54,7 +54,7 @@ def test_large_requests_beyond_what_there_is_room_for_are_told_to_come_again(htt
     refused = http.put("/v1/buckets/b/keys/room", b"1")
     http.state.release(BODIES_BYTES_MAX)
 
-    assert refused.said == (429, "overloaded")
+    assert refused.status_and_code == (429, "overloaded")
     assert http.put("/v1/buckets/b/keys/room", b"1").status == 204
 
 
@@ -75,7 +75,7 @@ def test_a_fault_of_our_own_is_500_and_the_next_request_is_served(
     failed = http.get("/kvstore/k")
     http.state.client = http.client
 
-    assert failed.said == (500, "unexpected")
+    assert failed.status_and_code == (500, "unexpected")
     assert "Traceback" in capsys.readouterr().err
     assert http.get("/ping").status == 200
 

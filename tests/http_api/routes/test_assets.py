@@ -69,4 +69,4 @@ def test_nothing_in_the_files_is_from_elsewhere() -> None:
 
 @pytest.mark.parametrize("path", ["/page/", "/page/none.js", "/page/../app.py", "/page/%2e%2e%2fapp.py", "/page/%ff"])
 def test_nothing_else_is_served(http: Http, path: str) -> None:
-    assert http.get(path).said == (404, "unknown_path")
+    assert http.get(path).status_and_code == (404, "unknown_path")

@@ -4,18 +4,18 @@ import json
 from typing import Any
 
 import pytest
-from support.asgi import Answer, Http, over_http
+from support.asgi import Http, HttpResponse, http_app
 
 from zdynamo.testkit.cluster import InProcessCluster
 
 MANY = "/v1/buckets/many/keys"
 
 
-def many(http: Http, *operations: dict[str, Any], query: str = "") -> Answer:
+def many(http: Http, *operations: dict[str, Any], query: str = "") -> HttpResponse:
     return http.ask("POST", MANY + query, {"operations": list(operations)})
 
 
-def lines(answer: Answer) -> list[dict[str, Any]]:
+def lines(answer: HttpResponse) -> list[dict[str, Any]]:
     assert (answer.status, answer.headers["content-type"]) == (200, "application/x-ndjson")
     return [json.loads(line) for line in answer.body.splitlines()]
 
@@ -83,7 +83,7 @@ def test_what_is_wrong_in_its_form_is_refused_as_a_whole(http: Http, operations:
 
 
 def test_nothing_is_asked_of_a_bucket_that_cannot_be(http: Http) -> None:
-    assert http.ask("POST", f"/v1/buckets/{'b' * 256}/keys", {"operations": []}).said == (400, "refused")
+    assert http.ask("POST", f"/v1/buckets/{'b' * 256}/keys", {"operations": []}).status_and_code == (400, "refused")
     assert many(http).json == {"answers": []}
 
 
@@ -129,7 +129,7 @@ def test_reads_keep_their_order_across_batches_and_an_outage_uses_the_timeout_on
     gets = [{"op": "get", "key": str(number)} for number in range(50)]
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
-        with over_http(cluster) as http:
+        with http_app(cluster) as http:
             many(http, *({"op": "put", "key": str(number), "value": number} for number in range(50)))
             healthy = many(http, *gets).json["answers"]
             for name in cluster.names:

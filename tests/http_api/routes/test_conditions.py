@@ -58,10 +58,13 @@ def test_a_write_with_an_unsupported_header_is_refused(http, route):
     headers |= {"content-range": "bytes 0-2/9", "range": "bytes=0-1"}
 
     for name, value in headers.items():
-        assert http.ask(*WRITES[route], {name: value}).said == (400, "malformed"), name
+        assert http.ask(*WRITES[route], {name: value}).status_and_code == (400, "malformed"), name
     if WRITES[route][2]:
-        assert http.ask(*WRITES[route], {"content-encoding": "identity, gzip"}).said == (415, "content_encoding")
-        assert http.ask(*WRITES[route], {"content-length": "999"}).said == (400, "malformed")
+        assert http.ask(*WRITES[route], {"content-encoding": "identity, gzip"}).status_and_code == (
+            415,
+            "content_encoding",
+        )
+        assert http.ask(*WRITES[route], {"content-length": "999"}).status_and_code == (400, "malformed")
     assert http.get(KEY) == before
 
 

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 import pytest
 from msgspec import to_builtins
-from support.asgi import Http, over_http
-from support.http_server import served
+from support.asgi import Http, http_app
+from support.http_server import http_server
 
 from zdynamo.admin.explanations import explanation
 from zdynamo.http.broadcaster import PEER_STREAMS_MAX, STREAMS_MAX, Subscriber
@@ -62,7 +62,7 @@ def test_events_tell_who_owns_what_once_and_each_second_what_nodes_are_like(http
 
 
 def test_a_layout_that_follows_another_is_told_then() -> None:
-    with InProcessCluster(Shape(nodes=1)) as cluster, over_http(cluster) as http:
+    with InProcessCluster(Shape(nodes=1)) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
 
         async def watch() -> tuple[Event, Event]:
@@ -167,7 +167,7 @@ def test_one_address_has_no_more_than_half_of_the_pages(http: Http) -> None:
 
 @pytest.mark.parametrize("headers", [{"origin": "https://evil.example"}, {"sec-fetch-site": "cross-site"}])
 def test_a_page_of_another_site_cannot_listen(http: Http, headers: dict[str, str]) -> None:
-    assert http.get("/v1/events", **headers).said == (403, "cross_origin")
+    assert http.get("/v1/events", **headers).status_and_code == (403, "cross_origin")
 
 
 def test_it_is_refused_as_an_answer_that_says_when_to_come_again(http: Http) -> None:
@@ -179,7 +179,7 @@ def test_it_is_refused_as_an_answer_that_says_when_to_come_again(http: Http) -> 
     for subscriber in subscribers:
         http.state.broadcaster.unsubscribe(subscriber)
 
-    assert answer.said == (503, "too_many_streams")
+    assert answer.status_and_code == (503, "too_many_streams")
     assert answer.headers["retry-after"] == "5"
 
 
@@ -211,7 +211,7 @@ def test_a_head_of_the_stream_ends(http: Http) -> None:
 
 
 def test_a_node_that_does_not_answer_is_told_and_so_is_its_return() -> None:
-    with InProcessCluster(Shape()) as cluster, over_http(cluster) as http:
+    with InProcessCluster(Shape()) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
 
         async def watch() -> list[str]:
@@ -228,7 +228,7 @@ def test_a_node_that_does_not_answer_is_told_and_so_is_its_return() -> None:
 
 
 def test_a_gateway_goes_on_with_another_node() -> None:
-    with InProcessCluster(Shape()) as cluster, over_http(cluster, gateway=True) as http:
+    with InProcessCluster(Shape()) as cluster, http_app(cluster, gateway=True) as http:
         cluster.wait_until_ready()
 
         async def watch() -> tuple[str, str]:
@@ -249,7 +249,7 @@ def test_a_gateway_goes_on_with_another_node() -> None:
 
 
 def test_a_stream_ends_in_order_when_the_process_is_told_to_stop(cluster: InProcessCluster) -> None:
-    with served(cluster) as place:
+    with http_server(cluster) as place:
         connection = http.client.HTTPConnection("127.0.0.1", place.port, timeout=WITHIN_S)
         connection.request("GET", "/v1/events")
         stream = connection.getresponse()

@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import PARTITIONS, LoneNode, answers, layout_changing, layout_owned_by, request_id, view
+from support.nodes import PARTITIONS, LoneNode, layout_changing, layout_owned_by, request_id, responses, view
 
 from zdynamo.http.routes.health import clock_problems, readiness_problems
 from zdynamo.protocol.client import DescribeCluster, DescribeNode, NodeDescription, Topology
@@ -12,8 +12,8 @@ from zdynamo.protocol.internal import View
 
 def described(seen: View) -> tuple[Topology, NodeDescription]:
     node = LoneNode(seen)
-    (topology,) = answers(node.asked(DescribeCluster(request_id(1), "")))
-    (description,) = answers(node.asked(DescribeNode(request_id(2), "")))
+    (topology,) = responses(node.submit(DescribeCluster(request_id(1), "")))
+    (description,) = responses(node.submit(DescribeNode(request_id(2), "")))
     assert isinstance(topology, Topology) and isinstance(description, NodeDescription)
     return topology, description
 
@@ -41,12 +41,12 @@ def test_once_enough_have_joined_a_member_that_is_removed_takes_no_other_out_of_
 def test_a_node_whose_clock_disagrees_with_its_peers_is_not_ready() -> None:
     node = LoneNode()
     node.confirm_clock()
-    before = clock_problems(node.describes())
+    before = clock_problems(node.describe())
 
     node.wall_ms -= 5_000
 
     assert before == []
-    assert clock_problems(node.describes()) == ["this node's clock differs from its peers by 5.0 s: check NTP"]
+    assert clock_problems(node.describe()) == ["this node's clock differs from its peers by 5.0 s: check NTP"]
 
 
 def test_a_node_that_may_lack_records_is_not_ready() -> None:

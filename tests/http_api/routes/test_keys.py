@@ -3,7 +3,7 @@
 from email import message_from_bytes
 
 import pytest
-from support.asgi import VALUE_BYTES_MAX, Answer, Http, over_http
+from support.asgi import VALUE_BYTES_MAX, Http, HttpResponse, http_app
 
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.values import MSGPACK, NESTED_MAX
@@ -151,7 +151,7 @@ def test_what_is_nested_is_refused_when_it_is_put_or_can_be_read_by_every_route(
     }
 
     if levels > NESTED_MAX:
-        assert {key: answer.said for key, answer in puts.items()} == dict.fromkeys(puts, (400, "malformed"))
+        assert {key: answer.status_and_code for key, answer in puts.items()} == dict.fromkeys(puts, (400, "malformed"))
         return
     with cluster.client() as client:
         for key in puts:
@@ -162,7 +162,7 @@ def test_what_is_nested_is_refused_when_it_is_put_or_can_be_read_by_every_route(
 def test_what_another_client_has_nested_too_deeply_for_json_is_an_error_of_its_own(http: Http) -> None:
     http.run(http.client.ask(make_put("deep", (MSGPACK, b"\x91" * 600 + b"\x90"), "default")))
 
-    assert http.get("/kvstore/deep").said == (500, "stored_malformed")
+    assert http.get("/kvstore/deep").status_and_code == (500, "stored_malformed")
     assert http.get("/v1/buckets/default/keys/deep").status == 200
 
 
@@ -188,13 +188,13 @@ def test_an_absent_key_has_the_context_of_its_tombstone(http: Http) -> None:
     absent = http.get(f"{KEYS}/dead")
     http.put(f"{KEYS}/dead", b"2", zdynamo_context=absent.context)
 
-    assert (deleted.status, absent.said) == (204, (404, "absent"))
+    assert (deleted.status, absent.status_and_code) == (204, (404, "absent"))
     assert absent.error["context"] == absent.context
     assert http.get(f"{KEYS}/dead").body == b"2"
 
 
 def test_a_delete_of_nothing_is_404(http: Http) -> None:
-    assert http.ask("DELETE", f"{KEYS}/never").said == (404, "absent")
+    assert http.ask("DELETE", f"{KEYS}/never").status_and_code == (404, "absent")
 
 
 def test_a_delete_with_a_context_leaves_what_that_has_not_seen(http: Http) -> None:
@@ -211,8 +211,8 @@ def test_if_none_match_writes_only_where_nothing_is(http: Http) -> None:
     second = http.put(f"{KEYS}/job", b"yours", if_none_match="*")
     third = http.put(f"{KEYS}/job", b"ours", if_match=f'"{second.context}"')
 
-    assert (first.status, second.said, third.status) == (204, (412, "condition_failed"), 204)
-    assert http.put(f"{KEYS}/job", b"late", if_match=second.context).said == (412, "condition_failed")
+    assert (first.status, second.status_and_code, third.status) == (204, (412, "condition_failed"), 204)
+    assert http.put(f"{KEYS}/job", b"late", if_match=second.context).status_and_code == (412, "condition_failed")
     assert http.get(f"{KEYS}/job").body == b"ours"
 
 
@@ -220,7 +220,7 @@ def test_a_time_to_live_ends_a_value(http: Http) -> None:
     http.put(f"{KEYS}/short?ttl_ms=1", b"1")
 
     assert http.get(f"{KEYS}/short").status in (200, 404)
-    assert wait_for(http, f"{KEYS}/short", 404).said == (404, "absent")
+    assert wait_for(http, f"{KEYS}/short", 404).status_and_code == (404, "absent")
 
 
 def test_quorums_and_deadlines_are_taken_from_the_query(http: Http) -> None:
@@ -287,7 +287,7 @@ def test_a_body_in_pieces_is_put_together_and_a_large_one_is_refused_before_its_
     pieces = [b"x" * 60_000, b"y" * 40_000]
 
     assert http.ask("PUT", f"{KEYS}/pieces", [*pieces]).status == 204
-    assert http.ask("PUT", f"{KEYS}/pieces", [*pieces, b"z", b"never read"]).said == (413, "too_large")
+    assert http.ask("PUT", f"{KEYS}/pieces", [*pieces, b"z", b"never read"]).status_and_code == (413, "too_large")
     assert http.get(f"{KEYS}/pieces").body == b"".join(pieces)
 
 
@@ -299,7 +299,7 @@ def test_a_bucket_that_is_none_is_400(http: Http) -> None:
 def test_with_too_few_nodes_a_get_is_503_with_needed_and_got_and_a_put_too() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
-        with over_http(cluster, "a") as http:
+        with http_app(cluster, "a") as http:
             http.put(f"{KEYS}/few", b"1")
             for name in ("b", "c"):
                 cluster.kill(name)
@@ -308,21 +308,21 @@ def test_with_too_few_nodes_a_get_is_503_with_needed_and_got_and_a_put_too() -> 
             got, put = http.get(f"{KEYS}/few?timeout_ms=1000"), http.put(f"{KEYS}/few?timeout_ms=1000", b"2")
 
     for answer in (got, put):
-        assert answer.said == (503, "quorum_not_met")
+        assert answer.status_and_code == (503, "quorum_not_met")
         assert (answer.error["needed"], answer.error["got"]) == (2, 1)
 
 
 def test_with_no_node_at_all_it_is_503_or_504_and_says_so() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
-        with over_http(cluster, "a") as http:
+        with http_app(cluster, "a") as http:
             for name in ("a", "b", "c"):
                 cluster.kill(name)
 
             assert http.get(f"{KEYS}/none?timeout_ms=300").status in (503, 504)
 
 
-def wait_for(http: Http, path: str, status: int) -> Answer:
+def wait_for(http: Http, path: str, status: int) -> HttpResponse:
     """Polls: the moment comes by itself."""
     for _ in range(1_000):
         answer = http.get(path)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
-from support.nodes import LoneNode, answers, get, put, request_id, view
+from support.nodes import LoneNode, get, put, request_id, responses, view
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.http.routes.metrics import METRICS, exposition
@@ -41,8 +41,8 @@ PACKAGE = Path(__file__).parents[3] / "zdynamo"
 
 
 def described(node: LoneNode) -> tuple[Topology, NodeDescription]:
-    (topology,) = answers(node.asked(DescribeCluster(request_id(1), "")))
-    (description,) = answers(node.asked(DescribeNode(request_id(2), "")))
+    (topology,) = responses(node.submit(DescribeCluster(request_id(1), "")))
+    (description,) = responses(node.submit(DescribeNode(request_id(2), "")))
     assert isinstance(topology, Topology) and isinstance(description, NodeDescription)
     return topology, description
 

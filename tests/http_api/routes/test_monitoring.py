@@ -7,7 +7,7 @@ from typing import Any
 
 import zmq
 from prometheus_client.parser import text_string_to_metric_families
-from support.asgi import Http, over_http
+from support.asgi import Http, http_app
 
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.codec import decode_requests, encode
@@ -57,7 +57,7 @@ def test_a_node_whose_cluster_is_well_is_alive_and_ready(http: Http) -> None:
 
 
 def test_a_node_without_a_quorum_is_alive_and_not_ready() -> None:
-    with InProcessCluster(Shape()) as cluster, over_http(cluster) as http:
+    with InProcessCluster(Shape()) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
 
         cluster.stop("b")
@@ -66,40 +66,40 @@ def test_a_node_without_a_quorum_is_alive_and_not_ready() -> None:
         cluster.wait_until_down("c")
 
         assert http.get("/healthz").status == 200
-        assert http.get("/readyz").said == (503, "not_ready")
+        assert http.get("/readyz").status_and_code == (503, "not_ready")
         assert http.get("/readyz").error["problems"] == ["a quorum needs 2 members: this node reaches 1"]
 
 
 def test_a_node_that_has_stopped_is_neither_alive_nor_ready() -> None:
-    with InProcessCluster(Shape()) as cluster, over_http(cluster) as http:
+    with InProcessCluster(Shape()) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
 
         cluster.stop("a")
 
-        assert http.get("/healthz").said == (503, "not_alive")
-        assert http.get("/readyz").said == (503, "not_ready")
-        assert http.get("/metrics").said == (503, "no_statistics")
+        assert http.get("/healthz").status_and_code == (503, "not_alive")
+        assert http.get("/readyz").status_and_code == (503, "not_ready")
+        assert http.get("/metrics").status_and_code == (503, "no_statistics")
 
 
 def test_a_node_that_hangs_is_neither_alive_nor_ready(cluster: InProcessCluster) -> None:
-    with cluster.context.socket(zmq.ROUTER) as silent, over_http(cluster) as http:
+    with cluster.context.socket(zmq.ROUTER) as silent, http_app(cluster) as http:
         silent.bind("inproc://silent")
         http.state.node = "inproc://silent"
 
-        assert http.get("/healthz").said == (503, "not_alive")
-        assert http.get("/readyz").said == (503, "not_ready")
+        assert http.get("/healthz").status_and_code == (503, "not_alive")
+        assert http.get("/readyz").status_and_code == (503, "not_ready")
 
 
 def test_a_node_that_has_not_joined_is_alive_and_not_ready(cluster: InProcessCluster) -> None:
-    with refusing(cluster.context, "inproc://joining"), over_http(cluster) as http:
+    with refusing(cluster.context, "inproc://joining"), http_app(cluster) as http:
         http.state.node = "inproc://joining"
 
         assert http.get("/healthz").status == 200
-        assert http.get("/readyz").said == (503, "not_ready")
+        assert http.get("/readyz").status_and_code == (503, "not_ready")
 
 
 def test_a_gateway_is_alive_by_itself_ready_with_any_node_and_has_no_statistics(cluster: InProcessCluster) -> None:
-    with over_http(cluster, gateway=True) as gateway:
+    with http_app(cluster, gateway=True) as gateway:
         assert gateway.get("/healthz").status == 200
         assert gateway.get("/readyz").json == {"healthy": True, "well": True}
-        assert gateway.get("/metrics").said == (404, "no_node")
+        assert gateway.get("/metrics").status_and_code == (404, "no_node")

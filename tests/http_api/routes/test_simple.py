@@ -1,7 +1,7 @@
 """The simple routes: any JSON under a key, members, ping."""
 
 import pytest
-from support.asgi import SERVED_BY, Http, over_http
+from support.asgi import SERVED_BY, Http, http_app
 
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -44,7 +44,7 @@ def test_a_key_may_have_slashes_and_any_letters(http: Http) -> None:
 
 
 def test_what_is_absent_is_404(http: Http) -> None:
-    assert http.get("/kvstore/never").said == (404, "absent")
+    assert http.get("/kvstore/never").status_and_code == (404, "absent")
 
 
 def test_a_deleted_key_is_gone(http: Http) -> None:
@@ -81,7 +81,7 @@ def test_a_member_that_is_down_is_not_listed() -> None:
         cluster.kill("c")
         cluster.wait_until_down("c")
 
-        with over_http(cluster, "a") as http:
+        with http_app(cluster, "a") as http:
             assert http.get("/members").json == [cluster.address("a"), cluster.address("b")]
 
 
@@ -118,12 +118,12 @@ def test_what_is_no_pair_is_400_and_nothing_is_stored(http: Http, body: bytes, w
 def test_a_body_that_says_it_is_something_else_is_415(http: Http) -> None:
     refused = http.ask("POST", "/kvstore", b'{"Key":"bad","Value":1}', {"content_type": "application/xml"})
 
-    assert refused.said == (415, "content_type")
+    assert refused.status_and_code == (415, "content_type")
 
 
 def test_a_key_that_is_too_long_is_400(http: Http) -> None:
-    assert http.ask("POST", "/kvstore", {"Key": "k" * 4097, "Value": 1}).said == (400, "refused")
-    assert http.get("/kvstore/" + "k" * 4097).said == (400, "refused")
+    assert http.ask("POST", "/kvstore", {"Key": "k" * 4097, "Value": 1}).status_and_code == (400, "refused")
+    assert http.get("/kvstore/" + "k" * 4097).status_and_code == (400, "refused")
 
 
 @pytest.mark.parametrize("path", ["/kvstore/%ff", "/kvstore/%zz", "/kvstore/%", "/kvstore/"])
@@ -142,7 +142,7 @@ def test_an_unknown_path_is_404(http: Http, path: str) -> None:
 def test_an_unknown_method_is_405_and_told_what_there_is(http: Http, method: str) -> None:
     refused = http.ask(method, "/kvstore")
 
-    assert refused.said == (405, "method")
+    assert refused.status_and_code == (405, "method")
     assert refused.headers["allow"] == "POST"
 
 
@@ -152,7 +152,7 @@ def test_a_page_of_another_site_cannot_write(http: Http) -> None:
     here = {"host": "127.0.0.1:7403"}
     for foreign in ({"origin": "https://evil.example"}, {"origin": "null"}, {"sec-fetch-site": "cross-site"}):
         for method, path in (("POST", "/kvstore"), ("PUT", FOREIGN), ("DELETE", FOREIGN)):
-            assert http.ask(method, path, body, here | foreign).said == (403, "cross_origin")
+            assert http.ask(method, path, body, here | foreign).status_and_code == (403, "cross_origin")
     own = http.ask("POST", "/kvstore", body, here | {"origin": "http://127.0.0.1:7403"})
     by_proxy = {"host": "store.example", "origin": "https://store.example"}  # which passes the name on
 

@@ -195,7 +195,7 @@ def test_a_node_that_rejoins_from_a_backup_brings_no_deleted_key_back(nodes: Nod
     shutil.rmtree(last.data)
 
     restored = zdynamo("restore", backups, last.name, "--rejoin", "--data", str(last.data))
-    last = nodes.again(last, f"--seed={first.address}")
+    last = nodes.restart(last, f"--seed={first.address}")
     wait_until(lambda: has_recovered(last, after_loss=True))
 
     assert restored.returncode == 0, restored.stderr

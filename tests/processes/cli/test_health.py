@@ -3,7 +3,7 @@
 import pytest
 import trustme
 from harness.cluster import wait_until
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 
 pytestmark = pytest.mark.slow
 
@@ -15,7 +15,7 @@ def test_health_follows_the_port_and_scheme_of_the_node(nodes, tmp_path, scheme)
     config.write_text(f'[security]\nhttp_certificate = "{certificate}"\n' if scheme == "https" else "")
     environment = {"ZDYNAMO_NODE_PORT": str(nodes.port(0)), "ZDYNAMO_NODE_BIND": "*"}
 
-    stopped = in_text(zdynamo("health", "--json", **environment))
+    stopped = as_text(zdynamo("health", "--json", **environment))
     nodes.start("db1", 0, "--found", "--http=process", f"--config={config}", memory=True)
 
     assert (stopped.returncode, stopped.stdout) == (1, '{"healthy": false}\n')

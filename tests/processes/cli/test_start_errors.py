@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import kill, members_of, wait_until
-from support.processes import Nodes, ended, is_whole
+from support.processes import Nodes, sees_all_alive, wait_for_exit
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import Child
@@ -24,7 +24,7 @@ def running(lasting: Nodes) -> Child:
 def test_a_port_in_use_is_named(running: Child, nodes: Nodes, option: str, offset: int) -> None:
     flag = f"--{option.replace('_', '-')}={running.port + offset}"
 
-    code, said = ended(nodes.start("b", 1, flag, "--http=process", memory=True))
+    code, said = wait_for_exit(nodes.start("b", 1, flag, "--http=process", memory=True))
 
     assert code == 1
     assert said == [
@@ -35,7 +35,7 @@ def test_a_port_in_use_is_named(running: Child, nodes: Nodes, option: str, offse
 
 
 def test_a_data_folder_in_use_is_named(running: Child, nodes: Nodes) -> None:
-    code, said = ended(nodes.start("b", 1, data=running.data))
+    code, said = wait_for_exit(nodes.start("b", 1, data=running.data))
 
     assert code == 1
     assert len(said) == 1
@@ -46,12 +46,12 @@ def test_a_data_folder_in_use_is_named(running: Child, nodes: Nodes) -> None:
 def test_a_node_with_data_whose_seed_is_of_another_cluster_runs_and_both_say_why(nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found")
     stranger = nodes.start("x", 1, "--found")
-    wait_until(lambda: is_whole(first, [first]) and is_whole(stranger, [stranger]))
+    wait_until(lambda: sees_all_alive(first, [first]) and sees_all_alive(stranger, [stranger]))
     with Client(stranger.address) as client:
         client.put("k", "v")
     kill(stranger)
 
-    nodes.again(stranger, f"--seed={first.address}")
+    nodes.restart(stranger, f"--seed={first.address}")
 
     for node in (first, stranger):
         wait_until(lambda node=node: "cluster.refused" in node.log.read_text())  # type: ignore[misc]
@@ -68,7 +68,7 @@ def test_a_setting_that_is_fixed_and_differs_from_the_folder_is_named_by_a_node_
     other = tmp_path / "other.toml"
     other.write_text("[cluster]\npartitions = 64\n")
 
-    code, said = ended(nodes.again(first, f"--config={other}"))
+    code, said = wait_for_exit(nodes.restart(first, f"--config={other}"))
 
     assert code == 1
     assert said[-1] == "zdynamo: cluster.partitions is 64 here and 256 in the cluster: set it to 256"
@@ -78,7 +78,7 @@ def test_a_setting_that_is_fixed_and_differs_from_the_folder_is_named_by_a_node_
 def test_an_unwritable_folder_is_named(nodes: Nodes, tmp_path: Path, place: str) -> None:
     (tmp_path / "file").write_text("not a folder")
 
-    code, said = ended(nodes.start("a", 0, "--found", data=tmp_path / place))
+    code, said = wait_for_exit(nodes.start("a", 0, "--found", data=tmp_path / place))
 
     assert code == 1
     assert len(said) == 1
@@ -91,7 +91,7 @@ def test_a_damaged_identity_is_named_and_left_as_it_is(nodes: Nodes, tmp_path: P
     identity.parent.mkdir()
     identity.write_bytes(content)
 
-    code, said = ended(nodes.start("a", 0, "--found"))
+    code, said = wait_for_exit(nodes.start("a", 0, "--found"))
 
     assert code == 1
     assert len(said) == 1
@@ -100,7 +100,7 @@ def test_a_damaged_identity_is_named_and_left_as_it_is(nodes: Nodes, tmp_path: P
 
 
 def test_an_address_beyond_loopback_needs_insecure(nodes: Nodes) -> None:
-    code, said = ended(nodes.start("a", 0, "--found", "--bind=0.0.0.0", memory=True))
+    code, said = wait_for_exit(nodes.start("a", 0, "--found", "--bind=0.0.0.0", memory=True))
 
     assert code == 2
     assert len(said) == 1
@@ -115,7 +115,7 @@ def test_records_without_their_identity_are_not_taken_into_another_cluster(nodes
     kill(first)
     (first.data / "membership.json").unlink()
 
-    code, said = ended(nodes.start("a", 0, "--found", data=first.data))
+    code, said = wait_for_exit(nodes.start("a", 0, "--found", data=first.data))
 
     assert code == 1
     assert said[-1] == (

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from harness.cluster import kill, states_at, wait_until
-from support.cli import in_text, zdynamo
+from support.cli import as_text, zdynamo
 from support.local import local
 from support.processes import all_own
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def run(*arguments, node=None, code=0):
-    result = in_text(zdynamo(*map(str, arguments), *(["--node", node.address] if node else [])))
+    result = as_text(zdynamo(*map(str, arguments), *(["--node", node.address] if node else [])))
     assert result.returncode == code, result.stderr
     return result
 
@@ -60,7 +60,7 @@ def test_a_client_follows_a_cluster_that_is_restored_at_its_addresses(cluster, n
         for node in cluster:
             kill(node)
         run("restore", "backups", "--data=restored")
-        restored = [nodes.again(node, data=tmp_path / "restored" / node.name) for node in cluster]
+        restored = [nodes.restart(node, data=tmp_path / "restored" / node.name) for node in cluster]
         wait_until(lambda: all_own(restored))
 
         assert db.get("greeting").value == "hello"

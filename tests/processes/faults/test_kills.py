@@ -11,7 +11,7 @@ from experiment.plan import LoadPlan
 from experiment.verdict import Verdict, judge
 from experiment.workers import working
 from harness.cluster import kill, states_at, wait_until
-from support.processes import Nodes, is_whole, terminate
+from support.processes import Nodes, sees_all_alive, terminate
 
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import Child
@@ -74,8 +74,8 @@ def test_a_killed_node_stops_service_for_less_than_a_second(nodes: Nodes) -> Non
         kill(trio[1])
         wait_until(lambda: states_at(trio[0]).get("b") == "down")
         load.wait_more()
-        trio[1] = nodes.again(trio[1])
-        wait_until(lambda: all(is_whole(node, trio) for node in trio))
+        trio[1] = nodes.restart(trio[1])
+        wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
 
     verdict = load.verdict()
     assert verdict.violations == [] and verdict.found > 0
@@ -89,8 +89,8 @@ def test_a_killed_node_has_its_data_when_it_is_back(nodes: Nodes) -> None:
             client.put(f"key-{number}", number, w=3)
     kill(trio[2])
 
-    trio[2] = nodes.again(trio[2])
-    wait_until(lambda: all(is_whole(node, trio) for node in trio))
+    trio[2] = nodes.restart(trio[2])
+    wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     kill(trio[0])
     kill(trio[1])
 
@@ -112,8 +112,8 @@ def test_sigterm_under_load_ends_a_node_in_time_and_loses_nothing(nodes: Nodes) 
         assert code == 0
         assert seconds < STOPPED_WITHIN_SECONDS
     assert all("node.stopped" in node.log.read_text().splitlines()[-1] for node in trio)
-    trio = [nodes.again(node) for node in trio]
-    wait_until(lambda: all(is_whole(node, trio) for node in trio))
+    trio = [nodes.restart(node) for node in trio]
+    wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     verdict = load.verdict()
     assert verdict.violations == [] and verdict.found > 0
 
@@ -127,7 +127,7 @@ def test_kill_of_all_three_under_load_loses_nothing(nodes: Nodes) -> None:
         for node in trio:
             kill(node)
 
-    trio = [nodes.again(node) for node in trio]
-    wait_until(lambda: all(is_whole(node, trio) for node in trio))
+    trio = [nodes.restart(node) for node in trio]
+    wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     verdict = load.verdict()
     assert verdict.violations == [] and verdict.found > 0

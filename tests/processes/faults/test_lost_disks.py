@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 from harness.cluster import description_of, has_recovered, kill, wait_until
-from support.processes import Nodes, Trio, is_whole, terminate
+from support.processes import Nodes, Trio, sees_all_alive, terminate
 
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import Child
@@ -33,7 +33,7 @@ def test_a_node_with_a_lost_disk_gets_all_back_and_answers_for_absent_keys(nodes
     kill(trio[2])
     shutil.rmtree(trio[2].data / "store" if lost == "store" else trio[2].data)
 
-    trio[2] = nodes.again(trio[2], f"--seed={trio[0].address}", "--min-members=3")
+    trio[2] = nodes.restart(trio[2], f"--seed={trio[0].address}", "--min-members=3")
     wait_until(lambda: has_recovered(trio[2], after_loss=True))
     kill(trio[1])
     with Client(trio[2].address) as client:
@@ -59,18 +59,18 @@ def test_another_machine_takes_the_place_of_a_dead_one_and_gets_its_data(nodes: 
 
 def test_an_old_copy_of_a_data_folder_gets_what_was_written_since(nodes: Nodes) -> None:
     trio = nodes.trio()
-    wait_until(lambda: all(is_whole(node, trio) for node in trio))
+    wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     terminate(trio[2])
     backup = trio[2].data.with_name("backup")
     shutil.copytree(trio[2].data, backup)
-    trio[2] = nodes.again(trio[2])
-    wait_until(lambda: all(is_whole(node, trio) for node in trio))
+    trio[2] = nodes.restart(trio[2])
+    wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     fill(trio[2])
     terminate(trio[2])
     shutil.rmtree(trio[2].data)
     backup.rename(trio[2].data)
 
-    trio[2] = nodes.again(trio[2])
+    trio[2] = nodes.restart(trio[2])
     wait_until(lambda: has_recovered(trio[2], after_loss=True))
     kill(trio[0])
     kill(trio[1])
@@ -82,7 +82,7 @@ def test_a_copy_taken_while_the_node_ran_and_restored_without_a_start_in_between
     nodes: Nodes,
 ) -> None:
     trio = nodes.trio()
-    wait_until(lambda: all(is_whole(node, trio) for node in trio))
+    wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     backup = trio[2].data.with_name("backup")
     shutil.copytree(trio[2].data / "store", backup)
     fill(trio[2])
@@ -90,7 +90,7 @@ def test_a_copy_taken_while_the_node_ran_and_restored_without_a_start_in_between
     shutil.rmtree(trio[2].data / "store")
     backup.rename(trio[2].data / "store")
 
-    trio[2] = nodes.again(trio[2])
+    trio[2] = nodes.restart(trio[2])
     wait_until(lambda: has_recovered(trio[2], after_loss=True))
     kill(trio[0])
     kill(trio[1])
@@ -103,8 +103,8 @@ def test_a_node_that_was_only_stopped_compares_nothing(trio: Trio, end: str) -> 
     fill(trio.first)
     kill(trio.third) if end == "kill -9" else terminate(trio.third)
 
-    trio.third = trio.nodes.again(trio.third)
-    wait_until(lambda: all(is_whole(node, trio.all) for node in trio.all))
+    trio.third = trio.nodes.restart(trio.third)
+    wait_until(lambda: all(sees_all_alive(node, trio.all) for node in trio.all))
 
     described = description_of(trio.third)
     assert described is not None

@@ -1,7 +1,7 @@
 """Membership changes keep N replicas, and continue around members that are stuck or lost."""
 
 import pytest
-from support.scenarios import all_own, ask, cluster, get, held_values, put, request_id, values
+from support.scenarios import all_own, cluster, get, put, request_id, send_request, stored_values, values
 
 from zdynamo.core.transfer.progress import STALL_MS
 from zdynamo.protocol.background import PartitionPage
@@ -30,7 +30,7 @@ def owners(simulation):
 
 
 def notices(simulation, name):
-    return " ".join(ask(simulation, name, DescribeNode(request_id(), "")).notices)
+    return " ".join(send_request(simulation, name, DescribeNode(request_id(), "")).notices)
 
 
 def has_all_keys(simulation):
@@ -57,9 +57,9 @@ def test_a_leave_waits_after_a_failed_join_until_the_operator_allows_fewer_repli
     simulation = filled("abc")
     begin_join(simulation, "d")
     simulation.kill("d")
-    ask(simulation, "a", change(simulation, "leave", "c"))
+    send_request(simulation, "a", change(simulation, "leave", "c"))
     simulation.run_until(lambda: simulation.all_see("d", "down"))
-    ask(simulation, "a", change(simulation, "remove", "d"))
+    send_request(simulation, "a", change(simulation, "remove", "d"))
     simulation.kill("c")
     simulation.start("c")
 
@@ -67,7 +67,7 @@ def test_a_leave_waits_after_a_failed_join_until_the_operator_allows_fewer_repli
 
     assert owners(simulation) == "abc"
     assert "fewer than 3 replicas would remain" in notices(simulation, "c")
-    ask(simulation, "a", change(simulation, "leave", "c", force=True))
+    send_request(simulation, "a", change(simulation, "leave", "c", force=True))
     simulation.run_until(lambda: "c" not in simulation.nodes)
     assert owners(simulation) == "ab"
 
@@ -105,7 +105,7 @@ def test_a_joiner_whose_disk_fills_is_skipped_until_it_has_space():
 def test_a_leave_that_needs_a_full_owner_does_not_block_a_join():
     simulation = filled("abcd")
     simulation.disks["b"].store.room = "little"
-    ask(simulation, "a", change(simulation, "leave", "d"))
+    send_request(simulation, "a", change(simulation, "leave", "d"))
     simulation.run(5_000)
 
     simulation.start("e", "a")
@@ -132,14 +132,14 @@ def test_a_stalled_joiner_is_rolled_back_only_when_another_change_waits():
 @pytest.mark.parametrize(("survivors", "lost"), [("a", "b"), ("a", "bc"), ("ab", "cd"), ("ab", "cde")])
 def test_survivors_serve_again_after_a_forced_removal_and_the_lost_nodes_are_fenced(survivors, lost):
     simulation = filled(survivors + lost)
-    surviving_keys = [key for key in KEYS if any(held_values(simulation, name, key) for name in survivors)]
+    surviving_keys = [key for key in KEYS if any(stored_values(simulation, name, key) for name in survivors)]
     for name in lost:
         simulation.kill(name)
     simulation.run_until(lambda: simulation.all_see(lost, "down"))
 
     for name in lost:
-        assert isinstance(ask(simulation, "a", change(simulation, "remove", name, force=True)), Refused)
-        ask(simulation, "a", change(simulation, "remove", name, accept_data_loss=True))
+        assert isinstance(send_request(simulation, "a", change(simulation, "remove", name, force=True)), Refused)
+        send_request(simulation, "a", change(simulation, "remove", name, accept_data_loss=True))
     simulation.run_until(lambda: owners(simulation) == survivors)
     returned = [simulation.start(name) for name in lost]
     simulation.run(1_000)
@@ -153,4 +153,4 @@ def test_survivors_serve_again_after_a_forced_removal_and_the_lost_nodes_are_fen
 def test_a_forced_removal_of_a_live_member_is_refused():
     simulation = cluster()
 
-    assert isinstance(ask(simulation, "a", change(simulation, "remove", "b", accept_data_loss=True)), Refused)
+    assert isinstance(send_request(simulation, "a", change(simulation, "remove", "b", accept_data_loss=True)), Refused)

@@ -3,7 +3,7 @@
 from itertools import count
 
 import pytest
-from support.scenarios import all_own, ask, cluster, get, owners, put, request_id, values
+from support.scenarios import all_own, cluster, get, owners, put, request_id, send_request, values
 
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
 from zdynamo.protocol.cluster import FIRST
@@ -155,7 +155,7 @@ def test_a_member_that_has_left_is_gone_though_nobody_has_heard_its_last_words()
     simulation = cluster(names=("a", "b", "c", "d"))
     leaver = simulation.nodes["d"]
     assert leaver.view is not None
-    changed = ask(simulation, "a", ChangeMember(request_id(), "", leaver.view.me.id, "leave"))
+    changed = send_request(simulation, "a", ChangeMember(request_id(), "", leaver.view.me.id, "leave"))
     assert isinstance(changed, MemberChanged)
 
     simulation.tick_ms = 1

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from support.scenarios import all_own, get, held_values, put, values
+from support.scenarios import all_own, get, put, stored_values, values
 
 from zdynamo.core.membership.events import Profile
 from zdynamo.simulation.disk import Disk
@@ -266,7 +266,7 @@ def test_a_dead_member_is_replaced_at_another_address_and_its_old_machine_ends()
     simulation.run_until(lambda: bool(old.failed), 30_000)
 
     assert simulation.nodes["d"].view.layout == before  # type: ignore[union-attr]
-    assert all(held_values(simulation, "d", b"%d" % number) == {b"value"} for number in range(50))
+    assert all(stored_values(simulation, "d", b"%d" % number) == {b"value"} for number in range(50))
     assert old.failed.startswith("this node was replaced by d at d:client")
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import zmq
-from support.clusters import own_context
+from support.clusters import leak_checked_context
 from support.secured import config
 
 from zdynamo.core.membership.member_table import MEMBERS_MAX
@@ -32,7 +32,7 @@ class Said(Log):
 @contextmanager
 def limited(most: int, log: Log) -> Iterator[tuple[Socket, ConnectionLimit, int]]:
     """A ROUTER, its limit, and its port."""
-    with own_context() as context:
+    with leak_checked_context() as context:
         router = context.socket(zmq.ROUTER)
         port = router.bind_to_random_port("tcp://127.0.0.1")
         limit = ConnectionLimit(router, most, log)
@@ -55,7 +55,7 @@ def test_who_connects_when_too_few_descriptors_are_left_is_cut_off_and_the_log_s
 
 def test_who_connects_when_there_are_enough_is_served() -> None:
     log = Said()
-    with limited(2**20, log) as (router, limit, port), own_context() as context:
+    with limited(2**20, log) as (router, limit, port), leak_checked_context() as context:
         client = context.socket(zmq.DEALER)
         client.connect(f"tcp://127.0.0.1:{port}")
         assert limit.monitor.poll(WITHIN_MS)

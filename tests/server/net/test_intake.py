@@ -4,7 +4,7 @@ from contextlib import closing
 
 import zmq
 from msgspec.structs import replace
-from support.clusters import own_context
+from support.clusters import leak_checked_context
 from support.nodes import LoneNode, get, put
 
 from zdynamo.client.io.connection import Connection
@@ -15,12 +15,12 @@ from zdynamo.server.net.sockets import border
 
 
 def test_a_border_socket_has_no_receive_limit():
-    with own_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
         assert socket.rcvhwm == 0
 
 
 def test_a_busy_connection_is_limited_and_does_not_delay_another():
-    with own_context() as context, context.socket(zmq.PULL) as source, context.socket(zmq.PUSH) as sink:
+    with leak_checked_context() as context, context.socket(zmq.PULL) as source, context.socket(zmq.PUSH) as sink:
         source.bind("inproc://intake")
         sink.connect("inproc://intake")
         for connection in [b"busy"] * 10 + [b"quiet"]:
@@ -36,7 +36,7 @@ def test_a_busy_connection_is_limited_and_does_not_delay_another():
 
 def test_abandoned_uploads_are_dropped_before_active_ones():
     first, last = split(bytes(200), 100)
-    with own_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
         links = ClientLinks(socket, LoneNode().node, incomplete_bytes_max=250)
         for client in (b"abandoned", b"second", b"third"):
             links.receive(client, first, 0)
@@ -55,7 +55,7 @@ def test_time_in_transit_counts_against_the_deadline():
 def test_an_upload_above_the_value_limit_reaches_admission():
     node = LoneNode().node
     frame = bytes(2 * node.limits.value_bytes_max)
-    with own_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
         links = ClientLinks(socket, node)
 
         received = [links.receive(b"client", piece, 0)[0] for piece in split(frame, 2**20)]
@@ -64,7 +64,7 @@ def test_an_upload_above_the_value_limit_reaches_admission():
 
 
 def test_a_client_sends_again_after_a_window_of_pieces_is_dropped():
-    with own_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
         socket.bind("inproc://stalled")
         with closing(Connection(context, "node", "inproc://stalled")) as connection:
             connection.send([replace(put(1, deadline_ms=60_000), value=bytes(2 * WINDOW_BYTES))], may_send_pieces=True)

@@ -1,8 +1,8 @@
 """Connections to seeds: bounded, and made room for whatever is being read."""
 
 import zmq
-from support.clusters import WITHIN_S, own_context
-from support.dns import NameServer
+from support.clusters import WITHIN_S, leak_checked_context
+from support.dns import FakeDns
 
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import Refused
@@ -15,7 +15,7 @@ from zdynamo.system.resolver import NameResolver
 def test_a_seed_whose_answers_are_being_read_may_have_to_make_room() -> None:
     """What it says may lead to others."""
     refused = Refused(bytes(16), "this node is of another cluster")
-    with own_context() as context, NameServer({}) as server:
+    with leak_checked_context() as context, FakeDns({}) as server:
         seed = border(context, zmq.ROUTER)
         seed.bind("inproc://seed")
         poller = zmq.Poller()

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 import zmq
-from support.clusters import WITHIN_S, eventually, own_context
+from support.clusters import WITHIN_S, eventually, leak_checked_context
 
 from zdynamo.errors import ConfigError
 from zdynamo.server.net.sockets import bind, border, connect, disconnect
@@ -19,7 +19,7 @@ def pipe(context: zmq.Context[Any], name: str, node: str = "a") -> tuple[Socket,
 
 
 def test_a_slot_keeps_only_the_newest() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         sink, source = pipe(context, "views")
         offered = [offer(sink, [b"%d" % number]) for number in range(1000)]
 
@@ -32,7 +32,7 @@ def test_a_slot_keeps_only_the_newest() -> None:
 
 
 def test_a_slot_that_nobody_reads_any_more_says_so_instead_of_waiting() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         sink, source = pipe(context, "views")
         source.close(0)
 
@@ -41,7 +41,7 @@ def test_a_slot_that_nobody_reads_any_more_says_so_instead_of_waiting() -> None:
 
 
 def test_offer_says_when_a_pipe_is_full_and_what_was_taken_is_kept_in_order() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         sink, source = pipe(context, "news")
         taken = 0
         while offer(sink, [b"%d" % taken, b"x"]):
@@ -55,7 +55,7 @@ def test_offer_says_when_a_pipe_is_full_and_what_was_taken_is_kept_in_order() ->
 
 
 def test_a_full_pipe_takes_again_when_it_has_been_read() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         sink, source = pipe(context, "news")
         while offer(sink, [b"x"]):
             pass
@@ -69,7 +69,7 @@ def test_a_full_pipe_takes_again_when_it_has_been_read() -> None:
 
 
 def test_waiting_takes_at_most_so_many() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         sink, source = pipe(context, "news")
         for number in range(5):
             offer(sink, [b"%d" % number])
@@ -82,7 +82,7 @@ def test_waiting_takes_at_most_so_many() -> None:
 
 
 def test_a_source_with_many_sinks_hears_them_all() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         channels = Channels(context, "a")
         source = channels.source("ends")
         sinks = [channels.sink("ends") for _ in range(3)]
@@ -97,7 +97,7 @@ def test_a_source_with_many_sinks_hears_them_all() -> None:
 
 
 def test_channels_of_one_name_in_two_nodes_are_two() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         ends = [*pipe(context, "inbox", "a"), *pipe(context, "inbox", "b")]
         offer(ends[0], [b"for a"])
 
@@ -109,7 +109,7 @@ def test_channels_of_one_name_in_two_nodes_are_two() -> None:
 
 
 def test_an_address_in_use_is_named_with_its_option() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         first, second = context.socket(zmq.ROUTER), context.socket(zmq.ROUTER)
         first.bind("tcp://127.0.0.1:*")
         port = first.last_endpoint.decode().rpartition(":")[2]
@@ -133,7 +133,7 @@ def test_an_address_in_use_is_named_with_its_option() -> None:
 def test_a_node_listens_at_its_host_or_where_it_was_told_to_in_ipv4_and_ipv6(
     address: str, host: str, reached_at: list[str]
 ) -> None:
-    with own_context() as context, socket.create_server(("127.0.0.1", 0)) as free:
+    with leak_checked_context() as context, socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
         free.close()
         router, dealer = border(context, zmq.ROUTER), border(context, zmq.DEALER)
@@ -157,7 +157,7 @@ def test_a_node_listens_at_its_host_or_where_it_was_told_to_in_ipv4_and_ipv6(
     ],
 )
 def test_an_address_that_is_not_of_this_machine_is_named_with_its_option(host: str, message: str) -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         socket = context.socket(zmq.ROUTER)
 
         with pytest.raises(ConfigError) as raised:
@@ -169,7 +169,7 @@ def test_an_address_that_is_not_of_this_machine_is_named_with_its_option(host: s
 
 
 def test_an_ipc_address_in_a_folder_that_is_not_there_is_named_with_its_option(tmp_path: Path) -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         socket = context.socket(zmq.ROUTER)
 
         with pytest.raises(ConfigError, match=r"^node.port: "):

@@ -9,7 +9,7 @@ import pytest
 import zmq
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from support.clusters import WITHIN_S, own_context
+from support.clusters import WITHIN_S, leak_checked_context
 
 from zdynamo.core.events import Effect, Event, FromClients, Now
 from zdynamo.core.node import Node
@@ -67,7 +67,7 @@ class Watched(Node):
 def test_a_turn_takes_a_bounded_number_of_requests_however_many_are_there() -> None:
     """Or a ping would wait for all of them."""
     frames = 4
-    with own_context() as context:
+    with leak_checked_context() as context:
         channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
         clients.bind("inproc://clients")
         sources = [channels.source(name) for name in ("drained", "outbox", "news")]
@@ -93,7 +93,7 @@ def test_a_turn_takes_a_bounded_number_of_requests_however_many_are_there() -> N
 
 def test_the_threads_behind_hear_the_end_though_their_channels_are_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zdynamo.server.threads.process.LINGER_MS", 10_000)  # this machine may be slow
-    with own_context() as context:
+    with leak_checked_context() as context:
         channels = Channels(context, "a")
         sources = {name: channels.source(name) for name in ("drained", "outbox", "news")}
         node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=now())
@@ -127,7 +127,7 @@ def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
         def seldom(self, level, name, fields):
             monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: real_clock(clock) + 60 * 10**9)
 
-    with own_context() as context:
+    with leak_checked_context() as context:
         channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
         clients.bind("inproc://clients")
         sources = [channels.source(name) for name in ("drained", "outbox", "news")]

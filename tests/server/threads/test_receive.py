@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import zmq
-from support.clusters import own_context
+from support.clusters import leak_checked_context
 
 from zdynamo.server.threads import receive as pumps
 from zdynamo.server.threads.channels import Channels, Socket
@@ -65,7 +65,7 @@ def dealer(context: zmq.Context[Any], address: str, name: bytes) -> Iterator[Soc
 
 def test_a_pump_keeps_the_order_of_each_sender() -> None:
     with (
-        own_context() as context,
+        leak_checked_context() as context,
         pumped(context) as pump,
         dealer(context, pump.address, b"me") as me,
     ):
@@ -78,7 +78,7 @@ def test_a_pump_keeps_the_order_of_each_sender() -> None:
 
 
 def test_a_pump_that_sleeps_ends_whenever_it_is_told_to() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         for _ in range(200):
             with pumped(context) as pump, dealer(context, pump.address, b"me") as me:
                 me.send(b"x")
@@ -91,7 +91,7 @@ def test_a_pump_that_sleeps_ends_whenever_it_is_told_to() -> None:
 
 
 def test_a_pump_ends_under_load() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         for _ in range(20):
             with pumped(context) as pump, dealer(context, pump.address, b"me") as me:
                 for _ in range(100):
@@ -102,7 +102,7 @@ def test_a_pump_ends_under_load() -> None:
 
 
 def test_to_stop_a_pump_that_has_ended_by_itself_does_not_wait() -> None:
-    with own_context() as context, pumped(context) as pump:
+    with leak_checked_context() as context, pumped(context) as pump:
         pump.stop()
 
         assert not pump.thread.is_alive()

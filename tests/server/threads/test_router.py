@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import zmq
 from msgspec.structs import replace
-from support.clusters import WITHIN_S, eventually, open_sockets, own_context
-from support.dns import NameServer
+from support.clusters import WITHIN_S, eventually, leak_checked_context, open_sockets
+from support.dns import FakeDns
 
 from zdynamo.core.events import ToRouter
 from zdynamo.core.membership.events import Profile, SavedMembership
@@ -71,7 +71,7 @@ class Routing:
         assert self.views.poll(int(WITHIN_S * 1000))
         return codec.decode_view(self.views.recv())
 
-    def hears(self, message: object, cluster: str | None = None) -> None:
+    def receive(self, message: object, cluster: str | None = None) -> None:
         letter = ToRouter(self.cluster if cluster is None else cluster, "b", message)  # type: ignore[arg-type]
         offer(self.news, [router.NEWS, router.encode_letter(letter)])
 
@@ -95,7 +95,7 @@ def routing(
     look_up: LookUp | None = None,
     log: Log | None = None,
 ) -> Iterator[Routing]:
-    each = Routing(context, NameResolver(look_up or NameServer({})), save, log)
+    each = Routing(context, NameResolver(look_up or FakeDns({})), save, log)
     try:
         yield each
     finally:
@@ -111,7 +111,7 @@ def names(view: View) -> set[str]:
 
 
 def test_heartbeats_are_told_to_whoever_listens() -> None:
-    with own_context() as context, routing(context) as node:
+    with leak_checked_context() as context, routing(context) as node:
         told = [codec.decode_gossip(node.listener.recv()) for _ in range(5)]
 
     assert len([message for message in told if isinstance(message, Heartbeat) and message.id == node.me]) >= 3
@@ -135,9 +135,9 @@ class FullDisk:
 
 def test_a_full_disk_ends_no_node_that_hears_of_a_new_member_and_it_is_kept_when_there_is_room() -> None:
     disk = FullDisk()
-    with own_context() as context, routing(context, disk.save) as node:
+    with leak_checked_context() as context, routing(context, disk.save) as node:
         disk.full = True
-        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         seen = node.next_view()
         alive = node.is_alive()
         before = disk.knows("a")
@@ -149,12 +149,12 @@ def test_a_full_disk_ends_no_node_that_hears_of_a_new_member_and_it_is_kept_when
 
 def test_a_vote_that_cannot_be_kept_is_given_to_nobody_and_new_members_are_shown_all_the_same() -> None:
     disk = FullDisk()
-    with own_context() as context, routing(context, disk.save) as node:
-        node.hears(Table((record("b"),), node.layout, answer=False))
+    with leak_checked_context() as context, routing(context, disk.save) as node:
+        node.receive(Table((record("b"),), node.layout, answer=False))
         seen = node.next_view()
         disk.full = True
-        node.hears(LayoutPrepare(node.layout.number + 1, Ballot(1, "process-b")))
-        node.hears(Hello(1, 1, record("c"), CONSTANTS, 0, ""))
+        node.receive(LayoutPrepare(node.layout.number + 1, Ballot(1, "process-b")))
+        node.receive(Hello(1, 1, record("c"), CONSTANTS, 0, ""))
         while "c" not in names(seen):
             seen = node.next_view()
         letters = [router.decode_mail(parts[0]).message for parts in waiting(node.mail, CAPACITY)]
@@ -166,18 +166,18 @@ def test_a_vote_that_cannot_be_kept_is_given_to_nobody_and_new_members_are_shown
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_what_only_this_node_knows_of_itself_is_not_said_before_it_is_kept() -> None:
     disk = FullDisk()
-    with own_context() as context, routing(context, disk.save) as node:
+    with leak_checked_context() as context, routing(context, disk.save) as node:
         disk.full = True
         later = replace(record("a", 50), generation=7, id=node.me)
-        node.hears(Table((later,), node.layout, answer=False))
+        node.receive(Table((later,), node.layout, answer=False))
         node.thread.join(WITHIN_S)
 
         assert (node.thread.is_alive(), node.views.poll(0)) == (False, 0)
 
 
 def test_a_member_heard_of_is_listened_to() -> None:
-    with own_context() as context, routing(context) as node:
-        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+    with leak_checked_context() as context, routing(context) as node:
+        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         first = node.next_view()
 
         rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c-gossip"),), None))
@@ -189,12 +189,12 @@ def test_a_member_heard_of_is_listened_to() -> None:
 
 @pytest.mark.parametrize("address", ["", "nonsense", "127.0.0.1x7401", "127.0.0.1:port", "://", "ftp://a:1"])
 def test_members_whose_addresses_are_none_do_not_hurt(address: str) -> None:
-    with own_context() as context, routing(context) as node:
-        node.hears(Hello(1, 1, record("bad", gossip=address, client=address), CONSTANTS, 0, ""))
+    with leak_checked_context() as context, routing(context) as node:
+        node.receive(Hello(1, 1, record("bad", gossip=address, client=address), CONSTANTS, 0, ""))
         first = node.next_view()
-        node.hears(Hello(1, 1, record("bad", 2), CONSTANTS, 0, ""))
+        node.receive(Hello(1, 1, record("bad", 2), CONSTANTS, 0, ""))
         second = node.next_view()
-        node.hears(Hello(1, 1, record("bad", 3, gossip=address), CONSTANTS, 0, ""))
+        node.receive(Hello(1, 1, record("bad", 3, gossip=address), CONSTANTS, 0, ""))
         third = node.next_view()
 
         assert [names(view) for view in (first, second, third)] == [{"a", "bad"}] * 3
@@ -202,14 +202,14 @@ def test_members_whose_addresses_are_none_do_not_hurt(address: str) -> None:
 
 
 def test_a_member_that_is_gone_from_its_old_address_is_listened_to_at_its_new_one() -> None:
-    with own_context() as context, routing(context) as node:
-        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+    with leak_checked_context() as context, routing(context) as node:
+        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         node.peer.close(0)
         node.peer = border(context, zmq.PUB)
         node.peer.bind("inproc://b-moved")
 
-        node.hears(Hello(1, 1, record("b", 2, gossip="inproc://b-moved"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, 1, record("b", 2, gossip="inproc://b-moved"), CONSTANTS, 0, ""))
         node.next_view()
         rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c"),), None))
         eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
@@ -218,14 +218,14 @@ def test_a_member_that_is_gone_from_its_old_address_is_listened_to_at_its_new_on
 
 
 def test_the_next_process_of_a_member_is_listened_to_at_the_same_inproc_address() -> None:
-    with own_context() as context, routing(context) as node:
-        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+    with leak_checked_context() as context, routing(context) as node:
+        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         node.peer.close(0)
         node.peer = border(context, zmq.PUB)
         eventually(lambda: bound(node.peer, "inproc://b-gossip"))
 
-        node.hears(Hello(1, 1, replace(record("b", 2), generation=2), CONSTANTS, 0, ""))
+        node.receive(Hello(1, 1, replace(record("b", 2), generation=2), CONSTANTS, 0, ""))
         node.next_view()
         rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c"),), None))
         eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
@@ -243,10 +243,10 @@ def bound(socket: Socket, address: str) -> bool:
 
 
 def test_a_member_is_listened_to_though_another_that_said_to_be_there_has_moved() -> None:
-    with own_context() as context, routing(context) as node:
+    with leak_checked_context() as context, routing(context) as node:
         for version, gossip in ((1, "inproc://b-gossip"), (2, "inproc://elsewhere")):
             for name in ("b", "c") if version == 1 else ("c",):
-                node.hears(Hello(1, 1, record(name, version, gossip=gossip), CONSTANTS, 0, ""))
+                node.receive(Hello(1, 1, record(name, version, gossip=gossip), CONSTANTS, 0, ""))
                 node.next_view()
 
         rumor = codec.encode(Rumor(node.cluster, "b", (record("d"),), None))
@@ -257,14 +257,14 @@ def test_a_member_is_listened_to_though_another_that_said_to_be_there_has_moved(
 
 def test_a_member_is_listened_to_where_its_name_leads_by_now_though_that_of_another_gets_no_answer() -> None:
     with (
-        own_context() as context,
-        NameServer({"b.test": ["127.0.0.2"]}) as server,
+        leak_checked_context() as context,
+        FakeDns({"b.test": ["127.0.0.2"]}) as server,
         routing(context, look_up=server) as node,
     ):
         port = node.peer.bind_to_random_port("tcp://127.0.0.2")
-        server.silent = {"c.test"}
+        server.stalled = {"c.test"}
         for name in "cb":
-            node.hears(Hello(1, 1, record(name, gossip=f"{name}.test:{port}"), CONSTANTS, 0, ""))
+            node.receive(Hello(1, 1, record(name, gossip=f"{name}.test:{port}"), CONSTANTS, 0, ""))
         hears_of(node, "d")
         node.peer.close(0)
         node.peer = border(context, zmq.PUB)
@@ -281,13 +281,13 @@ def hears_of(node: Routing, name: str) -> None:
 
 
 def test_everybody_is_asked_whom_the_name_of_a_seed_stands_for_as_soon_as_it_is_known() -> None:
-    with own_context() as context, NameServer({}) as server, routing(context, look_up=server) as node:
+    with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server) as node:
         seeds = [border(context, zmq.ROUTER) for _ in range(2)]
         port = seeds[0].bind_to_random_port("tcp://127.0.0.2")
         seeds[1].bind(f"tcp://127.0.0.3:{port}")
 
-        node.hears(Hello(1, 1, record("x", client=f"seed.test:{port}"), CONSTANTS, 0, "a:1"), cluster="another")
-        eventually(lambda: server.asked)
+        node.receive(Hello(1, 1, record("x", client=f"seed.test:{port}"), CONSTANTS, 0, "a:1"), cluster="another")
+        eventually(lambda: server.lookups)
         server.table["seed.test"] = ["127.0.0.2", "127.0.0.3"]
         asked = [seed.poll(int(WITHIN_S * 1000)) > 0 for seed in seeds]
         for seed in seeds:
@@ -309,9 +309,9 @@ class Told(Log):
 
 def test_a_member_whose_name_is_not_known_is_named_in_the_log_once() -> None:
     log = Told()
-    with own_context() as context, NameServer({}) as server, routing(context, look_up=server, log=log) as node:
-        node.hears(Hello(1, 1, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
-        eventually(lambda: len(server.asked) > 1 and node.is_alive())
+    with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server, log=log) as node:
+        node.receive(Hello(1, 1, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
+        eventually(lambda: len(server.lookups) > 1 and node.is_alive())
 
     reason = "the host b.test is not known (Name or service not known): use a name or an address of a member"
     assert [event for event in log.events if event[0] == "name.unknown"] == [
@@ -320,11 +320,11 @@ def test_a_member_whose_name_is_not_known_is_named_in_the_log_once() -> None:
 
 
 def test_another_cluster_that_knows_this_address_by_many_names_does_not_make_it_grow() -> None:
-    with own_context() as context, routing(context) as node:
+    with leak_checked_context() as context, routing(context) as node:
         for number in range(500):
             stranger = record("x", client=f"inproc://nobody-{number}")
-            node.hears(Hello(1, 1, stranger, CONSTANTS, 0, "a:1"), cluster="another")
-        node.hears(Table((), node.layout, answer=False))
+            node.receive(Hello(1, 1, stranger, CONSTANTS, 0, "a:1"), cluster="another")
+        node.receive(Table((), node.layout, answer=False))
         eventually(lambda: not node.news.poll(0, zmq.POLLIN))
 
         assert [socket.type for socket in open_sockets(context)].count(zmq.DEALER) <= SEEDS_MAX
@@ -336,8 +336,8 @@ def test_garbage_from_a_member_is_dropped_and_the_router_goes_on() -> None:
         codec.encode(Heartbeat("cluster", "b", "process", 2, 3)),
         codec.encode(Rumor("cluster", "b", (record("c"),), None)),
     ]
-    with own_context() as context, routing(context) as node:
-        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+    with leak_checked_context() as context, routing(context) as node:
+        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         known.append(codec.encode(Rumor(node.cluster, "b", (record("c"),), None)))
 
@@ -359,15 +359,15 @@ def mutated(random: Random, frame: bytes) -> bytes:
 
 
 def test_letters_for_which_there_is_no_room_are_dropped_and_their_number_is_told_when_there_is_again() -> None:
-    with own_context() as context, routing(context) as node:
-        node.hears(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+    with leak_checked_context() as context, routing(context) as node:
+        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         letter = router.encode_letter(
             ToRouter(node.cluster, "b", Table((), node.layout, answer=True))
         )  # each is answered
 
         for _ in range(CAPACITY + 500):
             node.news.send_multipart([router.NEWS, letter])
-        node.hears(Hello(1, 1, record("c", client="c:1"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, 1, record("c", client="c:1"), CONSTANTS, 0, ""))
         eventually(lambda: "c" in names(node.next_view()))  # by then it has heard all of them
         told = eventually(
             lambda: (

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 import zmq
-from support.clusters import WITHIN_S, eventually, own_context
-from support.dns import NameServer
+from support.clusters import WITHIN_S, eventually, leak_checked_context
+from support.dns import FakeDns
 
 from zdynamo.server.threads import send
 from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
@@ -53,7 +53,7 @@ class Sending:
 
 @contextmanager
 def sending(context: zmq.Context[Any], look_up: LookUp | None = None, source: str = "") -> Iterator[Sending]:
-    each = Sending(context, NameResolver(look_up or NameServer({}), source=source))
+    each = Sending(context, NameResolver(look_up or FakeDns({}), source=source))
     try:
         yield each
     finally:
@@ -74,7 +74,7 @@ def peer(context: zmq.Context[Any], address: str) -> Iterator[Socket]:
 
 def test_frames_go_to_whom_they_are_for_and_say_which_process_sent_them() -> None:
     with (
-        own_context() as context,
+        leak_checked_context() as context,
         peer(context, "inproc://b") as b,
         peer(context, "inproc://c") as c,
         sending(context) as node,
@@ -88,7 +88,7 @@ def test_frames_go_to_whom_they_are_for_and_say_which_process_sent_them() -> Non
 
 
 def test_frames_for_whom_nobody_knows_are_dropped() -> None:
-    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+    with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("b", 1, "inproc://b"))
         node.send(b"nobody", b"lost", b"b", b"for b")
 
@@ -97,7 +97,7 @@ def test_frames_for_whom_nobody_knows_are_dropped() -> None:
 
 def test_a_peer_at_another_address_gets_a_new_connection() -> None:
     with (
-        own_context() as context,
+        leak_checked_context() as context,
         peer(context, "inproc://b1"),
         peer(context, "inproc://b2") as new,
         sending(context) as node,
@@ -111,7 +111,7 @@ def test_a_peer_at_another_address_gets_a_new_connection() -> None:
 
 def test_what_was_sent_before_a_peer_gets_a_new_connection_still_arrives() -> None:
     frames = [b"%d" % number + bytes(200_000) for number in range(100)]
-    with own_context() as context, peer(context, "tcp://127.0.0.1:*") as b, sending(context) as node:
+    with leak_checked_context() as context, peer(context, "tcp://127.0.0.1:*") as b, sending(context) as node:
         address = b.last_endpoint.decode()
         node.connect(PeerAddress("b", 1, address))
         node.send(b"b", b"first")
@@ -124,7 +124,7 @@ def test_what_was_sent_before_a_peer_gets_a_new_connection_still_arrives() -> No
 
 
 def test_a_peer_in_another_generation_gets_a_new_connection() -> None:
-    with own_context() as context, sending(context) as node:
+    with leak_checked_context() as context, sending(context) as node:
         with peer(context, "tcp://127.0.0.1:*") as b:
             address = b.last_endpoint.decode()
             node.connect(PeerAddress("b", 1, address))
@@ -140,7 +140,7 @@ def test_a_peer_in_another_generation_gets_a_new_connection() -> None:
 
 def test_connections_come_from_the_address_that_the_node_was_given() -> None:
     with (
-        own_context() as context,
+        leak_checked_context() as context,
         peer(context, "tcp://127.0.0.1:*") as b,
         sending(context, source="127.0.0.77") as node,
     ):
@@ -153,12 +153,12 @@ def test_connections_come_from_the_address_that_the_node_was_given() -> None:
 
 def test_a_peer_is_reached_by_its_name_though_that_of_another_gets_no_answer() -> None:
     with (
-        own_context() as context,
+        leak_checked_context() as context,
         peer(context, "tcp://127.0.0.2:*") as b,
-        NameServer({"b.test": ["127.0.0.2"]}) as server,
+        FakeDns({"b.test": ["127.0.0.2"]}) as server,
         sending(context, server) as node,
     ):
-        server.silent = {"c.test"}
+        server.stalled = {"c.test"}
         node.connect(PeerAddress("c", 1, "c.test:7401"), PeerAddress("b", 1, f"b.test:{port_of(b)}"))
 
         def arrives() -> bool:
@@ -171,8 +171,8 @@ def test_a_peer_is_reached_by_its_name_though_that_of_another_gets_no_answer() -
 
 def test_a_peer_that_has_come_back_elsewhere_is_reached_where_its_name_leads_by_now() -> None:
     with (
-        own_context() as context,
-        NameServer({"b.test": ["127.0.0.2"]}) as server,
+        leak_checked_context() as context,
+        FakeDns({"b.test": ["127.0.0.2"]}) as server,
         sending(context, server) as node,
     ):
         with peer(context, "tcp://127.0.0.2:*") as b:
@@ -187,7 +187,7 @@ def test_a_peer_that_has_come_back_elsewhere_is_reached_where_its_name_leads_by_
 
 def test_a_connection_that_is_replaced_may_have_something_to_tell_in_the_same_turn() -> None:
     now_s = 0.0
-    with own_context() as context, NameServer({"b.test": ["127.0.0.2"]}) as server:
+    with leak_checked_context() as context, FakeDns({"b.test": ["127.0.0.2"]}) as server:
         channels = Channels(context, "a")
         orders, told = channels.sink("outbox"), channels.source("evidence")
         resolver = NameResolver(server, clock=lambda: now_s)
@@ -221,7 +221,7 @@ def port_of(bound: Socket) -> str:
 
 
 def test_a_full_queue_is_told_with_the_frames_that_are_dropped_and_does_not_keep_others_waiting() -> None:
-    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+    with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("gone", 1, "tcp://127.0.0.1:1"), PeerAddress("b", 1, "inproc://b"))
         for _ in range(1500):
             node.send(b"gone", b"x")
@@ -234,7 +234,7 @@ def test_a_full_queue_is_told_with_the_frames_that_are_dropped_and_does_not_keep
 
 
 def test_a_lost_connection_is_told() -> None:
-    with own_context() as context, sending(context) as node:
+    with leak_checked_context() as context, sending(context) as node:
         with peer(context, "tcp://127.0.0.1:*") as b:
             node.connect(PeerAddress("b", 1, b.last_endpoint.decode()))
             node.send(b"b", b"x")
@@ -244,7 +244,7 @@ def test_a_lost_connection_is_told() -> None:
 
 
 def test_an_inproc_peer_that_has_ended_is_told_as_lost_by_what_is_sent_to_it() -> None:
-    with own_context() as context, sending(context) as node:
+    with leak_checked_context() as context, sending(context) as node:
         with peer(context, "inproc://b") as b:
             node.connect(PeerAddress("b", 1, "inproc://b"))
             node.send(b"b", b"x")
@@ -258,7 +258,7 @@ def test_an_inproc_peer_that_has_ended_is_told_as_lost_by_what_is_sent_to_it() -
 
 
 def test_without_descriptors_it_goes_on_and_connects_when_there_are_some() -> None:
-    with own_context() as context:
+    with leak_checked_context() as context:
         context.set(zmq.MAX_SOCKETS, 20)
         with peer(context, "inproc://b") as b, peer(context, "inproc://c") as c, sending(context) as node:
             node.connect(PeerAddress("c", 1, "inproc://c"))
@@ -291,7 +291,7 @@ def all_that_there_are(context: zmq.Context[Any]) -> list[Socket]:
 
 @pytest.mark.parametrize("address", NO_ADDRESSES)
 def test_a_peer_whose_address_is_none_does_not_hurt_the_others(address: str) -> None:
-    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+    with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("bad", 1, address), PeerAddress("b", 1, "inproc://b"))
         node.connect(PeerAddress("bad", 1, address), PeerAddress("b", 1, "inproc://b"))
         node.send(b"bad", b"lost", b"b", b"for b")
@@ -301,7 +301,7 @@ def test_a_peer_whose_address_is_none_does_not_hurt_the_others(address: str) -> 
 
 @pytest.mark.parametrize("address", NO_ADDRESSES)
 def test_a_stranger_whose_address_is_none_does_not_hurt(address: str) -> None:
-    with own_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
+    with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("b", 1, "inproc://b"))
         for _ in range(20):
             node.outbox.send_multipart([send.STRANGER, address.encode(), b"refused"])
@@ -311,14 +311,14 @@ def test_a_stranger_whose_address_is_none_does_not_hurt(address: str) -> None:
 
 
 def test_a_stranger_is_told_without_waiting_for_it() -> None:
-    with own_context() as context, peer(context, "inproc://stranger") as stranger, sending(context) as node:
+    with leak_checked_context() as context, peer(context, "inproc://stranger") as stranger, sending(context) as node:
         node.outbox.send_multipart([send.STRANGER, b"inproc://stranger", b"refused"])
 
         assert stranger.recv_multipart()[1] == b"refused"
 
 
 def test_it_ends_when_its_outbox_is_closed_though_peers_are_gone() -> None:
-    with own_context() as context, sending(context) as node:
+    with leak_checked_context() as context, sending(context) as node:
         node.connect(PeerAddress("gone", 1, "tcp://127.0.0.1:1"))
         node.send(b"gone", b"x")
 

@@ -1,7 +1,7 @@
 """What a node says and asks when it suspects others, and when others suspect it."""
 
 import pytest
-from support.memberships import LoneMembership, noted
+from support.memberships import LoneMembership, logged_events
 from support.nodes import member
 
 from zdynamo.core.events import LogEvent, Send, Tick
@@ -21,13 +21,13 @@ class Cluster(LoneMembership):
 
     process_runs = True
 
-    def __init__(self, *others: NodeId, lots: int = 1, min_members: int = 1) -> None:
-        super().__init__(lots=lots, min_members=min_members)
+    def __init__(self, *others: NodeId, random_seed: int = 1, min_members: int = 1) -> None:
+        super().__init__(random_seed=random_seed, min_members=min_members)
         self.others = others
         self.rumor(*(member(node) for node in others))
         self.tick()
         for node in others:
-            self.hears(node, Pong(10**6))
+            self.receive(node, Pong(10**6))
         self.beat_all()
         self.effects.clear()
 
@@ -37,7 +37,7 @@ class Cluster(LoneMembership):
         effects = self.step(Tick())
         for message in sent(effects, self.id) if self.process_runs else ():
             assert isinstance(message, Ping)
-            self.hears(self.id, Pong(message.sequence))
+            self.receive(self.id, Pong(message.sequence))
         return effects
 
     def run(self, for_ms: int, *, answering: tuple[NodeId, ...] = ()) -> list[MembershipEffect]:
@@ -51,7 +51,7 @@ class Cluster(LoneMembership):
                 effects += self.heartbeat(node)
                 for message in sent(made, node):
                     if isinstance(message, Ping):
-                        effects += self.hears(node, Pong(message.sequence))
+                        effects += self.receive(node, Pong(message.sequence))
         self.ms = end_ms
         return effects
 
@@ -60,7 +60,7 @@ class Cluster(LoneMembership):
             self.heartbeat(node)
 
     def loses(self, node: NodeId, cause: str = "lost") -> list[MembershipEffect]:
-        return self.hears(self.id, PathLost(node, cause))  # type: ignore[arg-type]
+        return self.receive(self.id, PathLost(node, cause))  # type: ignore[arg-type]
 
 
 def sent(effects: list[MembershipEffect], to: NodeId) -> list[PeerMessage]:
@@ -79,7 +79,7 @@ def heartbeats(effects: list[MembershipEffect]) -> list[Heartbeat]:
 
 def answered(a: Cluster, asked: list[tuple[NodeId, IndirectPing]], *, reached: bool, stalled: bool = False) -> None:
     for relay, probe in asked:
-        a.hears(relay, IndirectPong(probe.number, probe.target, reached, stalled))
+        a.receive(relay, IndirectPong(probe.number, probe.target, reached, stalled))
 
 
 def test_a_lost_path_makes_the_member_suspect_at_once_and_it_is_pinged_and_three_others_are_asked() -> None:
@@ -90,7 +90,7 @@ def test_a_lost_path_makes_the_member_suspect_at_once_and_it_is_pinged_and_three
     effects = a.tick()
 
     assert [type(effect) for effect in lost] == [LogEvent, NewView]
-    assert (noted(lost), a.state("b")) == (["member.suspected"], "suspect")
+    assert (logged_events(lost), a.state("b")) == (["member.suspected"], "suspect")
     assert a.ms == now_ms + 1
     assert [type(message) for message in sent(effects, "b")] == [Ping]
     assert len(probes(effects)) == RELAYS_MAX
@@ -101,7 +101,7 @@ def test_a_lost_path_makes_the_member_suspect_at_once_and_it_is_pinged_and_three
 def test_only_this_node_itself_knows_that_its_path_is_lost() -> None:
     a = Cluster("b", "c")
 
-    assert a.hears("c", PathLost("b", "lost")) == []
+    assert a.receive("c", PathLost("b", "lost")) == []
     assert a.loses("nobody") == []
     assert a.loses(a.id) == []
 
@@ -125,7 +125,7 @@ def test_a_member_that_nobody_reaches_is_down() -> None:
     answered(a, asked, reached=False)
     effects = a.run(400, answering=("c", "d", "e"))
 
-    assert (noted(effects), a.state("b")) == (["member.down"], "down")
+    assert (logged_events(effects), a.state("b")) == (["member.down"], "down")
 
 
 def test_a_member_that_another_reaches_is_unreachable() -> None:
@@ -137,7 +137,7 @@ def test_a_member_that_another_reaches_is_unreachable() -> None:
     answered(a, asked[2:], reached=True)
     effects = a.run(700, answering=("c", "d", "e"))
 
-    assert (noted(effects), a.state("b")) == (["member.unreachable"], "unreachable")
+    assert (logged_events(effects), a.state("b")) == (["member.unreachable"], "unreachable")
 
 
 @pytest.mark.parametrize(("stalled", "states"), [(False, ["suspect", "down"]), (True, ["suspect", "suspect"])])
@@ -164,8 +164,8 @@ def test_a_node_that_is_cut_off_from_all_blames_them_later() -> None:
         number for number, effect in enumerate(effects) if isinstance(effect, LogEvent) and effect.name == "member.down"
     ]
     a = Cluster("b", "c", "d", "e")
-    early = noted(a.run(2_400))
-    late = noted(a.run(400))
+    early = logged_events(a.run(2_400))
+    late = logged_events(a.run(400))
     assert len(downs) == 4
     assert (set(early), late) == ({"member.suspected"}, ["member.down"] * 4)
 
@@ -178,7 +178,7 @@ def test_a_node_whose_process_thread_hangs_gives_up_nobody_and_asks_it_until_it_
     a.process_runs = True
     a.run(100)
 
-    assert set(noted(hanging)) == {"member.suspected"}
+    assert set(logged_events(hanging)) == {"member.suspected"}
     assert len(sent(hanging, a.id)) > 1
     assert sent(a.tick(), a.id) == []
 
@@ -195,8 +195,8 @@ def test_those_that_run_well_are_asked_first() -> None:
 
 def test_whom_to_ask_is_drawn_by_lot() -> None:
     asked = set()
-    for lots in range(20):
-        a = Cluster("b", "c", "d", "e", "f", lots=lots)
+    for random_seed in range(20):
+        a = Cluster("b", "c", "d", "e", "f", random_seed=random_seed)
         a.loses("b")
         asked.add(frozenset(relay for relay, _ in probes(a.tick())))
 
@@ -230,9 +230,9 @@ def test_probes_in_flight_are_bounded_and_a_suspect_waits_for_its_turn() -> None
 def test_a_probe_is_carried_out_and_its_answer_told() -> None:
     a = Cluster("b", "c")
 
-    (ping,) = a.hears("c", IndirectPing(7, "b", 300))
+    (ping,) = a.receive("c", IndirectPing(7, "b", 300))
     assert isinstance(ping, Send)
-    answer = a.hears("b", Pong(ping.message.sequence))  # type: ignore[union-attr]
+    answer = a.receive("b", Pong(ping.message.sequence))  # type: ignore[union-attr]
 
     assert ping.to == "b"
     assert answer == [Send("c", IndirectPong(7, "b", reached=True, stalled=False))]
@@ -240,7 +240,7 @@ def test_a_probe_is_carried_out_and_its_answer_told() -> None:
 
 def test_a_probe_without_an_answer_is_told_too() -> None:
     a = Cluster("b", "c")
-    a.hears("c", IndirectPing(7, "b", 300))
+    a.receive("c", IndirectPing(7, "b", 300))
 
     early = a.run(299, answering=("c",))
     late = a.run(1, answering=("c",))
@@ -253,7 +253,7 @@ def test_a_probe_without_an_answer_is_told_too() -> None:
 
 def test_a_relay_that_stood_still_says_so() -> None:
     a = Cluster("b", "c")
-    a.hears("c", IndirectPing(7, "b", 300))
+    a.receive("c", IndirectPing(7, "b", 300))
 
     a.ms += 800
     woken = a.step(Tick())
@@ -266,10 +266,10 @@ def test_a_relay_that_stood_still_says_so() -> None:
 def test_a_probe_of_a_stranger_or_about_one_is_not_carried_out() -> None:
     a = Cluster("b")
 
-    assert a.hears("nobody", IndirectPing(7, "b", 300)) == []
-    assert a.hears("b", IndirectPing(7, "nobody", 300)) == []
-    assert a.hears("nobody", IndirectPong(7, "b", True, False)) == []
-    assert a.hears("b", IndirectPong(7, "b", True, False)) == []
+    assert a.receive("nobody", IndirectPing(7, "b", 300)) == []
+    assert a.receive("b", IndirectPing(7, "nobody", 300)) == []
+    assert a.receive("nobody", IndirectPong(7, "b", True, False)) == []
+    assert a.receive("b", IndirectPong(7, "b", True, False)) == []
 
 
 def test_a_suspicion_is_told_at_once_with_the_incarnation_that_is_known() -> None:
@@ -376,7 +376,7 @@ def test_a_node_that_stood_still_says_so_for_a_while_and_blames_nobody() -> None
     (first,) = heartbeats(woken)
     later = a.run(2_000, answering=("b", "c"))
 
-    assert noted(woken + later) == []
+    assert logged_events(woken + later) == []
     assert 400 <= first.stalled_ms <= 700
     assert heartbeats(later)[-1].stalled_ms == 0
 
@@ -389,7 +389,7 @@ def test_what_waited_while_a_node_stood_still_is_not_taken_for_late() -> None:
     effects = a.heartbeat("b")
     more = a.run(300, answering=("b", "c"))
 
-    assert noted(effects + more) == ["node.paused"]
+    assert logged_events(effects + more) == ["node.paused"]
 
 
 def test_a_stall_is_counted_once() -> None:
@@ -413,7 +413,7 @@ def test_an_idle_node_is_woken_for_its_heartbeats_and_for_little_else() -> None:
         wakings += 1
         for message in a.tick():
             if isinstance(message, Send) and isinstance(message.message, Ping):
-                a.hears(message.to, Pong(message.message.sequence))
+                a.receive(message.to, Pong(message.message.sequence))
         a.beat_all()
 
     assert wakings <= 55
@@ -441,6 +441,6 @@ def test_a_crash_loop_is_noted_and_called_down() -> None:
     early = a.state("b")
     a.run(RESTART_WINDOW_MS, answering=("b", "c"))
 
-    assert noted(a.effects).count("member.down") == 1
-    assert noted(effects) == ["member.flapping"]
+    assert logged_events(a.effects).count("member.down") == 1
+    assert logged_events(effects) == ["member.flapping"]
     assert (early, a.state("b")) == ("down", "alive")
