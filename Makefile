@@ -32,7 +32,7 @@ lint: $(INSTALLED)
 
 # docs/reference/benchmarks.md, from what this machine does: ten minutes in which it has nothing else to do
 bench: $(INSTALLED)
-	$(BIN)/python tools/report.py
+	$(BIN)/python tools/bench.py report
 
 # site/, from docs/ and mkdocs.yml; fails if a link or an anchor leads nowhere
 docs: $(DOCS_INSTALLED)

@@ -1,4 +1,4 @@
-"""The data that each release wrote, archived by tools/golden_data.py, opens with the current code."""
+"""The data that each release wrote, archived by tools/generate/golden_data.py, opens with the current code."""
 
 import json
 from pathlib import Path

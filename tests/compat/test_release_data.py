@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from golden_data import write_sample_data
+from generate.golden_data import write_sample_data
 from harness import sample_data
 from harness.releases import ROOT, build_release
 from harness.sample_data import NAMES, address, start, wait_until

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from golden_data import GOLDEN
+from generate.golden_data import GOLDEN
 from harness.sample_data import DELETED, NAMES, REAPED, address, read_all, wait_until
 
 from zdynamo import Client

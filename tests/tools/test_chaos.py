@@ -8,10 +8,10 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from experiment import plan as plans
-from experiment.clients import clients_of
-from experiment.convergence import converge
-from experiment.history import (
+from fault_tests.experiment import plan as plans
+from fault_tests.experiment.clients import clients_of
+from fault_tests.experiment.convergence import converge
+from fault_tests.experiment.history import (
     SLOPPY,
     STRICT,
     BackupMade,
@@ -33,11 +33,11 @@ from experiment.history import (
     read,
     written_keys,
 )
-from experiment.plan import KINDS, LoadPlan, Plan, PlanError
-from experiment.run import Experiment, cluster_of, may_end, run
-from experiment.verdict import judge
-from experiment.workers import working
-from faults.cluster import ChaosCluster, as_toml
+from fault_tests.experiment.plan import KINDS, LoadPlan, Plan, PlanError
+from fault_tests.experiment.run import Experiment, cluster_of, may_end, run
+from fault_tests.experiment.verdict import judge
+from fault_tests.experiment.workers import working
+from fault_tests.faults.cluster import ChaosCluster, as_toml
 from harness.cluster import wait_until
 from harness.progress import ProgressBar
 from msgspec.structs import replace

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
+from fault_tests.relay.links import ImpairedLink, Impairment
+from fault_tests.relay.process import LoopbackNetwork, RelayProcess
 from harness.cluster import wait_until
-from relay.links import ImpairedLink, Impairment
-from relay.process import LoopbackNetwork, RelayProcess
 
 ENOUGH = 5.0
 SHORT = 0.3  # in which nothing comes

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-import sets
+from fault_tests import sets
 
 pytestmark = pytest.mark.slow
 

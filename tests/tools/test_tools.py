@@ -4,21 +4,13 @@ from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
-import balance
-import beside_ceiling
-import bookkeeping
-import calls
-import detection
-import drain
-import grow
-import memory
 import peers
 import pytest
-import refill
-import report
-import scale
-from floods.garbage import GarbageFlood
-from floods.overload import OverloadPlan, overload
+from benchmarks import balance, bookkeeping, calls, memory, report, scale, throughput
+from benchmarks.rebalance import drain, grow, refill
+from fault_tests import detection
+from fault_tests.floods.garbage import GarbageFlood
+from fault_tests.floods.overload import OverloadPlan, overload
 from harness.cluster import KillableCluster
 from rich.console import Console
 from rivals import grpc, redis
@@ -55,7 +47,7 @@ def test_a_cluster_that_is_offered_four_times_what_it_can_serve_says_so_and_reco
 @pytest.mark.slow
 def test_puts_are_compared_with_those_of_bare_pyzmq(cluster: KillableCluster) -> None:
     with LoadGenerator(topology_of(cluster.addresses[0], 5_000), keys=100, value_bytes=100) as load:
-        row = beside_ceiling.compare(load, "put", 4, Namespace(seconds=0.2, keys=100, value_bytes=10))
+        row = throughput.compare(load, "put", 4, Namespace(seconds=0.2, keys=100, value_bytes=10))
 
     assert (row.errors, row.ratio) == (0, round(row.ops_s / row.ceiling_ops_s, 4))
 

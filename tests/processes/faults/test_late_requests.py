@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from experiment.clients import LoadClient, clients_of
-from faults.cluster import ChaosCluster
+from fault_tests.experiment.clients import LoadClient, clients_of
+from fault_tests.faults.cluster import ChaosCluster
+from fault_tests.relay.links import ImpairedLink, Impairment
 from harness.cluster import wait_until
-from relay.links import ImpairedLink, Impairment
 
 from zdynamo.admin.rpc import ask
 from zdynamo.protocol.client import Done, Put

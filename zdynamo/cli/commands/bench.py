@@ -26,7 +26,7 @@ IN_FLIGHT = "1,16,64,256"
 NODES = 3
 START_SECONDS = 30.0
 CLEAN_UP_MS = 60_000
-BESIDE_CEILING = Path("tools", "beside_ceiling.py")  # In a clone; it is not installed.
+BENCH_TOOL = Path("tools", "bench.py")  # In a clone; it is not installed.
 CLONES = (Path(__file__).parents[3], Path())
 
 
@@ -109,11 +109,11 @@ def cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
 
 def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str], *, as_json: bool) -> NoReturn:
     """Replace this process with the tool that compares a cluster with bare pyzmq."""
-    tool = next(filter(Path.exists, (clone / BESIDE_CEILING for clone in CLONES)), None)
+    tool = next(filter(Path.exists, (clone / BENCH_TOOL for clone in CLONES)), None)
     if tool is None:
-        raise typer.BadParameter(f"needs {BESIDE_CEILING.name}: run it in a clone of zdynamo", param_hint="--ceiling")
+        raise typer.BadParameter(f"needs {BENCH_TOOL.name}: run it in a clone of zdynamo", param_hint="--ceiling")
     flags = [f"--{name}={value}" for name, value in settings.items()] + [f"--node={node}" for node in nodes]
-    command = [sys.executable, str(tool), *flags, *["--json"] * as_json]
+    command = [sys.executable, str(tool), "throughput", *flags, *["--json"] * as_json]
     os.execv(sys.executable, [*command, "--in-flight", *map(str, levels)])
 
 

@@ -1,0 +1,257 @@
+"""Measure the CPU cost of merging, writing and encoding a record, and of one put or get in the core.
+
+The row "put: its versions alone" covers decoding the stored record and creating the dot, timestamp, new record and
+context. The coordinator and replica rows cover all work in the core. For a put, the coordinator also does admission,
+the local read, encoding, replication to two owners, their acknowledgements and the client response. A replica merges
+the record into its stored copy. Requests arrive in batches of 64, as under load.
+
+Message serialization, sockets, threads and disk I/O are excluded. Values have 100 bytes, keys have one sibling each,
+N=3, R=W=2. Each figure is the median of several rounds, in microseconds.
+
+    tools/bench.py bookkeeping
+    tools/bench.py bookkeeping --rounds 31 --json
+"""
+
+import argparse
+import gc
+import json
+import statistics
+from collections.abc import Callable, Sequence
+from itertools import count
+from random import Random
+from time import process_time
+from typing import TypeVar
+
+from rich.console import Console
+from rich.table import Table
+
+from zdynamo.core.admin.request_metrics import RequestStatistics
+from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Send, ViewChanged
+from zdynamo.core.node import Node
+from zdynamo.core.records.context import encode_context
+from zdynamo.core.records.dots import Dots
+from zdynamo.core.records.hybrid_clock import HybridClock
+from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record, Sibling, decode_record, encode_record, merge, write
+from zdynamo.core.replica.merkle import MerkleTree, leaves_of
+from zdynamo.core.ring.layout import first_layout
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.throttle import Throttle
+from zdynamo.keyspace import HASH_VERSION, storage_key
+from zdynamo.protocol.client import ClientRequest, Done, Get, Put
+from zdynamo.protocol.cluster import Addresses, Constants, LayoutMember, MemberRecord, MemberView
+from zdynamo.protocol.internal import View
+from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
+from zdynamo.protocol.peer import (
+    FetchReplicas,
+    Frame,
+    Hello,
+    PeerMessage,
+    ReplicasAgreed,
+    StoreReplicas,
+)
+from zdynamo.storage.memory import MemoryStore
+
+Said = TypeVar("Said", bound=PeerMessage)
+
+WALL_MS = 1_800_000_000_000
+KEYS = 256
+A_ROUND = 64  # Messages per batch.
+CLUSTER = "bookkeeping"
+NAMES = "abc"
+CLIENT = b"bookkeep"  # the first half of request ids
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=21, help="number of rounds (default 21)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object")
+    chosen = parser.parse_args()
+    measured = measure(chosen.rounds)
+    if chosen.json:
+        print(json.dumps({name: round(us, 3) for name, us in measured.items()}))
+        return
+    table = Table("what", "us", title=f"median of {chosen.rounds} rounds, microseconds each")
+    table.columns[1].justify = "right"
+    for name, us in measured.items():
+        table.add_row(name, f"{us:.2f}")
+    Console().print(table)
+
+
+def measure(rounds: int) -> dict[str, float]:
+    """Return the median microseconds of each benchmark, by name."""
+    records, nodes = _records(), _Trio()
+    figures: dict[str, list[float]] = {}
+    gc.collect()
+    gc.disable()
+    for _ in range(rounds):
+        for name, action in records.items():
+            figures.setdefault(name, []).append(_timed(action))
+        for name, us in nodes.one_round().items():
+            figures.setdefault(name, []).append(us)
+        gc.collect()
+    gc.enable()
+    return {name: statistics.median(us) for name, us in figures.items()}
+
+
+def _timed(action: Callable[[], object], times: int = 2000) -> float:
+    start = process_time()
+    for _ in range(times):
+        action()
+    return (process_time() - start) / times * 1e6
+
+
+def _records() -> dict[str, Callable[[], object]]:
+    """Return the microbenchmarks by name. Each input record has one sibling."""
+    older, newer, beside = _sibling(1, 1), _sibling(1, 2), _sibling(2, 3)
+    first = write(EMPTY, NOTHING_SEEN, older)
+    twin = decode_record(encode_record(first))
+    second = write(first, first.clock, newer)
+    other = write(EMPTY, NOTHING_SEEN, beside)
+    encoded = encode_record(first)
+    return {
+        "merge: equal": lambda: merge(first, twin),
+        "merge: one covers the other": lambda: merge(first, second),
+        "merge: concurrent": lambda: merge(first, other),
+        "write over a sibling": lambda: write(first, first.clock, newer),
+        "encode a record": lambda: encode_record(first),
+        "decode a record": lambda: decode_record(encoded),
+        "adjust a hash tree": _adjusted_tree(first, second),
+        "count an answer for the throttle": _answer_counted(),
+        "count a request and its answer": _request_served(),
+        "put: its versions alone": _versions_of_a_put(encoded, newer),
+    }
+
+
+def _adjusted_tree(first: Record, second: Record) -> Callable[[], object]:
+    """Return an action that replaces one record in a Merkle tree."""
+    tree = MerkleTree(leaves_of(256), None)
+    key = storage_key(b"default", b"key-0000000", 256)
+    was, encoded = encode_record(first), encode_record(second)
+    return lambda: tree.replace(key, first, was, second, encoded)
+
+
+def _answer_counted() -> Callable[[], object]:
+    throttle, answered = Throttle(2**25), count()
+    return lambda: throttle.answered(3, next(answered) >> 5)  # 32 responses per millisecond.
+
+
+def _request_served() -> Callable[[], object]:
+    """Return an action that counts one unbatched put and one response while other requests are pending."""
+    served, number = RequestStatistics(), count()
+    requests = [Put(_request(at), "", 5000, "default", b"key", b"", "x") for at in range(2 * A_ROUND)]
+    answers = [Done(put.request, b"") for put in requests]
+    served.taken(requests[:A_ROUND], 0)
+
+    def serve() -> None:
+        at = next(number)
+        served.taken((requests[(at + A_ROUND) % len(requests)],), at)
+        served.answered((answers[at % len(answers)],), at + 3_000)
+
+    return serve
+
+
+def _versions_of_a_put(encoded: bytes, draft: Sibling) -> Callable[[], bytes]:
+    """Return an action that decodes a record and creates a put's dot, timestamp, new record and context."""
+    store, clock = MemoryStore(), HybridClock()
+    dots = Dots(store, 1 << 60)
+    clock.look(Now(1_000, WALL_MS))
+
+    def put() -> bytes:
+        held = decode_record(encoded)
+        store.commits += 1
+        dot, time = dots.mint(0), clock.next(held.siblings[0].time)
+        sibling = Sibling(dot, time, 0, False, draft.content_type, draft.value, draft.request)
+        record = write(held, held.clock, sibling)
+        return encode_context(record.clock, b"key")
+
+    return put
+
+
+def _sibling(actor: int, counter: int) -> Sibling:
+    dot = (actor << 60, 1, counter)
+    return Sibling(dot, WALL_MS << 16, 0, False, "x", bytes(100), _request(counter))
+
+
+def _request(number: int) -> bytes:
+    return CLIENT + number.to_bytes(8, "big")
+
+
+class _Trio:
+    """A coordinator and one replica of a three-node cluster. The replica's responses also serve as the third's."""
+
+    def __init__(self) -> None:
+        self._coordinator, self._replica = _node("a"), _node("b")
+        self._number = 0
+        self._now = Now(1_000, WALL_MS)
+        self.one_round()
+
+    def one_round(self) -> dict[str, float]:
+        """Return the microseconds per put and per get, at the coordinator and at a replica."""
+        spent = dict.fromkeys(
+            ("put: at the coordinator", "put: at a replica", "get: at the coordinator", "get: at a replica"), 0.0
+        )
+        for start in range(0, KEYS, A_ROUND):
+            self._now = Now(self._now.monotonic_ms + 1, self._now.wall_ms + 1)
+            keys = [b"key-%d" % number for number in range(start, start + A_ROUND)]
+            self._put(keys, spent)
+            self._get(keys, spent)
+        return {name: seconds / KEYS * 1e6 for name, seconds in spent.items()}
+
+    def _put(self, keys: list[bytes], spent: dict[str, float]) -> None:
+        puts: list[ClientRequest] = [Put(self._next(), "", 5000, "default", key, bytes(100), "x") for key in keys]
+        self._round("put", puts, StoreReplicas, spent)
+
+    def _get(self, keys: list[bytes], spent: dict[str, float]) -> None:
+        gets: list[ClientRequest] = [Get(self._next(), "", 5000, "default", key) for key in keys]
+        self._round("get", gets, FetchReplicas, spent)
+
+    def _round(self, op: str, requests: list[ClientRequest], asks: type[PeerMessage], spent: dict[str, float]) -> None:
+        """Pass one batch of requests through the coordinator and the replica, and add the CPU time to `spent`."""
+        begun, coordinator_s = self._stepped(self._coordinator, FromClients([(b"client", requests)]))
+        agreed, replica_s = self._stepped(self._replica, _frame("a", "b", _said(begun, "b", asks)))
+        answers = _said(agreed, "a", ReplicasAgreed)
+        for peer in "bc":
+            done, seconds = self._stepped(self._coordinator, _frame(peer, "a", answers))
+            assert len(done) == (len(requests) if peer == "b" else 0)
+            coordinator_s += seconds
+        spent[f"{op}: at the coordinator"] += coordinator_s
+        spent[f"{op}: at a replica"] += replica_s
+
+    def _next(self) -> bytes:
+        self._number += 1
+        return _request(self._number)
+
+    def _stepped(self, node: Node, event: Event) -> tuple[list[Effect], float]:
+        """Handle one event and return its effects and the CPU seconds used."""
+        start = process_time()
+        effects = node.step(event, self._now)
+        node.store.commit()
+        return effects, process_time() - start
+
+
+def _node(me: str) -> Node:
+    """Create a node that has completed the handshake with its peers."""
+    members = {name: MemberRecord(name, 1, name, 1, "", 0, Addresses("", "", "", ""), "", 1) for name in NAMES}
+    constants = Constants(256, 3, HASH_VERSION, 1)
+    layout = first_layout([LayoutMember(name, "", 1) for name in NAMES], constants)
+    views = tuple(MemberView(member, "alive", 0.0) for member in members.values())
+    now = Now(0, WALL_MS)
+    node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(me), now=now)
+    node.store.commit()
+    node.step(ViewChanged(View(1, CLUSTER, constants, members[me], views, layout, 0)), now)
+    for peer in NAMES.replace(me, ""):
+        hello = Hello(OLDEST_LEVEL, NEWEST_LEVEL, members[peer], constants, 1, "")
+        node.step(_frame(peer, me, [hello]), now)
+    return node
+
+
+def _frame(sender: str, to: str, messages: Sequence[PeerMessage]) -> FromPeer:
+    return FromPeer(Frame(CLUSTER, sender, 1, to, 1, tuple(messages)))
+
+
+def _said(effects: list[Effect], to: str, kind: type[Said]) -> list[Said]:
+    return [
+        effect.message
+        for effect in effects
+        if isinstance(effect, Send) and effect.to == to and isinstance(effect.message, kind)
+    ]

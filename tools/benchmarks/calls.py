@@ -1,0 +1,154 @@
+"""Count the calls of zdynamo functions per put and per get, on all nodes and in the client.
+
+Starts three in-memory nodes (N=3, W=2, R=2) and a blocking client in this process. The client has one operation in
+flight, always on the same key. The count covers Python functions in `zdynamo/`, including comprehensions and resumed
+generators. Calls made by idle nodes are measured first and subtracted.
+
+    tools/bench.py calls                             # by thread
+    tools/bench.py calls --by file
+    tools/bench.py calls --by function --most 40     # the 40 most called functions
+    tools/bench.py calls --json
+"""
+
+import argparse
+import sys
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from types import FrameType
+from typing import NamedTuple
+
+import zdynamo
+from zdynamo.client import Client
+from zdynamo.console import show_json, show_table
+from zdynamo.testkit.cluster import InProcessCluster
+
+PACKAGE = f"{Path(zdynamo.__file__).parent}/"
+KEY, VALUE = "key", bytes(100)
+WARM_UP = 200  # Uncounted operations on another key, because a client's first requests may go to a non-owner.
+BATCHES = 10  # Put and get batches alternate so that machine noise affects both.
+IDLE_S = 2.0
+SWITCH_S = 1.0  # Threads switch only when they block. Otherwise the count would depend on machine load.
+
+
+class Function(NamedTuple):
+    """A zdynamo function and the thread that calls it."""
+
+    thread: str
+    file: str
+    function: str
+
+
+Calls = dict[Function, float]
+
+
+class CallCounter:
+    """Counts calls on the thread that enters `counting` and on threads started within that context."""
+
+    def __init__(self) -> None:
+        self._counts: dict[tuple[int, str, str], int] = {}  # Each thread updates only entries with its own ID.
+
+    @contextmanager
+    def counting(self) -> Iterator[None]:
+        threading.setprofile(self._take)
+        sys.setprofile(self._take)
+        try:
+            yield
+        finally:
+            sys.setprofile(None)
+            threading.setprofile(None)
+
+    def during(self, action: Callable[[], object], times: int = 1) -> tuple[Counter[Function], float]:
+        """Repeat the action and return the calls of functions in `zdynamo/` and the elapsed seconds."""
+        before, began = self._counts.copy(), time.monotonic()
+        for _ in range(times):
+            action()
+        after, spent_s = self._counts.copy(), time.monotonic() - began
+        threads = {thread.ident: thread.name for thread in threading.enumerate()}
+        calls: Counter[Function] = Counter()
+        for (thread, path, name), count in after.items():
+            if path.startswith(PACKAGE) and not path.startswith(f"{PACKAGE}testkit/"):
+                function = Function(threads.get(thread, "ended"), path.removeprefix(PACKAGE), name)
+                calls[function] += count - before.get((thread, path, name), 0)
+        return calls, spent_s
+
+    def _take(self, frame: FrameType, event: str, _: object) -> None:
+        if event == "call":
+            function = threading.get_ident(), frame.f_code.co_filename, frame.f_code.co_qualname
+            self._counts[function] = self._counts.get(function, 0) + 1
+
+
+def measure(operations: int, idle_s: float = IDLE_S) -> dict[str, Calls]:
+    """Count the calls per `put` and per `get`, each averaged over `operations` operations."""
+    counter, switch_s = CallCounter(), sys.getswitchinterval()
+    sys.setswitchinterval(SWITCH_S)
+    try:
+        with counter.counting(), InProcessCluster() as cluster:
+            cluster.wait_until_ready()
+            return _measured(counter, cluster.client(), operations, idle_s)
+    finally:
+        sys.setswitchinterval(switch_s)
+
+
+def _measured(counter: CallCounter, client: Client, operations: int, idle_s: float) -> dict[str, Calls]:
+    kinds = {"put": lambda: client.put(KEY, VALUE), "get": lambda: client.get(KEY)}
+    counter.during(lambda: client.put("warm-up", VALUE), WARM_UP)
+    idle, idle_s = counter.during(lambda: time.sleep(idle_s))
+    roles = _roles(client)
+    each = -(-operations // BATCHES)
+    found: dict[str, Calls] = {kind: defaultdict(float) for kind in kinds}
+    for _ in range(BATCHES):
+        for kind, operation in kinds.items():
+            calls, spent_s = counter.during(operation, each)
+            for function, count in calls.items():
+                at = function._replace(thread=roles.get(function.thread, function.thread))
+                found[kind][at] += (count - idle[function] * spent_s / idle_s) / (each * BATCHES)
+    return found
+
+
+def _roles(client: Client) -> dict[str, str]:
+    """Map thread names to their roles for KEY. An otherwise idle client sends to the key's first owner."""
+    names = {member.record.id: member.record.name for member in client.members()}
+    roles = {threading.current_thread().name: "client: caller", "zdynamo-client": "client: I/O"}
+    for place, owner in enumerate(client.explain(KEY).owners):
+        role = f"replica {place}" if place else "coordinator"
+        roles |= {f"{names[owner]}/{thread}": f"{role}: {thread}" for thread in ("process", "send")}
+        roles |= {f"{names[owner]}/{thread}": f"all nodes: {thread}" for thread in ("receive", "router")}
+    return roles
+
+
+def summed(calls: dict[str, Calls], by: str) -> dict[str, dict[str, float]]:
+    """Sum each operation's calls by thread, file or function, in descending order."""
+    sums: defaultdict[str, dict[str, float]] = defaultdict(lambda: dict.fromkeys(calls, 0.0))
+    for kind, of_kind in calls.items():
+        for function, count in of_kind.items():
+            name = f"{function.file} {function.function}" if by == "function" else getattr(function, by)
+            sums[name][kind] += count
+    most_first = sorted(sums.items(), key=lambda item: -sum(item[1].values()))
+    return {name: counts for name, counts in most_first if max(counts.values()) >= 0.05}
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--by", choices=Function._fields, default="thread", help="default %(default)s")
+    parser.add_argument("--most", type=int, metavar="N", help="show only the top N rows")
+    parser.add_argument(
+        "--operations", type=int, default=2_000, metavar="N", help="number of puts and of gets; default %(default)s"
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    return parser.parse_args()
+
+
+def main() -> None:
+    given = arguments()
+    calls = measure(given.operations)
+    totals = {kind: sum(of_kind.values()) for kind, of_kind in calls.items()}
+    rows = list(summed(calls, given.by).items())[: given.most]
+    if given.json:
+        show_json({"total": totals, given.by: dict(rows)})
+        return
+    cells = [(name, *(f"{count:.1f}" for count in counts.values())) for name, counts in [*rows, ("ALL", totals)]]
+    show_table([given.by.upper(), "A PUT", "A GET"], cells, right=["A PUT", "A GET"])

@@ -1,0 +1,190 @@
+"""Measure the HTTP throughput of one node and the CPU time per request.
+
+Starts three in-memory nodes. Each keep-alive connection sends its next request when the previous response arrives. The
+generator uses a raw asyncio protocol to minimize its own CPU use. The `idle` line reports the idle CPU use of a node
+and its HTTP process, and their memory use after the run.
+
+    tools/bench.py http
+    tools/bench.py http --connections 64 --seconds 5 --rounds 3 --value-bytes 100 --json
+"""
+
+import argparse
+import asyncio
+import time
+from collections.abc import Callable
+from itertools import count
+
+import psutil
+from harness.cluster import running_cluster
+from msgspec import Struct, to_builtins
+
+from zdynamo.client import Client
+from zdynamo.console import show_json, show_table
+from zdynamo.devtools.local_cluster import HOST, LocalCluster
+
+IDLE_SECONDS = 10.0
+KEYS = 10_000
+WARM_SECONDS = 0.5  # Warm-up before each measurement.
+LENGTH = b"content-length: "
+
+
+class Row(Struct):
+    """Results for one kind of request. CPU times are in microseconds per request."""
+
+    request: str
+    errors: int
+    ops_s: float
+    p50_ms: float
+    p99_ms: float
+    http_us: float
+    nodes_us: float  # Sum over the three nodes.
+    generator_us: float
+
+
+class Idle(Struct):
+    """Resource usage of an idle node and its HTTP process."""
+
+    cpu_percent: float  # Percent of one core.
+    node_mib: float
+    http_mib: float
+
+
+class Connection(asyncio.Protocol):
+    """Sends the next request when a response is complete."""
+
+    def __init__(self, bench: "Bench", request: Callable[[int], bytes]) -> None:
+        self._bench = bench
+        self._request = request
+        self._received = b""
+        self._sent_s = 0.0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+        self._send()
+
+    def data_received(self, data: bytes) -> None:
+        received = self._received = self._received + data if self._received else data
+        head = received.find(b"\r\n\r\n")
+        if head < 0:
+            return
+        at = received.find(LENGTH) + len(LENGTH)
+        if len(received) < head + 4 + int(received[at : received.find(b"\r\n", at)]):
+            return
+        self._received = b""
+        self._bench.took(time.perf_counter() - self._sent_s, received.startswith(b"HTTP/1.1 2"))
+        self._send()
+
+    def _send(self) -> None:
+        self._sent_s = time.perf_counter()
+        self._transport.write(self._request(next(self._bench.numbers)))  # type: ignore[attr-defined]
+
+
+class Bench:
+    """One run against one node."""
+
+    def __init__(self, port: int, connections: int, seconds: float) -> None:
+        self.numbers = count()
+        self._port = port
+        self._connections = connections
+        self._seconds = seconds
+        self._took_s: list[float] = []
+        self._errors = 0
+
+    def took(self, seconds: float, fine: bool) -> None:
+        self._took_s.append(seconds)
+        self._errors += not fine
+
+    async def run(self, name: str, request: Callable[[int], bytes], cpu: Callable[[], tuple[float, float]]) -> Row:
+        loop = asyncio.get_running_loop()
+        transports = [
+            (await loop.create_connection(lambda: Connection(self, request), HOST, self._port))[0]
+            for _ in range(self._connections)
+        ]
+        await asyncio.sleep(WARM_SECONDS)
+        self._took_s.clear()
+        self._errors, before, mine, began = 0, cpu(), time.process_time(), time.monotonic()
+        await asyncio.sleep(self._seconds)
+        lasted, after, spent = time.monotonic() - began, cpu(), time.process_time() - mine
+        took, errors = sorted(self._took_s), self._errors
+        for transport in transports:
+            transport.abort()
+        asked = max(1, len(took))
+        used = (1e6 * (now - then) / asked for then, now in zip(before, after, strict=True))
+        centiles = (1e3 * took[int(share * (asked - 1))] for share in (0.5, 0.99))
+        numbers = [round(number, 2) for number in (asked / lasted, *centiles, *used, 1e6 * spent / asked)]
+        return Row(name, errors, *numbers)
+
+
+def requests(value_bytes: int) -> dict[str, Callable[[int], bytes]]:
+    """Return functions that build an HTTP request from a sequence number, by request name."""
+    body = b'{"Key":"key-%07d","Value":"' + b"x" * value_bytes + b'"}'
+    head = b"POST /kvstore HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
+    post = head % len(body % 0) + body
+    return {
+        "GET /ping": lambda number: b"GET /ping HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        "POST /kvstore": lambda number: post % (number % KEYS),
+        "GET /kvstore/K": lambda number: b"GET /kvstore/key-%07d HTTP/1.1\r\nHost: localhost\r\n\r\n" % (number % KEYS),
+        "GET /v1/.../K": lambda number: (
+            b"GET /v1/buckets/default/keys/key-%07d HTTP/1.1\r\nHost: localhost\r\n\r\n" % (number % KEYS)
+        ),
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--connections", type=int, default=64)
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each round")
+    parser.add_argument("--rounds", type=int, default=3, help="number of rounds; the median is reported")
+    parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    with running_cluster("http-bench", http=True) as cluster:
+        with Client(*cluster.addresses) as client:
+            client.put_many({f"key-{number:07d}": "x" * options.value_bytes for number in range(KEYS)})
+        rows, idle = measured(cluster, options)
+    show(rows, idle, options.json)
+
+
+def measured(cluster: LocalCluster, options: argparse.Namespace) -> tuple[list[Row], Idle]:
+    nodes = [psutil.Process(child.process.pid) for child in cluster.children if child.process]
+    time.sleep(1)
+    (http,) = nodes[0].children()
+
+    def cpu() -> tuple[float, float]:
+        return used(http), sum(map(used, nodes))
+
+    before = used(http) + used(nodes[0])
+    time.sleep(IDLE_SECONDS)
+    percent = 100 * (used(http) + used(nodes[0]) - before) / IDLE_SECONDS
+    found: dict[str, list[Row]] = {}
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        for _ in range(options.rounds):
+            for name, request in requests(options.value_bytes).items():
+                bench = Bench(cluster.children[0].port + 3, options.connections, options.seconds)
+                found.setdefault(name, []).append(runner.run(bench.run(name, request, cpu)))
+    rows = [sorted(rounds, key=lambda row: row.ops_s)[len(rounds) // 2] for rounds in found.values()]
+    node_mib, http_mib = (process.memory_info().rss / 2**20 for process in (nodes[0], http))
+    return rows, Idle(round(percent, 2), round(node_mib, 1), round(http_mib, 1))
+
+
+def used(process: psutil.Process) -> float:
+    """Return the process's CPU time in seconds."""
+    times = process.cpu_times()
+    return float(times.user + times.system)
+
+
+def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    try:
+        import uvloop
+    except ImportError:
+        return None
+    return uvloop.new_event_loop
+
+
+def show(rows: list[Row], idle: Idle, as_json: bool) -> None:
+    if as_json:
+        show_json({"rows": to_builtins(rows), "idle": to_builtins(idle)})
+        return
+    columns = ["request", "errors", "ops/s", "p50 ms", "p99 ms", "HTTP us", "nodes us", "generator us"]
+    show_table(columns, [list(to_builtins(row).values()) for row in rows], right=columns[1:])
+    print(f"idle: {idle.cpu_percent} % of a core; node {idle.node_mib} MiB, HTTP process {idle.http_mib} MiB")

@@ -1,0 +1,59 @@
+"""Measure large values on real nodes, and print the result as JSON.
+
+tools/bench.py large-values memory      Node memory added by one call that reads 400 MiB.
+tools/bench.py large-values slow-link   An 8 MiB put to all replicas, while the client and all nodes share one 10 Mbit/s link.
+                                  Runs in a private network namespace, which needs root, unshare and iproute2.
+"""
+
+import argparse
+import os
+import subprocess
+import sys
+import time
+
+from harness.cluster import KillableCluster, running_cluster
+from harness.resources import MIB, processes_of
+
+from zdynamo import Client, Value
+from zdynamo.console import note, show_json
+
+LIMIT_LINK = "ip link set lo up mtu 1500 && tc qdisc add dev lo root tbf rate 10mbit burst 32kb latency 30ms"
+ISOLATED = "--isolated"
+
+
+def measure_memory(cluster: KillableCluster, db: Client) -> dict[str, object]:
+    value, keys = os.urandom(2 * MIB), [f"key{number}" for number in range(200)]
+    for key in keys:
+        db.put(key, value, w=len(cluster.children))
+    before = {node: node.forget_peak() for node in processes_of(cluster)}
+    correct = sum(isinstance(found, Value) and found.value == value for found in db.get_many(keys).values())
+    return {"values_read": correct, "added_mib": [(node.peak_bytes - size) // MIB for node, size in before.items()]}
+
+
+def measure_slow_link(cluster: KillableCluster, db: Client) -> dict[str, object]:
+    value, started = os.urandom(8 * MIB), time.monotonic()
+    db.put("large", value, w=len(cluster.children))
+    put_s = round(time.monotonic() - started, 1)
+    is_correct = db.get("large").value == value
+    logs = "".join(child.log.read_text() for child in cluster.children)
+    events = {name: logs.count(f"member.{name}") for name in ("down", "unreachable", "suspected")}
+    return {"put_s": put_s, "read_back": is_correct, **events}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("measurement", choices=("memory", "slow-link"))
+    parser.add_argument("--nodes", type=int, choices=(1, 3), default=3)
+    parser.add_argument(ISOLATED, action="store_true", help=argparse.SUPPRESS)
+    arguments = parser.parse_args()
+    if arguments.measurement == "slow-link" and not arguments.isolated:
+        shell = ["unshare", "--net", "sh", "-c", f'{LIMIT_LINK} && exec "$@"', "sh"]
+        return subprocess.call([*shell, sys.executable, *sys.orig_argv[1:], ISOLATED])
+    note("measuring for about a minute")
+    measure = measure_memory if arguments.measurement == "memory" else measure_slow_link
+    with (
+        running_cluster("large-values", nodes=arguments.nodes, memory=False) as cluster,
+        Client(*cluster.addresses, deadline_ms=60_000) as db,
+    ):
+        show_json(measure(cluster, db))
+    return 0

@@ -1,0 +1,1 @@
+"""Benchmarks of background data transfers and their effect on clients."""

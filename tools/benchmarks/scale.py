@@ -1,0 +1,202 @@
+"""Measure a node's idle cost and the propagation time of membership changes, by cluster size.
+
+Traffic and times come from simulating all nodes with default settings. Traffic is the bytes that a node sends (it
+receives as many), excluding ZeroMQ and TCP overhead. Times assume unloaded nodes and a network latency of 1 to 5 ms.
+CPU time and file descriptors are measured on one real node with simulated peers (`tools/harness/crowd.py`). The last
+row is extrapolated linearly from the two largest clusters.
+
+    tools/bench.py scale
+    tools/bench.py scale --members 10,30 --json
+    tools/bench.py scale --members 100,300 --no-simulation
+    tools/bench.py scale --members 10 --rarer 5
+"""
+
+import argparse
+from collections import Counter
+from collections.abc import Iterable
+
+from harness.cluster import running_cluster
+from harness.crowd import Crowd
+from harness.progress import ProgressBar
+from harness.resources import cores_used, processes_of
+from msgspec import Struct, to_builtins
+from msgspec.structs import replace
+
+from zdynamo.console import note, show_json, show_table
+from zdynamo.core.settings import MembershipTiming
+from zdynamo.errors import ZdynamoError
+from zdynamo.protocol import codec
+from zdynamo.protocol.background import CompareHashes, Hashes
+from zdynamo.protocol.gossip import Gossip
+from zdynamo.protocol.peer import PeerMessage, Ping, Pong, Table
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.simulator import Simulation
+
+PARTITIONS = 256
+REST_MS = 2_000
+SETTLE_S = 3.0
+KINDS = {Ping: "pings", Pong: "pings", Table: "tables", CompareHashes: "comparisons", Hashes: "comparisons"}
+
+
+class Row(Struct):
+    """Results for one cluster size, per node. Zero means not measured."""
+
+    members: int
+    heartbeats_bytes_s: float = 0.0  # All PUB/SUB traffic.
+    pings_bytes_s: float = 0.0  # Includes pongs.
+    tables_bytes_s: float = 0.0  # Member tables and layouts.
+    comparisons_bytes_s: float = 0.0  # Anti-entropy.
+    others_bytes_s: float = 0.0  # Tombstone reaping and all other traffic.
+    join_known_ms: int = 0  # Time until all nodes list a new member.
+    loss_known_ms: int = 0  # Time until all nodes mark a member down after it loses power.
+    join_bytes: int = 0  # Extra traffic of all nodes until a new member owns its share.
+    cpu_percent: float = 0.0  # Percent of one core.
+    descriptors: int = 0
+
+
+class CountingSimulation(Simulation):
+    """Counts bytes sent, classifying each frame by its first message."""
+
+    sent: Counter[str]
+
+    def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
+        kind = next((KINDS.get(type(message), "others") for message in messages), "others")
+        self.sent[kind] += len(frame)
+        super().send(sender, target, frame, messages)
+
+    def publish(self, sender: str, message: Gossip) -> None:
+        self.sent["heartbeats"] += len(codec.encode(message)) * (len(self.nodes) - 1)
+        super().publish(sender, message)
+
+
+def timing_of(rarer: int) -> MembershipTiming:
+    """Return the default timing with the heartbeat and ping intervals multiplied by `rarer`."""
+    usual = MembershipTiming()
+    return replace(usual, heartbeat_ms=usual.heartbeat_ms * rarer, ping_ms=usual.ping_ms * rarer)
+
+
+def simulate(row: Row, timing: MembershipTiming) -> None:
+    """Simulate a cluster and store its traffic and propagation times in `row`."""
+    simulation = CountingSimulation(seed=1, partitions=PARTITIONS, min_members=row.members)
+    simulation.sent, simulation.timing = Counter(), timing
+    names = [f"node{number}" for number in range(row.members)]
+    for name in names:
+        simulation.start(name, *([] if name == names[0] else names[:1]))
+    simulation.run_until(lambda: _rests(simulation))
+    simulation.run(REST_MS)
+
+    before, for_ms = simulation.sent.copy(), timing.exchange_ms  # Long enough for every periodic task to run.
+    simulation.run(for_ms)
+    usually = simulation.sent - before
+    for kind in ("heartbeats", "others", *set(KINDS.values())):
+        setattr(row, f"{kind}_bytes_s", round(usually[kind] / row.members / for_ms * 1_000, 1))
+
+    before, began_ms = simulation.sent.copy(), simulation.time_ms
+    simulation.start("new", names[0])
+    simulation.run_until(lambda: all("new" in node.members.values() for node in simulation.nodes.values()))
+    row.join_known_ms = simulation.time_ms - began_ms
+    simulation.run(REST_MS)
+    simulation.run_until(lambda: _rests(simulation))
+    in_any_case = usually.total() * (simulation.time_ms - began_ms) // for_ms
+    row.join_bytes = (simulation.sent - before).total() - in_any_case
+
+    began_ms = simulation.time_ms
+    simulation.cut_power("new")
+    simulation.run_until(lambda: simulation.all_see(["new"], "down"))
+    row.loss_known_ms = simulation.time_ms - began_ms
+
+
+def _rests(simulation: Simulation) -> bool:
+    wanted = (cluster_invariants.one_view, cluster_invariants.all_own, cluster_invariants.settled)
+    return not any(next(audit(simulation), None) for audit in wanted)
+
+
+def run_real(row: Row, timing: MembershipTiming, seconds: float) -> None:
+    """Measure a real node's CPU use and file descriptors and store them in `row`. Raises: ZdynamoError."""
+    settings = {
+        f"ZDYNAMO_MEMBERSHIP_{name.upper()}": str(getattr(timing, name)) for name in ("heartbeat_ms", "ping_ms")
+    }
+    with (
+        running_cluster("scale", nodes=1, environment=settings) as cluster,
+        Crowd(cluster.addresses[0], row.members - 1, timing) as crowd,
+    ):
+        [node], lines = processes_of(cluster), -1
+        while lines < (lines := node.log_lines):  # Wait until the node stops logging membership changes.
+            crowd.live(SETTLE_S)
+        before = node.sample()
+        crowd.live(seconds)
+        after = node.sample()
+        row.cpu_percent = round(cores_used(before, after) * 100, 1)
+        row.descriptors = node.descriptors
+
+
+def calculated(rows: list[Row], members: int) -> Row:
+    """Extrapolate linearly from the two largest measured clusters to `members` nodes.
+
+    Times and joins are omitted, as is anti-entropy traffic, which falls again when each node owns few partitions.
+    """
+    small, large = sorted(rows, key=lambda row: row.members)[-2:]
+    row = Row(members)
+    for name in ("heartbeats_bytes_s", "pings_bytes_s", "tables_bytes_s", "cpu_percent", "descriptors"):
+        low, high = getattr(small, name), getattr(large, name)
+        each = (high - low) / (large.members - small.members)
+        setattr(row, name, round(high + each * (members - large.members), 1))
+    return row
+
+
+def show(rows: list[Row], last: Row | None) -> None:
+    columns = {
+        "MEMBERS": "members", "HEARTBEATS B/S": "heartbeats_bytes_s", "PINGS B/S": "pings_bytes_s",
+        "TABLES B/S": "tables_bytes_s", "COMPARISONS B/S": "comparisons_bytes_s", "OTHERS B/S": "others_bytes_s",
+        "JOIN KNOWN MS": "join_known_ms",
+        "LOSS KNOWN MS": "loss_known_ms", "A JOIN, ALL NODES, B": "join_bytes", "CPU %": "cpu_percent",
+        "DESCRIPTORS": "descriptors",
+    }  # fmt: skip
+    cells = []
+    for row in [*rows, *([last] if last else [])]:
+        figures = [getattr(row, name) for name in columns.values()]
+        cells.append([f"{figure:,.1f}" if 0 < figure < 100 and figure % 1 else f"{figure:,.0f}" for figure in figures])
+        cells[-1] = [cell if cell != "0" else "-" for cell in cells[-1]]
+    if last:
+        cells[-1][0] += " (calculated)"
+    show_table(list(columns), cells, right=list(columns))
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--members", default="10,100", metavar="N[,N...]", help="cluster sizes; default %(default)s")
+    parser.add_argument(
+        "--to", type=int, default=1_000, metavar="N", help="extrapolate to N nodes; default %(default)s"
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=5.0, metavar="N", help="CPU sampling time; default %(default)s"
+    )
+    parser.add_argument(
+        "--rarer", type=int, default=1, metavar="N", help="multiply the heartbeat and ping intervals by N"
+    )
+    parser.add_argument("--no-simulation", action="store_true", help="measure only the real node")
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    return parser.parse_args()
+
+
+def main() -> int:
+    given = arguments()
+    rows = [Row(members) for members in sorted({int(each) for each in given.members.split(",")})]
+    timing = timing_of(given.rarer)
+    try:
+        with ProgressBar(2 * len(rows)) as progress:
+            for row in rows:
+                run_real(row, timing, given.seconds)
+                progress.step()
+                if not given.no_simulation:
+                    simulate(row, timing)
+                progress.step()
+    except ZdynamoError as error:
+        note(f"no figures: {error}")
+        return 1
+    last = calculated(rows, given.to) if len(rows) > 1 else None
+    if given.json:
+        show_json({"measured": to_builtins(rows), "calculated": to_builtins(last)})
+    else:
+        show(rows, last)
+    return 0

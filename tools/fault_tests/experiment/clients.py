@@ -1,0 +1,80 @@
+"""Experiment clients, which connect from separate addresses and track retried writes."""
+
+from typing import Any
+
+import zmq
+
+from fault_tests.faults.cluster import ChaosCluster
+from zdynamo.client import Client
+from zdynamo.errors import Malformed
+from zdynamo.protocol.client import Delete, Put
+from zdynamo.protocol.codec import decode_requests
+
+
+class LoadClient:
+    """A client that several workers share."""
+
+    def __init__(self, name: str, addresses: list[str], deadline_ms: int, source: str = "") -> None:
+        """Connect from the host `source`. If `source` is empty, the operating system chooses the address."""
+        self.name = name
+        self._context = RetryTracker(source)
+        self.client = Client(*addresses, deadline_ms=deadline_ms, context=self._context)
+
+    def retried(self, key: str, value: bytes = b"") -> bool:
+        """Return True if a completed write was retried, and forget the write. Omit `value` for a delete."""
+        write = key.encode(), value
+        retried = write in self._context.retried
+        self._context.retried.discard(write)
+        return retried
+
+    def close(self) -> None:
+        self.client.close()
+        self._context.destroy(0)
+
+
+def clients_of(cluster: ChaosCluster, deadline_ms: int) -> list[LoadClient]:
+    """Create the experiment's clients, each with its own source address if the cluster uses the relay."""
+    network = cluster.network
+    return [
+        LoadClient(name, cluster.addresses, deadline_ms, network.client(name) if cluster.has_relay else "")
+        for name in network.clients
+    ]
+
+
+class RetryTracker(zmq.Context[Any]):
+    """A ZeroMQ context whose sockets record retried writes."""
+
+    retried: set[tuple[bytes, bytes]] = set()  # (key, value). pyzmq allows only attributes declared on the class.
+    _source = ""
+
+    def __init__(self, source: str) -> None:
+        super().__init__()
+        self.retried = set()
+        self._source = source
+
+    def socket(self, socket_type: int, socket_class: Any = None, **options: Any) -> Any:
+        made = super().socket(socket_type, socket_class or _TrackedSocket, **options)
+        if isinstance(made, _TrackedSocket):
+            made.retried, made.source = self.retried, self._source
+        return made
+
+
+class _TrackedSocket(zmq.Socket[bytes]):
+    retried: set[tuple[bytes, bytes]] = set()
+    source = ""
+
+    def connect(self, addr: str) -> Any:
+        scheme, _, place = addr.partition("://")
+        return super().connect(f"tcp://{self.source}:0;{place}" if scheme == "tcp" and self.source else addr)
+
+    def send(self, data: Any, flags: int = 0, *arguments: Any, **options: Any) -> Any:
+        try:
+            requests = decode_requests(data)
+        except (Malformed, TypeError):
+            requests = []
+        self.retried.update(
+            (request.key, request.value if isinstance(request, Put) else b"")
+            for request in requests
+            if isinstance(request, Put | Delete) and request.attempt > 1
+        )
+        return super().send(data, flags, *arguments, **options)

@@ -1,0 +1,133 @@
+"""Convergence checks and final reads after the load has stopped."""
+
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+from fault_tests.experiment.history import Convergence, FinalValues, Recorder, UnreadableKey
+from fault_tests.experiment.workers import text_of
+from fault_tests.faults.cluster import ChaosCluster
+from zdynamo.client import Client
+from zdynamo.errors import RequestError
+
+THREADS = 8
+DEADLINE_MS = 5_000
+PAUSE_SECONDS = 0.2  # Polling interval.
+READS_AGAIN = 20  # Read attempts per key.
+AGAIN_SECONDS = 0.5
+AFTER_READING_SECONDS = 10.0  # Time allowed for repair after all keys have been read.
+EXAMPLES = 10
+COPIES = 3  # Replication factor, if the cluster has enough nodes.
+
+Key = tuple[str, str]  # bucket and key
+T = TypeVar("T")
+
+
+class ReplicaComparison:
+    """Compares the replicas of keys, several keys at a time, until they are equal."""
+
+    def __init__(self, client: Client, pool: ThreadPoolExecutor, keys: Sequence[Key]) -> None:
+        self.differ = list(keys)  # Keys not yet seen to be equal.
+        self.differed_until_s = 0.0  # when a difference was seen last
+        self._client = client
+        self._pool = pool
+        self._began = time.monotonic()
+
+    @property
+    def spent_s(self) -> float:
+        return time.monotonic() - self._began
+
+    def wait(self, lacking: Callable[[], T], until_s: float) -> T:
+        """Poll `lacking` until its result is falsy or `spent_s` reaches `until_s`. Return the last result."""
+        while (left := lacking()) and self.spent_s < until_s:
+            time.sleep(PAUSE_SECONDS)
+        return left
+
+    def differing(self) -> list[Key]:
+        """Recheck the keys that differed and return those that still differ."""
+        equal = self._pool.map(self._is_equal, self.differ)
+        self.differ = [key for key, same in zip(self.differ, equal, strict=True) if not same]
+        return self.differ
+
+    def _is_equal(self, key: Key) -> bool:
+        if not why_different(self._client, key):
+            return True
+        self.differed_until_s = self.spent_s
+        return False
+
+
+def converge(
+    client: Client, keys: Sequence[Key], recorder: Recorder, within_s: float = 0.0,
+    cluster: ChaosCluster | None = None, say: Callable[[str], None] = lambda what: None,
+) -> None:  # fmt: skip
+    """Wait for convergence, read every key, compare the replicas again and record the results.
+
+    Times are relative to this call. If `cluster` is given, also check its hints and Merkle trees.
+    """
+    line = Convergence(keys=len(keys), began_ms=recorder.now_ms())
+    with ThreadPoolExecutor(THREADS) as pool:
+        replicas = ReplicaComparison(client, pool, keys)
+
+        def hints_held() -> int:
+            return cluster.hints_held() if cluster else 0
+
+        def trees_differ() -> bool:
+            alike_s = cluster.alike_s() if cluster else 0.0
+            return alike_s is None or alike_s > replicas.spent_s
+
+        say("waiting until no hints are held")
+        line.hints = replicas.wait(hints_held, within_s)
+        line.hints_s = None if line.hints else replicas.spent_s
+        say("waiting until the hash trees are alike")
+        line.trees_s = None if replicas.wait(trees_differ, within_s) else replicas.spent_s
+        say("waiting until the replicas are equal")
+        line.differed = len(replicas.wait(replicas.differing, within_s))
+        line.by_itself_s = None if line.differed else replicas.spent_s
+        line.differed_until_s = replicas.differed_until_s
+        say(f"reading {len(keys):,} keys")
+        copies = min(COPIES, len(client.members()))
+        for found in pool.map(lambda key: read_everywhere(client, key, copies), keys):
+            recorder.add(found)
+        left = replicas.wait(replicas.differing, replicas.spent_s + AFTER_READING_SECONDS)
+        line.after_reading_s = replicas.spent_s if line.differed and not left else None
+        line.left = len(left)
+        line.examples = [f"{bucket}/{key}: {why_different(client, (bucket, key))}" for bucket, key in left[:EXAMPLES]]
+        if line.hints:
+            line.hints_left = replicas.wait(hints_held, replicas.spent_s + AFTER_READING_SECONDS)
+    recorder.add(line)
+
+
+def why_different(client: Client, key: Key) -> str:
+    """Describe how the key's replicas differ, or return "" if they are in sync.
+
+    Replicas that store only tombstones count as in sync, because they reap at different times.
+    """
+    try:
+        explained = client.explain(key[1], key[0], deadline_ms=DEADLINE_MS)
+    except RequestError as error:
+        return str(error)
+    hints = [replica.hint for replica in explained.replicas if replica.hint]
+    if hints:
+        return f"held for {', '.join(hints)}"
+    owners = [replica for replica in explained.replicas if replica.node in explained.owners]
+    silent = sum(not replica.reachable for replica in owners)
+    if silent:
+        return f"{silent} of {len(owners)} owners are not reachable"
+    digests = {replica.digest for replica in owners}
+    if len(digests) == 1 or all(sibling.tombstone for replica in owners for sibling in replica.siblings):
+        return ""
+    return f"{len(digests)} different records"
+
+
+def read_everywhere(client: Client, key: Key, copies: int) -> FinalValues | UnreadableKey:
+    """Read a key from all its owners."""
+    for left in reversed(range(READS_AGAIN)):
+        try:
+            found = client.get(key[1], bucket=key[0], r=copies, deadline_ms=DEADLINE_MS)
+            return FinalValues(*key, text_of(found))
+        except RequestError as error:
+            if not left:
+                return UnreadableKey(*key, str(error))
+            time.sleep(AGAIN_SECONDS)
+    raise AssertionError("the last try answers or says why not")

@@ -1,0 +1,183 @@
+"""Loading and validation of experiment plans from TOML files."""
+
+import tomllib
+import typing
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct, field
+
+from fault_tests.faults import disks, links, processes
+from fault_tests.faults.fault import Fault, Positive, Share
+from fault_tests.relay.process import NODES_MAX
+from zdynamo.errors import ZdynamoError
+
+FOLDER = Path(__file__).parents[3] / "configs" / "chaos"
+KINDS: dict[str, type[Fault]] = {
+    "kill": processes.Kill,
+    "restart": processes.Restart,
+    "pause": processes.Pause,
+    "blink": processes.Blink,
+    "clock": processes.ClockShift,
+    "cut": links.Cut,
+    "one-way": links.OneWayCut,
+    "isolate": links.Isolation,
+    "deaf": links.DeafNode,
+    "halves": links.Halves,
+    "bridge": links.Bridge,
+    "slow": links.SlowLinks,
+    "lossy": links.LossyLinks,
+    "full-disk": disks.FullDisk,
+    "stuck": disks.StuckDisk,
+    "lost-disk": disks.LostDisk,
+}
+UNKNOWN = "Object contains unknown field `"  # Prefix of msgspec's error message.
+
+Seconds = Annotated[float, Meta(ge=0, le=86_400)]
+Span = tuple[Seconds, Seconds]  # Bounds of a uniform distribution.
+Plain = bool | int | float | str
+Setting = Plain | list[Plain] | dict[str, Plain | list[Plain]]
+T = TypeVar("T")
+
+
+class PlanError(ZdynamoError):
+    """A plan is invalid. The message names the key and the remedy."""
+
+
+class OperationMix(Struct, forbid_unknown_fields=True):
+    """The relative weights of a worker's operations."""
+
+    new: Annotated[float, Meta(ge=0)] = 30  # put a new key
+    register: Annotated[float, Meta(ge=0)] = 20  # put a shared key with the last observed context
+    blind: Annotated[float, Meta(ge=0)] = 10  # put a shared key without a context
+    set: Annotated[float, Meta(ge=0)] = 5  # get a shared set, add an element, put it back
+    get: Annotated[float, Meta(ge=0)] = 30
+    delete: Annotated[float, Meta(ge=0)] = 5  # delete a shared or private key, with or without a context
+
+
+class LoadPlan(Struct, forbid_unknown_fields=True):
+    """The load, from the beginning of a run to its end."""
+
+    workers: Annotated[int, Meta(ge=1, le=200)] = 8  # threads
+    clients: Annotated[int, Meta(ge=1, le=50)] = 2  # Shared by the workers. Each client has its own connections.
+    rate: Positive = 800  # Target operations per second, over all workers.
+    deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 5_000
+    strict: Share = 0.5  # Share of workers that use a separate bucket with pr=2 and pw=2.
+    keys: Annotated[int, Meta(ge=1)] = 200  # Keys shared by all workers of a bucket.
+    sets: Annotated[int, Meta(ge=1)] = 20
+    value_bytes: Annotated[int, Meta(ge=64, le=2**20)] = 100
+    ttl_ms: Annotated[int, Meta(ge=0)] = 0  # Of every put. It must outlast the run: an expired value counts as lost.
+    preload: Annotated[int, Meta(ge=0)] = 0  # keys put before the first fault
+    mix: OperationMix = field(default_factory=OperationMix)
+
+
+class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
+    """An experiment. Each step consists of a quiet period, faults and recovery."""
+
+    about: str = ""
+    nodes: Annotated[int, Meta(ge=1, le=26)] = 3
+    memory: bool = False
+    steps: Annotated[int, Meta(ge=0)] = 10  # Maximum number of steps.
+    seconds: Seconds = 0  # No step starts after this time. If zero, all steps run.
+    joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
+    backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
+    at_once: Annotated[int, Meta(ge=1)] = 1  # Concurrent faults per step, or per join or leave.
+    calm_s: Span = (1.0, 2.0)  # before each step
+    middle_s: Span = (0.0, 2.0)  # Delay from the start of rebalancing to the faults.
+    fault_s: Span = (2.0, 4.0)  # Fault duration, counted from detection if the run waits for that.
+    detect_s: Seconds = 15.0  # Longest wait for a victim to be marked down. If zero, the run does not wait.
+    quiet_s: Seconds = 0.5  # between the end of the load and the verdict
+    converge_s: Seconds = 10.0  # Longest wait for replicas to converge without being read.
+    must_converge_s: Seconds = 0.0  # Required convergence time. If zero, convergence may rely on read repair.
+    must_p999_ms: Seconds = 0.0  # If set, the p99.9 limit in the second around each fault, when no request may fail.
+    # If set, the p99 limit during rebalancing, as a multiple of the quiet p99. No request may fail.
+    must_p99_times: Annotated[float, Meta(ge=0)] = 0.0
+    load: LoadPlan = field(default_factory=LoadPlan)
+    node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
+    faults: dict[str, dict[str, Any]] = {}  # kind to its settings
+
+    def kinds(self) -> list[Fault]:
+        """Return the plan's faults with their settings. Raises: PlanError."""
+        return [_converted(table, _kind(name), f"faults.{name}") for name, table in self.faults.items()]
+
+
+def load(path: Path) -> Plan:
+    """Read a plan from a file. Raises: PlanError."""
+    try:
+        plan = _converted(tomllib.loads(path.read_text(encoding="utf-8")), Plan, "")
+        check(plan)
+    except OSError as error:
+        raise PlanError(f"{path} cannot be read: {error.strerror}") from None
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        raise PlanError(f"{path} is not valid TOML: {error}") from None
+    except PlanError as error:
+        raise PlanError(f"{path}: {error}") from None
+    return plan
+
+
+def find(name: str) -> Path:
+    """Resolve a path or the name of a bundled plan to a file. Raises: PlanError."""
+    for path in (Path(name), FOLDER / f"{name}.toml"):
+        if path.is_file():
+            return path
+    known = ", ".join(path.stem for path in all_files())
+    raise PlanError(f"{name} is neither a file nor one of the plans: {known}")
+
+
+def all_files() -> list[Path]:
+    return sorted(FOLDER.glob("*.toml"))
+
+
+def check(plan: Plan) -> None:
+    """Reject inconsistent settings. Raises: PlanError."""
+    kinds = plan.kinds()
+    if plan.steps and not kinds:
+        raise PlanError(f"there are no faults: add a table such as [faults.kill]; known: {', '.join(sorted(KINDS))}")
+    for name in ("calm_s", "middle_s", "fault_s"):
+        least, most = getattr(plan, name)
+        if least > most:
+            raise PlanError(f"{name} is [{least:g}, {most:g}]: write the lower one first")
+    if not any(msgspec.structs.astuple(plan.load.mix)):
+        raise PlanError("load.mix has nothing to do: give one of its weights a number above 0")
+    if plan.nodes + plan.joining * plan.steps > NODES_MAX:
+        raise PlanError(f"joining is {plan.joining}, {plan.steps} times: at most {NODES_MAX} nodes in a run, all told")
+    if plan.backs_up and plan.memory:
+        raise PlanError("backs_up needs nodes that keep their records on disk: leave out memory")
+    for fault, name in zip(kinds, plan.faults, strict=True):
+        if plan.nodes < fault.nodes_min:
+            raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, and nodes is {plan.nodes}")
+
+
+def checked(plan: Plan) -> Plan:
+    """Return a validated copy of a modified plan. Raises: PlanError."""
+    plan = _converted(msgspec.to_builtins(plan), Plan, "")
+    check(plan)
+    return plan
+
+
+def _kind(name: str) -> type[Fault]:
+    if name not in KINDS:
+        raise PlanError(f"faults.{name} is not known; there are: {', '.join(sorted(KINDS))}")
+    return KINDS[name]
+
+
+def _converted(raw: object, kind: type[T], where: str) -> T:
+    try:
+        return msgspec.convert(raw, kind)
+    except msgspec.ValidationError as error:
+        text, _, path = str(error).partition(" - at `$.")
+        place = ".".join(part for part in (where, path.removesuffix("`")) if part)
+        if not text.startswith(UNKNOWN):
+            raise PlanError(f"{place}: {text[0].lower()}{text[1:]}") from None
+        unknown = text.removeprefix(UNKNOWN).removesuffix("`")
+        known = ", ".join(sorted(_fields(kind, path.removesuffix("`"))))
+        raise PlanError(f"{place + '.' if place else ''}{unknown} is not known; there are: {known}") from None
+
+
+def _fields(kind: Any, path: str) -> tuple[str, ...]:
+    """Return the field names allowed at a dotted path inside a struct."""
+    for part in filter(None, path.split(".")):
+        kind = typing.get_type_hints(kind)[part]
+    names: tuple[str, ...] = kind.__struct_fields__
+    return names

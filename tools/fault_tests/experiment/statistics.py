@@ -1,0 +1,92 @@
+"""Experiment statistics: latency, unavailability and detection time."""
+
+import statistics
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import compress, pairwise
+
+from msgspec import Struct
+
+from fault_tests.experiment.history import Call, CalmSpan, FaultRecord, LoadSpan, OwnerChange
+
+AROUND_MS = 500  # before and after the beginning of a fault
+
+
+class Latency(Struct):
+    """Latency of both successful and failed calls, in milliseconds."""
+
+    count: int = 0
+    failed: int = 0
+    p50_ms: float = 0.0
+    p99_ms: float = 0.0
+    p999_ms: float = 0.0
+    max_ms: float = 0.0
+
+
+class Spread(Struct):
+    """Lowest, median and highest of several measurements, in seconds."""
+
+    count: int
+    min_s: float
+    median_s: float
+    max_s: float
+
+
+def latency_of(calls: Sequence[Call]) -> Latency:
+    if not calls:
+        return Latency()
+    took = sorted(call.took_ms for call in calls)
+    p50_ms, p99_ms, p999_ms = (took[min(len(took) - 1, int(len(took) * share))] for share in (0.5, 0.99, 0.999))
+    return Latency(len(took), sum(call.outcome != "ok" for call in calls), p50_ms, p99_ms, p999_ms, took[-1])
+
+
+def latency_around(calls: Sequence[Call], faults: Iterable[FaultRecord]) -> dict[str, Latency]:
+    """Return the latency of calls in flight within AROUND_MS of a fault's start, by kind of fault."""
+    moments: defaultdict[str, list[float]] = defaultdict(list)
+    for fault in faults:
+        moments[fault.kind].append(fault.at_ms)
+    return {
+        kind: latency_of(
+            [
+                call
+                for call in calls
+                if any(call.begin_ms <= at_ms + AROUND_MS and call.end_ms >= at_ms - AROUND_MS for at_ms in of_kind)
+            ]
+        )
+        for kind, of_kind in sorted(moments.items())
+    }
+
+
+def latency_within(calls: Sequence[Call], spans: Sequence[OwnerChange | CalmSpan]) -> Latency:
+    """Return the latency of calls that overlap any of the spans."""
+    within = (any(call.begin_ms <= span.ended_ms and call.end_ms >= span.at_ms for span in spans) for call in calls)
+    return latency_of(list(compress(calls, within)))
+
+
+def longest_gap_ms(calls: Iterable[Call], load: LoadSpan) -> float:
+    """Return the longest interval in which no call succeeded."""
+    ends = sorted(call.end_ms for call in calls if call.outcome == "ok")
+    moments = [load.from_ms, *(end for end in ends if load.from_ms < end < load.until_ms), load.until_ms]
+    return max(later - earlier for earlier, later in pairwise(moments))
+
+
+def longest_gap_of_one_ms(calls: Iterable[Call], load: LoadSpan) -> float:
+    """Return the longest time from the start of a worker's call to that worker's next success."""
+    longest, since_ms = 0.0, dict[int, float]()
+    for call in calls:
+        since_ms.setdefault(call.worker, call.begin_ms)
+        if call.outcome == "ok":
+            longest = max(longest, call.end_ms - since_ms.pop(call.worker))
+    return max([longest, *(load.until_ms - since for since in since_ms.values())])
+
+
+def spread(seconds: Iterable[float | None]) -> Spread | None:
+    known = sorted(each for each in seconds if each is not None)
+    if not known:
+        return None
+    return Spread(len(known), known[0], statistics.median(known), known[-1])
+
+
+def failures(calls: Iterable[Call]) -> dict[str, int]:
+    """Count errors by operation and error class."""
+    return dict(sorted(Counter(f"{call.kind} {call.answer}" for call in calls if call.outcome != "ok").items()))

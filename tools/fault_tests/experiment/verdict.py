@@ -1,0 +1,283 @@
+"""Checking a history against the guarantees, and printing the verdict and statistics."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from msgspec import Struct, field
+
+from fault_tests.experiment.history import (
+    Call,
+    CalmSpan,
+    Convergence,
+    FaultRecord,
+    Header,
+    LeftOver,
+    Line,
+    LoadSpan,
+    NodeExit,
+    OwnerChange,
+    UnreadableKey,
+    history_of,
+    restored_history_of,
+)
+from fault_tests.experiment.statistics import (
+    Latency,
+    Spread,
+    failures,
+    latency_around,
+    latency_of,
+    latency_within,
+    longest_gap_ms,
+    longest_gap_of_one_ms,
+    spread,
+)
+from zdynamo.console import note, show_table
+from zdynamo.simulation.checks.client_invariants import Violation, check
+
+PROMISES = (
+    "no-lost-write",
+    "no-resurrection",
+    "regular-reads",
+    "no-needless-siblings",
+    "one-answer",
+    "convergence",
+    "hints-drain",
+    "nothing-left-over",
+    "no-crash",
+    "service",
+)
+SHOWN = 10  # Violations in the human-readable output. --json lists up to VIOLATIONS_MAX.
+VIOLATIONS_MAX = 100
+NOT_LOOKED_AT = Convergence(keys=0, hints_s=0.0, trees_s=0.0, by_itself_s=0.0)
+
+
+class Verdict(Struct, kw_only=True):
+    """The guarantee violations and statistics of an experiment."""
+
+    plan: str
+    seed: int
+    promises: dict[str, int]  # violations by name
+    violations: list[str]
+    faults: dict[str, int]  # Injected faults, by kind.
+    skipped: dict[str, int]  # Skipped faults, by reason.
+    ended: list[str]  # Unrequested node exits, with the nodes' last messages.
+    operations: int
+    acknowledged: int  # puts and deletes
+    found: int  # Acknowledged puts that are present at the end or were superseded.
+    phantom: int  # Values that were read although their write was rejected or never sent.
+    failed: dict[str, int]
+    unreadable: list[str]
+    longest_without_service_s: float
+    longest_without_service_of_one_worker_s: float
+    latency: Latency
+    around: dict[str, Latency] = field(default_factory=dict)
+    changes: list[OwnerChange] = field(default_factory=list)
+    changing: Latency | None = None  # while nodes joined or left
+    calm: Latency | None = None  # Between the joins and the leaves.
+    detected: Spread | None = None
+    not_detected: int = 0
+    rejoined: Spread | None = None
+    convergence: Convergence
+    seconds: float = 0.0
+
+    @property
+    def holds(self) -> bool:
+        return not any(self.promises.values())
+
+
+def judge(lines: Sequence[Line]) -> Verdict:
+    """Check a history against the guarantees, using the simulator's invariant checks."""
+    header = next((line for line in lines if isinstance(line, Header)), Header("?", 0, 0))
+    calls = [line for line in lines if isinstance(line, Call)]
+    faults = [line for line in lines if isinstance(line, FaultRecord)]
+    struck = [fault for fault in faults if not fault.skipped]
+    load = next((line for line in lines if isinstance(line, LoadSpan)), None) or _span_of(calls)
+    convergence = next((line for line in lines if isinstance(line, Convergence)), NOT_LOOKED_AT)
+    exits = [line for line in lines if isinstance(line, NodeExit)]
+    unreadable = [line for line in lines if isinstance(line, UnreadableKey)]
+    around = latency_around(calls, struck)
+    changes = [line for line in lines if isinstance(line, OwnerChange)]
+    changing = latency_within(calls, changes) if changes else None
+    calm = latency_within(calls, [line for line in lines if isinstance(line, CalmSpan)]) if changes else None
+    restored = restored_history_of(lines)
+    violations = [
+        *check(history_of(lines)), *(check(restored) if restored else ()),
+        *_convergence(convergence, header, struck), *_unreadable(unreadable),
+        *_hints_drain(convergence), *_no_crash(exits), *_service(header, around),
+        *_left_over(lines), *_service_in_changes(header, changing, calm),
+    ]  # fmt: skip
+    count = Counter(each.promise for each in violations)
+    puts = sum(call.kind == "put" and call.outcome == "ok" for call in calls)
+    return Verdict(
+        plan=header.plan,
+        seed=header.seed,
+        promises={promise: count[promise] for promise in PROMISES},
+        violations=[_told(each) for each in violations[:VIOLATIONS_MAX]],
+        faults=dict(sorted(Counter(fault.kind for fault in struck).items())),
+        skipped=dict(Counter(fault.skipped for fault in faults if fault.skipped)),
+        ended=[line.what for line in exits],
+        operations=len(calls),
+        acknowledged=sum(call.kind != "get" and call.outcome == "ok" for call in calls),
+        found=puts - count["no-lost-write"],
+        phantom=sum(each.promise == "one-answer" and " shows " in each.what for each in violations),
+        failed=failures(calls),
+        unreadable=[f"{line.bucket}/{line.key}: {line.why}" for line in unreadable],
+        longest_without_service_s=round(longest_gap_ms(calls, load) / 1000, 3),
+        longest_without_service_of_one_worker_s=round(longest_gap_of_one_ms(calls, load) / 1000, 3),
+        latency=latency_of(calls),
+        around=around,
+        changes=changes,
+        changing=changing,
+        calm=calm,
+        detected=spread(fault.detected_s for fault in struck),
+        not_detected=sum(fault.detected_s is None and fault.waited for fault in struck),
+        rejoined=spread(fault.rejoined_s for fault in struck),
+        convergence=convergence,
+        seconds=(load.until_ms - load.from_ms) / 1000,
+    )
+
+
+def show(verdict: Verdict) -> None:
+    title = f"PLAN {verdict.plan}, SEED {verdict.seed}"
+    faults = ", ".join(f"{count} {kind}" for kind, count in verdict.faults.items())
+    print(f"{verdict.seconds:.0f} s of load, faults: {faults or 'none'}\n")
+    show_table(["CHAOS", title], _rows(verdict), right=[title])
+    print()
+    around = [("all", verdict.latency), *((f"around {kind}", each) for kind, each in verdict.around.items())]
+    around += [(what, each) for what, each in (("in changes", verdict.changing), ("in calm", verdict.calm)) if each]
+    show_table(
+        ["OPERATIONS", "COUNT", "FAILED", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS"],
+        [(name, f"{each.count:,}", f"{each.failed:,}", *_times(each)) for name, each in around],
+        right=["COUNT", "FAILED", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS"],
+    )
+    print()
+    show_table(
+        ["PROMISE", "VERDICT"],
+        [(name, "holds" if not count else f"BROKEN, {count:,} times") for name, count in verdict.promises.items()],
+    )
+    for violation in verdict.violations[:SHOWN]:
+        note(violation)
+    for words in verdict.ended:
+        note(f"a node ended by itself: {words}")
+    for reason, count in verdict.skipped.items():
+        note(f"SKIPPED {count} times: {reason}")
+    for key in verdict.unreadable[:SHOWN]:
+        note(f"unreadable: {key}")
+    print("every promise holds" if verdict.holds else "BROKEN")
+
+
+def _rows(verdict: Verdict) -> list[tuple[str, str]]:
+    return [
+        ("operations", f"{verdict.operations:,}"),
+        ("acknowledged writes", f"{verdict.acknowledged:,}"),
+        ("puts found or covered by a later write", f"{verdict.found:,}"),
+        ("shown though never written", f"{verdict.phantom:,}"),
+        *((f"failed: {name}", f"{count:,}") for name, count in verdict.failed.items()),
+        ("longest without service", f"{verdict.longest_without_service_s:.3f} s"),
+        ("longest one worker was without", f"{verdict.longest_without_service_of_one_worker_s:.3f} s"),
+        ("victim struck until all others call it down", _spread(verdict.detected)),
+        ("victims never called down", f"{verdict.not_detected:,}"),
+        ("end of a fault until all see each other", _spread(verdict.rejoined)),
+        *((change.what, f"{(change.ended_ms - change.at_ms) / 1000:.1f} s") for change in verdict.changes),
+        ("hints handed over", _hints(verdict.convergence)),
+        ("hash trees alike", _trees(verdict.convergence)),
+        ("replicas equal", _equal(verdict.convergence)),
+    ]
+
+
+def _equal(convergence: Convergence) -> str:
+    if convergence.by_itself_s is not None:
+        return f"by itself after {convergence.differed_until_s:.1f} to {convergence.by_itself_s:.1f} s"
+    if convergence.after_reading_s is not None:
+        return f"{convergence.differed:,} of {convergence.keys:,} keys only when they were read"
+    return f"{convergence.left:,} of {convergence.keys:,} keys never"
+
+
+def _hints(convergence: Convergence) -> str:
+    hints, hints_s = convergence.hints, convergence.hints_s
+    return f"{hints:,} are still held" if hints_s is None else f"after {hints_s:.1f} s"
+
+
+def _trees(convergence: Convergence) -> str:
+    return "not in time" if convergence.trees_s is None else f"by itself after {convergence.trees_s:.1f} s"
+
+
+def _convergence(convergence: Convergence, header: Header, struck: Iterable[FaultRecord]) -> Iterator[Violation]:
+    """Yield violations if replicas never converged, or converged too long after the last fault ended."""
+    wanted_s = header.must_converge_s
+    healed_ms = max((fault.ended_ms for fault in struck), default=int(convergence.began_ms))
+    most_s = wanted_s - (convergence.began_ms - healed_ms) / 1000  # Time remaining when the comparison started.
+    if convergence.left:
+        examples = "; ".join(convergence.examples)
+        yield Violation("convergence", f"{convergence.left} keys differ for good, such as {examples}")
+    elif wanted_s:
+        if convergence.trees_s is None or convergence.trees_s > most_s:
+            what = f"hash trees not alike {wanted_s:g} s after the faults: {_trees(convergence)}"
+            yield Violation("convergence", what)
+        if convergence.by_itself_s is None or convergence.differed_until_s > most_s:
+            yield Violation("convergence", f"not equal {wanted_s:g} s after the faults: {_equal(convergence)}")
+
+
+def _hints_drain(convergence: Convergence) -> Iterator[Violation]:
+    if convergence.hints_left:
+        yield Violation("hints-drain", f"{convergence.hints_left} records are held for others for good")
+
+
+def _left_over(lines: Iterable[Line]) -> Iterator[Violation]:
+    for line in lines:
+        if isinstance(line, LeftOver) and (line.partitions or line.records):
+            what = f"{line.records} records, and something of {line.partitions} partitions, are where nobody owns them"
+            yield Violation("nothing-left-over", what)
+
+
+def _unreadable(lines: Iterable[UnreadableKey]) -> Iterator[Violation]:
+    for line in lines:
+        yield Violation("convergence", f"{line.bucket}/{line.key} cannot be read from all its owners: {line.why}")
+
+
+def _service(header: Header, around: dict[str, Latency]) -> Iterator[Violation]:
+    """Yield violations if calls around a fault failed or exceeded the plan's latency limit."""
+    for kind, latency in around.items() if header.must_p999_ms else ():
+        if latency.p999_ms > header.must_p999_ms:
+            what = f"p99.9 around {kind} is {latency.p999_ms:.1f} ms, more than {header.must_p999_ms:g} ms"
+            yield Violation("service", what)
+        if latency.failed:
+            yield Violation("service", f"{latency.failed} requests around {kind} failed")
+
+
+def _service_in_changes(header: Header, changing: Latency | None, calm: Latency | None) -> Iterator[Violation]:
+    """Yield violations if calls during a join or leave failed or exceeded the plan's latency limit."""
+    if not header.must_p99_times or changing is None or calm is None:
+        return
+    if changing.p99_ms > header.must_p99_times * calm.p99_ms:
+        what = f"p99 in changes is {changing.p99_ms:.1f} ms, more than {header.must_p99_times:g} x {calm.p99_ms:.1f} ms"
+        yield Violation("service", what)
+    if changing.failed:
+        yield Violation("service", f"{changing.failed} requests in changes failed")
+
+
+def _no_crash(exits: Iterable[NodeExit]) -> Iterator[Violation]:
+    for line in exits:
+        if not line.expected:
+            yield Violation("no-crash", f"a node ended by itself: {line.what}")
+
+
+def _told(violation: Violation) -> str:
+    return f"{violation} (key {violation.key[0]}/{violation.key[1].decode()})" if violation.key else str(violation)
+
+
+def _span_of(calls: Sequence[Call]) -> LoadSpan:
+    """Return the interval from the first call to the last, for a truncated history."""
+    if not calls:
+        return LoadSpan(0, 0)
+    return LoadSpan(int(calls[0].begin_ms), int(max(call.end_ms for call in calls)))
+
+
+def _times(latency: Latency) -> tuple[str, ...]:
+    return tuple(f"{ms:,.1f}" for ms in (latency.p50_ms, latency.p99_ms, latency.p999_ms, latency.max_ms))
+
+
+def _spread(seconds: Spread | None) -> str:
+    if seconds is None:
+        return "-"
+    return f"{seconds.min_s:.2f} / {seconds.median_s:.2f} / {seconds.max_s:.2f} s"

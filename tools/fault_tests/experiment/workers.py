@@ -1,0 +1,232 @@
+"""Load threads that put, get and delete keys and record each operation and its outcome.
+
+Strict workers use a bucket with pr=2 and pw=2, the others one with the defaults. Keys named `register` and `set` are
+shared by all workers of a bucket, others have one writer. No value is ever put twice.
+"""
+
+import math
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+
+from fault_tests.experiment.clients import LoadClient
+from fault_tests.experiment.history import SLOPPY, STRICT, Call, Recorder
+from fault_tests.experiment.plan import LoadPlan
+from zdynamo.devtools.local_cluster import ClusterFailed
+from zdynamo.errors import DeadlineExceeded, OutcomeUnknown, RequestError
+from zdynamo.simulation.checks.history import OperationKind, OperationOutcome
+
+UNSURE = (OutcomeUnknown, DeadlineExceeded)  # The write may or may not have been stored.
+DELETED_OF = 200  # Deletes choose among this many recent private keys, so the delay after the put varies.
+ELEMENTS_MAX = 10  # Set size. The oldest elements are evicted.
+DOUBLED_MS = 50  # A write slower than this may have been forwarded to a second node.
+LATE_S = 5.0  # Grace period for a call to return after its deadline.
+BEHIND_S = 1.0  # A worker drops any backlog beyond this.
+NEW = "new"  # Prefix of keys with one writer.
+FILLING = b"."  # Pads values to their size. Omitted from the history.
+
+
+class Observation(NamedTuple):
+    """A worker's latest read or write of a key."""
+
+    context: bytes
+    values: tuple[str, ...]  # Values that the context supersedes.
+    since_ms: int  # Start of the get, or end of the put, that returned the context.
+
+
+class Worker(threading.Thread):
+    """A thread that makes one call after the other; its client may be shared."""
+
+    def __init__(
+        self, number: int, client: LoadClient, recorder: Recorder, load: LoadPlan, seed: int, strict: bool
+    ) -> None:
+        super().__init__(name=f"chaos-{number}", daemon=True)
+        self.bucket = STRICT if strict else SLOPPY
+        self._number = number
+        self._client = client
+        self._recorder = recorder
+        self._load = load
+        self._random = random.Random(f"{seed}/{number}")
+        self._stopping = threading.Event()
+        self._sequence = 0
+        self._observed: dict[str, Observation] = {}  # Shared keys only.
+        self._own: list[str] = []
+        self._to_preload = len(range(number, load.preload, load.workers))
+        self.preloaded = threading.Event()
+        self.patience_s = load.deadline_ms / 1_000 + LATE_S  # Timeout for the last call.
+        self.problem: Exception | None = None  # An exception other than RequestError.
+
+    def run(self) -> None:
+        try:
+            for _ in range(self._to_preload):
+                self._new()
+            self.preloaded.set()
+            self._work()
+        except Exception as error:
+            self.problem = error
+            raise
+        finally:
+            self.preloaded.set()
+
+    def stop(self) -> None:
+        self._stopping.set()
+
+    def _work(self) -> None:
+        steps = (self._new, self._register, self._blind, self._set, self._get_any, self._delete)
+        weights = msgspec.structs.astuple(self._load.mix)
+        pause_s = self._load.workers / self._load.rate
+        due_at = time.monotonic() + pause_s * self._random.random()
+        while not self._stopping.wait(max(0.0, due_at - time.monotonic())):
+            self._random.choices(steps, weights)[0]()
+            due_at = max(due_at + pause_s, time.monotonic() - BEHIND_S)
+
+    def _new(self) -> None:
+        key = f"{NEW}-{self._number}-{self._sequence}"
+        self._own.append(key)
+        self._put(key, None)
+
+    def _register(self) -> None:
+        key = self._shared("register", self._load.keys)
+        if over := self._observed.get(key) or self._get(key):
+            self._put(key, over)
+
+    def _blind(self) -> None:
+        self._put(self._shared("register", self._load.keys), None)
+
+    def _set(self) -> None:
+        key = self._shared("set", self._load.sets)
+        if over := self._get(key):
+            elements = {element for value in over.values for element in value.partition("|")[2].split(",") if element}
+            recent = sorted(elements, key=lambda element: int(element.partition(".")[2]))[1 - ELEMENTS_MAX :]
+            self._put(key, over, "|" + ",".join([*recent, f"{self._number}.{self._sequence}"]))
+
+    def _get_any(self) -> None:
+        chance = self._random.random()
+        if chance < 0.4 and self._own:
+            self._get(self._random.choice(self._own[-200:] if chance < 0.2 else self._own))
+        elif chance < 0.5:
+            self._get(self._shared("set", self._load.sets))
+        else:
+            self._get(self._shared("register", self._load.keys))
+
+    def _delete(self) -> None:
+        chance = self._random.random()
+        if chance < 0.2:
+            self._erase(self._shared("register", self._load.keys), None)
+        elif chance < 0.5 or not self._own:
+            key = self._shared("register", self._load.keys)
+            self._erase(key, self._observed.get(key))
+        else:
+            key = self._random.choice(self._own[-DELETED_OF:])
+            over = self._get(key)
+            if over and over.values:
+                self._erase(key, over)
+
+    def _shared(self, kind: str, count: int) -> str:
+        return f"{kind}-{self._random.randrange(count)}"
+
+    def _put(self, key: str, over: Observation | None, data: str = "") -> None:
+        self._sequence += 1
+        value = f"{self._number}.{self._sequence}{data}"
+        filled, context = self._filled(value), over.context if over else None
+        ttl_ms = self._load.ttl_ms or None
+        put = partial(self._client.client.put, key, filled, bucket=self.bucket, context=context, ttl_ms=ttl_ms)
+        written, call = self._call("put", key, put, value, over)
+        if written is not None:
+            self._observe(key, Observation(written, (value,), math.ceil(call.end_ms)))
+
+    def _get(self, key: str) -> Observation | None:
+        found, call = self._call("get", key, partial(self._client.client.get, key, bucket=self.bucket))
+        if found is None:
+            return None
+        return self._observe(key, Observation(found.context, call.siblings, math.floor(call.begin_ms)))
+
+    def _erase(self, key: str, over: Observation | None) -> None:
+        context = over.context if over else None
+        delete = partial(self._client.client.delete, key, bucket=self.bucket, context=context)
+        self._call("delete", key, delete, "", over)
+        self._observed.pop(key, None)
+
+    def _observe(self, key: str, observation: Observation) -> Observation:
+        if not key.startswith(NEW):
+            self._observed[key] = observation
+        return observation
+
+    def _call(
+        self, kind: OperationKind, key: str, ask: Callable[[], Any], value: str = "", over: Observation | None = None
+    ) -> tuple[Any | None, Call]:
+        """Run and record a call. Return its result, or None on error, and its history line."""
+        began_ms = self._recorder.now_ms()
+        answer, error = None, None
+        try:
+            answer = ask()
+        except RequestError as raised:
+            error = raised
+        took_ms = self._recorder.now_ms() - began_ms
+        retried = kind != "get" and self._client.retried(key, self._filled(value) if value else b"")
+        call = Call(
+            worker=self._number,
+            client=self._client.name,
+            kind=kind,
+            bucket=self.bucket,
+            key=key,
+            value=value,
+            context_values=over.values if over else None,
+            context_ms=over.since_ms if over else -1,
+            begin_ms=round(began_ms, 3),
+            took_ms=round(took_ms, 3),
+            deadline_ms=self._load.deadline_ms,
+            doubled=retried or (kind != "get" and took_ms > DOUBLED_MS),
+            outcome=outcome_of(kind, error),
+            answer=type(error).__name__ if error else "",
+            siblings=text_of(answer) if kind == "get" and error is None else (),
+        )
+        self._recorder.add(call)
+        return answer, call
+
+    def _filled(self, value: str) -> bytes:
+        """Pad a value to the configured size."""
+        return value.encode().ljust(self._load.value_bytes, FILLING)
+
+
+def outcome_of(kind: OperationKind, error: RequestError | None) -> OperationOutcome:
+    if error is None:
+        return "ok"
+    return "unknown" if kind != "get" and isinstance(error, UNSURE) else "nothing"
+
+
+def text_of(found: Any) -> tuple[str, ...]:
+    """Return a get's values as text without padding."""
+    return tuple(value.rstrip(FILLING).decode() for value in found.siblings)
+
+
+@contextmanager
+def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed: int) -> Iterator[None]:
+    """Run the workers within the context. Raises: a worker's unexpected exception, or ClusterFailed if a call hangs."""
+    strict = round(load.strict * load.workers)  # Strict workers are also spread over all clients.
+    workers = [
+        Worker(number, clients[number % len(clients)], recorder, load, seed, number < strict)
+        for number in range(load.workers)
+    ]
+    for worker in workers:
+        worker.start()
+    try:
+        for worker in workers:
+            worker.preloaded.wait()
+        yield
+    finally:
+        for worker in workers:
+            worker.stop()
+        for worker in workers:
+            worker.join(worker.patience_s)
+    for worker in workers:
+        if worker.is_alive():
+            raise ClusterFailed(f"a call of {worker.name} has not ended within {worker.patience_s:.0f} s")
+        if worker.problem:
+            raise worker.problem

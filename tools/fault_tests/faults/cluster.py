@@ -1,0 +1,318 @@
+"""A local cluster with controls for injecting process, network, disk and clock faults."""
+
+import itertools
+import json
+import resource
+import shutil
+import signal
+import string
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Literal
+
+from harness.cluster import KillableCluster, kill, leave, owners_in
+from harness.disks import records_on
+from harness.observer import Observer
+
+from fault_tests.faults.tmpfs import FREE_MIN_MIB, SmallDisks
+from fault_tests.relay.links import ImpairedLink
+from fault_tests.relay.process import PORT, LoopbackNetwork, RelayProcess
+from zdynamo.devtools.local_cluster import Child
+from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.server.clock import SHIFT, TEST_CLOCK
+
+TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
+HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
+
+Need = Literal["relay", "clocks", "mounts"]  # Facilities that a fault can require.
+
+
+class ChaosCluster(KillableCluster):
+    """A cluster for fault injection. Exiting the context stops the nodes and the relay in any state."""
+
+    def __init__(
+        self, *, nodes: int, clients: int, folder: Path, seed: int, memory: bool = False,
+        settings: dict[str, dict[str, Any]] | None = None, needs: Set[Need] = frozenset(), joining: int = 0,
+    ) -> None:  # fmt: skip
+        """Configure the nodes without starting them.
+
+        `settings` applies to all nodes, by section and key. `needs` lists the facilities that the planned faults
+        require. `joining` is the number of nodes that may join later.
+        """
+        super().__init__(nodes=nodes, folder=folder, memory=memory)
+        self._folder = folder
+        self._seed = seed
+        self._needs = needs
+        self._settings = settings or {}
+        self._leaving: set[str] = set()  # Nodes that were asked to leave.
+        everybody = node_names(nodes + joining)
+        self._to_join = iter(everybody[nodes:])
+        self.network = LoopbackNetwork(everybody, clients)
+        self.disks = SmallDisks()
+        self.lost_disk = False  # in this step
+        self.lost_disks = 0
+        self._exits: list[str] = []  # Unrequested exits and unclean shutdowns.
+        self._relay: RelayProcess | None = None
+        folder.mkdir(parents=True, exist_ok=True)
+        for child in self.children:
+            self._prepare(child)
+        self._observer = Observer({child.name: child.address for child in self.children})
+
+    @property
+    def names(self) -> list[str]:
+        """The names of all nodes that have not left."""
+        return [child.name for child in self.children if not self.has_left(child.name)]
+
+    @property
+    def has_relay(self) -> bool:
+        return "relay" in self._needs
+
+    def start(self) -> None:
+        """Start the relay if one is needed, and all nodes. Raises: ClusterFailed."""
+        if self.has_relay:
+            self._relay = RelayProcess(self.network.setup(self._seed))
+        super().start()
+
+    def stop(self) -> None:
+        for name in self.names:
+            with suppress(OSError):
+                self.resume(name)
+        super().stop()
+        self._observer.close()
+        if self._relay:
+            self._relay.close()
+        self.disks.unmount()
+
+    def impair(self, links: Iterable[ImpairedLink]) -> None:
+        """Impair the given links and restore all other links."""
+        if self._relay:
+            self._relay.impair(links)
+
+    def child(self, name: str) -> Child:
+        return next(child for child in self.children if child.name == name)
+
+    def join_next(self) -> str:
+        """Add a node with an unused name and return the name."""
+        child = self.join(next(self._to_join))
+        self._observer.watch(child.name, child.address)
+        return child.name
+
+    def leave(self, name: str) -> None:
+        """Ask a node to leave. Raises: Refused, Unreachable."""
+        leave(self.child(name))
+        self._leaving.add(name)
+
+    def has_left(self, name: str) -> bool:
+        """Return True if the node was asked to leave, has left and has exited cleanly."""
+        return name in self._leaving and self.child(name).ended == 0 and HAS_LEFT in self.child(name).last_words()
+
+    def has_leavers(self) -> bool:
+        """Return True if a requested leave is incomplete."""
+        return not self._leaving.isdisjoint(self.names)
+
+    def let_go(self, name: str) -> None:
+        """Forget a node that has left."""
+        assert self._has_ended(name)
+        self._observer.forget(name)
+        self.children.remove(self.child(name))
+
+    def kill_node(self, name: str) -> None:
+        if not self._has_ended(name):
+            kill(self.child(name))
+
+    def restart_node(self, name: str) -> None:
+        if self.child(name).ended is not None and not self.has_left(name):
+            self.restart(self.child(name))
+
+    def terminate(self, *names: str) -> None:
+        """Send SIGTERM to the named nodes and wait for them to stop. Kill nodes that time out."""
+        children = [self.child(name) for name in names if not self._has_ended(name)]
+        for child in children:
+            self._signal(child.name, signal.SIGTERM)
+        give_up = time.monotonic() + TERMINATE_SECONDS
+        for child in children:
+            assert child.process and child.process.stdin
+            try:
+                if child.process.wait(max(0.0, give_up - time.monotonic())):
+                    self._has_ended(child.name)
+            except subprocess.TimeoutExpired:
+                self._exits.append(f"{child.name} did not stop within {TERMINATE_SECONDS:.0f} s of SIGTERM")
+                kill(child)
+            child.process.stdin.close()
+
+    def revive(self) -> list[str]:
+        """Restart nodes that have exited, and return `exits()`."""
+        for name in self.names:
+            if self._has_ended(name):
+                self.restart_node(name)
+        return self.exits()
+
+    def exits(self) -> list[str]:
+        """Return and clear the descriptions of unrequested exits and unclean shutdowns."""
+        told, self._exits = self._exits, []
+        return told
+
+    def pause(self, name: str) -> None:
+        self._signal(name, signal.SIGSTOP)
+
+    def resume(self, name: str) -> None:
+        self._signal(name, signal.SIGCONT)
+
+    def blink(self, name: str, stopped_s: float, every_s: float) -> Callable[[], None]:
+        """Pause the node repeatedly. Return a function that stops the pauses."""
+        ending = threading.Event()
+
+        def blink() -> None:
+            while not ending.is_set():
+                self.pause(name)
+                ending.wait(stopped_s)
+                self.resume(name)
+                ending.wait(max(0.0, every_s - stopped_s))
+
+        thread = threading.Thread(target=blink, name=f"blink-{name}", daemon=True)
+        thread.start()
+
+        def end() -> None:
+            ending.set()
+            thread.join()
+
+        return end
+
+    def shift_clock(self, name: str, ms: int) -> None:
+        with self._clock_of(name).open("r+b") as file:
+            file.write(SHIFT.pack(ms))
+
+    def lose_disk(self, name: str) -> None:
+        """Empty the data directory of a stopped node."""
+        for path in self.child(name).data.iterdir():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        self.lost_disk = True
+        self.lost_disks += 1
+
+    def limit_files(self, name: str, *, limited: bool) -> None:
+        """Limit the node's files to the current size of its write-ahead log, or remove the limit."""
+        process = self.child(name).process
+        if process is None or process.poll() is not None:
+            return
+        logs = [path.stat().st_size for path in self.child(name).data.rglob("*.log")]
+        most = max(logs, default=0) if limited else resource.RLIM_INFINITY
+        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (most, resource.RLIM_INFINITY))
+
+    def has_recovered(self) -> bool:
+        """Return True if every node responds and no partition is recovering."""
+        described = self._observer.descriptions(self.names)
+        recovering = [each.counters.get("partitions.recovering", 0) for each in described.values()]
+        return len(described) == len(self.names) and not any(recovering)
+
+    def hints_held(self) -> int:
+        """Count the hints on all nodes."""
+        described = self._observer.descriptions(self.names)
+        return sum(held.count for each in described.values() for held in each.hints)
+
+    def alike_s(self) -> float | None:
+        """Return the longest time since a node found its Merkle trees in sync, or None if any node has not."""
+        described = self._observer.descriptions(self.names)
+        if len(described) < len(self.names):
+            return None
+        ages = [each.counters["compare.alike_ms"] for each in described.values() if "compare.alike_ms" in each.counters]
+        return None if -1 in ages else max(ages, default=0) / 1_000
+
+    def changes_owners(self) -> bool:
+        """Return True if any node reports a rebalance in progress."""
+        return any(seen.layout.step != "rest" for seen in self._observer.topologies(self.names).values())
+
+    def owned_by_all(self) -> bool:
+        """Return True if all nodes report that exactly the current nodes own data and rebalancing is complete."""
+        names, seen = self.names, self._observer.topologies(self.names)
+        return len(seen) == len(names) and all(owners_in(each) == set(names) for each in seen.values())
+
+    def partitions_owned(self) -> dict[str, set[int]]:
+        """Return the partitions by node name. Uses one node's view, so no rebalance may be in progress."""
+        topology = next(iter(self._observer.topologies(self.names).values()))
+        return {
+            member.record.name: {at for at, owners in enumerate(topology.owners) if member.record.id in owners}
+            for member in topology.members
+        }
+
+    def records_elsewhere(self, owned: dict[str, set[int]]) -> int:
+        """Count the records that nodes store outside their own partitions. The nodes must be stopped."""
+        found = ((owned[name], records_on(self.child(name).data)) for name in self.names)
+        return sum(partition_of_storage_key(key) not in partitions for partitions, records in found for key in records)
+
+    def left_over(self) -> int:
+        """Count the partitions that nodes store data for but do not own."""
+        described = self._observer.descriptions(self.names)
+        return sum(each.counters.get("partitions.left_over", 0) for each in described.values())
+
+    def call_down(self, victim: str) -> bool:
+        """Return True if all other running nodes mark `victim` down or unreachable."""
+        others = [child.name for child in self.children if child.ended is None and child.name != victim]
+        seen = self._observer.states(others)
+        return all(seen.get(other, {}).get(victim) in ("down", "unreachable") for other in others)
+
+    def is_whole(self) -> bool:
+        """Return True if all nodes see each other alive."""
+        seen = self._observer.states(self.names)
+        return all(seen.get(at, {}).get(name) == "alive" for at in self.names for name in self.names)
+
+    def _has_ended(self, name: str) -> bool:
+        """Return True if the node has exited. Record the exit unless the node has left the cluster."""
+        child = self.child(name)
+        if child.ended is None:
+            return False
+        assert child.process and child.process.stdin
+        child.process.stdin.close()
+        if not self.has_left(name):
+            self._exits.append(f"{name} ended with {child.ended}: {child.last_words()}")
+        return True
+
+    def _signal(self, name: str, number: signal.Signals) -> None:
+        process = self.child(name).process
+        if process and process.poll() is None:
+            process.send_signal(number)
+
+    def _clock_of(self, name: str) -> Path:
+        return self._folder / f"{name}.clock"
+
+    def _new_child(self, name: str) -> Child:
+        child = super()._new_child(name)
+        self._prepare(child)
+        return child
+
+    def _prepare(self, child: Child) -> None:
+        """Write the node's configuration file and set up its relay addresses, clock and disk as required."""
+        settings = {section: dict(keys) for section, keys in self._settings.items()}
+        if self.has_relay:
+            child.port, child.address = PORT, f"{self.network.advertised(child.name)}:{PORT}"
+            own = self.network.node(child.name)
+            node = settings.setdefault("node", {})
+            node |= {"host": self.network.advertised(child.name), "bind": own, "connect_from": own}
+        if "clocks" in self._needs:
+            child.environment[TEST_CLOCK] = str(self._clock_of(child.name))
+            self._clock_of(child.name).write_bytes(SHIFT.pack(0))
+        if "mounts" in self._needs:
+            self.disks.mount(child.name, child.data)
+            settings.setdefault("storage", {}).setdefault("disk_free_min", FREE_MIN_MIB * 2**20)
+        file = self._folder / f"{child.name}.toml"
+        file.write_text(as_toml(settings))
+        child.flags = [f"--config={file}"]
+
+
+def node_names(count: int) -> list[str]:
+    """Return `count` names: a to z, then aa, ab and so on."""
+    letters = string.ascii_lowercase
+    return [*letters, *map("".join, itertools.product(letters, repeat=2))][:count]
+
+
+def as_toml(settings: dict[str, dict[str, Any]]) -> str:
+    """Format settings as TOML. The JSON form of a plain value is also valid TOML."""
+    text = ""
+    for section, keys in settings.items():
+        plain = {key: value for key, value in keys.items() if not isinstance(value, dict)}
+        text += f"[{section}]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in plain.items())
+        text += as_toml({f"{section}.{key}": value for key, value in keys.items() if key not in plain})
+    return text

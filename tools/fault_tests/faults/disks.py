@@ -1,0 +1,67 @@
+"""Disk faults: full, failing and lost disks."""
+
+from typing import Annotated, ClassVar
+
+from msgspec import Meta, field
+
+from fault_tests.faults.cluster import Need
+from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
+from fault_tests.faults.tmpfs import may_mount
+
+Amounts = Annotated[list[Annotated[int, Meta(ge=0)]], Meta(min_length=1)]
+
+
+class FullDisk(Fault):
+    """The disk of a node is full, or nearly."""
+
+    needs: ClassVar[Need | None] = "mounts"
+    ends_nodes: ClassVar[bool] = True
+
+    left_mib: Amounts = field(default_factory=lambda: [0, 40, 72])  # Free space, chosen at random from this list.
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        if not may_mount():
+            raise FaultSkipped(
+                "full-disk needs mounts: run it as root, or where unprivileged user namespaces are allowed"
+            )
+        victim, left_mib = targets.victim(), targets.chance.choice(self.left_mib)
+        disks = targets.cluster.disks
+        disks.fill(victim, left_mib)
+        return ActiveFault(f"disk of {victim} full but for {left_mib} MiB", lambda: disks.free(victim))
+
+
+class StuckDisk(Fault):
+    """Limits file growth (RLIMIT_FSIZE) to imitate a failing disk. The node is restarted if it exits."""
+
+    ends_nodes: ClassVar[bool] = True
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        victim, cluster = targets.victim(), targets.cluster
+        cluster.limit_files(victim, limited=True)
+        return ActiveFault(f"no file of {victim} grows", lambda: cluster.limit_files(victim, limited=False))
+
+
+class LostDisk(Fault):
+    """Kills a node and empties its data directory.
+
+    Only W-1 lost copies are survivable, so the fault is skipped until the previous victim has recovered. A fallback
+    does not recover lost hints. In a cluster with fallbacks, a second loss can therefore lose data until the replicas
+    have converged.
+    """
+
+    nodes_min: ClassVar[int] = 3
+
+    most: Annotated[int, Meta(ge=1)] = 1  # Maximum number of lost disks per run.
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        cluster = targets.cluster
+        if not cluster.has_recovered():
+            raise FaultSkipped("lost-disk: a node has not got all back yet")
+        if cluster.lost_disk:
+            raise FaultSkipped("lost-disk: another one is lost")
+        if cluster.lost_disks >= self.most:
+            raise FaultSkipped(f"lost-disk: there were {self.most} already")
+        victim = targets.victim()
+        cluster.kill_node(victim)
+        cluster.lose_disk(victim)
+        return ActiveFault(f"disk of {victim} lost", lambda: cluster.restart_node(victim), down=victim)

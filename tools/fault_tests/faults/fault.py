@@ -1,0 +1,58 @@
+"""Base types for faults."""
+
+import random
+from collections.abc import Callable
+from typing import Annotated, ClassVar
+
+from msgspec import Meta, Struct
+
+from fault_tests.faults.cluster import ChaosCluster, Need
+from fault_tests.relay.links import ImpairedLink
+
+Positive = Annotated[float, Meta(gt=0, le=1e6)]
+NotNegative = Annotated[float, Meta(ge=0, le=1e12)]
+Share = Annotated[float, Meta(ge=0, le=1)]
+
+
+class FaultSkipped(Exception):
+    """The fault cannot currently be injected. The message states the reason."""
+
+
+class ActiveFault(Struct):
+    """An injected fault that has not been cleared."""
+
+    what: str  # Human-readable description.
+    end: Callable[[], None] = lambda: None
+    down: str = ""  # The node that all other nodes should mark down.
+    links: list[ImpairedLink] = []  # Impaired for the duration of the fault.
+
+
+class Targets(Struct):
+    """Victim selection for the faults of one step."""
+
+    cluster: ChaosCluster
+    chance: random.Random
+    taken: set[str]  # Nodes already chosen in this step.
+
+    def victim(self) -> str:
+        """Choose an unaffected node, always sparing at least one. Raises: FaultSkipped."""
+        free = [name for name in self.cluster.names if name not in self.taken]
+        if len(free) < 2:
+            raise FaultSkipped("no node is left to strike")
+        victim = self.chance.choice(free)
+        self.taken.add(victim)
+        return victim
+
+
+class Fault(Struct, forbid_unknown_fields=True, kw_only=True):
+    """A kind of fault, with its settings."""
+
+    nodes_min: ClassVar[int] = 2
+    needs: ClassVar[Need | None] = None
+    ends_nodes: ClassVar[bool] = False  # Whether the fault may cause a node to exit.
+
+    weight: Positive = 1.0
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        """Inject the fault. Raises: FaultSkipped."""
+        raise NotImplementedError

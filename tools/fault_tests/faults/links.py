@@ -1,0 +1,131 @@
+"""Network faults: cut, slow and lossy links."""
+
+from typing import ClassVar, Literal
+
+from fault_tests.faults.cluster import Need
+from fault_tests.faults.fault import ActiveFault, Fault, NotNegative, Positive, Share, Targets
+from fault_tests.relay.links import ImpairedLink, Impairment, both_ways
+
+
+class LinkFault(Fault):
+    """A network fault, which requires all links to pass through the relay."""
+
+    needs: ClassVar[Need | None] = "relay"
+
+
+class CutFault(LinkFault):
+    """Cuts links, either by silently blocking traffic or by resetting connections."""
+
+    how: Literal["silent", "refused", "either"] = "silent"
+
+    def cut(self, targets: Targets) -> Impairment:
+        return Impairment(cut=targets.chance.choice(("silent", "refused")) if self.how == "either" else self.how)
+
+
+class Cut(CutFault):
+    """Cuts the link between two nodes, or between a client and a node."""
+
+    clients: Share = 0.3  # Probability of choosing a client's link.
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        one, other = self.pair(targets)
+        cut = self.cut(targets)
+        return ActiveFault(f"{one} and {other} cut ({cut.cut})", links=both_ways([one], [other], cut))
+
+    def pair(self, targets: Targets) -> list[str]:
+        chance, cluster = targets.chance, targets.cluster
+        if chance.random() < self.clients:
+            return [chance.choice(cluster.network.clients), chance.choice(cluster.names)]
+        return chance.sample(cluster.names, 2)
+
+
+class OneWayCut(Cut):
+    """Cuts a link in one direction."""
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        one, other = targets.chance.sample(self.pair(targets), 2)
+        cut = self.cut(targets)
+        return ActiveFault(f"{one} to {other} cut ({cut.cut})", links=[ImpairedLink(one, other, cut)])
+
+
+class Isolation(CutFault):
+    """Isolates a node from its peers. Clients can still reach the node."""
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        victim, cut = targets.victim(), self.cut(targets)
+        others = [name for name in targets.cluster.names if name != victim]
+        what = f"{victim} cut from all others ({cut.cut})"
+        return ActiveFault(what, down=victim, links=both_ways([victim], others, cut))
+
+
+class DeafNode(CutFault):
+    """Blocks client requests to a node until the fault ends, long after the clients have retried elsewhere."""
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        victim, cut = targets.victim(), self.cut(targets)
+        links = [ImpairedLink(client, victim, cut) for client in targets.cluster.network.clients]
+        return ActiveFault(f"{victim} deaf to clients ({cut.cut})", links=links)
+
+
+class Halves(CutFault):
+    """Partitions the nodes and clients into two halves."""
+
+    bridges: ClassVar[int] = 0  # nodes that both halves see
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        names, cut = _shuffled(targets, targets.cluster.names), self.cut(targets)
+        bridge, names = names[: self.bridges], names[self.bridges :]
+        middle = (len(names) + 1) // 2
+        one, other = names[:middle], names[middle:]
+        clients = _shuffled(targets, targets.cluster.network.clients)  # Assigned alternately to the two sides.
+        sides = (one, other), (clients[::2], other), (clients[1::2], one)
+        between = f"- {bridge[0]} -" if bridge else "|"
+        what = f"{'bridge' if bridge else 'halves'} {_listed(one)} {between} {_listed(other)} ({cut.cut})"
+        return ActiveFault(what, links=[link for some, others in sides for link in both_ways(some, others, cut)])
+
+
+class Bridge(Halves):
+    """Partitions the network into two halves, except for one node that all nodes and clients can reach."""
+
+    nodes_min: ClassVar[int] = 3
+    bridges: ClassVar[int] = 1
+
+
+class SlowLinks(LinkFault):
+    """All links of a node are slow, both ways."""
+
+    latency_ms: tuple[NotNegative, NotNegative] = (20.0, 200.0)
+    jitter_ms: NotNegative = 20.0
+    bytes_per_s: NotNegative = 0.0  # Limit per connection. If zero, bandwidth is unlimited.
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        victim, latency_ms = targets.victim(), round(targets.chance.uniform(*self.latency_ms), 1)
+        slow = Impairment(latency_ms=latency_ms, jitter_ms=self.jitter_ms, bytes_per_s=self.bytes_per_s)
+        return ActiveFault(f"links of {victim} slow by {latency_ms:g} ms", links=_all_links(victim, targets, slow))
+
+
+class LossyLinks(LinkFault):
+    """Resets and stalls a node's links at random, which is how packet loss appears over TCP."""
+
+    resets_per_s: NotNegative = 0.2  # Per connection.
+    stalls_per_s: NotNegative = 1.0
+    stall_ms: Positive = 200.0
+
+    def strike(self, targets: Targets) -> ActiveFault:
+        victim = targets.victim()
+        lossy = Impairment(resets_per_s=self.resets_per_s, stalls_per_s=self.stalls_per_s, stall_ms=self.stall_ms)
+        return ActiveFault(f"links of {victim} lossy", links=_all_links(victim, targets, lossy))
+
+
+def _all_links(victim: str, targets: Targets, impairment: Impairment) -> list[ImpairedLink]:
+    """Return the impaired links between `victim` and all other nodes and clients."""
+    everybody = [*targets.cluster.names, *targets.cluster.network.clients]
+    return both_ways([victim], [name for name in everybody if name != victim], impairment)
+
+
+def _shuffled(targets: Targets, names: list[str]) -> list[str]:
+    return targets.chance.sample(names, len(names))
+
+
+def _listed(names: list[str]) -> str:
+    return "".join(sorted(names)) if all(len(name) == 1 for name in names) else " ".join(sorted(names))

@@ -1,0 +1,1 @@
+"""Malformed input and overload for a cluster of real processes."""

@@ -1,0 +1,87 @@
+"""The state of a relayed connection: two sockets and one flow per direction."""
+
+import contextlib
+import random
+import select
+import socket
+import struct
+from collections import deque
+
+from fault_tests.relay.links import Impairment
+
+RESET = struct.pack("ii", 1, 0)  # SO_LINGER: close by a reset
+
+
+class Flow:
+    """One direction of a connection."""
+
+    def __init__(self, connection: "Connection", source: "Endpoint", sink: "Endpoint", impairment: Impairment) -> None:
+        self.connection = connection
+        self.source, self.sink = source, sink
+        self.impairment = impairment
+        self.queue: deque[tuple[float, memoryview]] = deque()  # (delivery time, data)
+        self.queued = 0
+        self.due_at = 0.0  # Delivery time of the last queued chunk. Prevents reordering.
+        self.free_at = 0.0  # When bandwidth is available for the next chunk.
+        self.stalled_until = 0.0
+        self.blocked = False  # The sink is not writable.
+        self.ended = False  # The source has closed.
+        self.wakes_at = 0.0  # Time of the pending timer, if in the future.
+
+    def moves(self, now: float) -> bool:
+        return not self.impairment.cut and now >= self.stalled_until
+
+    def arrival(self, size: int, now: float, chance: random.Random) -> float:
+        """Reserve bandwidth for a chunk of `size` bytes and return its delivery time."""
+        impairment = self.impairment
+        if impairment.bytes_per_s:
+            self.free_at = max(now, self.free_at) + size / impairment.bytes_per_s
+            now = self.free_at
+        jitter_ms = impairment.jitter_ms * chance.random() if impairment.jitter_ms else 0.0
+        self.due_at = max(self.due_at, now + (impairment.latency_ms + jitter_ms) / 1000)
+        return self.due_at
+
+
+class Endpoint:
+    """One socket of a connection."""
+
+    def __init__(self, made: socket.socket) -> None:
+        made.setblocking(False)
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket = made
+        self.mask = 0
+        self.incoming: Flow  # from this socket
+        self.outgoing: Flow  # to this socket
+
+
+class Connection:
+    """Two sockets and two flows. While `held` is set, a cut has delayed connecting the far socket."""
+
+    def __init__(self, near: socket.socket, forth: Impairment, back: Impairment) -> None:
+        self.near = Endpoint(near)
+        self.far = Endpoint(socket.socket())
+        self.forth = Flow(self, self.near, self.far, forth)
+        self.back = Flow(self, self.far, self.near, back)
+        self.near.incoming = self.far.outgoing = self.forth
+        self.far.incoming = self.near.outgoing = self.back
+        self.held = True
+        self.closed = False
+
+    @property
+    def flows(self) -> tuple[Flow, Flow]:
+        return self.forth, self.back
+
+    def end(self, *, reset: bool) -> None:
+        self.closed = True
+        for end in (self.near, self.far):
+            if reset:
+                with contextlib.suppress(OSError):
+                    end.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+            end.socket.close()
+
+
+def is_gone(connected: socket.socket) -> bool:
+    """Return True if the peer has closed the connection."""
+    poller = select.poll()
+    poller.register(connected, select.POLLRDHUP)
+    return bool(poller.poll(0))
