@@ -55,7 +55,7 @@ def test_every_link_leads_to_a_file_and_a_heading_that_exist(page: Path, site: d
 def test_every_tool_stands_in_the_table_of_tools() -> None:
     _, _, section = (ROOT / "CONTRIBUTING.md").read_text().partition("## Tools")
     named = set(re.findall(r"`tools/(\w+/|\w+\.\w+)`", section))
-    there = {path.name + "/" * path.is_dir() for path in (ROOT / "tools").iterdir()}
+    there = {path.name + "/" * path.is_dir() for path in (ROOT / "tools").iterdir() if not path.is_symlink()}
 
     assert named == there - {"__pycache__/"}
 

@@ -1,8 +1,8 @@
 """Compare the keys per second of get_many and put_many with single-key calls and with bare ZeroMQ.
 
 Starts three in-memory nodes. Each thread of one client keeps one call in flight, first with one key per call and then
-with many. The baseline (`tools/bench.py ceiling`) has 64 single-key requests in flight. The three measurements alternate so
-that machine noise affects them equally, and the median is reported.
+with many. The baseline (`tools/bench.py ceiling`) has 64 single-key requests in flight. The measurements alternate
+so that machine noise affects them equally, and the median is reported.
 
     tools/bench.py batch
     tools/bench.py batch --in-flight 4 16 --keys 100 --seconds 2 --json

@@ -1,7 +1,7 @@
 """Measure large values on real nodes, and print the result as JSON.
 
 tools/bench.py large-values memory      Node memory added by one call that reads 400 MiB.
-tools/bench.py large-values slow-link   An 8 MiB put to all replicas, while the client and all nodes share one 10 Mbit/s link.
+tools/bench.py large-values slow-link   An 8 MiB put to all replicas over one shared 10 Mbit/s link.
                                   Runs in a private network namespace, which needs root, unshare and iproute2.
 """
 

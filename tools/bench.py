@@ -1,0 +1,41 @@
+#!/usr/bin/env python3
+"""usage: tools/bench.py COMMAND [--help] [--json] [OPTION ...]
+
+Run a benchmark. Use an otherwise idle machine.
+
+  report        generate the benchmarks page of the documentation (make bench)
+  throughput    puts and gets compared with bare pyzmq
+  ceiling       bare pyzmq alone
+  batch         get_many and put_many compared with single-key calls
+  http          HTTP throughput
+  large-values  large values on real nodes
+  encryption    CPU overhead of encryption
+  dashboard     throughput lost to an open dashboard
+  calls         function calls per request
+  bookkeeping   CPU cost of versioning
+  memory        memory and disk use per key
+  reclaim       time to free the disk space of deleted values
+  balance       load balance of placement strategies
+  scale         membership cost by cluster size
+  grow          effect of a joining node on clients
+  refill        effect of recovering a lost disk on clients
+  drain         effect of hinted handoff on clients
+  backup        effect of a backup on clients
+"""
+
+import sys
+
+from harness.dispatch import dispatch
+
+MODULES = [
+    "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
+    "bookkeeping", "memory", "reclaim", "balance", "scale",
+    "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
+]  # fmt: skip
+
+if __name__ == "__main__":
+    dispatch("benchmarks", MODULES)
+    if sys.argv[1:] not in ([], ["-h"], ["--help"]):
+        print(f"unknown command {sys.argv[1]!r}: run tools/bench.py --help for a list", file=sys.stderr)
+        sys.exit(2)
+    print(__doc__, end="")
