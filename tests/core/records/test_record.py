@@ -335,3 +335,23 @@ def test_requests_that_have_covered_each_other_in_turn_are_all_left() -> None:
     record = Record(Clock(tuple(sibling.dot for sibling in (one, two, three, beside))), (one, two, three, beside))
 
     assert current(record) == record.siblings
+
+
+def test_comparing_clocks_is_linear_in_the_number_of_actors():
+    comparisons = 0
+
+    class Counted(int):
+        __hash__ = int.__hash__
+
+        def __eq__(self, other):
+            nonlocal comparisons
+            comparisons += 1
+            return super().__eq__(other)
+
+    def dots_at(counter):
+        return tuple((Counted(actor), Counted(1), counter) for actor in range(500))
+
+    older, newer = Clock(dots_at(1), dots_at(5)), Clock(dots_at(7), dots_at(9))
+
+    assert join(older, newer) is newer
+    assert comparisons < 10 * 500

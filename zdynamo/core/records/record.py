@@ -88,8 +88,8 @@ def digest_of(encoded: bytes) -> int:
 def covers(clock: Clock, dot: Dot) -> bool:
     """Return True if the clock contains the dot."""
     for entry in clock.entries:
-        if entry[1] == dot[1] and entry[0] == dot[0]:
-            return entry[2] >= dot[2] or dot in clock.cloud
+        if entry >= dot:  # Entries are sorted, so no other entry can cover the dot.
+            return (entry[0] == dot[0] and entry[1] == dot[1]) or dot in clock.cloud
     return dot in clock.cloud
 
 
@@ -101,17 +101,20 @@ def join(one: Clock, other: Clock) -> Clock:
 
 
 def reaches(clock: Clock, other: Clock) -> bool:
-    """Return True if `clock` contains every dot of `other`."""
-    entries = clock.entries
-    for there in other.entries:
-        for here in entries:
-            if here[1] == there[1] and here[0] == there[0]:
-                if here[2] < there[2]:
+    """Return True if `clock` contains every dot of `other`. The cost is linear in the sizes of the clocks."""
+    entries = iter(clock.entries)  # Both tuples are sorted, so each search resumes where the previous one ended.
+    for required in other.entries:
+        for entry in entries:
+            if entry >= required:
+                if entry[0] != required[0] or entry[1] != required[1]:
                     return False
                 break
         else:
             return False
-    return not other.cloud or all(covers(clock, dot) for dot in other.cloud)
+    if not other.cloud:
+        return True
+    counters = {(actor, birth): counter for actor, birth, counter in clock.entries}
+    return all(counters.get(dot[:2], -1) >= dot[2] for dot in set(other.cloud).difference(clock.cloud))
 
 
 def with_dots(clock: Clock, dots: Iterable[Dot]) -> Clock:
