@@ -1,4 +1,4 @@
-"""What holds for every test: which ones plain `pytest` leaves out, and that none leaves a thread behind."""
+"""Global test setup: selection of slow tests, and a check for leaked threads."""
 
 import gc
 import signal
@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from zmq.utils.garbage import GarbageCollectorThread
 
-FIRST_SEEDS = 2  # of a test that runs with several; the others are slow
+FIRST_SEEDS = 2  # Tests parametrized with later seeds are marked slow.
 
 
 settings.register_profile("busy machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -17,14 +17,14 @@ settings.load_profile("busy machine")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Without a path there are only quick tests. Whoever names a folder, a file or a test gets all of it."""
-    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # programs that tests start would go on ignoring it after a nohup
+    """Deselect slow tests unless the command line names a path or a marker."""
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # Under nohup, subprocesses would inherit an ignored SIGHUP.
     if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.option.markexpr:
         config.option.markexpr = "not slow"
 
 
 def pytest_collection() -> None:
-    """To look for garbage among thousands of tests that are being made takes longer than to make them."""
+    """Disable garbage collection, which would dominate the time spent collecting tests."""
     gc.disable()
 
 
@@ -48,7 +48,7 @@ def no_thread_is_left() -> Iterator[None]:
     left = [
         thread.name
         for thread in threading.enumerate()
-        if thread not in before and thread.is_alive() and not thread.name.startswith("look-up ")  # it ends by itself
+        if thread not in before and thread.is_alive() and not thread.name.startswith("look-up ")  # DNS thread.
         if not isinstance(thread, GarbageCollectorThread)  # pyzmq keeps one per process, to track sent frames.
     ]
     assert not left, f"threads left behind: {left}"

@@ -1,4 +1,4 @@
-"""An application over a cluster in this process, shared by the tests of a file: each uses keys of its own."""
+"""HTTP fixtures. The tests of a module share one in-process cluster, so each must use distinct keys."""
 
 from collections.abc import Iterator
 

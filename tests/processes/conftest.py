@@ -1,4 +1,4 @@
-"""Fixtures of tests with real node processes; none outlives its test, or its file where tests share it."""
+"""Fixtures that start node processes and stop them after the test or module."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -26,7 +26,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 
 @pytest.fixture(scope="module")
 def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    """For nodes that all tests of a file share."""
+    """Yield a launcher for nodes that the tests of a module share."""
     with made(tmp_path_factory.mktemp("lasting")) as each:
         yield each
 
@@ -38,6 +38,6 @@ def lasting_trio(lasting: Nodes) -> Trio:
 
 @pytest.fixture
 def trio(lasting_trio: Trio) -> Trio:
-    """Shared by the tests of a file, each of which leaves it whole: it may restart the third node."""
+    """Return the module's shared cluster. A test may restart the third node, but must leave all nodes running."""
     wait_until(lambda: all(sees_all_alive(node, lasting_trio.all) for node in lasting_trio.all))
     return lasting_trio

@@ -1,4 +1,4 @@
-"""Anti-entropy on simulated clusters: owners that have missed writes come to hold the same, though nobody reads."""
+"""Anti-entropy in simulated clusters: owners that missed writes converge without reads."""
 
 from random import Random
 
@@ -29,12 +29,12 @@ SOON_MS = 10_000
 
 
 def limits(**fields: int) -> NodeLimits:
-    """No hints are kept: what an owner misses, it misses."""
+    """Return limits that disable hints, so that handoff cannot deliver missed writes."""
     return NodeLimits(hint_count_max=0, **fields)
 
 
 def records(simulation: Simulation, name: str) -> dict[bytes, bytes]:
-    """As others would be given them."""
+    """Return a node's records as it would send them to peers."""
     return {key: stored[BIRTH_BYTES:] for key, stored in simulation.disks[name].store.scan(b"", OWN_KEYS)}
 
 
@@ -52,7 +52,7 @@ def have_equal_trees(simulation: Simulation) -> bool:
 
 
 def alone(simulation: Simulation, name: str) -> None:
-    """Cut a node off, until the others call it down."""
+    """Isolate a node, and wait until its peers mark it down."""
     simulation.network.isolate(name, (other for other in NAMES if other != name))
     others = [other for other in NAMES if other != name]
     simulation.run_until(lambda: all(_state_of(simulation, other, name) == "down" for other in others), 10_000)
@@ -76,7 +76,7 @@ def notices(simulation: Simulation) -> list[str]:
 
 
 def repaired(simulation: Simulation, name: str, partition: int = -1) -> RepairProgress:
-    """Begin a repair, and wait until it is done."""
+    """Start a repair, and wait until it completes."""
     answer = send_request(simulation, name, Repair(request_id(), "", partition))
     for _ in range(1000):
         assert isinstance(answer, RepairProgress), answer
@@ -94,7 +94,7 @@ def _state_of(simulation: Simulation, name: str, other: str) -> str:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_owner_that_was_cut_off_gets_what_it_has_missed_without_a_read(seed: int) -> None:
+def test_an_isolated_owner_receives_missed_writes_without_a_read(seed: int) -> None:
     simulation = cluster(seed, limits=limits())
     for key in KEYS[:30]:
         put(simulation, "a", key, b"old", w=3)
@@ -110,7 +110,7 @@ def test_an_owner_that_was_cut_off_gets_what_it_has_missed_without_a_read(seed: 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_owner_that_was_dead_is_whole_soon_after_its_trees_are_built(seed: int) -> None:
+def test_a_restarted_owner_catches_up_soon_after_its_trees_are_built(seed: int) -> None:
     simulation = cluster(seed, limits=limits())
     for key in KEYS[:30]:
         put(simulation, "a", key, b"old", w=3)
@@ -125,7 +125,7 @@ def test_an_owner_that_was_dead_is_whole_soon_after_its_trees_are_built(seed: in
     assert have_equal_trees(simulation)
 
 
-def test_both_sides_of_a_cut_are_brought_together() -> None:
+def test_both_sides_of_a_network_partition_converge() -> None:
     simulation = cluster(limits=limits(w=1, r=1))
     alone(simulation, "c")
     for number, key in enumerate(KEYS):
@@ -141,7 +141,7 @@ def test_both_sides_of_a_cut_are_brought_together() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_writes_that_go_on_meanwhile_hinder_nothing(seed: int) -> None:
+def test_concurrent_writes_do_not_prevent_convergence(seed: int) -> None:
     simulation, random = cluster(seed, limits=limits()), Random(seed)
     alone(simulation, "c")
     for key in KEYS:
@@ -160,7 +160,7 @@ def test_writes_that_go_on_meanwhile_hinder_nothing(seed: int) -> None:
     assert have_equal_trees(simulation)
 
 
-def test_a_removed_tombstone_takes_its_value_along() -> None:
+def test_reaping_a_tombstone_also_removes_the_deleted_value() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=300))
     for key in KEYS:
         put(simulation, "a", key, b"value", w=3)
@@ -176,7 +176,7 @@ def test_a_removed_tombstone_takes_its_value_along() -> None:
     assert all(isinstance(get(simulation, name, KEYS[0]), Absent) for name in NAMES)
 
 
-def test_a_delete_that_was_missed_is_brought() -> None:
+def test_a_missed_delete_is_replicated() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=10**9))
     put(simulation, "a", KEYS[0], b"value", w=3)
     alone(simulation, "c")
@@ -188,7 +188,7 @@ def test_a_delete_that_was_missed_is_brought() -> None:
     assert have_equal_trees(simulation)
 
 
-def test_a_tombstone_is_not_brought_to_who_has_removed_it() -> None:
+def test_a_tombstone_is_not_sent_to_an_owner_that_reaped_it() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=10**9))
     put(simulation, "a", KEYS[0], b"value", w=3)
     delete(simulation, "a", KEYS[0], w=3)
@@ -202,7 +202,7 @@ def test_a_tombstone_is_not_brought_to_who_has_removed_it() -> None:
     assert have_equal_trees(simulation)
 
 
-def test_what_has_expired_is_not_brought_to_who_does_not_hold_it_and_goes_in_the_end() -> None:
+def test_an_expired_record_is_not_replicated_and_is_eventually_reaped() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=30_000))
     alone(simulation, "c")
     for key in KEYS:
@@ -219,7 +219,7 @@ def test_what_has_expired_is_not_brought_to_who_does_not_hold_it_and_goes_in_the
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_peer_that_restarts_in_the_middle_costs_only_time(seed: int) -> None:
+def test_a_peer_restart_during_an_exchange_only_delays_convergence(seed: int) -> None:
     simulation, random = cluster(seed, limits=limits()), Random(seed)
     alone(simulation, "c")
     for key in KEYS:
@@ -251,7 +251,7 @@ def test_a_refilled_disk_has_equal_trees(seed: int) -> None:
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
 
 
-def test_without_an_interval_nothing_is_compared_until_somebody_asks() -> None:
+def test_without_an_interval_exchanges_run_only_on_request() -> None:
     simulation = cluster(limits=limits(repair_interval_ms=0))
     alone(simulation, "c")
     for key in KEYS:
@@ -284,7 +284,7 @@ def test_a_repair_of_one_partition_leaves_the_others_alone() -> None:
     assert progress.stored_here == len(records(simulation, "c"))
 
 
-def test_a_repair_says_who_could_not_be_compared_with() -> None:
+def test_a_repair_reports_unreachable_owners() -> None:
     simulation = cluster(limits=limits(repair_interval_ms=0))
     put(simulation, "a", KEYS[0], b"value")
     alone(simulation, "c")
@@ -314,7 +314,7 @@ def test_differences_are_shown_with_their_age_until_they_are_gone() -> None:
     assert values(get(simulation, "c", KEYS[0])) == {b"missed"}
 
 
-def test_nodes_say_how_long_ago_everything_was_alike() -> None:
+def test_nodes_report_the_time_since_they_were_last_in_sync() -> None:
     simulation = cluster(limits=limits())
     simulation.run(SOON_MS)
     at_first_ms = alike_ms(simulation)
@@ -331,6 +331,6 @@ def test_nodes_say_how_long_ago_everything_was_alike() -> None:
 
 
 def alike_ms(simulation: Simulation) -> int:
-    """The oldest that a node says; of two owners only one does."""
+    """Return the longest time since sync that any node reports. Only one owner of each pair reports it."""
     ages = [described(simulation, name).counters.get("compare.alike_ms") for name in NAMES]
     return max(age for age in ages if age is not None)

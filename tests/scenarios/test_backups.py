@@ -1,4 +1,4 @@
-"""Clusters that begin from checkpoints which their nodes made at different moments."""
+"""Restoring clusters from checkpoints that the nodes created at different times."""
 
 from typing import Literal
 
@@ -40,7 +40,7 @@ def checkpoint(simulation: Simulation, step: Literal["hold", "make"], *names: st
     return {name: store for name, store in stores.items() if store is not None}
 
 
-def test_what_was_handed_over_between_two_checkpoints_is_in_one_of_them() -> None:
+def test_a_record_handed_off_between_two_checkpoints_is_in_one_of_them() -> None:
     simulation = cluster(names=FIVE)
     away = owners(simulation, b"k")
     here = [name for name in FIVE if name not in away]
@@ -61,7 +61,7 @@ def test_what_was_handed_over_between_two_checkpoints_is_in_one_of_them() -> Non
     assert values(get(simulation, here[0], b"k")) == {b"v"}
 
 
-def test_a_cluster_that_begins_anew_answers_at_once_and_keeps_deleted_keys_deleted() -> None:
+def test_a_restored_cluster_serves_immediately_and_keeps_deleted_keys_deleted() -> None:
     simulation = cluster()
     for key in (b"kept", b"gone"):
         put(simulation, "a", key, b"v")
@@ -71,7 +71,7 @@ def test_a_cluster_that_begins_anew_answers_at_once_and_keeps_deleted_keys_delet
     checkpoint(simulation, "hold", *"abc")
     stores = checkpoint(simulation, "make", "c")
     simulation.network.heal()
-    simulation.run(40_000)  # the tombstone comes to c, and might go everywhere
+    simulation.run(40_000)  # Long enough for the tombstone to reach c and be reaped.
     stores |= checkpoint(simulation, "make", "a", "b")
 
     restore_cluster(simulation, described(simulation), stores)

@@ -1,4 +1,4 @@
-"""Deletes and expiry on simulated clusters: all goes in the end, on proof, and nothing comes back (paper 4.4)."""
+"""Deleted and expired records are reaped once all owners confirm them, and never resurrect (paper 4.4)."""
 
 from collections.abc import Callable
 from random import Random
@@ -20,7 +20,7 @@ KEYS = [b"key-%d" % number for number in range(30)]
 
 
 def left_over(simulation: Simulation) -> dict[str, int]:
-    """How many records and entries of the index each disk holds."""
+    """Return the number of records and tombstone index entries on each disk."""
     found = {}
     for name, disk in simulation.disks.items():
         records = sum(1 for _ in disk.store.scan(b"", OWN_KEYS))
@@ -38,7 +38,7 @@ def reaped(simulation: Simulation) -> int:
 
 
 def down(simulation: Simulation, name: str) -> None:
-    """Kill a node, and wait until the others call it down."""
+    """Kill a node, and wait until its peers mark it down."""
     simulation.kill(name)
     simulation.run_until(lambda: simulation.all_see([name], "down"), 10_000)
 
@@ -49,7 +49,7 @@ def back(simulation: Simulation, name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_copy_of_what_was_deleted_is_gone_from_every_disk_within_a_minute(seed: int) -> None:
+def test_deleted_records_are_reaped_from_every_disk_within_a_minute(seed: int) -> None:
     simulation, random = cluster(seed), Random(seed)
     for key in KEYS:
         put(simulation, random.choice(NAMES), key, b"value")
@@ -63,7 +63,7 @@ def test_every_copy_of_what_was_deleted_is_gone_from_every_disk_within_a_minute(
     assert all(isinstance(get(simulation, name, key, r=3), Absent) for name in NAMES for key in KEYS[:5])
 
 
-def test_what_is_dead_in_many_partitions_goes_in_many_passes_at_a_time() -> None:
+def test_partitions_are_reaped_concurrently() -> None:
     simulation = cluster(partitions=256, limits=SOON)
     client = Client(simulation, NAMES, Random(1))
     answers: list[ClientAnswer | None] = []
@@ -81,7 +81,7 @@ def test_what_is_dead_in_many_partitions_goes_in_many_passes_at_a_time() -> None
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_nodes_rest_when_everything_is_gone(name: str) -> None:
+def test_nodes_are_idle_after_all_tombstones_are_reaped(name: str) -> None:
     simulation = cluster(limits=NodeLimits(repair_interval_ms=0))
     put(simulation, "a", b"k", b"value")
     delete(simulation, "a", b"k")
@@ -92,7 +92,7 @@ def test_nodes_rest_when_everything_is_gone(name: str) -> None:
 
 
 @pytest.mark.parametrize("away", NAMES)
-def test_nothing_is_removed_while_a_node_is_down_and_everything_after_its_return(away: str) -> None:
+def test_reaping_waits_until_a_down_node_returns(away: str) -> None:
     simulation = cluster(limits=SOON)
     others = [name for name in NAMES if name != away]
     for key in KEYS:
@@ -116,13 +116,13 @@ def test_nothing_is_removed_while_a_node_is_down_and_everything_after_its_return
 
 
 @pytest.mark.parametrize("loss", ["disk", "power"])
-def test_deleted_values_do_not_come_back_when_a_node_loses_what_it_held(loss: str) -> None:
+def test_deleted_values_do_not_resurrect_when_a_node_loses_data(loss: str) -> None:
     simulation = cluster(limits=SOON)
     for key in KEYS:
         put(simulation, "a", key, b"value", w=3)
     for key in KEYS:
         delete(simulation, "b", key)
-    simulation.run(700)  # in the middle of the first passes
+    simulation.run(700)  # The first reaping passes are in progress.
 
     if loss == "disk":
         down(simulation, "c")
@@ -137,7 +137,7 @@ def test_deleted_values_do_not_come_back_when_a_node_loses_what_it_held(loss: st
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_everything_deleted_goes_although_nodes_are_killed_and_messages_lost_and_doubled(seed: int) -> None:
+def test_all_tombstones_are_reaped_despite_crashes_and_lost_or_duplicated_messages(seed: int) -> None:
     simulation, random = cluster(seed, limits=SOON), Random(seed)
     client = Client(simulation, NAMES, random)
     acknowledged: list[bytes] = []
@@ -177,7 +177,7 @@ def test_everything_deleted_goes_although_nodes_are_killed_and_messages_lost_and
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_value_written_after_a_delete_is_never_removed_with_it(seed: int) -> None:
-    """Each key is written, deleted and written again, over and over, while passes remove what they can."""
+    """Each key is repeatedly written and deleted while reaping runs."""
     simulation, random = cluster(seed, limits=NodeLimits(reap_interval_ms=100)), Random(seed)
     simulation.network.loss, simulation.network.duplication = 0.01, 0.05
     simulation.network.delay_ms = (1, 30)
@@ -224,7 +224,7 @@ def test_a_value_written_after_a_delete_is_never_removed_with_it(seed: int) -> N
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_expired_value_is_absent_at_once_and_removed_later(seed: int) -> None:
+def test_an_expired_value_is_absent_immediately_and_reaped_later(seed: int) -> None:
     simulation, random = cluster(seed), Random(seed)
     simulation.clock_skew_ms = {"b": 200, "c": -200}
     for key in KEYS:
@@ -242,7 +242,7 @@ def test_an_expired_value_is_absent_at_once_and_removed_later(seed: int) -> None
     assert all(count >= len(KEYS) for count in held.values())
 
 
-def test_a_node_alone_removes_what_it_deletes() -> None:
+def test_a_single_node_reaps_its_tombstones() -> None:
     simulation = cluster(names=("a",), limits=NodeLimits(reap_interval_ms=500, r=1, w=1))
     for key in KEYS:
         put(simulation, "a", key, b"value")
@@ -253,8 +253,7 @@ def test_a_node_alone_removes_what_it_deletes() -> None:
     assert isinstance(get(simulation, "a", KEYS[0]), Absent)
 
 
-def test_what_only_one_owner_has_deleted_goes_everywhere() -> None:
-    """A delete that reached one node: it is brought to the others, proven, and removed."""
+def test_a_delete_that_reached_one_owner_is_replicated_and_reaped() -> None:
     simulation = cluster(limits=SOON)
     put(simulation, "a", b"k", b"value", w=3)
     simulation.network.isolate("b", NAMES)
@@ -277,7 +276,7 @@ def test_a_delete_of_a_value_that_has_expired_only_by_a_wrong_clock_is_done_or_n
         simulation.kill("a")
         simulation.run(300)
         simulation.start("a", "b")
-    simulation.run(65_000)  # a clock that has jumped is believed by then
+    simulation.run(65_000)  # Long enough for the stepped clock to be trusted.
 
     told = send_request(simulation, "a", Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k"))
     shown = values(get(simulation, "b", b"k", pr=2))

@@ -1,4 +1,4 @@
-"""The traps in which stores with version vectors lose writes or grow siblings, each by its name (paper 4.4, 6.3)."""
+"""Known cases in which stores with version vectors lose writes or accumulate siblings (paper 4.4, 6.3)."""
 
 from random import Random
 
@@ -26,7 +26,7 @@ SEEDS = range(4)
 
 
 def isolated(simulation: Simulation, name: str) -> None:
-    """Cut off one node, and wait until the others call it down."""
+    """Isolate a node, and wait until its peers mark it down."""
     simulation.network.isolate(name, NAMES)
     others = [other for other in NAMES if other != name]
     simulation.run_until(lambda: all(_sees_down(simulation, other, name) for other in others), 10_000)
@@ -48,8 +48,8 @@ def restarted(simulation: Simulation, name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_sibling_explosion_with_interleaved_clients_and_no_faults(seed: int) -> None:
-    """Each client reads, and writes with what it read, again and again: never more siblings than clients."""
+def test_interleaved_clients_cause_no_sibling_explosion(seed: int) -> None:
+    """Each client repeats a read-modify-write. The number of siblings never exceeds the number of clients."""
     simulation, random = cluster(seed), Random(seed)
     clients = 4
     contexts: list[bytes] = [b""] * clients
@@ -84,16 +84,16 @@ def test_puts_without_a_context_by_one_client_leave_one_value_through_lagging_co
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_actor_reuse_a_node_that_loses_its_disk_and_then_writes_eats_nothing(seed: int) -> None:
+def test_a_write_after_a_disk_loss_supersedes_no_unseen_value(seed: int) -> None:
     simulation = cluster(seed)
     put(simulation, "a", KEY, b"before")
     simulation.kill("a")
     simulation.lose_disk("a")
     restarted(simulation, "a")
 
-    put(simulation, "a", KEY, b"after", attempt=2)  # covers nothing that it was not told of
+    put(simulation, "a", KEY, b"after", attempt=2)  # A retry does not supersede unseen values.
     there = [stored_values(simulation, name, KEY) for name in ("b", "c")]
-    simulation.run(10_000)  # it gets back what it lost
+    simulation.run(10_000)  # The node recovers its lost records.
 
     assert there == [{b"before", b"after"}] * 2
     for name in NAMES:
@@ -101,7 +101,7 @@ def test_actor_reuse_a_node_that_loses_its_disk_and_then_writes_eats_nothing(see
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_actor_reuse_a_node_that_re_creates_a_deleted_key_eats_nothing(seed: int) -> None:
+def test_recreating_a_deleted_key_loses_no_write_to_actor_reuse(seed: int) -> None:
     simulation = cluster(seed)
     put(simulation, "a", KEY, b"before")
     delete(simulation, "a", KEY)
@@ -116,7 +116,7 @@ def test_actor_reuse_a_node_that_re_creates_a_deleted_key_eats_nothing(seed: int
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_quick_delete_and_re_create_never_eats_the_new_value(seed: int) -> None:
+def test_a_quick_delete_and_recreate_keeps_the_new_value(seed: int) -> None:
     simulation, random = cluster(seed), Random(seed)
     for number in range(20):
         away = random.choice(NAMES)
@@ -133,14 +133,14 @@ def test_a_quick_delete_and_re_create_never_eats_the_new_value(seed: int) -> Non
 
 
 @pytest.mark.parametrize("away", NAMES)
-def test_delete_at_w_2_while_the_third_is_away_then_it_returns(away: str) -> None:
+def test_a_delete_at_w_2_survives_the_return_of_the_third_owner(away: str) -> None:
     simulation = cluster()
     put(simulation, "a", KEY, b"value", w=3)
     simulation.kill(away)
     simulation.run_until(lambda: all(_sees_down(simulation, name, away) for name in NAMES if name != away), 10_000)
 
     delete(simulation, next(name for name in NAMES if name != away), KEY)
-    simulation.run(60_000)  # long enough for anybody who goes by age
+    simulation.run(60_000)  # Long enough to expose age-based reaping.
     restarted(simulation, away)
 
     for node in NAMES:
@@ -151,8 +151,8 @@ def test_delete_at_w_2_while_the_third_is_away_then_it_returns(away: str) -> Non
 
 
 @pytest.mark.parametrize("stale", NAMES)
-def test_expiry_against_a_stale_replica(stale: str) -> None:
-    """The replica that holds an older value without an expiry must not bring it back."""
+def test_a_stale_replica_does_not_resurrect_an_expired_key(stale: str) -> None:
+    """The replica stores an older value without a TTL."""
     simulation = cluster()
     put(simulation, "a", KEY, b"old", w=3)
     isolated(simulation, stale)
@@ -168,7 +168,7 @@ def test_expiry_against_a_stale_replica(stale: str) -> None:
 
 
 @pytest.mark.parametrize("skew_ms", [-400, 0, 400])
-def test_a_value_expires_at_all_nodes_whatever_their_clocks_say_by_up_to_the_skew(skew_ms: int) -> None:
+def test_a_value_expires_on_all_nodes_within_the_clock_skew(skew_ms: int) -> None:
     simulation = cluster()
     simulation.clock_skew_ms = {"b": skew_ms, "c": -skew_ms}
     put(simulation, "a", KEY, b"value", w=3, ttl_ms=10_000)
@@ -183,7 +183,7 @@ def test_a_value_expires_at_all_nodes_whatever_their_clocks_say_by_up_to_the_ske
 
 
 @pytest.mark.parametrize("second", NAMES)
-def test_a_retried_put_after_a_lost_answer_makes_no_second_sibling(second: str) -> None:
+def test_a_put_retried_after_a_lost_response_creates_no_second_sibling(second: str) -> None:
     simulation = cluster()
     request = request_id()
     put(simulation, "a", KEY, b"value", request=request)
@@ -195,7 +195,7 @@ def test_a_retried_put_after_a_lost_answer_makes_no_second_sibling(second: str) 
     assert values(get(simulation, "b", KEY, r=3)) == {b"next"}
 
 
-def test_a_retried_put_through_a_coordinator_that_had_not_heard_of_it_is_one_value() -> None:
+def test_a_put_retried_through_a_lagging_coordinator_leaves_one_value() -> None:
     simulation = cluster()
     request = request_id()
     isolated(simulation, "c")
@@ -204,7 +204,7 @@ def test_a_retried_put_through_a_coordinator_that_had_not_heard_of_it_is_one_val
     assert stored_record(simulation, "c", KEY) is None
 
     message = Put(request, "", 2_000, "default", KEY, b"value", "", attempt=2)
-    simulation.request("c", message, lambda answer: None)  # before it is handed what was held for it
+    simulation.request("c", message, lambda answer: None)  # Before c receives its hints.
     simulation.run(1_000)
     healed(simulation)
 
@@ -215,7 +215,7 @@ def test_a_retried_put_through_a_coordinator_that_had_not_heard_of_it_is_one_val
 
 
 @pytest.mark.parametrize("condition", ["", "absent"])
-def test_a_late_retry_of_what_another_has_written_over_gives_no_context_that_covers_the_other(condition: str) -> None:
+def test_the_context_of_a_late_put_retry_does_not_cover_a_later_write(condition: str) -> None:
     simulation = cluster()
     request = request_id()
     put(simulation, "a", KEY, b"mine", request=request, attempt=2, condition=condition)
@@ -229,7 +229,7 @@ def test_a_late_retry_of_what_another_has_written_over_gives_no_context_that_cov
     assert values(get(simulation, "a", KEY, pr=2)) == {b"theirs", b"next"}
 
 
-def test_a_late_retry_of_a_delete_gives_no_context_that_covers_what_was_written_since() -> None:
+def test_the_context_of_a_late_delete_retry_does_not_cover_a_later_write() -> None:
     simulation = cluster()
     put(simulation, "a", KEY, b"old")
     request = request_id()
@@ -246,12 +246,12 @@ def test_a_late_retry_of_a_delete_gives_no_context_that_covers_what_was_written_
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
-def test_a_put_that_was_given_up_while_all_nodes_stood_still_is_not_carried_out_when_they_go_on(seed: int) -> None:
+def test_a_put_that_timed_out_while_all_nodes_were_paused_is_not_applied(seed: int) -> None:
     simulation = cluster(seed)
     put(simulation, "a", b"k", b"before")
     for name in NAMES:
         simulation.pause(name)
-    for name in NAMES:  # as a client does that gets no answer
+    for name in NAMES:  # Like a client that retries on every node.
         simulation.request(name, Put(request_id(), "", 1_000, BUCKET, b"k", b"given up", ""), lambda answer: None)
     simulation.run(20_000)
 

@@ -1,4 +1,4 @@
-"""The promises, on simulated clusters in which nodes are killed and messages lost, delayed and doubled."""
+"""Consistency guarantees in simulated clusters with crashes and lost, delayed or duplicated messages."""
 
 from random import Random
 
@@ -53,7 +53,7 @@ def test_no_acknowledged_write_is_lost_when_nodes_are_killed(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_every_acknowledged_element_of_a_merged_set_is_there(seed: int) -> None:
+def test_a_merged_set_contains_every_acknowledged_element(seed: int) -> None:
     simulation, random = faulty_cluster(seed)
     acknowledged: set[bytes] = set()
     running = 0

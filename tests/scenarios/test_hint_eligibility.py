@@ -1,4 +1,4 @@
-"""Nodes that have lost their disk, and what they knew of the partitions of others, stand in for them (paper 4.6)."""
+"""Nodes can act as fallbacks after losing their disks, and with them the reaping rounds (paper 4.6)."""
 
 from dataclasses import dataclass
 
@@ -15,7 +15,7 @@ SOON = NodeLimits(reap_interval_ms=500)
 
 @dataclass(frozen=True)
 class Scene:
-    """A deleted key is gone from all disks, which took its partition two rounds further."""
+    """A cluster in which reaping a deleted key has advanced its partition by two rounds."""
 
     simulation: Simulation
     owners: list[str]
@@ -68,7 +68,7 @@ def reaped(seed: int) -> Scene:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("loses_disk_again", [False, True])
-def test_what_two_that_had_lost_their_disks_hold_for_the_owners_comes_home(seed: int, loses_disk_again: bool) -> None:
+def test_hints_stored_by_two_wiped_fallbacks_reach_the_owners(seed: int, loses_disk_again: bool) -> None:
     scene = reaped(seed)
     first, second = scene.fallbacks
     for name in (first, second):

@@ -26,7 +26,7 @@ def bring_back(simulation: Simulation, *names: str) -> None:
 
 
 def hints(simulation: Simulation) -> dict[str, int]:
-    """How many hints each running node holds, where there are any."""
+    """Return the hint count of each running node that has hints."""
     held = {
         name: sum(each.count for each in node.node.replica.hints.held.values())
         for name, node in simulation.nodes.items()
@@ -35,7 +35,7 @@ def hints(simulation: Simulation) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_with_two_of_three_owners_down_writes_are_taken_and_read_and_come_home(seed: int) -> None:
+def test_with_two_of_three_owners_down_writes_are_accepted_read_and_handed_off(seed: int) -> None:
     simulation = five(seed)
     here, *gone = owners(simulation, b"k")
     put(simulation, here, b"before", b"other")
@@ -53,7 +53,7 @@ def test_with_two_of_three_owners_down_writes_are_taken_and_read_and_come_home(s
     assert [stored_values(simulation, name, b"k") for name in FIVE if name not in (here, *gone)] == [set(), set()]
 
 
-def test_with_all_owners_down_two_others_take_a_write() -> None:
+def test_with_all_owners_down_two_fallbacks_accept_a_write() -> None:
     simulation = five()
     gone = owners(simulation, b"k")
     here, other = (name for name in FIVE if name not in gone)
@@ -96,7 +96,7 @@ def test_a_strict_write_and_a_strict_read_need_owners() -> None:
     assert isinstance(read, QuorumNotMet) and (read.needed, read.got) == (2, 1)
 
 
-def test_what_nobody_has_written_is_not_called_absent_by_fallbacks() -> None:
+def test_fallbacks_do_not_report_an_unwritten_key_absent() -> None:
     simulation = five()
     here, *gone = owners(simulation, b"k")
     put(simulation, here, b"other", b"v")
@@ -106,7 +106,7 @@ def test_what_nobody_has_written_is_not_called_absent_by_fallbacks() -> None:
     assert isinstance(get(simulation, here, b"k"), QuorumNotMet)
 
 
-def test_an_owner_that_falls_silent_costs_a_replica_timeout() -> None:
+def test_an_unresponsive_owner_costs_one_replica_timeout() -> None:
     simulation = five()
     here, *silent = owners(simulation, b"k")
     put(simulation, here, b"k", b"before")
@@ -120,8 +120,8 @@ def test_an_owner_that_falls_silent_costs_a_replica_timeout() -> None:
     assert simulation.time_ms - began_ms < 2 * simulation.limits.replica_timeout_ms
 
 
-def test_what_an_owner_has_and_what_is_held_for_it_are_no_two_copies() -> None:
-    """One of three owners is late, so that it is replaced and answers all the same; another is silent."""
+def test_an_owner_and_its_hint_count_as_one_replica() -> None:
+    """One owner responds after a fallback has replaced it. Another never responds."""
     simulation = cluster(1, FIVE[:4])
     put(simulation, "a", b"before", b"other")
     here, late, silent = owners(simulation, b"k")
@@ -136,7 +136,7 @@ def test_what_an_owner_has_and_what_is_held_for_it_are_no_two_copies() -> None:
     assert isinstance(answer, OutcomeUnknown) and (answer.needed, answer.got) == (3, 2)
 
 
-def test_both_halves_of_a_cluster_take_writes_and_have_siblings_afterwards() -> None:
+def test_both_sides_of_a_network_partition_accept_writes_that_become_siblings() -> None:
     simulation = five()
     put(simulation, "a", b"k", b"before")
     few, many = ("a", "b"), ("c", "d", "e")
@@ -160,7 +160,7 @@ def test_both_halves_of_a_cluster_take_writes_and_have_siblings_afterwards() -> 
     assert [stored_values(simulation, name, b"k") for name in owners(simulation, b"k")] == [{b"few", b"many"}] * 3
 
 
-def test_hints_survive_the_restart_of_who_holds_them() -> None:
+def test_hints_survive_a_restart() -> None:
     simulation = five()
     here, *gone = owners(simulation, b"k")
     put(simulation, here, b"before", b"other")

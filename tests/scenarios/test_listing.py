@@ -1,4 +1,4 @@
-"""Lists of keys on simulated clusters in which nodes are killed and messages lost, delayed and doubled."""
+"""Key listing in simulated clusters with crashes and lost, delayed or duplicated messages."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -16,7 +16,7 @@ RETRY_MS = 300
 
 @dataclass
 class Lister:
-    """Lists a bucket partition by partition and page by page, each page from another node until one answers."""
+    """Lists a bucket page by page, retrying each page on another node until one responds."""
 
     simulation: Simulation
     random: Random
@@ -59,7 +59,7 @@ class Lister:
 def do_all(
     simulation: Simulation, actions: list[Callable[[Callable[[ClientAnswer | None], None]], None]]
 ) -> list[bool]:
-    """Carry the actions out side by side. Returns: for each whether it was acknowledged."""
+    """Run the actions concurrently, and return whether each was acknowledged."""
     done: dict[int, bool] = {}
     for place, action in enumerate(actions):
         action(lambda answer, place=place: done.__setitem__(place, isinstance(answer, Done | Absent)))  # type: ignore[misc]
@@ -68,19 +68,19 @@ def do_all(
 
 
 def put_all(simulation: Simulation, client: Client, keys: list[bytes]) -> set[bytes]:
-    """Returns: the keys whose put was acknowledged."""
+    """Put the keys, and return those that were acknowledged."""
     done = do_all(simulation, [lambda then, key=key: client.put(key, b"v-" + key, then) for key in keys])  # type: ignore[misc]
     return {key for key, well in zip(keys, done, strict=True) if well}
 
 
 def delete_all(simulation: Simulation, client: Client, keys: list[bytes]) -> set[bytes]:
-    """Returns: the keys whose delete was acknowledged."""
+    """Delete the keys, and return those that were acknowledged."""
     done = do_all(simulation, [lambda then, key=key: client.delete(key, then) for key in keys])  # type: ignore[misc]
     return {key for key, well in zip(keys, done, strict=True) if well}
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_every_key_written_before_a_list_began_is_listed_once_though_nodes_are_killed(seed: int) -> None:
+def test_every_existing_key_is_listed_once_despite_crashes(seed: int) -> None:
     simulation, random = faulty_cluster(seed)
     client = Client(simulation, NAMES, random)
     keys = [b"key-%03d" % number for number in range(300)]
@@ -88,7 +88,7 @@ def test_every_key_written_before_a_list_began_is_listed_once_though_nodes_are_k
     written = put_all(simulation, client, keys[:100])
     simulation.kill(down)
     written |= put_all(simulation, client, keys[100:200])
-    simulation.run(2_000)  # late duplicates of those puts are over
+    simulation.run(2_000)  # Let delayed duplicates of the puts arrive.
     touched = set(random.sample(keys[:200], 60))
     deleted = delete_all(simulation, client, sorted(touched))
     simulation.start(down)
@@ -136,7 +136,7 @@ def test_a_stale_replica_does_not_bring_deleted_keys_into_the_list(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_expired_keys_are_not_listed_though_a_replica_holds_what_was_there_before(seed: int) -> None:
+def test_expired_keys_are_not_listed_even_if_a_replica_has_an_older_value(seed: int) -> None:
     simulation, random = faulty_cluster(seed)
     simulation.network.heal()
     client = Client(simulation, NAMES, random)

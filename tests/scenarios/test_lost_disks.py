@@ -1,4 +1,4 @@
-"""Owners that have lost their disk, a part of it, or time get back what they lost, and nothing that was removed."""
+"""Owners with a lost, truncated or stale disk recover their records without resurrecting reaped keys."""
 
 from random import Random
 
@@ -25,18 +25,18 @@ def filled(seed: int = 1, *, limits: NodeLimits | None = None) -> Simulation:
 
 
 def records(simulation: Simulation, name: str) -> dict[bytes, bytes]:
-    """As others would be given them."""
+    """Return a node's records as it would send them to peers."""
     scan = simulation.disks[name].store.scan(b"", RECORDS_END)
     return {key: stored[BIRTH_BYTES:] for key, stored in scan}
 
 
 def recovering(simulation: Simulation, name: str) -> int:
-    """So many partitions are not settled there."""
+    """Return the number of partitions that are recovering on the node."""
     return len(simulation.nodes[name].node.replica.partitions.recovering)
 
 
 def back(simulation: Simulation, *names: str) -> None:
-    """Start them again; a node without a disk finds the cluster by the others."""
+    """Restart the nodes. A node without a disk uses its peers as seeds."""
     for name in names:
         simulation.start(name, *(other for other in NAMES if other != name))
     simulation.run_until(lambda: simulation.all_see(NAMES), 20_000)
@@ -59,7 +59,7 @@ def gone_everywhere(simulation: Simulation, key: bytes) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_lost_disk_is_filled_again_with_the_same_bytes(seed: int) -> None:
+def test_a_lost_disk_is_refilled_with_identical_records(seed: int) -> None:
     simulation = filled(seed)
     simulation.kill("c")
     simulation.lose_disk("c")
@@ -72,7 +72,7 @@ def test_a_lost_disk_is_filled_again_with_the_same_bytes(seed: int) -> None:
     assert noted(simulation, "c") == ["partitions.recovering", "partitions.settled"]
 
 
-def test_with_one_other_an_owner_that_is_whole_again_answers_for_absent_keys() -> None:
+def test_a_recovered_owner_counts_toward_the_quorum_for_absent_keys() -> None:
     simulation = filled()
     simulation.kill("c")
     simulation.lose_disk("c")
@@ -86,7 +86,7 @@ def test_with_one_other_an_owner_that_is_whole_again_answers_for_absent_keys() -
     assert isinstance(get(simulation, "c", b"nothing", r=2), Absent)
 
 
-def test_with_one_other_an_owner_that_is_not_whole_yet_does_not_answer_for_absent_keys() -> None:
+def test_a_recovering_owner_does_not_count_toward_the_quorum_for_absent_keys() -> None:
     simulation = filled()
     for name in ("b", "c"):
         simulation.kill(name)
@@ -100,14 +100,14 @@ def test_with_one_other_an_owner_that_is_not_whole_yet_does_not_answer_for_absen
 
     assert isinstance(absent, QuorumNotMet)
     assert values(found) == {b"value of " + KEYS[0]}
-    assert recovering(simulation, "c") == simulation.partitions  # it needs two others
+    assert recovering(simulation, "c") == simulation.partitions  # Recovery needs two peers.
     back(simulation, "b")
     all_settled(simulation)
     assert isinstance(get(simulation, "c", b"nothing", r=2), Absent)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_node_killed_while_it_recovers_goes_on_and_is_whole_in_the_end(seed: int) -> None:
+def test_recovery_completes_after_a_crash(seed: int) -> None:
     simulation, random = filled(seed, limits=SLOW), Random(seed)
     simulation.kill("c")
     simulation.lose_disk("c")
@@ -128,7 +128,7 @@ def test_a_node_killed_while_it_recovers_goes_on_and_is_whole_in_the_end(seed: i
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_lost_and_doubled_messages_and_restarted_peers_do_not_end_a_transfer(seed: int) -> None:
+def test_a_transfer_survives_lost_and_duplicated_messages_and_peer_restarts(seed: int) -> None:
     simulation, random = filled(seed, limits=NodeLimits(background_bytes_per_s=40_000)), Random(seed)
     simulation.kill("c")
     simulation.lose_disk("c")
@@ -148,7 +148,7 @@ def test_lost_and_doubled_messages_and_restarted_peers_do_not_end_a_transfer(see
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
 
 
-def test_two_lost_disks_of_three_get_all_that_is_left_and_say_so() -> None:
+def test_two_wiped_owners_of_three_recover_the_remaining_data_and_report_the_loss() -> None:
     simulation = filled()
     for name in ("b", "c"):
         simulation.kill(name)
@@ -166,9 +166,7 @@ def test_two_lost_disks_of_three_get_all_that_is_left_and_say_so() -> None:
 
 @pytest.mark.parametrize("whole_folder", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_old_copy_brings_back_nothing_that_was_removed_and_gets_all_that_was_written_since(
-    seed: int, whole_folder: bool
-) -> None:
+def test_a_stale_disk_resurrects_nothing_and_receives_all_later_writes(seed: int, whole_folder: bool) -> None:
     simulation = filled(seed)
     backup = simulation.disks["c"].copy(snapshot=True)
     simulation.kill("c")
@@ -200,9 +198,7 @@ def test_an_old_copy_brings_back_nothing_that_was_removed_and_gets_all_that_was_
 
 @pytest.mark.parametrize("whole_folder", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_copy_taken_while_a_node_ran_and_restored_when_it_had_ended_gets_what_was_acknowledged_since(
-    seed: int, whole_folder: bool
-) -> None:
+def test_a_disk_copied_from_a_running_node_receives_later_writes_after_a_restore(seed: int, whole_folder: bool) -> None:
     simulation = filled(seed)
     backup = simulation.disks["c"].copy()
     simulation.network.isolate("b", NAMES)
@@ -224,8 +220,8 @@ def test_a_copy_taken_while_a_node_ran_and_restored_when_it_had_ended_gets_what_
 
 
 @pytest.mark.parametrize("off_ms", [0, -30_000, -3_600_000])
-def test_an_old_copy_is_found_also_by_a_clock_that_is_behind(off_ms: int) -> None:
-    """As on a virtual machine that was put back to an earlier state."""
+def test_a_stale_disk_is_detected_even_if_the_clock_is_behind(off_ms: int) -> None:
+    """This happens when a virtual machine is rolled back to a snapshot."""
     simulation = filled()
     simulation.run(60_000)
     snapshot = simulation.disks["b"].copy(snapshot=True)
@@ -246,7 +242,7 @@ def test_an_old_copy_is_found_also_by_a_clock_that_is_behind(off_ms: int) -> Non
     assert "member.old_copy" in [note.name for _, node, note in simulation.notes if node == "b"]
 
 
-def test_an_owner_that_lost_its_disk_is_not_believed_while_its_disk_is_full() -> None:
+def test_a_wiped_owner_is_not_trusted_while_its_disk_is_full() -> None:
     simulation = filled()
     simulation.network.isolate("c", NAMES)
     put(simulation, "a", b"late", b"late", pw=2)
@@ -272,7 +268,7 @@ def test_an_owner_that_lost_its_disk_is_not_believed_while_its_disk_is_full() ->
     assert values(get(simulation, "c", b"late", pr=2)) == {b"late"}
 
 
-def test_an_old_copy_restored_twice_is_found_twice() -> None:
+def test_a_stale_disk_restored_twice_is_detected_twice() -> None:
     simulation = filled()
     backup = simulation.disks["c"].copy(snapshot=True)
     for _ in range(2):
@@ -288,7 +284,7 @@ def test_an_old_copy_restored_twice_is_found_twice() -> None:
     assert noted(simulation, "c").count("partitions.recovering") == 2
 
 
-def test_a_node_that_dies_right_after_it_was_found_to_be_an_old_copy_does_not_forget_it() -> None:
+def test_the_detection_of_a_stale_disk_survives_an_immediate_crash() -> None:
     simulation = filled(limits=SLOW)
     backup = simulation.disks["c"].copy(snapshot=True)
     simulation.kill("c")
@@ -307,7 +303,7 @@ def test_a_node_that_dies_right_after_it_was_found_to_be_an_old_copy_does_not_fo
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_a_power_cut_took_from_one_owner_comes_back_from_the_others(seed: int) -> None:
+def test_writes_lost_in_a_power_failure_are_recovered_from_peers(seed: int) -> None:
     simulation = filled(seed)
     for number in range(5):
         put(simulation, NAMES[number % 3], b"late-%d" % number, b"late", w=3)
@@ -323,7 +319,7 @@ def test_what_a_power_cut_took_from_one_owner_comes_back_from_the_others(seed: i
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
 
 
-def test_what_was_written_while_a_node_pulled_and_lost_in_a_power_cut_is_pulled_again() -> None:
+def test_writes_lost_in_a_power_failure_during_recovery_are_fetched_again() -> None:
     simulation = filled(limits=SLOW)
     simulation.kill("c")
     simulation.lose_disk("c")
@@ -331,7 +327,7 @@ def test_what_was_written_while_a_node_pulled_and_lost_in_a_power_cut_is_pulled_
     simulation.start("c", "a", "b")
     just_synced = lambda: not simulation.disks["c"].store.unsynced  # noqa: E731
     simulation.run_until(lambda: 0 < recovering(simulation, "c") < 8, 60_000)
-    put(simulation, "c", b"early", b"early")  # the counters for its dots are reserved, and fsynced
+    put(simulation, "c", b"early", b"early")  # Reserves and fsyncs a block of dot counters.
     simulation.run_until(just_synced, 60_000)
     simulation.network.isolate("b", ["c"])
     put(simulation, "c", b"late", b"late", w=2)
@@ -346,7 +342,7 @@ def test_what_was_written_while_a_node_pulled_and_lost_in_a_power_cut_is_pulled_
     assert stored_values(simulation, "c", b"late") == {b"late"}
 
 
-def test_a_cluster_that_lost_power_everywhere_settles_and_says_so() -> None:
+def test_a_cluster_settles_after_a_total_power_failure_and_reports_it() -> None:
     simulation = filled()
     for name in NAMES:
         simulation.cut_power(name)
@@ -362,7 +358,7 @@ def test_a_cluster_that_lost_power_everywhere_settles_and_says_so() -> None:
 
 
 @pytest.mark.parametrize("end", ["killed", "stopped", "stopped, then the machine was rebooted"])
-def test_a_node_that_can_have_lost_nothing_compares_nothing(end: str) -> None:
+def test_a_node_that_cannot_have_lost_writes_skips_recovery(end: str) -> None:
     simulation = filled()
     if end == "killed":
         simulation.kill("c")
@@ -378,7 +374,7 @@ def test_a_node_that_can_have_lost_nothing_compares_nothing(end: str) -> None:
     assert recovering(simulation, "c") == 0
 
 
-def test_a_machine_rebooted_under_a_running_node_is_compared() -> None:
+def test_a_reboot_without_a_clean_shutdown_triggers_recovery() -> None:
     simulation = filled()
     simulation.reboot("c")
 
@@ -389,7 +385,7 @@ def test_a_machine_rebooted_under_a_running_node_is_compared() -> None:
     assert noted(simulation, "c") == ["partitions.recovering", "partitions.settled"]
 
 
-def test_a_single_node_after_a_power_cut_goes_on_once_it_has_listened_and_says_so() -> None:
+def test_a_single_node_resumes_after_a_power_failure_and_reports_it() -> None:
     simulation = cluster(names=("a",), n=1)
     put(simulation, "a", b"k", b"v")
     simulation.run(2_000)
@@ -409,7 +405,7 @@ def is_settled(simulation: Simulation, name: str) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
-def test_what_an_owner_has_acknowledged_before_its_disk_was_lost_does_not_count(seed: int) -> None:
+def test_an_acknowledgement_from_before_a_disk_loss_does_not_count(seed: int) -> None:
     simulation = cluster(seed, limits=NodeLimits(r=1, w=3))
     answers: list[ClientAnswer] = []
     simulation.network.stall({("c", "b")})
@@ -425,5 +421,5 @@ def test_what_an_owner_has_acknowledged_before_its_disk_was_lost_does_not_count(
     simulation.network.resume({("c", "b")})
     simulation.run_until(lambda: bool(answers), 12_000)
 
-    given_up = isinstance(answers[0], OutcomeUnknown)  # `a` was, before it came back
+    given_up = isinstance(answers[0], OutcomeUnknown)  # `a` timed out before it returned.
     assert given_up or (isinstance(answers[0], Done) and values(get(simulation, "a", b"k", r=1, pr=1)) == {b"v"})

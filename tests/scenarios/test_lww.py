@@ -1,4 +1,4 @@
-"""Buckets that keep only what was written last, on simulated clusters: what is deleted goes, and what it hides."""
+"""In last-write-wins buckets, reaping a deleted key also removes its hidden siblings."""
 
 import pytest
 from support.scenarios import (
@@ -25,7 +25,7 @@ KEYS = [b"key-%d" % number for number in range(8)]
 
 
 def started(**tables: tuple[Bucket, ...]) -> Simulation:
-    """A cluster whose bucket keeps only the last write, but at nodes that have another table."""
+    """Return a cluster with a last-write-wins bucket, which some nodes may configure differently."""
     simulation = Simulation(1, min_members=3, limits=NodeLimits(reap_interval_ms=500))
     simulation.buckets, simulation.other_buckets = LWW, tables
     for name in NAMES:
@@ -35,7 +35,7 @@ def started(**tables: tuple[Bucket, ...]) -> Simulation:
 
 
 def delete_beside_a_write(simulation: Simulation, ttl_ms: int = 0) -> None:
-    """While they do not reach each other, a writes and c deletes (or writes what expires). The clock of c is ahead."""
+    """During a network partition, write on a, and delete or write with a TTL on c, whose clock is ahead."""
     simulation.clock_skew_ms["c"] = 300
     seen = [put(simulation, "a", key, b"before", w=3).context for key in KEYS]
     simulation.network.isolate("c", NAMES)
@@ -53,7 +53,7 @@ def all_is_gone(simulation: Simulation) -> bool:
 
 
 @pytest.mark.parametrize("ttl_ms", [0, 5_000], ids=["deleted", "expired"])
-def test_what_the_last_write_hides_is_gone_from_every_disk_when_that_is_dead(ttl_ms: int) -> None:
+def test_hidden_siblings_are_reaped_with_a_dead_last_write(ttl_ms: int) -> None:
     simulation = started()
 
     delete_beside_a_write(simulation, ttl_ms)
@@ -65,7 +65,7 @@ def test_what_the_last_write_hides_is_gone_from_every_disk_when_that_is_dead(ttl
     assert {type(get(simulation, name, key, r=3)) for name in NAMES for key in KEYS} == {Absent}
 
 
-def test_while_one_node_has_another_table_what_it_shows_stays_and_goes_when_it_has_the_same() -> None:
+def test_hidden_siblings_are_not_reaped_until_all_nodes_have_the_same_bucket_settings() -> None:
     simulation = started(b=(Bucket(BUCKET),))
 
     delete_beside_a_write(simulation)

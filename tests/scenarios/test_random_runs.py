@@ -1,4 +1,4 @@
-"""Clusters of 3 to 9 nodes with all faults, two at a time; every promise is checked. `.ci/run` runs 500 other seeds."""
+"""Check all invariants on clusters of 3 to 9 nodes with two concurrent faults. `.ci/run` runs more seeds."""
 
 import pytest
 
@@ -6,5 +6,5 @@ from zdynamo.simulation.runs import RunPlan, run
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_every_promise_holds_whatever_goes_wrong(seed: int) -> None:
+def test_all_invariants_hold_under_random_faults(seed: int) -> None:
     assert run(RunPlan(seed=seed)).violations == []

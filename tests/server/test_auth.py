@@ -1,4 +1,4 @@
-"""What each request needs, and who is refused it."""
+"""Authorization of client requests."""
 
 import typing
 
@@ -70,7 +70,7 @@ def allowed(authorizer: Authorizer, text: str) -> set[type]:
     return {kind for kind, request in REQUESTS.items() if judged(authorizer, request, text) is None}
 
 
-def test_every_request_that_there_is_needs_something() -> None:
+def test_every_request_type_requires_a_permission() -> None:
     assert set(REQUEST_TYPES) == set(typing.get_args(ClientRequest)) == set(REQUESTS)
 
 
@@ -86,17 +86,17 @@ def test_every_request_that_there_is_needs_something() -> None:
     ],
     ids=["no rights", "other buckets", "reads", "reads all", "writes", "writes all"],
 )
-def test_a_token_opens_what_it_says_and_nothing_else(text: str, may: set[type]) -> None:
+def test_a_token_allows_only_its_grants(text: str, may: set[type]) -> None:
     assert allowed(Authorizer((KEY,), ()), text) == may
 
 
-def test_without_a_token_nothing_is_done_unless_unencrypted_links_are_taken_too() -> None:
+def test_a_token_is_required_unless_unencrypted_links_are_accepted() -> None:
     assert allowed(Authorizer((KEY,), ()), "") == set()
     assert allowed(Authorizer((KEY, None), ()), "") == set(REQUESTS)
     assert allowed(Authorizer((KEY, None), ()), token()) == LOOKING
 
 
-def test_who_is_refused_is_told_why_and_whether_another_token_would_help() -> None:
+def test_a_rejection_states_the_reason_and_whether_another_token_could_help() -> None:
     authorizer = Authorizer((KEY,), ["old"])
     get, put = REQUESTS[Get], REQUESTS[Put]
 
@@ -117,7 +117,7 @@ def test_who_is_refused_is_told_why_and_whether_another_token_would_help() -> No
     ]
 
 
-def test_what_was_allowed_is_refused_once_the_token_has_expired() -> None:
+def test_a_previously_accepted_token_is_rejected_after_it_expires() -> None:
     authorizer, text = Authorizer((KEY,), ()), token(reads=("*",), until_s=NOW_S + 1)
     request = replace(REQUESTS[Get], token=shown(text))
 
@@ -126,11 +126,11 @@ def test_what_was_allowed_is_refused_once_the_token_has_expired() -> None:
     assert judged_at == [1, 1, 0]
 
 
-def test_a_token_that_lasts_ends_with_its_last_second() -> None:
+def test_a_token_is_valid_through_its_last_second() -> None:
     assert judged(Authorizer((KEY,), ()), REQUESTS[Get], token(reads=("*",), until_s=NOW_S + 1)) is None
 
 
-def test_so_much_is_remembered_and_then_all_is_looked_at_anew() -> None:
+def test_the_token_cache_is_cleared_when_full() -> None:
     authorizer = Authorizer((KEY,), ())
 
     may = [judged(authorizer, REQUESTS[Get], token(f"t{at}", reads=("*",))) is None for at in range(ALLOWED_MAX + 2)]

@@ -1,4 +1,4 @@
-"""Both clients against whole clusters: what users write in their programs."""
+"""The public API of both clients against in-process clusters."""
 
 import asyncio
 import threading
@@ -76,7 +76,7 @@ def test_in_an_lww_bucket_readers_see_one_value(db: Client) -> None:
     assert db.get("k", bucket="latest").siblings == ["second"]
 
 
-def test_conditions_are_checked_against_what_the_replicas_hold(db: Client) -> None:
+def test_conditions_are_checked_against_the_replicas(db: Client) -> None:
     written = db.put("lock", "mine", if_absent=True)
     with pytest.raises(errors.ConditionFailed) as failed:
         db.put("lock", "yours", if_absent=True)
@@ -88,7 +88,7 @@ def test_conditions_are_checked_against_what_the_replicas_hold(db: Client) -> No
     assert db.get("lock").value == "renewed"
 
 
-def test_values_expire_as_the_put_or_the_bucket_says(db: Client) -> None:
+def test_values_expire_by_the_ttl_of_the_put_or_the_bucket(db: Client) -> None:
     db.put("brief", 1, ttl_ms=1)
     db.put("k", 1, bucket="brief")
     db.put("kept", 1, bucket="brief", ttl_ms=0)
@@ -114,7 +114,7 @@ def test_threads_that_update_one_set_lose_nothing_and_leave_one_value(cluster: I
     assert sorted(found.value) == sorted(f"{number}.{element}" for number in range(4) for element in range(10))
 
 
-def test_an_update_counts_and_may_delete(db: Client) -> None:
+def test_an_update_can_increment_and_delete(db: Client) -> None:
     for _ in range(3):
         db.update("hits", lambda hits: (hits or 0) + 1)
 
@@ -124,9 +124,7 @@ def test_an_update_counts_and_may_delete(db: Client) -> None:
     assert db.update("hits", lambda hits: hits or 1) == 1
 
 
-def test_of_puts_at_the_same_moment_that_want_the_key_to_be_absent_those_that_win_are_all_there(
-    cluster: InProcessCluster, db: Client
-) -> None:
+def test_every_successful_concurrent_put_if_absent_is_stored(cluster: InProcessCluster, db: Client) -> None:
     with cluster.client("b") as other:
         for client in (db, other):
             client.topology()
@@ -134,10 +132,11 @@ def test_of_puts_at_the_same_moment_that_want_the_key_to_be_absent_those_that_wi
             puts = [client.submit_put(f"lock-{number}", 1, if_absent=True) for client in (db, other, db, other)]
             won = [put for put in puts if put.exception() is None]
 
-            assert 1 <= len(won) == len(db.get(f"lock-{number}", r=3).siblings)  # mostly one: the owner orders them
+            # Usually one, because the owner serializes the puts.
+            assert 1 <= len(won) == len(db.get(f"lock-{number}", r=3).siblings)
 
 
-def test_threads_that_count_up_without_a_resolver_count_each_update(cluster: InProcessCluster, db: Client) -> None:
+def test_concurrent_increments_without_a_resolver_are_all_counted(cluster: InProcessCluster, db: Client) -> None:
     errors_met: list[Exception] = []
 
     def count(client: Client) -> None:
@@ -149,7 +148,7 @@ def test_threads_that_count_up_without_a_resolver_count_each_update(cluster: InP
 
     with cluster.client("b") as other:
         for client in (db, other):
-            client.members()  # both know which node gets all updates, and lets one of them win
+            client.members()  # With the topology known, all updates go to one coordinator, which picks one winner.
         threads = [threading.Thread(target=count, args=[client]) for client in (db, db, other, other)]
         for thread in threads:
             thread.start()
@@ -160,7 +159,7 @@ def test_threads_that_count_up_without_a_resolver_count_each_update(cluster: InP
     assert len(errors_met) < 15, errors_met
 
 
-def test_an_update_writes_a_new_expiry_its_own_or_that_of_the_bucket(db: Client) -> None:
+def test_an_update_sets_the_expiry_from_its_ttl_or_that_of_the_bucket(db: Client) -> None:
     db.put("fading", 1)
     db.put("kept-on", 1, bucket="brief", ttl_ms=0)
 
@@ -170,7 +169,7 @@ def test_an_update_writes_a_new_expiry_its_own_or_that_of_the_bucket(db: Client)
     eventually(lambda: not db.get("fading") and not db.get("kept-on", bucket="brief"))
 
 
-def test_many_keys_have_an_answer_each(db: Client) -> None:
+def test_a_batch_returns_one_result_per_key(db: Client) -> None:
     names = [f"many-{number}" for number in range(1_000)]
 
     written = db.put_many({name: name for name in names})
@@ -184,7 +183,7 @@ def test_many_keys_have_an_answer_each(db: Client) -> None:
     assert list(deleted.values()) == [True] * 10 + [False]
 
 
-def test_keys_are_listed_and_a_cursor_goes_on(db: Client) -> None:
+def test_a_listing_resumes_from_a_cursor(db: Client) -> None:
     names = {b"listed-%d" % number for number in range(200)}
     db.put_many(dict.fromkeys(names, 1))
     db.put("listed-gone", 1)
@@ -197,7 +196,7 @@ def test_keys_are_listed_and_a_cursor_goes_on(db: Client) -> None:
     assert sorted(first + rest) == sorted(names)
 
 
-def test_limits_are_those_of_the_cluster(cluster: InProcessCluster) -> None:
+def test_the_client_enforces_the_limits_of_the_cluster(cluster: InProcessCluster) -> None:
     with cluster.client("b") as client:
         client.put("k" * 5_000, b"v")
         with pytest.raises(errors.Refused, match="the key has 5001 bytes: use 1 to 5000"):
@@ -207,7 +206,7 @@ def test_limits_are_those_of_the_cluster(cluster: InProcessCluster) -> None:
         assert client.get("k" * 5_000).value == b"v"
 
 
-def test_explain_tells_what_each_owner_holds(db: Client) -> None:
+def test_explain_reports_the_record_of_each_owner(db: Client) -> None:
     db.put("explained", b"12345", w=3)
 
     explained = db.explain("explained")
@@ -218,7 +217,7 @@ def test_explain_tells_what_each_owner_holds(db: Client) -> None:
     assert len({replica.digest for replica in explained.replicas}) == 1
 
 
-def test_the_asyncio_client_does_the_same(cluster: InProcessCluster) -> None:
+def test_the_asyncio_client_has_the_same_features(cluster: InProcessCluster) -> None:
     async def main() -> None:
         async with cluster.async_client("a") as client:
             names = [f"async-{number}" for number in range(300)]

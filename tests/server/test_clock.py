@@ -1,11 +1,11 @@
-"""The clock that can be made wrong, for tests of whole processes."""
+"""The clock offset that process tests use to inject skew."""
 
 from pathlib import Path
 
 from zdynamo.server.clock import SHIFT, now, shifted_by, true_now
 
 
-def test_the_wall_clock_is_wrong_by_what_the_file_says_at_that_moment_and_the_other_clock_is_not(
+def test_the_offset_file_shifts_the_wall_clock_but_not_the_monotonic_clock(
     tmp_path: Path,
 ) -> None:
     file = tmp_path / "shift"
@@ -21,5 +21,5 @@ def test_the_wall_clock_is_wrong_by_what_the_file_says_at_that_moment_and_the_ot
     assert 0 <= moment.monotonic_ms - right_before.monotonic_ms < 60_000
 
 
-def test_nothing_is_shifted_unless_the_environment_says_so() -> None:
+def test_the_clock_is_shifted_only_if_the_environment_variable_is_set() -> None:
     assert now is true_now

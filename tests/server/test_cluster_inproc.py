@@ -1,4 +1,4 @@
-"""Clusters of real threads and real pipes in one process: they find each other and serve data."""
+"""In-process clusters with real threads and sockets form and serve requests."""
 
 from collections.abc import Iterator
 
@@ -36,12 +36,12 @@ def values_of(answer: object) -> list[bytes]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[InProcessCluster]:
-    """Shared by tests that leave it whole; each has keys of its own."""
+    """Yield a shared cluster. Tests must use distinct keys and leave all nodes running."""
     with running() as made:
         yield made
 
 
-def test_all_nodes_serve_all_keys_and_have_one_table() -> None:
+def test_all_nodes_serve_all_keys_and_agree_on_the_member_table() -> None:
     with running(5) as cluster:
         clients = {name: raw_client(cluster, name) for name in cluster.names}
 
@@ -60,7 +60,7 @@ def test_all_nodes_serve_all_keys_and_have_one_table() -> None:
             client.close()
 
 
-def test_a_node_tells_how_long_requests_of_its_clients_and_turns_of_its_loop_took() -> None:
+def test_a_node_reports_request_and_turn_latencies() -> None:
     with running() as cluster, raw_client(cluster, "a") as a, raw_client(cluster, "b") as b:
         for number in range(20):
             a.ask(put(b"%d" % number))
@@ -83,7 +83,7 @@ def test_a_node_tells_how_long_requests_of_its_clients_and_turns_of_its_loop_too
         assert described.counters["requests.taken"] >= 22
 
 
-def test_what_one_node_deletes_is_absent_at_all(cluster: InProcessCluster) -> None:
+def test_a_key_deleted_on_one_node_is_absent_on_all(cluster: InProcessCluster) -> None:
     with raw_client(cluster, "a") as a, raw_client(cluster, "b") as b, raw_client(cluster, "c") as c:
         assert isinstance(a.ask(put(b"deleted")), Done)
 
@@ -124,7 +124,7 @@ def test_puts_with_a_context_read_before_a_concurrent_one_leave_both(cluster: In
         assert values_of(client.ask(get(b"read before"))) == [b"merged"]
 
 
-def test_many_clients_that_pipeline_get_exactly_one_answer_to_each_request(cluster: InProcessCluster) -> None:
+def test_pipelining_clients_get_exactly_one_response_per_request(cluster: InProcessCluster) -> None:
     clients = [raw_client(cluster, "abc"[number % 3]) for number in range(12)]
     requests = [[put(b"%d-%d" % (who, number), b"x" * 100) for number in range(100)] for who in range(12)]
 
@@ -155,7 +155,7 @@ def test_many_requests_in_one_frame_are_all_answered(cluster: InProcessCluster) 
         assert (len(done), len(found)) == (500, 500)
 
 
-def test_with_one_of_three_nodes_stopped_puts_and_gets_go_on() -> None:
+def test_puts_and_gets_succeed_with_one_of_three_nodes_stopped() -> None:
     with running() as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"before"))
         cluster.stop("c")
@@ -169,7 +169,7 @@ def test_with_one_of_three_nodes_stopped_puts_and_gets_go_on() -> None:
         assert {type(answer) for answer in found} == {Found}
 
 
-def test_without_enough_nodes_the_quorum_is_not_met_and_the_answer_names_who_is_down() -> None:
+def test_quorum_not_met_names_the_nodes_that_are_down() -> None:
     with running() as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"k"))
         cluster.stop("b")
@@ -188,7 +188,7 @@ def test_without_enough_nodes_the_quorum_is_not_met_and_the_answer_names_who_is_
         assert (not_read.needed, not_read.got) == (2, 1)
 
 
-def test_a_write_that_reached_too_few_in_time_has_an_unknown_outcome() -> None:
+def test_a_write_that_misses_its_quorum_by_the_deadline_has_an_unknown_outcome() -> None:
     with running() as cluster, raw_client(cluster, "a") as client:
         cluster.stop("b")
         cluster.stop("c")
@@ -200,7 +200,7 @@ def test_a_write_that_reached_too_few_in_time_has_an_unknown_outcome() -> None:
         assert (answers[0].needed, answers[0].got) == (2, 1)
 
 
-def test_over_its_limit_of_requests_a_node_says_overloaded_and_serves_again_afterwards() -> None:
+def test_a_node_over_its_request_limit_returns_overloaded_and_recovers() -> None:
     with running(limits={"requests_max": 5}) as cluster, raw_client(cluster, "a") as client:
         requests = [put(b"%d" % number) for number in range(100)]
         client.send(*requests)
@@ -212,7 +212,7 @@ def test_over_its_limit_of_requests_a_node_says_overloaded_and_serves_again_afte
         assert isinstance(client.ask(put(b"afterwards")), Done)
 
 
-def test_over_its_limit_of_bytes_a_node_says_overloaded() -> None:
+def test_a_node_over_its_byte_limit_returns_overloaded() -> None:
     with running(limits={"in_flight_bytes_max": 10_000}) as cluster, raw_client(cluster, "a") as client:
         requests = [put(b"%d" % number, bytes(4_000)) for number in range(50)]
         client.send(*requests)
@@ -222,7 +222,7 @@ def test_over_its_limit_of_bytes_a_node_says_overloaded() -> None:
         assert isinstance(client.ask(put(b"afterwards", bytes(4_000))), Done)
 
 
-def test_large_answers_to_one_client_come_in_several_frames() -> None:
+def test_large_responses_are_split_into_several_frames() -> None:
     with running(1) as cluster, raw_client(cluster, "a") as client:
         client.ask(put(b"large", bytes(300_000)))
         requests = [get(b"large") for _ in range(8)]
@@ -257,7 +257,7 @@ def small_values() -> Iterator[InProcessCluster]:
         delete(b"k", r=-1),
     ],
 )
-def test_what_cannot_be_served_is_refused_by_every_node_and_nothing_is_stored(
+def test_every_node_rejects_invalid_requests_without_storing_them(
     small_values: InProcessCluster, request_: object
 ) -> None:
     for name in "abc":
@@ -276,7 +276,7 @@ def test_a_client_of_another_cluster_is_refused(cluster: InProcessCluster) -> No
         assert "of cluster" in refused.reason
 
 
-def test_a_node_that_has_not_joined_refuses_and_says_so() -> None:
+def test_a_node_that_has_not_joined_rejects_requests_with_the_reason() -> None:
     seeds = ("inproc://nobody-client",)
     with (
         leak_checked_context() as context,
@@ -289,7 +289,7 @@ def test_a_node_that_has_not_joined_refuses_and_says_so() -> None:
     assert "has not joined a cluster" in refused.reason
 
 
-def test_a_forming_cluster_refuses_data_until_its_members_are_there() -> None:
+def test_a_forming_cluster_rejects_data_requests_until_enough_members_join() -> None:
     pair = Shape(nodes=2)
     with (
         leak_checked_context() as context,
@@ -305,14 +305,14 @@ def test_a_forming_cluster_refuses_data_until_its_members_are_there() -> None:
     assert done
 
 
-def test_a_node_alone_takes_data_at_its_first_put() -> None:
+def test_a_single_node_accepts_its_first_put() -> None:
     with running(1) as cluster, raw_client(cluster, "a") as client:
         answers = [client.ask(request) for request in (get(b"k"), put(b"k", b"v"), get(b"k"))]
 
     assert [type(answer) for answer in answers] == [Absent, Done, Found]
 
 
-def test_a_node_started_anew_at_its_address_is_the_same_member_and_serves() -> None:
+def test_a_node_restarted_at_its_address_is_the_same_member_and_serves() -> None:
     with running() as cluster, raw_client(cluster, "b") as b:
         b.ask(put(b"k", b"v"))
         before = b.topology()

@@ -1,4 +1,4 @@
-"""Garbage on every socket of a running node is counted, and does no harm."""
+"""A running node counts and survives invalid input on every socket."""
 
 import socket
 from collections.abc import Iterator
@@ -28,7 +28,7 @@ def mutated(random: Random, frame: bytes) -> bytes:
 
 
 def peer_frames(cluster: str, member: MemberRecord, known: Topology) -> list[bytes]:
-    """Of a member to itself, the most that a stranger could know to say."""
+    """Return frames from a member to itself, the most plausible that a non-member could forge."""
     messages = (
         Hello(1, 2, member, known.constants, 1, member.addresses.client),
         Ping(1),
@@ -37,7 +37,7 @@ def peer_frames(cluster: str, member: MemberRecord, known: Topology) -> list[byt
     return [codec.encode(Frame(cluster, member.id, 1, member.id, 1, messages[:end])) for end in range(1, 4)]
 
 
-def test_garbage_from_clients_is_counted_and_everybody_else_is_served() -> None:
+def test_client_garbage_is_counted_and_other_clients_are_served() -> None:
     random = Random(1)
     with running() as cluster, raw_client(cluster, "a") as client, raw_client(cluster, "a") as stranger:
         client.ask(put(b"k", b"v"))
@@ -55,7 +55,7 @@ def test_garbage_from_clients_is_counted_and_everybody_else_is_served() -> None:
         assert isinstance(client.ask(put(b"afterwards")), Done)
 
 
-def test_garbage_from_peers_is_counted_and_the_cluster_goes_on() -> None:
+def test_peer_garbage_is_counted_and_the_cluster_stays_available() -> None:
     random = Random(2)
     with running() as cluster, raw_client(cluster, "a") as client:
         topology = client.topology()
@@ -79,8 +79,8 @@ def test_garbage_from_peers_is_counted_and_the_cluster_goes_on() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_mutated_frames_in_the_name_of_members_hurt_no_thread(seed: int) -> None:
-    """Whoever can forge a cluster's frames can lie to it; but nothing dies of it."""
+def test_mutated_peer_frames_crash_no_thread(seed: int) -> None:
+    """Forged frames can mislead a cluster, but must not crash it."""
     random = Random(seed)
     with running() as cluster, raw_client(cluster, "a") as client:
         topology = client.topology()
@@ -152,7 +152,7 @@ def test_garbage_on_every_tcp_socket_does_no_harm() -> None:
 
 
 def test_garbage_that_arrives_while_a_node_stops_does_not_abort_its_process() -> None:
-    """Most garbage looks like ZMTP 1.0, whose greeting ZeroMQ cannot take when the socket is closing."""
+    """Most garbage looks like a ZMTP 1.0 greeting, which ZeroMQ cannot handle on a closing socket."""
     random = Random(4)
     for _ in range(20):
         with leak_checked_context() as context, node_on_tcp(context) as ports:
@@ -161,13 +161,13 @@ def test_garbage_that_arrives_while_a_node_stops_does_not_abort_its_process() ->
                     raw.sendall(random.randbytes(200))
 
 
-def test_who_connects_and_says_nothing_is_cut_off() -> None:
+def test_a_connection_without_a_handshake_is_closed() -> None:
     with leak_checked_context() as context, node_on_tcp(context) as ports:
         silent = [socket.create_connection(("127.0.0.1", port), timeout=15) for port in ports]
 
         for connection in silent:
             with closing(connection):
-                while connection.recv(1_000):  # what ZeroMQ greets with, then the end
+                while connection.recv(1_000):  # Read the ZeroMQ greeting until the connection closes.
                     pass
 
 

@@ -1,4 +1,4 @@
-"""What is logged, how often, and in which form."""
+"""Log formats and rate limits."""
 
 import json
 import subprocess
@@ -12,7 +12,7 @@ from zdynamo.server.log import CHANGES_MAX, Log
 
 
 class Said(Log):
-    """A log that remembers, under a clock that a test sets."""
+    """Records log events, with a clock that the test controls."""
 
     def __init__(self) -> None:
         super().__init__("a", clock=lambda: self.now)
@@ -23,7 +23,7 @@ class Said(Log):
         self.lines.append((level, name, fields))
 
 
-def test_what_strangers_cause_is_said_once_a_second_with_how_often_it_was_left_out() -> None:
+def test_externally_caused_events_are_logged_once_per_second_with_a_suppressed_count() -> None:
     log = Said()
 
     for size in range(5):
@@ -37,7 +37,7 @@ def test_what_strangers_cause_is_said_once_a_second_with_how_often_it_was_left_o
     ]
 
 
-def test_one_name_does_not_keep_another_from_being_said() -> None:
+def test_rate_limits_are_per_event_name() -> None:
     log = Said()
 
     log.seldom("warning", "frame.malformed", {})
@@ -46,7 +46,7 @@ def test_one_name_does_not_keep_another_from_being_said() -> None:
     assert [name for _, name, _ in log.lines] == ["frame.malformed", "request.malformed"]
 
 
-def test_what_was_left_out_last_is_said_later_if_nothing_follows() -> None:
+def test_the_last_suppressed_event_is_logged_later() -> None:
     log = Said()
     for size in range(3):
         log.seldom("warning", "frame.malformed", {"bytes": size})
@@ -62,7 +62,7 @@ def test_what_was_left_out_last_is_said_later_if_nothing_follows() -> None:
     assert log.lines[1:] == [("warning", "frame.malformed", {"bytes": 2, "repeated": 1})]
 
 
-def test_changes_are_all_said_when_a_large_cluster_starts() -> None:
+def test_all_changes_are_logged_when_a_large_cluster_starts() -> None:
     log = Said()
 
     for number in range(CHANGES_MAX):
@@ -72,7 +72,7 @@ def test_changes_are_all_said_when_a_large_cluster_starts() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0, 1, 3])
-def test_a_flood_of_changes_is_cut_to_one_a_second(seconds: int) -> None:
+def test_a_flood_of_changes_is_limited_to_one_per_second(seconds: int) -> None:
     log = Said()
     for number in range(CHANGES_MAX * 2):
         log.change("info", "member.joined", {"member": number})
@@ -104,7 +104,7 @@ def said_by_the_script(script: str) -> list[str]:
     return done.stderr.splitlines()
 
 
-def test_lines_that_nobody_reads_are_counted_in_the_next_that_is_written() -> None:
+def test_dropped_lines_are_counted_in_the_next_written_line() -> None:
     script = (
         "import os\n"
         "from zdynamo.config.options import LogSettings\n"
@@ -124,7 +124,7 @@ def test_lines_that_nobody_reads_are_counted_in_the_next_that_is_written() -> No
     assert [(each["number"], each.get("lost")) for each in said] == [(0, 3), (1, None)]
 
 
-def test_off_a_terminal_each_line_is_json_with_the_node_and_the_time_in_utc() -> None:
+def test_without_a_terminal_lines_are_json_with_the_node_and_utc_time() -> None:
     (line,) = said_by_a_process()
 
     said = json.loads(line)
@@ -132,7 +132,7 @@ def test_off_a_terminal_each_line_is_json_with_the_node_and_the_time_in_utc() ->
     assert said == {"event": "member.down", "level": "warning", "node": "a", "member": "b", "phi": 9.5}
 
 
-def test_on_a_terminal_lines_are_for_people() -> None:
+def test_on_a_terminal_lines_are_human_readable() -> None:
     (line,) = said_by_a_process(on_a_terminal=True)
 
     assert "member.down" in line

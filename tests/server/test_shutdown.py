@@ -1,4 +1,4 @@
-"""How a node ends: when told to, under load, and when one of its threads dies."""
+"""Node shutdown: on request, under load and after a thread fails."""
 
 import io
 import os
@@ -34,7 +34,7 @@ STOP_WITHIN_S = 2.0
 
 
 class BreakingStore(MemoryStore):
-    """A commit with this in a value fails."""
+    """A store that fails any commit containing a marker value."""
 
     def __init__(self, mark: bytes, error: Exception) -> None:
         super().__init__()
@@ -64,7 +64,7 @@ def test_a_node_that_starts_and_stops_leaves_no_thread_and_no_socket() -> None:
             server.stop()
 
 
-def test_a_node_with_a_context_of_its_own_ends_it() -> None:
+def test_a_node_terminates_the_context_that_it_created() -> None:
     for _ in range(3):
         server = Server(A)
         server.start()
@@ -73,7 +73,7 @@ def test_a_node_with_a_context_of_its_own_ends_it() -> None:
         assert server.context.closed
 
 
-def test_a_node_that_cannot_start_leaves_nothing() -> None:
+def test_a_failed_start_leaks_no_resources() -> None:
     with leak_checked_context() as context:
         server = alone(context)
 
@@ -82,7 +82,7 @@ def test_a_node_that_cannot_start_leaves_nothing() -> None:
         server.stop()
 
 
-def test_an_idle_cluster_stops_at_once() -> None:
+def test_an_idle_cluster_stops_immediately() -> None:
     with running(5) as cluster:
         spans = []
 
@@ -95,7 +95,7 @@ def test_an_idle_cluster_stops_at_once() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_node_stopped_under_load_gives_each_request_at_most_one_answer_and_ends_in_time(seed: int) -> None:
+def test_a_node_under_load_stops_in_time_with_at_most_one_response_per_request(seed: int) -> None:
     with running() as cluster:
         clients = [raw_client(cluster, "a") for _ in range(4)]
         requests = [
@@ -110,7 +110,7 @@ def test_a_node_stopped_under_load_gives_each_request_at_most_one_answer_and_end
         begun = time.monotonic()
         cluster.stop("a")
         span = time.monotonic() - begun
-        answers = [client.rest() for client in clients]  # all that there will be is on its way: the node has stopped
+        answers = [client.rest() for client in clients]  # The node has stopped, so all responses were sent.
 
         several = [each for client_answers in answers for each in client_answers.values()]
         kinds = {type(answer) for each in several for answer in each}
@@ -133,7 +133,7 @@ def test_a_node_stopped_under_load_gives_each_request_at_most_one_answer_and_end
     assert {type(answer) for answer in found} == {Found}
 
 
-def test_a_failing_disk_takes_the_node_down_with_one_line_that_says_so() -> None:
+def test_a_disk_failure_stops_the_node_with_a_one_line_error() -> None:
     for _ in range(5):
         with leak_checked_context() as context:
             server = alone(context, BreakingStore(b"poison", StoreFailed("a/store: the disk is on fire")))
@@ -150,7 +150,7 @@ def test_a_failing_disk_takes_the_node_down_with_one_line_that_says_so() -> None
         assert str(failure.value) == "a/store: the disk is on fire"
 
 
-def test_a_thread_that_dies_of_a_bug_takes_the_node_down_and_names_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_crashed_thread_stops_the_node_and_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     with leak_checked_context() as context:
         server = alone(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
         with RawClient(context, "inproc://a-client") as client:
@@ -165,7 +165,7 @@ def test_a_thread_that_dies_of_a_bug_takes_the_node_down_and_names_it(capsys: py
     assert "Traceback" in capsys.readouterr().err
 
 
-def test_a_thread_that_dies_takes_the_node_down_though_nobody_reads_standard_error(
+def test_a_crashed_thread_stops_the_node_even_if_stderr_is_blocked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     reader, writer = os.pipe()
@@ -183,7 +183,7 @@ def test_a_thread_that_dies_takes_the_node_down_though_nobody_reads_standard_err
             server.stop()
 
 
-def test_a_full_disk_refuses_writes_and_the_node_goes_on() -> None:
+def test_a_node_with_a_full_disk_rejects_writes_and_keeps_running() -> None:
     store = MemoryStore()
     with leak_checked_context() as context:
         server = alone(context, store)
@@ -203,7 +203,7 @@ def test_a_full_disk_refuses_writes_and_the_node_goes_on() -> None:
     assert isinstance(done, Done)
 
 
-def test_a_disk_that_takes_nothing_ends_the_start_with_one_line() -> None:
+def test_an_unwritable_disk_fails_the_start_with_a_one_line_error() -> None:
     class Broken(MemoryStore):
         def commit(self) -> None:
             raise StoreFailed("node.data: no room for the node's own keys")
@@ -215,7 +215,7 @@ def test_a_disk_that_takes_nothing_ends_the_start_with_one_line() -> None:
         alone(context, Broken())
 
 
-def test_a_node_that_cannot_connect_from_its_address_says_so_and_leaves_no_socket() -> None:
+def test_an_unusable_source_address_is_reported_and_leaks_no_socket() -> None:
     config = Shape(nodes=1).config("a", "inproc://a")
     config = replace(config, node=replace(config.node, connect_from="no name"))
 
@@ -223,7 +223,7 @@ def test_a_node_that_cannot_connect_from_its_address_says_so_and_leaves_no_socke
         Server(config)
 
 
-def test_the_router_ends_though_nobody_takes_its_views_any_more() -> None:
+def test_the_router_stops_even_if_its_views_are_not_consumed() -> None:
     with leak_checked_context() as context:
         channels = Channels(context, "a")
         news_sink, views_source, mail_source = channels.sink("news"), channels.source("views"), channels.source("mail")
@@ -243,7 +243,7 @@ def test_the_router_ends_though_nobody_takes_its_views_any_more() -> None:
         thread = threading.Thread(target=routing.run, daemon=True)
 
         thread.start()
-        eventually(lambda: len(saved) > 1)  # it has founded: a view follows
+        eventually(lambda: len(saved) > 1)  # The node has bootstrapped, so a view follows.
         offer(news_sink, [STOP])
         thread.join(WITHIN_S)
         ended = not thread.is_alive()

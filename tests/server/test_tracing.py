@@ -1,4 +1,4 @@
-"""What a node remembers of traced requests: whose they are, what goes out for them, and when it forgets them."""
+"""The lifecycle of a node's spans, and trace context propagation to peers."""
 
 from collections.abc import Iterator
 
@@ -30,7 +30,7 @@ FETCH = FetchReplica(5, 1_000, (), KEY)
 
 
 class Traced:
-    """A tracer of a node whose operations serve what the test says."""
+    """A tracer for which the test maps operations to client requests."""
 
     def __init__(self, *, sample_ratio: float = 0.0, drawn: float = 0.5) -> None:
         self.recorder = Recorder()
@@ -58,7 +58,7 @@ def traced() -> Iterator[Traced]:
     made.tracer.close()
 
 
-def test_what_goes_out_for_a_traced_request_carries_the_context_of_its_span(traced: Traced) -> None:
+def test_messages_of_a_traced_request_carry_its_span_context(traced: Traced) -> None:
     request = get(b"key", trace=context())
     traced.tracer.asked(CLIENT, [request], 0)
     traced.serves[5] = (CLIENT, request.request)
@@ -71,8 +71,8 @@ def test_what_goes_out_for_a_traced_request_carries_the_context_of_its_span(trac
     assert frame.traces == ((5, packed(span.context.trace_id, span.context.span_id, 1)),)
 
 
-def test_a_request_drawn_by_lot_is_marked_so_that_the_node_sends_it_alone() -> None:
-    """Who travels with others has no message of its own that could carry the context."""
+def test_a_sampled_request_is_marked_so_that_it_is_not_batched() -> None:
+    """A batched request has no separate message to carry its context."""
     below, above = Traced(sample_ratio=0.5, drawn=0.49), Traced(sample_ratio=0.5, drawn=0.5)
     request = get(b"key")
     drawn: list[ClientRequest] = [request]
@@ -85,7 +85,7 @@ def test_a_request_drawn_by_lot_is_marked_so_that_the_node_sends_it_alone() -> N
     assert is_sampled(drawn[0].trace) and others == [request]  # type: ignore[union-attr]
 
 
-def test_what_goes_out_for_others_carries_nothing(traced: Traced) -> None:
+def test_messages_of_untraced_requests_carry_no_context(traced: Traced) -> None:
     traced.tracer.asked(CLIENT, [get(b"key", trace=context())], 0)
     traced.serves[5] = (CLIENT, b"another request!")
     frame = traced.frame(FETCH, traces=())
@@ -93,7 +93,7 @@ def test_what_goes_out_for_others_carries_nothing(traced: Traced) -> None:
     assert traced.tracer.marked(frame, traced.tracer.leaving([Send("b", FETCH)])) is frame
 
 
-def test_a_span_says_what_was_asked_and_how_it_ended(traced: Traced) -> None:
+def test_a_span_records_the_request_and_its_outcome(traced: Traced) -> None:
     removed = delete(b"key", trace=context(), attempt=2, r=1, w=3)
 
     traced.tracer.asked(CLIENT, [removed], 0)
@@ -107,7 +107,7 @@ def test_a_span_says_what_was_asked_and_how_it_ended(traced: Traced) -> None:
     assert not span.status.is_ok
 
 
-def test_another_question_under_the_same_id_ends_the_span_and_nothing_else(traced: Traced) -> None:
+def test_another_request_with_the_same_id_only_ends_the_span(traced: Traced) -> None:
     request = get(b"key", trace=context())
     traced.tracer.asked(CLIENT, [request], 0)
 
@@ -116,7 +116,7 @@ def test_another_question_under_the_same_id_ends_the_span_and_nothing_else(trace
     assert len(traced.recorder.spans) == 1
 
 
-def test_the_same_request_of_two_clients_is_two_spans(traced: Traced) -> None:
+def test_the_same_request_from_two_clients_has_two_spans(traced: Traced) -> None:
     request = put(b"key", trace=context())
     traced.tracer.asked(b"one", [request], 0)
     traced.tracer.asked(b"other", [request], 0)
@@ -136,7 +136,7 @@ def test_the_same_request_of_two_clients_is_two_spans(traced: Traced) -> None:
     ],
     ids=["store", "hold", "fetch", "refused"],
 )
-def test_a_replica_opens_a_span_that_ends_with_its_answer(
+def test_a_replica_span_ends_with_the_response(
     traced: Traced, asked: object, answer: ReplicaStored, ended: tuple[str, str]
 ) -> None:
     traced.tracer.heard(traced.frame(asked, traces=((5, context()),)), 0)
@@ -148,7 +148,7 @@ def test_a_replica_opens_a_span_that_ends_with_its_answer(
     assert traced.outcomes == [ended]
 
 
-def test_a_forwarded_request_is_a_child_of_who_forwards_it(traced: Traced) -> None:
+def test_a_forwarded_request_is_a_child_of_the_forwarding_span(traced: Traced) -> None:
     forwarded = get(b"key", trace=context(span_id=1))
     traced.tracer.heard(traced.frame(Forward(5, 1_000, 1, forwarded), traces=((5, context(span_id=2)),)), 0)
     traced.serves[9] = (("b", 5), forwarded.request)
@@ -166,14 +166,14 @@ def test_a_forwarded_request_is_a_child_of_who_forwards_it(traced: Traced) -> No
     [((5, b""),), ((5, bytes(25)),), ((5, b"\1" * 26),), ((5, context(sampled=False)),), ((6, context()),)],
     ids=["empty", "zeros", "long", "not sampled", "of another"],
 )
-def test_contexts_that_are_none_of_it_open_nothing(traced: Traced, traces: tuple[tuple[int, bytes], ...]) -> None:
+def test_unusable_contexts_open_no_span(traced: Traced, traces: tuple[tuple[int, bytes], ...]) -> None:
     traced.tracer.heard(traced.frame(FETCH, traces=traces), 0)
     traced.tracer.close()
 
     assert traced.outcomes == []
 
 
-def test_a_share_of_what_comes_without_a_trace_begins_one() -> None:
+def test_a_fraction_of_untraced_requests_is_sampled() -> None:
     below, above = Traced(sample_ratio=0.5, drawn=0.49), Traced(sample_ratio=0.5, drawn=0.5)
 
     for traced in (below, above):
@@ -184,7 +184,7 @@ def test_a_share_of_what_comes_without_a_trace_begins_one() -> None:
     assert above.recorder.spans == []
 
 
-def test_what_has_no_answer_ends_at_its_deadline(traced: Traced) -> None:
+def test_the_span_of_an_unanswered_request_ends_at_its_deadline(traced: Traced) -> None:
     traced.tracer.asked(CLIENT, [get(b"key", trace=context(), deadline_ms=1_500)], 0)
     traced.tracer.heard(traced.frame(FETCH, traces=((5, context()),)), 0)
 
@@ -195,7 +195,7 @@ def test_what_has_no_answer_ends_at_its_deadline(traced: Traced) -> None:
     assert ("zdynamo.get", "unanswered") in traced.outcomes
 
 
-def test_no_deadline_keeps_a_span_for_long(traced: Traced) -> None:
+def test_span_lifetime_is_bounded_regardless_of_the_deadline(traced: Traced) -> None:
     traced.tracer.asked(CLIENT, [get(b"key", trace=context(), deadline_ms=2**62)], 0)
 
     traced.tracer.look(60_000)
@@ -203,7 +203,7 @@ def test_no_deadline_keeps_a_span_for_long(traced: Traced) -> None:
     assert traced.outcomes == [("zdynamo.get", "unanswered")]
 
 
-def test_a_bounded_number_is_open(traced: Traced) -> None:
+def test_open_spans_are_bounded(traced: Traced) -> None:
     requests: list[Get] = [get(b"key", trace=context()) for _ in range(OPEN_MAX + 10)]
 
     traced.tracer.asked(CLIENT, requests, 0)
@@ -213,7 +213,7 @@ def test_a_bounded_number_is_open(traced: Traced) -> None:
     assert len(traced.recorder.spans) == OPEN_MAX
 
 
-def test_a_request_that_comes_again_takes_the_place_of_the_first(traced: Traced) -> None:
+def test_a_repeated_request_replaces_the_first_span(traced: Traced) -> None:
     request = get(b"key", trace=context())
 
     traced.tracer.asked(CLIENT, [request, request], 0)
@@ -222,7 +222,7 @@ def test_a_request_that_comes_again_takes_the_place_of_the_first(traced: Traced)
     assert sorted(traced.outcomes) == [("zdynamo.get", "done"), ("zdynamo.get", "unanswered")]
 
 
-def test_nothing_is_traced_when_opentelemetry_is_switched_off_by_its_own_variable(
+def test_the_opentelemetry_environment_variable_disables_tracing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")

@@ -1,4 +1,4 @@
-"""One trace of a request through a cluster: client, coordinator, replicas, and nodes that hand it on."""
+"""A request produces one trace across the client, forwarding node, coordinator and replicas."""
 
 import asyncio
 from collections.abc import Iterator
@@ -43,7 +43,7 @@ def client_of(cluster: InProcessCluster, recorder: Recorder) -> Iterator[Client]
 
 
 def not_owned_by(cluster: InProcessCluster, name: str) -> bytes:
-    """A key."""
+    """Return a key that the node does not own."""
     with raw_client(cluster, name) as client:
         topology = client.topology()
     assert topology
@@ -73,7 +73,7 @@ def test_a_put_is_one_trace_of_client_coordinator_and_replicas(recorder: Recorde
         assert not any("key" in str(dict(span.attributes or {}).values()) for span in recorder.spans)
 
 
-def test_a_client_span_is_below_the_one_that_is_current(recorder: Recorder) -> None:
+def test_a_client_span_is_a_child_of_the_current_span(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, client_of(cluster, recorder) as client:
         with trace.get_tracer("test", tracer_provider=recorder.provider).start_as_current_span("order"):
             client.put("key", b"value")
@@ -85,7 +85,7 @@ def test_a_client_span_is_below_the_one_that_is_current(recorder: Recorder) -> N
         assert recorder.trees() == [("order", [get_tree, put_tree])]
 
 
-def test_coroutines_are_traced_alike(recorder: Recorder) -> None:
+def test_async_calls_are_traced(recorder: Recorder) -> None:
     async def work(cluster: InProcessCluster) -> None:
         async with AsyncClient(*cluster.addresses, context=cluster.context, tracing=recorder.provider) as client:
             await client.put("key", b"value")
@@ -96,7 +96,7 @@ def test_coroutines_are_traced_alike(recorder: Recorder) -> None:
         eventually(lambda: recorder.trees() == [("zdynamo.client.put", [("zdynamo.put", [STORE, STORE])])])
 
 
-def test_many_keys_in_a_call_are_one_trace(recorder: Recorder) -> None:
+def test_a_batch_is_one_trace(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, client_of(cluster, recorder) as client:
         client.put_many({"a": 1, "b": 2})
 
@@ -113,7 +113,7 @@ def test_a_delete_reads_and_writes_in_one_trace(recorder: Recorder) -> None:
         eventually(lambda: recorder.trees() == [("zdynamo.delete", [FETCH, FETCH, STORE, STORE])])
 
 
-def test_a_request_that_is_handed_on_shows_both_nodes(recorder: Recorder) -> None:
+def test_the_trace_of_a_forwarded_request_shows_both_nodes(recorder: Recorder) -> None:
     with cluster_of(recorder, 4) as cluster:
         stranger = "d"
         key = not_owned_by(cluster, stranger)
@@ -136,7 +136,7 @@ def test_requests_without_a_trace_are_sampled_at_their_coordinator(recorder: Rec
         assert len(recorder.spans) == before
 
 
-def test_a_malformed_trace_is_none(recorder: Recorder) -> None:
+def test_a_malformed_trace_context_is_ignored(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, raw_client(cluster, "a") as client:
         for malformed in (b"\0", bytes(25), b"\1" * 24, b"\1" * 26, b"\1" * 4_000):
             assert isinstance(client.ask(put(b"key", trace=malformed)), Done)
@@ -145,7 +145,7 @@ def test_a_malformed_trace_is_none(recorder: Recorder) -> None:
             assert recorder.spans == [], malformed
 
 
-def test_what_is_never_answered_ends_at_its_deadline(recorder: Recorder) -> None:
+def test_the_span_of_an_unanswered_request_ends_at_its_deadline(recorder: Recorder) -> None:
     fetch = FetchReplica(5, 100, 1, b"\0\1\7defaultkey")
     of_a_stranger = Frame("another cluster", "stranger", 1, "a", 1, (fetch,), ((5, context()),))
 
@@ -155,7 +155,7 @@ def test_what_is_never_answered_ends_at_its_deadline(recorder: Recorder) -> None
         eventually(lambda: [span_attribute(span, "outcome") for span in recorder.spans] == ["unanswered"])
 
 
-def test_a_cluster_that_traces_nothing_serves_clients_that_do(recorder: Recorder) -> None:
+def test_a_cluster_without_tracing_serves_tracing_clients(recorder: Recorder) -> None:
     with running() as cluster, client_of(cluster, recorder) as client:
         client.put("key", 1)
 
@@ -163,7 +163,7 @@ def test_a_cluster_that_traces_nothing_serves_clients_that_do(recorder: Recorder
         assert recorder.trees() == [("zdynamo.client.put", []), ("zdynamo.client.get", [])]
 
 
-def test_calls_that_fail_say_how(recorder: Recorder) -> None:
+def test_the_span_of_a_failed_call_records_the_error(recorder: Recorder) -> None:
     with Client("127.0.0.1:9", tracing=recorder.provider) as client, pytest.raises(Unreachable):
         client.get("key")
 

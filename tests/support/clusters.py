@@ -1,4 +1,4 @@
-"""A client that shows every frame as it is, and clusters in this process for it."""
+"""In-process clusters, and a client that sends and receives raw protocol frames."""
 
 import itertools
 import time
@@ -26,7 +26,7 @@ from zdynamo.server.server import Server
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
-WITHIN_S = 10.0  # what a test waits for comes about sooner, or it fails
+WITHIN_S = 10.0  # Default timeout of every wait.
 DEADLINE_MS = 5_000
 
 _numbers = itertools.count(1)
@@ -49,7 +49,7 @@ def delete(key: bytes, **fields: Any) -> Delete:
 
 
 def eventually(condition: Callable[[], Any], within_s: float = WITHIN_S) -> Any:
-    """The first true outcome. Raises: AssertionError if there is none in time. `condition` itself takes its time."""
+    """Return the first truthy result of `condition`, or fail at the timeout. There is no pause between calls."""
     end = time.monotonic() + within_s
     while True:
         outcome = condition()
@@ -59,12 +59,12 @@ def eventually(condition: Callable[[], Any], within_s: float = WITHIN_S) -> Any:
 
 
 class RawClient:
-    """A DEALER to one node."""
+    """A DEALER socket connected to one node."""
 
     def __init__(self, context: zmq.Context[Any], address: str) -> None:
         self._dealer = context.socket(zmq.DEALER)
         self._dealer.linger = 0
-        self._dealer.sndtimeo = int(WITHIN_S * 1000)  # to a node that has ended
+        self._dealer.sndtimeo = int(WITHIN_S * 1000)  # A send to a stopped node must not block forever.
         self._dealer.connect(address if "://" in address else f"tcp://{address}")
 
     def send(self, *requests: object) -> None:
@@ -74,13 +74,13 @@ class RawClient:
         self._dealer.send_multipart(parts)
 
     def receive(self, within_s: float = WITHIN_S) -> list[ClientAnswer]:
-        """The answers of the next frame, none if there is none in time."""
+        """Return the responses in the next frame, or an empty list on timeout."""
         if not self._dealer.poll(int(within_s * 1000)):
             return []
         return codec.decode_answers(self._dealer.recv())
 
     def responses_to(self, requests: list[Any], within_s: float = WITHIN_S) -> dict[bytes, list[ClientAnswer]]:
-        """By request id what was answered, until each has an answer or time is up."""
+        """Collect responses by request ID until every request has one or the timeout passes."""
         wanted = {request.request for request in requests}
         answers: dict[bytes, list[ClientAnswer]] = {}
         end = time.monotonic() + within_s
@@ -90,7 +90,7 @@ class RawClient:
         return answers
 
     def rest(self) -> dict[bytes, list[ClientAnswer]]:
-        """By request id, all answers until no more come."""
+        """Collect responses by request ID until none arrives for 0.1 seconds."""
         answers: dict[bytes, list[ClientAnswer]] = {}
         while several := self.receive(0.1):
             for answer in several:
@@ -104,9 +104,9 @@ class RawClient:
         return answers[0]
 
     def topology(self) -> Topology | None:
-        """None while the node has not joined."""
+        """Return the topology, or None if the node has not joined a cluster."""
         answer = self.ask(DescribeCluster(new_request(), ""))
-        self._dealer.poll(10)  # nothing comes: the pace of who asks again and again
+        self._dealer.poll(10)  # Paces callers that poll.
         return answer if isinstance(answer, Topology) else None
 
     def description(self) -> NodeDescription:
@@ -131,7 +131,7 @@ def raw_client(cluster: InProcessCluster, name: str) -> RawClient:
 
 @contextmanager
 def running(nodes: int = 3, *, spans: TracerProvider | None = None, **shape: Any) -> Iterator[InProcessCluster]:
-    """A cluster that is ready; afterwards nothing of it is left."""
+    """Yield a ready cluster, and stop it afterwards."""
     with InProcessCluster(Shape(nodes=nodes, **shape), spans=spans) as cluster:
         cluster.wait_until_ready()
         yield cluster
@@ -139,7 +139,7 @@ def running(nodes: int = 3, *, spans: TracerProvider | None = None, **shape: Any
 
 @contextmanager
 def standalone_node(context: zmq.Context[Any], config: Config) -> Iterator[RawClient]:
-    """A client of a node that is no part of such a cluster."""
+    """Run one node with this configuration, and yield a client connected to it."""
     server = Server(config, context)
     server.start()
     try:
@@ -151,7 +151,7 @@ def standalone_node(context: zmq.Context[Any], config: Config) -> Iterator[RawCl
 
 @contextmanager
 def leak_checked_context() -> Iterator[zmq.Context[Any]]:
-    """A context in which no socket may be left open."""
+    """Yield a ZeroMQ context, and assert on exit that all its sockets are closed."""
     context: zmq.Context[Any] = zmq.Context()
     try:
         yield context

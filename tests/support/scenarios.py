@@ -1,4 +1,4 @@
-"""Small scenes on a simulated cluster: ask one node, look at what each disk holds."""
+"""Start simulated clusters, send requests to individual nodes, and inspect their disks."""
 
 from itertools import count
 from random import Random
@@ -18,7 +18,7 @@ _requests = count(1)
 
 
 def cluster(seed: int = 1, names: tuple[str, ...] = NAMES, **options: object) -> Simulation:
-    """Started, seeing itself, with all as owners."""
+    """Return a running cluster in which all nodes are alive and own partitions."""
     simulation = Simulation(seed, min_members=len(names), **options)  # type: ignore[arg-type]
     for name in names:
         simulation.start(name, *names[:1] if name != names[0] else ())
@@ -27,14 +27,14 @@ def cluster(seed: int = 1, names: tuple[str, ...] = NAMES, **options: object) ->
 
 
 def all_own(simulation: Simulation) -> bool:
-    """Whether every member owns what it is due, and every node knows it."""
+    """Return True if every member owns its target share and all nodes have the same view."""
     return not any(
         True for audit in (cluster_invariants.all_own, cluster_invariants.one_view) for _ in audit(simulation)
     )
 
 
 def faulty_cluster(seed: int) -> tuple[Simulation, Random]:
-    """Whose network loses, delays and doubles messages; and chance for what else is to go wrong."""
+    """Return a cluster whose network loses, delays and duplicates messages, and a random source for more faults."""
     simulation = Simulation(seed, min_members=3)
     simulation.start("a")
     simulation.start("b", "a")
@@ -47,7 +47,7 @@ def faulty_cluster(seed: int) -> tuple[Simulation, Random]:
 
 
 def kill_one_at_a_time(simulation: Simulation, random: Random, rounds: int) -> None:
-    """Kill a node, let time pass, start it again, wait until all see all; then the next."""
+    """Kill and restart a random node `rounds` times, waiting each time until it has rejoined."""
     for _ in range(rounds):
         victim = random.choice(NAMES)
         simulation.kill(victim)
@@ -58,7 +58,7 @@ def kill_one_at_a_time(simulation: Simulation, random: Random, rounds: int) -> N
 
 
 def owners(simulation: Simulation, key: bytes) -> list[str]:
-    """The names of the owners of a key."""
+    """Return the names of a key's owners."""
     placement = next(iter(simulation.nodes.values())).node.placement
     assert placement is not None
     return [placement.name_of(node) for node in placement.readers[partition_of(b"default", key, simulation.partitions)]]
@@ -69,7 +69,7 @@ def request_id() -> bytes:
 
 
 def send_request(simulation: Simulation, node: str, request: ClientRequest) -> ClientAnswer:
-    """The answer of that node."""
+    """Send a request to a node, and run the simulation until the response arrives."""
     answers: list[ClientAnswer] = []
     simulation.request(node, request, answers.append)
     simulation.run_until(lambda: bool(answers), 20_000)
@@ -77,7 +77,7 @@ def send_request(simulation: Simulation, node: str, request: ClientRequest) -> C
 
 
 def put(simulation: Simulation, node: str, key: bytes, value: bytes, context: bytes = b"", **fields: object) -> Done:
-    """A put that has to succeed."""
+    """Put a value, and assert that the put succeeds."""
     request = fields.pop("request", None) or request_id()
     message = Put(request, "", DEADLINE_MS, BUCKET, key, value, "", context=context, **fields)  # type: ignore[arg-type]
     done = send_request(simulation, node, message)
@@ -86,7 +86,7 @@ def put(simulation: Simulation, node: str, key: bytes, value: bytes, context: by
 
 
 def delete(simulation: Simulation, node: str, key: bytes, **fields: object) -> Done:
-    """A delete that has to succeed."""
+    """Delete a key, and assert that the delete succeeds."""
     done = send_request(simulation, node, Delete(request_id(), "", DEADLINE_MS, BUCKET, key, **fields))  # type: ignore[arg-type]
     assert isinstance(done, Done), done
     return done
@@ -97,12 +97,12 @@ def get(simulation: Simulation, node: str, key: bytes, **fields: object) -> Clie
 
 
 def values(answer: ClientAnswer) -> set[bytes]:
-    """What a get showed."""
+    """Return the values in the response to a get."""
     return {sibling.value for sibling in answer.siblings} if isinstance(answer, Found) else set()
 
 
 def stored_record(simulation: Simulation, name: str, key: bytes) -> Record | None:
-    """What the disk of that node holds."""
+    """Return the key's record on the node's disk, or None."""
     stored = simulation.disks[name].store.get(storage_key(BUCKET.encode(), key, simulation.partitions))
     return None if stored is None else decode_record(stored[BIRTH_BYTES:])
 

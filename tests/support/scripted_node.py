@@ -1,4 +1,4 @@
-"""A node as a client sees it: a ROUTER that speaks the codec and answers as a script says, from a thread of its own."""
+"""Fake nodes for client tests. Each is a ROUTER socket in a thread that sends scripted responses."""
 
 import threading
 from collections.abc import Callable
@@ -35,11 +35,11 @@ Script = Callable[[ClientRequest], "ClientAnswer | bytes | None"]
 
 
 class ScriptedCluster:
-    """What its nodes agree on: the members, who owns everything, and one dictionary of values."""
+    """The state that fake nodes share: members, owners and a dictionary of values."""
 
     def __init__(self) -> None:
         self.addresses: list[str] = []
-        self.owners: list[str] = []  # of every partition; empty: all members
+        self.owners: list[str] = []  # Owners of every partition. If empty, all members.
         self.values: dict[bytes, Put] = {}
         self.buckets: tuple[Bucket, ...] = ()
         self.limits: ClientLimits | None = None
@@ -83,7 +83,7 @@ class ScriptedCluster:
         )
 
     def _listed(self, request: ListKeys) -> KeysListed:
-        """Two keys a page."""
+        """Return a listing page of at most two keys."""
         bucket = request.bucket.encode()
         keys = sorted(
             key
@@ -97,7 +97,7 @@ class ScriptedCluster:
 
 
 class ScriptedNode:
-    """Serves until `stop`. A script answers instead of the cluster: bytes go out as they are, None is silence."""
+    """A fake node. A script overrides the cluster's responses: bytes are sent verbatim, and None sends nothing."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class ScriptedNode:
         self.script = script or cluster.answer
         self.holds: Callable[[ClientRequest], bool] = lambda _: (
             False
-        )  # whether a request has to wait, asked again and again
+        )  # Polled to decide whether a request is still delayed.
         self.saw_frame: Callable[[list[ClientRequest]], None] = lambda _: None
         self.received: list[ClientRequest] = []
         self._router = (context or self._own_context).socket(zmq.ROUTER)
@@ -126,7 +126,7 @@ class ScriptedNode:
         self._thread.start()
 
     def stop(self) -> None:
-        """Like a kill: connections break, what is unanswered stays so."""
+        """Stop like a killed node: close all connections without responding to pending requests."""
         self._stopping.set()
         self._thread.join()
         if self._own_context:

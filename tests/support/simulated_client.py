@@ -1,4 +1,4 @@
-"""Clients in virtual time that go to any node, and what they were told."""
+"""A client for simulated clusters that sends each request to a random node."""
 
 from collections.abc import Callable
 from functools import partial
@@ -18,7 +18,7 @@ Then = Callable[[ClientAnswer | None], None]
 
 
 class Client:
-    """Each call ends with the last answer, or None if the deadline has passed."""
+    """Passes the final response of each call to its callback, or None if the call timed out."""
 
     def __init__(self, simulation: Simulation, names: tuple[str, ...], random: Random) -> None:
         self._driver = VirtualDriver(

@@ -1,4 +1,4 @@
-"""Addresses as people write them, IPv6 among them."""
+"""Parsing and formatting of addresses, including IPv6."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from zdynamo.system.addresses import check_address, endpoint, has_name, joined, 
     ("host", "address"),
     [("127.0.0.1", "127.0.0.1:7400"), ("a.test", "a.test:7400"), ("::1", "[::1]:7400"), ("[::1]", "[::1]:7400")],
 )
-def test_host_and_port_are_joined_and_split_again_whether_ipv6_has_brackets_or_not(host: str, address: str) -> None:
+def test_host_and_port_round_trip_with_or_without_ipv6_brackets(host: str, address: str) -> None:
     assert joined(host, 7400) == address
     assert split(address) == split(f"tcp://{address}") == (host.strip("[]"), 7400)
 
@@ -38,7 +38,7 @@ def test_an_address_is_host_and_port_or_an_endpoint(address: str) -> None:
         "http://a:1",
     ],
 )
-def test_what_is_no_address_is_refused_with_how_to_write_it(address: str) -> None:
+def test_an_invalid_address_is_rejected_with_the_expected_format(address: str) -> None:
     with pytest.raises(ValueError, match=r"write (it as )?HOST:PORT"):
         check_address(address)
 
@@ -52,7 +52,7 @@ def test_what_is_no_address_is_refused_with_how_to_write_it(address: str) -> Non
         ("ipc:///tmp/a", "ipc:///tmp/a"),
     ],
 )
-def test_an_address_is_an_endpoint_of_tcp_unless_it_has_a_scheme(address: str, expected: str) -> None:
+def test_an_address_without_a_scheme_is_a_tcp_endpoint(address: str, expected: str) -> None:
     assert endpoint(address) == expected
     assert not has_name(address)
 

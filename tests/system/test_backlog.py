@@ -1,4 +1,4 @@
-"""How old a request may be that a node takes: it must not carry out what its client has given up."""
+"""Estimating how long requests were queued, so that a node does not execute those that have timed out."""
 
 from support.nodes import LoneNode, put, responses
 
@@ -6,14 +6,14 @@ from zdynamo.protocol.client import Refused
 from zdynamo.system.backlog import AFTER_MS, STILL_MS, Backlog
 
 
-def test_what_is_taken_has_come_since_the_look_before() -> None:
+def test_a_request_is_at_most_as_old_as_the_previous_poll() -> None:
     backlog = Backlog()
 
     assert backlog.waited_ms(5_000, 5_030) == 30
     assert backlog.waited_ms(5_030, 5_130, fresh=True) == 0
 
 
-def test_what_comes_in_the_moments_after_a_node_stood_still_may_be_as_old_as_that() -> None:
+def test_requests_read_just_after_a_pause_may_be_as_old_as_the_pause() -> None:
     backlog = Backlog()
     stood_still_ms, resumed_ms = 20_000, 25_000
 
@@ -24,14 +24,14 @@ def test_what_comes_in_the_moments_after_a_node_stood_still_may_be_as_old_as_tha
     assert (first, later, in_the_end) == (stood_still_ms, stood_still_ms + 50, 0)
 
 
-def test_a_node_that_stands_still_again_has_the_same_backlog() -> None:
+def test_a_second_pause_extends_the_same_backlog() -> None:
     backlog = Backlog()
     backlog.waited_ms(10_000, 12_000)
 
     assert backlog.waited_ms(12_100, 12_100 + STILL_MS) == 3_100
 
 
-def test_a_request_that_may_be_as_old_as_its_deadline_is_refused_and_may_be_sent_again() -> None:
+def test_a_possibly_expired_request_is_rejected_as_retryable() -> None:
     node = LoneNode()
 
     late = responses(node.submit(put(1, deadline_ms=1_000), waited_ms=1_000))

@@ -1,4 +1,4 @@
-"""Is a folder the one that it was at the last start?"""
+"""Detecting whether a directory was replaced since the last start."""
 
 import os
 import shutil
@@ -17,7 +17,7 @@ def folder(tmp_path: Path) -> Path:
     return made
 
 
-def test_a_folder_stays_the_same_whatever_is_done_in_it_or_to_its_owner(folder: Path) -> None:
+def test_directory_identity_survives_changes_to_content_and_ownership(folder: Path) -> None:
     place = place_of(folder)
 
     (folder / "file").unlink()
@@ -29,7 +29,7 @@ def test_a_folder_stays_the_same_whatever_is_done_in_it_or_to_its_owner(folder: 
     assert place_of(folder) == place
 
 
-def test_a_copy_is_another_folder(folder: Path, tmp_path: Path) -> None:
+def test_a_copied_directory_has_a_different_identity(folder: Path, tmp_path: Path) -> None:
     place = place_of(folder)
     shutil.copytree(folder, tmp_path / "backup")
     folder.rename(tmp_path / "broken")
@@ -38,5 +38,5 @@ def test_a_copy_is_another_folder(folder: Path, tmp_path: Path) -> None:
     assert place_of(folder) != place
 
 
-def test_nothing_is_known_of_a_folder_that_is_not_there(tmp_path: Path) -> None:
+def test_a_missing_directory_has_no_identity(tmp_path: Path) -> None:
     assert place_of(tmp_path / "none") == ""

@@ -1,4 +1,4 @@
-"""What tells a process to end, and how one is started."""
+"""Signal handling of processes."""
 
 import signal
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ def restored() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def test_a_closed_terminal_ends_a_process_unless_it_was_started_to_outlive_it() -> None:
+def test_sighup_stops_a_process_unless_it_was_ignored_at_start() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
     usual = ending_signals()
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as nohup does
@@ -28,7 +28,7 @@ def test_a_closed_terminal_ends_a_process_unless_it_was_started_to_outlive_it() 
     signal.raise_signal(signal.SIGHUP)
 
 
-def test_a_terminal_that_is_closed_interrupts_once_though_shell_and_system_say_so() -> None:
+def test_a_repeated_sighup_interrupts_only_once() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
     end_as_interrupted()
 

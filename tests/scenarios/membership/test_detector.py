@@ -1,4 +1,4 @@
-"""Who is called down, who unreachable, and who is not blamed, in simulated clusters."""
+"""Failure detection in simulated clusters: down members, unreachable members and false suspicions."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ ACCUSATIONS = ("member.down", "member.unreachable")
 
 
 def states(simulation: Simulation) -> dict[str, str]:
-    """What each node says of the others that are not alive: `{"a": "b unreachable"}`."""
+    """Return the peers that each node does not consider alive, such as `{"a": "b unreachable"}`."""
     said = {}
     for name, node in simulation.nodes.items():
         assert node.view is not None
@@ -36,7 +36,7 @@ def accusations(simulation: Simulation) -> list[tuple[str, str, str]]:
 
 
 def cut(simulation: Simulation, one: str, other: str) -> None:
-    """Both ways, between each of the one and each of the other."""
+    """Cut all links between the two groups, in both directions."""
     for name in one:
         simulation.network.isolate(name, other)
 
@@ -48,7 +48,7 @@ def pause(simulation: Simulation, name: str, for_ms: int) -> None:
 
 
 def run_under_load(simulation: Simulation, for_ms: int) -> None:
-    """A hundred puts a second, all by way of `a`."""
+    """Run the simulation with 100 puts per second sent to `a`."""
     for number in range(for_ms // 10):
         put = Put(request_id(), "", 2_000, "default", b"%d" % number, b"", "")
         simulation.request("a", put, lambda answer: None)
@@ -56,7 +56,7 @@ def run_under_load(simulation: Simulation, for_ms: int) -> None:
 
 
 class Counting(Simulation):
-    """Counts the messages between peers, by the second and kind."""
+    """Counts peer messages by second and type."""
 
     def send(self, sender: str, address: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
         for message in codec.decode_frame(frame).messages:
@@ -70,7 +70,7 @@ class Counting(Simulation):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_link_that_is_cut_one_way_is_noticed_at_both_ends_and_told_apart_from_death(seed: int) -> None:
+def test_a_one_way_link_failure_is_detected_at_both_ends_and_not_mistaken_for_a_crash(seed: int) -> None:
     simulation = cluster(seed, FIVE)
 
     simulation.network.cut.add(("a", "b"))
@@ -84,7 +84,7 @@ def test_a_link_that_is_cut_one_way_is_noticed_at_both_ends_and_told_apart_from_
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_link_that_is_cut_both_ways_is_noticed_at_both_ends_and_by_nobody_else(seed: int) -> None:
+def test_a_two_way_link_failure_is_detected_only_at_its_ends(seed: int) -> None:
     simulation = cluster(seed, FIVE)
 
     cut(simulation, "a", "b")
@@ -93,7 +93,7 @@ def test_a_link_that_is_cut_both_ways_is_noticed_at_both_ends_and_by_nobody_else
     assert states(simulation) == {"a": "b unreachable", "b": "a unreachable"}
 
 
-def test_a_node_that_is_cut_from_half_of_the_others_calls_nobody_down() -> None:
+def test_a_node_cut_off_from_half_of_its_peers_marks_none_down() -> None:
     simulation = cluster(1, FIVE)
 
     cut(simulation, "a", "de")
@@ -107,7 +107,7 @@ def test_a_node_that_is_cut_from_half_of_the_others_calls_nobody_down() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_halves_call_each_other_down_and_are_together_again_soon_after_the_link_is_mended(seed: int) -> None:
+def test_partitioned_halves_mark_each_other_down_and_rejoin_after_healing(seed: int) -> None:
     simulation = cluster(seed, FIVE)
 
     cut(simulation, "ab", "cde")
@@ -121,7 +121,7 @@ def test_halves_call_each_other_down_and_are_together_again_soon_after_the_link_
     assert states(simulation) == {}
 
 
-def test_who_dies_behind_a_cut_link_is_down_in_the_end() -> None:
+def test_a_node_that_crashes_behind_a_cut_link_is_eventually_marked_down() -> None:
     simulation = cluster(1, FIVE)
     cut(simulation, "a", "b")
     simulation.run(5_000)
@@ -132,7 +132,7 @@ def test_who_dies_behind_a_cut_link_is_down_in_the_end() -> None:
     assert states(simulation) == dict.fromkeys("acde", "b down")
 
 
-def test_who_lives_again_behind_a_cut_link_is_unreachable_and_not_down() -> None:
+def test_a_node_that_restarts_behind_a_cut_link_is_unreachable_not_down() -> None:
     simulation = cluster(1, FIVE)
     simulation.kill("b")
     simulation.run(3_000)
@@ -145,7 +145,7 @@ def test_who_lives_again_behind_a_cut_link_is_unreachable_and_not_down() -> None
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_pauses_of_half_a_second_accuse_nobody_and_who_was_paused_suspects_nobody(seed: int) -> None:
+def test_half_second_pauses_cause_no_false_accusations(seed: int) -> None:
     simulation = cluster(seed, FIVE)
     simulation.notes.clear()
 
@@ -157,7 +157,7 @@ def test_pauses_of_half_a_second_accuse_nobody_and_who_was_paused_suspects_nobod
     assert [note.fields for _, _, note in simulation.notes if note.name == "member.suspected"] == []
 
 
-def test_pauses_of_half_a_second_under_load_make_nobody_suspect() -> None:
+def test_half_second_pauses_under_load_cause_no_suspicion() -> None:
     simulation = cluster(1, FIVE)
     simulation.notes.clear()
 
@@ -170,7 +170,7 @@ def test_pauses_of_half_a_second_under_load_make_nobody_suspect() -> None:
     assert [note.fields for _, _, note in simulation.notes if note.name == "member.suspected"] == []
 
 
-def test_a_node_that_stood_still_for_long_is_called_down_blames_nobody_and_is_back_at_once() -> None:
+def test_a_long_paused_node_is_marked_down_and_rejoins_without_suspecting_peers() -> None:
     simulation = cluster(1, FIVE)
     simulation.notes.clear()
 
@@ -183,7 +183,7 @@ def test_a_node_that_stood_still_for_long_is_called_down_blames_nobody_and_is_ba
     assert states(simulation) == {}
 
 
-def test_a_node_that_is_cut_off_from_all_blames_them_later_than_they_blame_it() -> None:
+def test_an_isolated_node_accuses_its_peers_later_than_they_accuse_it() -> None:
     simulation = cluster(1, FIVE)
     simulation.notes.clear()
 
@@ -199,7 +199,7 @@ def test_a_node_that_is_cut_off_from_all_blames_them_later_than_they_blame_it() 
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_who_is_suspected_though_it_lives_refutes_it(seed: int) -> None:
+def test_a_live_member_refutes_a_suspicion(seed: int) -> None:
     simulation = cluster(seed, FIVE)
     simulation.notes.clear()
 
@@ -213,7 +213,7 @@ def test_who_is_suspected_though_it_lives_refutes_it(seed: int) -> None:
     assert (accusations(simulation), states(simulation)) == ([], {})
 
 
-def test_a_member_that_comes_and_goes_is_let_back_ever_later_and_forgiven_in_the_end() -> None:
+def test_a_flapping_member_is_readmitted_with_a_backoff_that_expires() -> None:
     simulation = cluster(1, FIVE)
 
     simulation.notes.clear()
@@ -225,11 +225,11 @@ def test_a_member_that_comes_and_goes_is_let_back_ever_later_and_forgiven_in_the
     returns = [note for _, name, note in simulation.notes if name == "a" and note.name == "member.alive"]
     simulation.run(10_000)
 
-    assert 4 <= len(returns) <= 5  # of 12: three, and one or two more when the first falls are forgiven
+    assert 4 <= len(returns) <= 5  # Of 12: three, plus one or two after the first failures expire.
     assert states(simulation) == {}
 
 
-def test_a_member_that_is_restarted_in_order_is_let_back_at_once() -> None:
+def test_a_gracefully_restarted_member_is_readmitted_immediately() -> None:
     simulation = cluster(1, FIVE)
 
     for _ in range(6):
@@ -248,7 +248,7 @@ def test_a_lost_connection_is_noticed_in_half_a_second() -> None:
     assert states(simulation) == dict.fromkeys("acde", "b down")
 
 
-def test_nobody_takes_work_that_messages_bring_for_a_stall_of_its_own() -> None:
+def test_message_processing_time_is_not_mistaken_for_a_local_stall() -> None:
     simulation = cluster(1, FIVE)
 
     simulation.network.cut.add(("a", "b"))
@@ -258,7 +258,7 @@ def test_nobody_takes_work_that_messages_bring_for_a_stall_of_its_own() -> None:
         assert {health.multiplier(simulation.time_ms) for health in healths} == {1}
 
 
-def test_a_node_whose_own_commit_hangs_gives_up_nobody_and_serves_what_has_waited() -> None:
+def test_a_node_whose_commit_stalls_marks_no_peer_down_and_serves_queued_requests() -> None:
     simulation, hangs_ms = cluster(1, FIVE), 5_000
     simulation.notes.clear()
     answers: list[ClientAnswer] = []
@@ -278,7 +278,7 @@ def test_a_node_whose_own_commit_hangs_gives_up_nobody_and_serves_what_has_waite
 
 
 class Stuck(Simulation):
-    """A node of which only the router still runs: its heartbeats go on, all else is neither heard nor answered."""
+    """A node that sends heartbeats but processes no other messages, as if only its router thread ran."""
 
     name = ""
 
@@ -288,7 +288,7 @@ class Stuck(Simulation):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_who_answers_no_request_though_its_heartbeats_come_is_down_before_pings_alone_would_tell(seed: int) -> None:
+def test_unanswered_requests_mark_a_heartbeating_node_down_sooner_than_pings(seed: int) -> None:
     simulation = Stuck(seed, min_members=5)
     for name in FIVE:
         simulation.start(name, *FIVE[: name != "a"])
@@ -306,7 +306,7 @@ def test_who_answers_no_request_though_its_heartbeats_come_is_down_before_pings_
     assert states(simulation)["a"] == "b down"
 
 
-def test_the_death_of_many_makes_no_storm_of_probes() -> None:
+def test_many_simultaneous_crashes_cause_no_probe_storm() -> None:
     simulation = Counting(1, min_members=9)
     for name in NINE:
         simulation.start(name, *NINE[: name != "a"])

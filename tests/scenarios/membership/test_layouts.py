@@ -1,4 +1,4 @@
-"""Owners change in simulated clusters, and no client notices: each read finds what was written last."""
+"""Reads return the latest write while a simulated cluster rebalances."""
 
 from itertools import count
 
@@ -23,12 +23,12 @@ RESTS = (
 
 
 def comes_to_rest(simulation: Simulation) -> None:
-    """All own what they are due, and hold nothing else."""
+    """Wait until every node owns its target share and stores no other partitions."""
     simulation.run_until(lambda: not any(True for audit in RESTS for _ in audit(simulation)))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_while_members_that_joined_take_their_shares_over_each_read_finds_the_last_write(seed: int) -> None:
+def test_reads_return_the_latest_write_while_new_members_take_over_partitions(seed: int) -> None:
     simulation = cluster(seed)
     for key in KEYS:
         put(simulation, "a", key, b"before")
@@ -47,12 +47,12 @@ def test_while_members_that_joined_take_their_shares_over_each_read_finds_the_la
 
 
 def steps(simulation: Simulation) -> set[str]:
-    """At which step the owners are, as the nodes see it."""
+    """Return the layout change steps that the nodes currently report."""
     return {node.view.layout.step for node in simulation.nodes.values() if node.view and node.view.layout}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_when_one_of_two_that_join_dies_the_other_goes_on_and_no_write_is_lost(seed: int) -> None:
+def test_a_join_completes_without_losing_writes_when_another_joiner_crashes(seed: int) -> None:
     simulation = cluster(seed)
     for key in KEYS:
         put(simulation, "a", key, b"before")
@@ -74,7 +74,7 @@ def test_when_one_of_two_that_join_dies_the_other_goes_on_and_no_write_is_lost(s
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_owner_that_was_away_while_owners_changed_reads_what_was_written_since(seed: int) -> None:
+def test_an_owner_that_was_down_during_a_rebalance_reads_later_writes(seed: int) -> None:
     simulation = cluster(seed)
     for key in KEYS:
         put(simulation, "a", key, b"before")
@@ -94,9 +94,9 @@ def test_an_owner_that_was_away_while_owners_changed_reads_what_was_written_sinc
 
 
 def grown(seed: int, min_members: int) -> tuple[Simulation, Disk]:
-    """A cluster with data, and the disk of its founder as it was when that was alone.
+    """Return a cluster with data, and a copy of the first node's disk from before the others joined.
 
-    The founder has been started again since, so that the others can tell the restored one that it is an old copy.
+    That node has since restarted, so its peers can detect that the copy is stale.
     """
     simulation = Simulation(seed, min_members=min_members)
     simulation.start("a")
@@ -124,7 +124,7 @@ def restore(simulation: Simulation, early: Disk) -> None:
 
 @pytest.mark.parametrize("min_members", [1, 3])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_founder_restored_from_under_the_first_layout_brings_no_old_owners_back(seed: int, min_members: int) -> None:
+def test_a_bootstrap_node_restored_from_the_first_layout_does_not_revert_ownership(seed: int, min_members: int) -> None:
     simulation, early = grown(seed, min_members)
     before = simulation.nodes["b"].view.layout  # type: ignore[union-attr]
 
@@ -138,7 +138,7 @@ def test_a_founder_restored_from_under_the_first_layout_brings_no_old_owners_bac
 
 @pytest.mark.parametrize("min_members", [1, 3])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_founder_restored_from_when_it_was_alone_never_calls_a_key_absent(seed: int, min_members: int) -> None:
+def test_a_bootstrap_node_restored_from_before_any_join_never_reports_a_key_absent(seed: int, min_members: int) -> None:
     simulation, early = grown(seed, min_members)
 
     restore(simulation, early)
@@ -151,7 +151,7 @@ def test_a_founder_restored_from_when_it_was_alone_never_calls_a_key_absent(seed
     assert values(answer) == {b"value"}
 
 
-def test_a_member_that_has_left_is_gone_though_nobody_has_heard_its_last_words() -> None:
+def test_a_member_leaves_even_if_its_final_messages_are_lost() -> None:
     simulation = cluster(names=("a", "b", "c", "d"))
     leaver = simulation.nodes["d"]
     assert leaver.view is not None

@@ -1,4 +1,4 @@
-"""Membership in simulated clusters: who finds whom, who is refused, who is one member and not two."""
+"""Discovery, rejection and member identity in simulated clusters."""
 
 import itertools
 
@@ -12,7 +12,7 @@ from zdynamo.simulation.simulator import Simulation
 
 
 def cluster(*names: str, seed: int = 1) -> Simulation:
-    """Each node knows only the one before it; all are owners."""
+    """Return a cluster of owners in which each node's only seed is the previous node."""
     simulation = Simulation(seed, min_members=len(names))
     simulation.start(names[0])
     for before, name in itertools.pairwise(names):
@@ -22,7 +22,7 @@ def cluster(*names: str, seed: int = 1) -> Simulation:
 
 
 def profile_of(simulation: Simulation, name: str, *seeds: str) -> Profile:
-    """The configuration of a node at the addresses of that one."""
+    """Return a profile with the addresses of the named node."""
     view = simulation.nodes[name].view
     assert view is not None
     return Profile(
@@ -35,7 +35,7 @@ def table_digests(simulation: Simulation) -> set[int]:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_chain_in_which_each_knows_only_the_one_before_ends_in_one_table(seed: int) -> None:
+def test_a_chain_of_seeds_converges_to_one_member_table(seed: int) -> None:
     simulation = cluster("a", "b", "c", "d", seed=seed)
 
     simulation.run(500)
@@ -44,7 +44,7 @@ def test_a_chain_in_which_each_knows_only_the_one_before_ends_in_one_table(seed:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_gossip_that_is_half_lost_still_ends_in_one_table(seed: int) -> None:
+def test_member_tables_converge_when_half_of_the_gossip_is_lost(seed: int) -> None:
     simulation = Simulation(seed)
     simulation.network.loss = 0.5
     simulation.start("a")
@@ -58,7 +58,7 @@ def test_gossip_that_is_half_lost_still_ends_in_one_table(seed: int) -> None:
     assert len(table_digests(simulation)) == 1
 
 
-def test_a_killed_member_is_called_down_by_all_others() -> None:
+def test_a_killed_member_is_marked_down_by_all_peers() -> None:
     simulation = cluster("a", "b", "c")
 
     simulation.kill("b")
@@ -67,7 +67,7 @@ def test_a_killed_member_is_called_down_by_all_others() -> None:
     assert simulation.all_see(["a", "c"], "alive")
 
 
-def test_nobody_is_suspected_while_nothing_happens() -> None:
+def test_an_idle_cluster_has_no_suspicions() -> None:
     simulation = cluster("a", "b", "c", "d", "e")
     simulation.notes.clear()
 
@@ -89,7 +89,7 @@ def test_a_restarted_member_is_one_member_in_a_new_generation() -> None:
     assert simulation.nodes["b"].membership.cluster.me.generation == 2
 
 
-def test_a_member_restarted_before_anybody_missed_it_is_alive_again_at_once() -> None:
+def test_a_member_restarted_before_detection_is_alive_immediately() -> None:
     simulation = cluster("a", "b", "c")
 
     simulation.kill("b")
@@ -99,7 +99,7 @@ def test_a_member_restarted_before_anybody_missed_it_is_alive_again_at_once() ->
     assert len(table_digests(simulation)) == 1
 
 
-def test_a_member_back_with_an_empty_disk_takes_its_place_over() -> None:
+def test_a_member_restarted_with_an_empty_disk_keeps_its_identity() -> None:
     simulation = cluster("a", "b", "c")
     before = {node.view.me.id for node in simulation.nodes.values() if node.view}
     simulation.kill("b")
@@ -111,7 +111,7 @@ def test_a_member_back_with_an_empty_disk_takes_its_place_over() -> None:
     assert {node.view.me.id for node in simulation.nodes.values() if node.view} == before
 
 
-def test_the_first_node_back_empty_and_without_seeds_joins_the_cluster_that_knows_it() -> None:
+def test_the_bootstrap_node_rejoins_with_an_empty_disk_and_no_seeds() -> None:
     simulation = cluster("a", "b", "c")
     old = simulation.nodes["b"].view
     simulation.kill("a")
@@ -138,7 +138,7 @@ def test_a_second_node_at_the_address_of_a_live_member_is_refused() -> None:
     assert intruder.failed == "c:client is the address of member c, which is running: use another address"
 
 
-def test_a_node_with_data_of_another_cluster_stays_with_it_and_both_say_why() -> None:
+def test_a_node_with_data_of_another_cluster_does_not_join_and_both_sides_log_why() -> None:
     simulation = Simulation(1)
     simulation.start("a")
     simulation.start("x")
@@ -154,7 +154,7 @@ def test_a_node_with_data_of_another_cluster_stays_with_it_and_both_say_why() ->
     assert {name for _, name, noted in simulation.notes if noted.name == "cluster.refused"} == {"a", "x"}
 
 
-def test_of_two_founders_without_data_that_know_each_other_one_gives_way() -> None:
+def test_one_of_two_empty_bootstrapped_clusters_yields_to_the_other() -> None:
     simulation = Simulation(1)
     simulation.start("a", "a", "b")
     simulation.start("b", "b", "a")
@@ -164,10 +164,8 @@ def test_of_two_founders_without_data_that_know_each_other_one_gives_way() -> No
 
 @pytest.mark.parametrize("lost", ["a", "ab", "b"])
 @pytest.mark.parametrize("seed", range(4))
-def test_nodes_that_lost_their_disk_while_all_were_down_give_way_to_the_cluster_that_has_the_data(
-    seed: int, lost: str
-) -> None:
-    """Also where they are up first, and the first in everybody's list of seeds has founded another."""
+def test_nodes_wiped_during_a_full_outage_rejoin_the_cluster_that_has_the_data(seed: int, lost: str) -> None:
+    """This holds even if they start first and the first seed has bootstrapped a new cluster."""
     names = "abc"
     simulation = cluster(*names, seed=seed)
     put(simulation, "a", b"k", b"v", w=3)
@@ -186,7 +184,7 @@ def test_nodes_that_lost_their_disk_while_all_were_down_give_way_to_the_cluster_
     assert not simulation.ended
 
 
-def test_a_node_that_stood_still_blames_nobody() -> None:
+def test_a_paused_node_suspects_no_peer() -> None:
     simulation = cluster("a", "b", "c")
     simulation.notes.clear()
     simulation.pause("b")
@@ -198,7 +196,7 @@ def test_a_node_that_stood_still_blames_nobody() -> None:
     assert [noted.name for _, name, noted in simulation.notes if name == "b"] == ["node.paused"]
 
 
-def test_a_copy_of_a_running_nodes_disk_ends_with_the_later_one_naming_the_other() -> None:
+def test_a_node_started_from_a_clone_of_a_running_node_exits_and_names_the_original() -> None:
     simulation = cluster("a", "b", "c")
     simulation.run(1_000)
     copied = simulation.disks["b"]
@@ -214,7 +212,7 @@ def test_a_copy_of_a_running_nodes_disk_ends_with_the_later_one_naming_the_other
     assert "b" in simulation.nodes
 
 
-def test_a_node_that_moved_with_a_member_table_from_before_its_last_start_is_taken_back_without_a_seed() -> None:
+def test_a_moved_node_with_a_stale_member_table_rejoins_without_a_seed() -> None:
     simulation = cluster("a", "b", "c")
     simulation.run(1_000)
     before = simulation.disks["b"].copy(snapshot=True)
@@ -230,7 +228,7 @@ def test_a_node_that_moved_with_a_member_table_from_before_its_last_start_is_tak
     assert "member.old_copy" in [noted.name for _, name, noted in simulation.notes if name == "b2"]
 
 
-def test_the_old_folder_of_a_node_that_moved_ends_when_it_is_started_again() -> None:
+def test_a_node_started_from_the_old_directory_of_a_moved_node_exits() -> None:
     simulation = cluster("a", "b", "c")
     simulation.run(1_000)
     left_behind = simulation.disks["b"].copy(snapshot=True)
@@ -251,7 +249,7 @@ def test_the_old_folder_of_a_node_that_moved_ends_when_it_is_started_again() -> 
     assert [noted.name for _, name, noted in simulation.notes if name == "b2"].count("member.old_copy") == 1
 
 
-def test_a_dead_member_is_replaced_at_another_address_and_its_old_machine_ends() -> None:
+def test_a_dead_member_is_replaced_at_another_address_and_its_old_process_exits() -> None:
     simulation = cluster("a", "b", "c")
     for number in range(50):
         put(simulation, "a", b"%d" % number, b"value", w=3)
@@ -270,7 +268,7 @@ def test_a_dead_member_is_replaced_at_another_address_and_its_old_machine_ends()
     assert old.failed.startswith("this node was replaced by d at d:client")
 
 
-def test_a_lost_store_is_not_forgotten_when_the_node_dies_again_at_once() -> None:
+def test_the_loss_of_a_store_is_remembered_across_an_immediate_crash() -> None:
     simulation = cluster("a", "b", "c")
     simulation.kill("b")
     simulation.disks["b"].store = type(simulation.disks["b"].store)()

@@ -1,4 +1,4 @@
-"""Connections beyond the limit of descriptors are cut off at once, and the others are not noticed."""
+"""Connections beyond the descriptor limit are closed immediately, without affecting the others."""
 
 import socket
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ WITHIN_MS = 5_000
 
 
 class Said(Log):
-    """What would be logged."""
+    """Records log events."""
 
     def __init__(self) -> None:
         super().__init__("a")
@@ -31,7 +31,7 @@ class Said(Log):
 
 @contextmanager
 def limited(most: int, log: Log) -> Iterator[tuple[Socket, ConnectionLimit, int]]:
-    """A ROUTER, its limit, and its port."""
+    """Yield a ROUTER socket, its connection limit and its port."""
     with leak_checked_context() as context:
         router = context.socket(zmq.ROUTER)
         port = router.bind_to_random_port("tcp://127.0.0.1")
@@ -41,19 +41,19 @@ def limited(most: int, log: Log) -> Iterator[tuple[Socket, ConnectionLimit, int]
         router.close(0)
 
 
-def test_who_connects_when_too_few_descriptors_are_left_is_cut_off_and_the_log_says_so() -> None:
+def test_a_connection_over_the_descriptor_limit_is_closed_and_logged() -> None:
     log = Said()
     with limited(0, log) as (_, limit, port), socket.create_connection(("127.0.0.1", port), WITHIN_MS) as client:
         assert limit.monitor.poll(WITHIN_MS)
 
         limit.look()
 
-        while client.recv(100):  # the greeting of ZeroMQ, and then the end
+        while client.recv(100):  # Read the ZeroMQ greeting until the connection closes.
             pass
     assert log.names == ["connections.refused"]
 
 
-def test_who_connects_when_there_are_enough_is_served() -> None:
+def test_a_connection_within_the_limit_is_served() -> None:
     log = Said()
     with limited(2**20, log) as (router, limit, port), leak_checked_context() as context:
         client = context.socket(zmq.DEALER)
@@ -68,7 +68,7 @@ def test_who_connects_when_there_are_enough_is_served() -> None:
     assert log.names == []
 
 
-def test_a_node_may_have_a_socket_with_its_monitor_for_each_of_the_most_members_there_can_be() -> None:
+def test_the_socket_limit_allows_a_socket_and_monitor_per_member_of_the_largest_cluster() -> None:
     server = Server(config(free_ports(1)))
     server.start()
 

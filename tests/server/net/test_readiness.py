@@ -1,4 +1,4 @@
-"""Who waits for a socket is told of all that comes, however it was read before."""
+"""Socket readiness reports every message, regardless of how the socket was last read."""
 
 from collections.abc import Iterator
 
@@ -21,7 +21,7 @@ def pair(channels: Channels, name: str = "a") -> tuple[Socket, Socket]:
     return channels.sink(name), channels.source(name)
 
 
-def test_nothing_is_ready_where_nothing_has_come(channels: Channels) -> None:
+def test_an_idle_socket_is_not_ready(channels: Channels) -> None:
     _, source = pair(channels)
     readiness = Readiness(source)
 
@@ -30,7 +30,7 @@ def test_nothing_is_ready_where_nothing_has_come(channels: Channels) -> None:
     assert readiness.wait(0) == set()
 
 
-def test_what_came_before_it_was_watched_is_there(channels: Channels) -> None:
+def test_a_message_received_before_registration_makes_a_socket_ready(channels: Channels) -> None:
     sink, source = pair(channels)
     sink.send(b"1")
 
@@ -41,7 +41,7 @@ def test_what_came_before_it_was_watched_is_there(channels: Channels) -> None:
 
 
 @pytest.mark.parametrize("at_most", [1, 2, 5])
-def test_what_was_left_unread_is_ready_though_nothing_more_comes(channels: Channels, at_most: int) -> None:
+def test_a_socket_with_unread_messages_stays_ready(channels: Channels, at_most: int) -> None:
     sink, source = pair(channels)
     readiness = Readiness(source)
     list(readiness.take(source, 1))
@@ -56,7 +56,7 @@ def test_what_was_left_unread_is_ready_though_nothing_more_comes(channels: Chann
     assert taken == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_a_reader_that_stops_in_the_middle_is_told_again(channels: Channels) -> None:
+def test_a_partially_drained_socket_is_reported_again(channels: Channels) -> None:
     sink, source = pair(channels)
     readiness = Readiness(source)
     sink.send(b"1")
@@ -69,7 +69,7 @@ def test_a_reader_that_stops_in_the_middle_is_told_again(channels: Channels) -> 
     assert list(readiness.take(source, 9)) == [[b"2"]]
 
 
-def test_a_socket_that_is_sent_on_loses_no_message(channels: Channels) -> None:
+def test_sending_on_a_socket_does_not_hide_incoming_messages(channels: Channels) -> None:
     router, dealer = channels.context.socket(zmq.ROUTER), channels.context.socket(zmq.DEALER)
     router.bind("inproc://talks")
     dealer.connect("inproc://talks")
@@ -80,14 +80,14 @@ def test_a_socket_that_is_sent_on_loses_no_message(channels: Channels) -> None:
 
     for _ in range(100):
         dealer.send(b"more")
-        router.send_multipart([name, b"answer"])  # swallows the signal now and then
+        router.send_multipart([name, b"answer"])  # A send sometimes consumes the edge-triggered signal.
         assert router in readiness.wait(5_000)
         assert [parts[1] for parts in readiness.take(router, 9)] == [b"more"]
     router.close(0)
     dealer.close(0)
 
 
-def test_what_is_forgotten_may_be_closed(channels: Channels) -> None:
+def test_an_unregistered_socket_can_be_closed(channels: Channels) -> None:
     (_, one), (sink, other) = pair(channels, "one"), pair(channels, "other")
     readiness = Readiness(one, other)
 

@@ -1,4 +1,4 @@
-"""Connections to seeds: bounded, and made room for whatever is being read."""
+"""The number of seed connections is bounded."""
 
 import zmq
 from support.clusters import WITHIN_S, leak_checked_context
@@ -12,8 +12,8 @@ from zdynamo.server.net.sockets import border
 from zdynamo.system.resolver import NameResolver
 
 
-def test_a_seed_whose_answers_are_being_read_may_have_to_make_room() -> None:
-    """What it says may lead to others."""
+def test_a_seed_can_be_evicted_while_its_responses_are_being_read() -> None:
+    """A response can trigger connections to further seeds."""
     refused = Refused(bytes(16), "this node is of another cluster")
     with leak_checked_context() as context, FakeDns({}) as server:
         seed = border(context, zmq.ROUTER)

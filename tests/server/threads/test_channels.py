@@ -1,4 +1,4 @@
-"""Channels: what waits, what is dropped and said, and what replaces what."""
+"""Queueing, dropping and replacement of messages in channels between threads."""
 
 import socket
 from pathlib import Path
@@ -18,7 +18,7 @@ def pipe(context: zmq.Context[Any], name: str, node: str = "a") -> tuple[Socket,
     return channels.sink(name), channels.source(name)
 
 
-def test_a_slot_keeps_only_the_newest() -> None:
+def test_a_slot_keeps_only_the_newest_message() -> None:
     with leak_checked_context() as context:
         sink, source = pipe(context, "views")
         offered = [offer(sink, [b"%d" % number]) for number in range(1000)]
@@ -31,7 +31,7 @@ def test_a_slot_keeps_only_the_newest() -> None:
     assert received == [[b"999"]]
 
 
-def test_a_slot_that_nobody_reads_any_more_says_so_instead_of_waiting() -> None:
+def test_a_slot_without_a_reader_reports_failure_instead_of_blocking() -> None:
     with leak_checked_context() as context:
         sink, source = pipe(context, "views")
         source.close(0)
@@ -40,7 +40,7 @@ def test_a_slot_that_nobody_reads_any_more_says_so_instead_of_waiting() -> None:
         sink.close()
 
 
-def test_offer_says_when_a_pipe_is_full_and_what_was_taken_is_kept_in_order() -> None:
+def test_offer_reports_a_full_pipe_and_keeps_accepted_messages_in_order() -> None:
     with leak_checked_context() as context:
         sink, source = pipe(context, "news")
         taken = 0
@@ -54,7 +54,7 @@ def test_offer_says_when_a_pipe_is_full_and_what_was_taken_is_kept_in_order() ->
     assert received == [[b"%d" % number, b"x"] for number in range(taken)]
 
 
-def test_a_full_pipe_takes_again_when_it_has_been_read() -> None:
+def test_a_full_pipe_accepts_messages_after_being_read() -> None:
     with leak_checked_context() as context:
         sink, source = pipe(context, "news")
         while offer(sink, [b"x"]):
@@ -68,7 +68,7 @@ def test_a_full_pipe_takes_again_when_it_has_been_read() -> None:
     assert taken
 
 
-def test_waiting_takes_at_most_so_many() -> None:
+def test_a_read_returns_at_most_the_limit() -> None:
     with leak_checked_context() as context:
         sink, source = pipe(context, "news")
         for number in range(5):
@@ -81,7 +81,7 @@ def test_waiting_takes_at_most_so_many() -> None:
     assert (len(first), len(rest)) == (3, 2)
 
 
-def test_a_source_with_many_sinks_hears_them_all() -> None:
+def test_a_source_receives_from_all_its_sinks() -> None:
     with leak_checked_context() as context:
         channels = Channels(context, "a")
         source = channels.source("ends")
@@ -96,7 +96,7 @@ def test_a_source_with_many_sinks_hears_them_all() -> None:
     assert received == [b"0", b"1", b"2"]
 
 
-def test_channels_of_one_name_in_two_nodes_are_two() -> None:
+def test_channels_with_the_same_name_are_separate_per_node() -> None:
     with leak_checked_context() as context:
         ends = [*pipe(context, "inbox", "a"), *pipe(context, "inbox", "b")]
         offer(ends[0], [b"for a"])
@@ -130,7 +130,7 @@ def test_an_address_in_use_is_named_with_its_option() -> None:
         ("a.test:7400", "*", ["127.0.0.1", "[::1]"]),
     ],
 )
-def test_a_node_listens_at_its_host_or_where_it_was_told_to_in_ipv4_and_ipv6(
+def test_a_node_listens_on_its_host_or_bind_address_in_ipv4_and_ipv6(
     address: str, host: str, reached_at: list[str]
 ) -> None:
     with leak_checked_context() as context, socket.create_server(("127.0.0.1", 0)) as free:
@@ -156,7 +156,7 @@ def test_a_node_listens_at_its_host_or_where_it_was_told_to_in_ipv4_and_ipv6(
         ("192.0.2.1", "node.port: 127.0.0.1:7999 cannot be bound"),
     ],
 )
-def test_an_address_that_is_not_of_this_machine_is_named_with_its_option(host: str, message: str) -> None:
+def test_a_non_local_address_is_named_with_its_option(host: str, message: str) -> None:
     with leak_checked_context() as context:
         socket = context.socket(zmq.ROUTER)
 
@@ -168,7 +168,7 @@ def test_an_address_that_is_not_of_this_machine_is_named_with_its_option(host: s
     assert "\n" not in str(raised.value)
 
 
-def test_an_ipc_address_in_a_folder_that_is_not_there_is_named_with_its_option(tmp_path: Path) -> None:
+def test_an_ipc_address_in_a_missing_directory_is_named_with_its_option(tmp_path: Path) -> None:
     with leak_checked_context() as context:
         socket = context.socket(zmq.ROUTER)
 

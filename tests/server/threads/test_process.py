@@ -1,4 +1,4 @@
-"""The process thread: what it sends goes in frames that are not too large, and its last words are heard."""
+"""The process thread: frame sizes, turn sizes and shutdown notification."""
 
 import threading
 import time
@@ -36,7 +36,7 @@ answers = st.builds(lambda make, size: make(size), st.sampled_from(ANSWERS), st.
 
 @settings(max_examples=50)
 @given(st.lists(answers, min_size=1, max_size=8))
-def test_as_many_messages_as_fit_go_in_a_frame_and_a_larger_one_goes_alone(messages: list[ClientAnswer]) -> None:
+def test_messages_are_packed_into_frames_and_an_oversized_one_is_sent_alone(messages: list[ClientAnswer]) -> None:
     frames = list(cut(messages, codec.encode))
 
     sizes = [sum(len(codec.encode(message)) for message in together) for together, _ in frames]
@@ -64,8 +64,8 @@ class Watched(Node):
         return super().step(event, now)
 
 
-def test_a_turn_takes_a_bounded_number_of_requests_however_many_are_there() -> None:
-    """Or a ping would wait for all of them."""
+def test_a_turn_handles_a_bounded_number_of_requests() -> None:
+    """Otherwise a ping would wait for the whole backlog."""
     frames = 4
     with leak_checked_context() as context:
         channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
@@ -91,7 +91,9 @@ def test_a_turn_takes_a_bounded_number_of_requests_however_many_are_there() -> N
     assert max(node.requests_by_turn.values()) == REQUESTS_MAX
 
 
-def test_the_threads_behind_hear_the_end_though_their_channels_are_full(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_downstream_threads_are_notified_of_shutdown_even_if_their_channels_are_full(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("zdynamo.server.threads.process.LINGER_MS", 10_000)  # this machine may be slow
     with leak_checked_context() as context:
         channels = Channels(context, "a")

@@ -1,4 +1,4 @@
-"""The receive thread moves messages into its channel, and stops when told."""
+"""The receive thread forwards messages to its channel, and stops on request."""
 
 import itertools
 import threading
@@ -18,7 +18,7 @@ _numbers = itertools.count()
 
 
 class Pumped:
-    """A border ROUTER pumped to a channel's far end."""
+    """An external ROUTER socket whose messages are forwarded to a channel."""
 
     def __init__(self, context: zmq.Context[Any]) -> None:
         number = next(_numbers)
@@ -77,20 +77,20 @@ def test_a_pump_keeps_the_order_of_each_sender() -> None:
     assert received == [[b"me", b"%d" % number] for number in range(1000)]
 
 
-def test_a_pump_that_sleeps_ends_whenever_it_is_told_to() -> None:
+def test_an_idle_pump_stops_on_request() -> None:
     with leak_checked_context() as context:
         for _ in range(200):
             with pumped(context) as pump, dealer(context, pump.address, b"me") as me:
                 me.send(b"x")
                 pump.far.poll(WITHIN_MS)
-                me.poll(3)  # nothing comes: the pump is asleep
+                me.poll(3)  # Let the pump become idle.
 
                 pump.stop()
 
                 assert not pump.thread.is_alive()
 
 
-def test_a_pump_ends_under_load() -> None:
+def test_a_pump_stops_under_load() -> None:
     with leak_checked_context() as context:
         for _ in range(20):
             with pumped(context) as pump, dealer(context, pump.address, b"me") as me:
@@ -101,7 +101,7 @@ def test_a_pump_ends_under_load() -> None:
                 assert not pump.thread.is_alive()
 
 
-def test_to_stop_a_pump_that_has_ended_by_itself_does_not_wait() -> None:
+def test_stopping_an_exited_pump_does_not_block() -> None:
     with leak_checked_context() as context, pumped(context) as pump:
         pump.stop()
 

@@ -1,4 +1,4 @@
-"""The send thread: one connection a peer, never waiting, whatever the addresses are."""
+"""The send thread keeps one connection per peer and never blocks."""
 
 import threading
 from collections.abc import Iterator
@@ -29,8 +29,6 @@ NO_ADDRESSES = [
 
 
 class Sending:
-    """A running send thread."""
-
     def __init__(self, context: zmq.Context[Any], resolver: NameResolver) -> None:
         channels = Channels(context, "a")
         self.outbox, self.evidence = channels.sink("outbox"), channels.source("evidence")
@@ -72,7 +70,7 @@ def peer(context: zmq.Context[Any], address: str) -> Iterator[Socket]:
         made.close(0)
 
 
-def test_frames_go_to_whom_they_are_for_and_say_which_process_sent_them() -> None:
+def test_frames_reach_their_recipient_and_identify_the_sending_process() -> None:
     with (
         leak_checked_context() as context,
         peer(context, "inproc://b") as b,
@@ -87,7 +85,7 @@ def test_frames_go_to_whom_they_are_for_and_say_which_process_sent_them() -> Non
     assert all(sender_id.startswith(b"process-a") for sender_id, _ in received)
 
 
-def test_frames_for_whom_nobody_knows_are_dropped() -> None:
+def test_frames_for_unknown_peers_are_dropped() -> None:
     with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("b", 1, "inproc://b"))
         node.send(b"nobody", b"lost", b"b", b"for b")
@@ -109,7 +107,7 @@ def test_a_peer_at_another_address_gets_a_new_connection() -> None:
         assert new.recv_multipart()[1] == b"hello"
 
 
-def test_what_was_sent_before_a_peer_gets_a_new_connection_still_arrives() -> None:
+def test_frames_sent_before_a_reconnect_still_arrive() -> None:
     frames = [b"%d" % number + bytes(200_000) for number in range(100)]
     with leak_checked_context() as context, peer(context, "tcp://127.0.0.1:*") as b, sending(context) as node:
         address = b.last_endpoint.decode()
@@ -138,7 +136,7 @@ def test_a_peer_in_another_generation_gets_a_new_connection() -> None:
     assert (first, second) == (b"first", b"second")
 
 
-def test_connections_come_from_the_address_that_the_node_was_given() -> None:
+def test_connections_use_the_configured_source_address() -> None:
     with (
         leak_checked_context() as context,
         peer(context, "tcp://127.0.0.1:*") as b,
@@ -151,7 +149,7 @@ def test_connections_come_from_the_address_that_the_node_was_given() -> None:
     assert frame.get("Peer-Address") == "127.0.0.77"
 
 
-def test_a_peer_is_reached_by_its_name_though_that_of_another_gets_no_answer() -> None:
+def test_a_peer_is_reached_by_name_while_another_lookup_stalls() -> None:
     with (
         leak_checked_context() as context,
         peer(context, "tcp://127.0.0.2:*") as b,
@@ -169,7 +167,7 @@ def test_a_peer_is_reached_by_its_name_though_that_of_another_gets_no_answer() -
         assert [b"full", b"c"] in [parts[:2] for parts in waiting(node.evidence, 100)]
 
 
-def test_a_peer_that_has_come_back_elsewhere_is_reached_where_its_name_leads_by_now() -> None:
+def test_a_connection_follows_a_dns_change() -> None:
     with (
         leak_checked_context() as context,
         FakeDns({"b.test": ["127.0.0.2"]}) as server,
@@ -185,7 +183,7 @@ def test_a_peer_that_has_come_back_elsewhere_is_reached_where_its_name_leads_by_
             assert eventually(lambda: node.send(b"b", b"x") or b.poll(10))
 
 
-def test_a_connection_that_is_replaced_may_have_something_to_tell_in_the_same_turn() -> None:
+def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> None:
     now_s = 0.0
     with leak_checked_context() as context, FakeDns({"b.test": ["127.0.0.2"]}) as server:
         channels = Channels(context, "a")
@@ -199,7 +197,7 @@ def test_a_connection_that_is_replaced_may_have_something_to_tell_in_the_same_tu
             orders.send_multipart([send.FRAMES, b"b", b"x"])
             select([resolver.fd], [], [], WITHIN_S)
             sending.turn()
-            b.recv_multipart()  # by now the connection stands, which its monitor tells
+            b.recv_multipart()  # The connection is established, so its monitor has an event.
 
             with peer(context, f"tcp://127.0.0.3:{port_of(b)}"):
                 server.table["b.test"] = ["127.0.0.3"]
@@ -220,7 +218,7 @@ def port_of(bound: Socket) -> str:
     return bound.last_endpoint.decode().rpartition(":")[2]
 
 
-def test_a_full_queue_is_told_with_the_frames_that_are_dropped_and_does_not_keep_others_waiting() -> None:
+def test_a_full_queue_reports_dropped_frames_and_does_not_block_other_peers() -> None:
     with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("gone", 1, "tcp://127.0.0.1:1"), PeerAddress("b", 1, "inproc://b"))
         for _ in range(1500):
@@ -233,7 +231,7 @@ def test_a_full_queue_is_told_with_the_frames_that_are_dropped_and_does_not_keep
         assert {tuple(parts[:2]) for parts in told} == {(b"full", b"gone")}
 
 
-def test_a_lost_connection_is_told() -> None:
+def test_a_lost_connection_is_reported() -> None:
     with leak_checked_context() as context, sending(context) as node:
         with peer(context, "tcp://127.0.0.1:*") as b:
             node.connect(PeerAddress("b", 1, b.last_endpoint.decode()))
@@ -243,7 +241,7 @@ def test_a_lost_connection_is_told() -> None:
         assert eventually(lambda: list(waiting(node.evidence, 10))) == [[b"lost", b"b"]]
 
 
-def test_an_inproc_peer_that_has_ended_is_told_as_lost_by_what_is_sent_to_it() -> None:
+def test_sending_to_a_stopped_inproc_peer_reports_it_lost() -> None:
     with leak_checked_context() as context, sending(context) as node:
         with peer(context, "inproc://b") as b:
             node.connect(PeerAddress("b", 1, "inproc://b"))
@@ -251,13 +249,13 @@ def test_an_inproc_peer_that_has_ended_is_told_as_lost_by_what_is_sent_to_it() -
             b.recv_multipart()
 
         def told() -> list[list[bytes]]:
-            node.send(b"b", b"in vain")  # the first may still go into a pipe that is just ending
+            node.send(b"b", b"in vain")  # The first frame may still enter the closing pipe.
             return list(waiting(node.evidence, 10))
 
         assert eventually(told)[0] == [b"lost", b"b"]
 
 
-def test_without_descriptors_it_goes_on_and_connects_when_there_are_some() -> None:
+def test_the_thread_survives_descriptor_exhaustion_and_connects_later() -> None:
     with leak_checked_context() as context:
         context.set(zmq.MAX_SOCKETS, 20)
         with peer(context, "inproc://b") as b, peer(context, "inproc://c") as c, sending(context) as node:
@@ -290,7 +288,7 @@ def all_that_there_are(context: zmq.Context[Any]) -> list[Socket]:
 
 
 @pytest.mark.parametrize("address", NO_ADDRESSES)
-def test_a_peer_whose_address_is_none_does_not_hurt_the_others(address: str) -> None:
+def test_an_invalid_peer_address_does_not_affect_other_peers(address: str) -> None:
     with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("bad", 1, address), PeerAddress("b", 1, "inproc://b"))
         node.connect(PeerAddress("bad", 1, address), PeerAddress("b", 1, "inproc://b"))
@@ -300,7 +298,7 @@ def test_a_peer_whose_address_is_none_does_not_hurt_the_others(address: str) -> 
 
 
 @pytest.mark.parametrize("address", NO_ADDRESSES)
-def test_a_stranger_whose_address_is_none_does_not_hurt(address: str) -> None:
+def test_an_invalid_non_member_address_is_tolerated(address: str) -> None:
     with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("b", 1, "inproc://b"))
         for _ in range(20):
@@ -310,14 +308,14 @@ def test_a_stranger_whose_address_is_none_does_not_hurt(address: str) -> None:
         assert b.recv_multipart()[1] == b"for b"
 
 
-def test_a_stranger_is_told_without_waiting_for_it() -> None:
+def test_sending_to_a_non_member_does_not_block() -> None:
     with leak_checked_context() as context, peer(context, "inproc://stranger") as stranger, sending(context) as node:
         node.outbox.send_multipart([send.STRANGER, b"inproc://stranger", b"refused"])
 
         assert stranger.recv_multipart()[1] == b"refused"
 
 
-def test_it_ends_when_its_outbox_is_closed_though_peers_are_gone() -> None:
+def test_the_thread_stops_when_its_outbox_closes_even_if_peers_are_gone() -> None:
     with leak_checked_context() as context, sending(context) as node:
         node.connect(PeerAddress("gone", 1, "tcp://127.0.0.1:1"))
         node.send(b"gone", b"x")
