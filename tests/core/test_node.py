@@ -1,6 +1,7 @@
 """What a node does with what arrives, beside coordinating requests; and that nothing that arrives can hurt it."""
 
 from random import Random
+from typing import get_args
 
 import msgspec
 import pytest
@@ -38,7 +39,7 @@ from zdynamo.protocol.background import (
     RoundsResponse,
     SwapRecords,
 )
-from zdynamo.protocol.client import DescribeCluster, DescribeNode, NodeDescription, Refused, Topology
+from zdynamo.protocol.client import DataRequest, DescribeCluster, DescribeNode, NodeDescription, Refused, Topology
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import (
@@ -50,6 +51,7 @@ from zdynamo.protocol.peer import (
     IndirectPong,
     Inspect,
     ListReplica,
+    PeerMessage,
     Ping,
     Pong,
     Refusal,
@@ -59,6 +61,7 @@ from zdynamo.protocol.peer import (
     StoreReplica,
     Table,
 )
+from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.storage.memory import MemoryStore
 
 
@@ -269,3 +272,9 @@ def mutated(random: Random, frame: bytes) -> bytes:
     for _ in range(random.randint(1, 3)):
         changed[random.randrange(len(changed))] = random.choice([random.randrange(256), 0xFF, 0xCF, 0, 0x7F])
     return bytes(changed)
+
+
+def test_every_peer_message_and_client_request_has_a_handler() -> None:
+    handled = {*LoneNode().node._handlers, *get_args(DataRequest)}
+
+    assert handled == {*get_args(PeerMessage), *REQUEST_TYPES}

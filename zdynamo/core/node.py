@@ -4,21 +4,21 @@
 """
 
 from collections import defaultdict
-from collections.abc import Callable
+from typing import Any
 
 from msgspec.structs import replace
 
-from zdynamo import __version__
 from zdynamo.core.admin.checkpoints import Checkpoints
-from zdynamo.core.admin.compaction import compact, compaction_notices, compaction_statistics
+from zdynamo.core.admin.compaction import Compaction
 from zdynamo.core.admin.explain import Explanations
-from zdynamo.core.admin.member_changes import change_member
-from zdynamo.core.admin.request_metrics import DurationRecorder, RequestStatistics
-from zdynamo.core.admin.status import describe_cluster, notices, statistics_of
-from zdynamo.core.admin.upgrades import finalize_upgrade, upgrade_notices
+from zdynamo.core.admin.member_changes import MemberChanges
+from zdynamo.core.admin.status import Status
+from zdynamo.core.admin.upgrades import Upgrades
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
 from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import Congestion
+from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.dispatch import Dispatcher
 from zdynamo.core.coordinator.list_keys import Listings
 from zdynamo.core.coordinator.pending import Pending, answer
@@ -28,6 +28,7 @@ from zdynamo.core.events import (
     FromClients,
     FromPeer,
     FromRouter,
+    LogEvent,
     Now,
     PeerUnreachable,
     Randomness,
@@ -46,48 +47,31 @@ from zdynamo.core.peers.timeouts import PeerTimeouts, path_lost
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.replica.deferred_fetches import DeferredFetches
-from zdynamo.core.replica.handlers import ReplicaHandlers
+from zdynamo.core.replica.handlers import HeardRound, ReplicaHandlers
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import Throttle
-from zdynamo.core.timers import Timer, Timers
+from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
 from zdynamo.core.transfer.cleanup import Leftovers
 from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import background, layouts, peer
-from zdynamo.protocol.client import (
-    NOT_JOINED,
-    ChangeMember,
-    CheckpointRequest,
-    ClientRequest,
-    Compact,
-    DataRequest,
-    DescribeCluster,
-    DescribeNode,
-    FinalizeUpgrade,
-    ListKeys,
-    NodeDescription,
-    Refused,
-    Repair,
-)
+from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, ListKeys, Refused
 from zdynamo.protocol.cluster import Bucket, NodeId
 from zdynamo.protocol.internal import MembershipMessage
-from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import Frame, PeerMessage
-from zdynamo.protocol.request_types import REQUEST_TYPES
+from zdynamo.protocol.request_types import REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
 STOPPING = "this node is stopping: ask another"
-ANSWERS = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed, peer.Inspected)
+ANSWERS = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed)
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
 ANSWERS_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)
 GROUPED = (peer.StoreReplicas, peer.FetchReplicas)
 NEED_ROOM = (*background.IN_PASSES, background.PartitionPage, background.SwapRecords, background.RecordsSwapped)
-
-Handler = Callable[..., list[Effect]]
 
 
 class Node:
@@ -114,83 +98,78 @@ class Node:
         """
         self.store = store
         self.counters: defaultdict[str, int] = defaultdict(int)
-        self.request_statistics = RequestStatistics()  # Updated by the driver.
-        self.turns = DurationRecorder()  # Durations of event-loop iterations, updated by the driver.
         self.stopping = False  # Set by the driver to refuse new requests while those in progress finish.
         self.timers = Timers()
         self.congestion = Congestion()
         self._now: Now | None = None
-        self._started_ms = now.monotonic_ms
         self.placement: Placement | None = None  # None until the node has joined a cluster.
         self.limits = limits
-        self._buckets = Buckets(buckets, limits)
         self._clock = HybridClock(limits.clock_skew_ms)
         self._clock.look(now)
         self.clock_monitor = ClockMonitor(self._clock)
         self._session = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
-        self._throttle = Throttle(limits.background_bytes_per_s)
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
-        self._build(random)
-        self._progress = LayoutProgress(self._transfers, self._leftovers, self.replica, self.counters)
+        self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
+        self._components = self._build_components(Buckets(buckets, limits), random, now)
         self._steps = self._steps_by_event()
-        self._handlers = self._handlers_with_room()
+        self._handlers = self._own_handlers()
+        for component in self._components:
+            assert self._handlers.keys().isdisjoint(component.handlers()), f"{component} handles a message twice"
+            self._handlers |= component.handlers()
         self._handlers_without_room = self._handlers | dict.fromkeys(NEED_ROOM, lambda *_: [])  # Senders retry.
 
-    def _build(self, random: Randomness) -> None:
-        """Create the components in dependency order."""
-        store, limits, counters, clock = self.store, self.limits, self.counters, self._clock
-        buckets, throttle, linked = self._buckets, self._throttle, self._handshakes.has_greeted
-        peer_timeouts = self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
-        dots = Dots(store, random.getrandbits(64))
+    def _build_components(self, buckets: Buckets, random: Randomness, now: Now) -> list[Component]:
+        """Create the components, and list them in the order in which they receive views."""
+        dots, throttle = Dots(self.store, random.getrandbits(64)), Throttle(self.limits.background_bytes_per_s)
         requests_timer, handoff_timer, reaping_timer = (self.timers.add() for _ in range(3))
         self._requests_timer = requests_timer  # The only timer that still fires during shutdown.
         replica = self.replica = Replica(
-            store, dots=dots, clock=clock, buckets=buckets, limits=limits, loss=self._session.doubt,
+            self.store, dots=dots, clock=self._clock, buckets=buckets, limits=self.limits, loss=self._session.doubt,
             handoff_timer=handoff_timer, reaping_timer=reaping_timer,
         )  # fmt: skip
-        self._transfers = PartitionTransfers(
-            replica, self._session, throttle, buckets, counters, self.timers.add(), linked=linked,
-            delays=self.congestion.delays,
-        )  # fmt: skip
-        heard_round = self._transfers.heard_round
-        self._hint_eligibility = HintEligibility(
-            replica.partitions, self.timers.add(), linked=linked, heard_round=heard_round
+        pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
+        context = NodeContext(
+            replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._handshakes.has_greeted
         )
+        transfers = PartitionTransfers(context, self._session)
+        eligibility = HintEligibility(context, transfers.heard_round)
+        self._build_request_path(context, dots, transfers.heard_round)
+        handoff, leftovers = Handoff(context, self._peer_timeouts, handoff_timer), Leftovers(context)
+        self._reaper = Reaper(context, reaping_timer, self._requests.heal, transfers.heard_round, random)
+        components = [
+            self._handshakes,
+            self.clock_monitor,
+            transfers,
+            eligibility,
+            Checkpoints(context),
+            AntiEntropy(context, transfers.heard_round, random.getrandbits(48)),
+            self._reaper,
+            handoff,
+            leftovers,
+            Upgrades(self._handshakes),
+            LayoutProgress(context, transfers, leftovers),
+            Compaction(context),
+            Explanations(context, self._reaper.waits),
+            MemberChanges(),
+        ]
+        status = Status(context, components, handoff.describe, now)
+        self.request_statistics, self.turns = status.requests, status.turns  # Updated by the driver.
+        return [*components, status]
+
+    def _build_request_path(self, context: NodeContext, dots: Dots, heard_round: HeardRound) -> None:
+        replica, pending, buckets, counters = context.replica, context.pending, context.buckets, context.counters
         deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._hear)
         self._incoming = ReplicaHandlers(replica, counters, deferred, heard_round=heard_round)
-        pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
         self.unanswered_bytes = pending.bytes_to  # By peer.
         self.asked_by = pending.asked_by  # Lets the driver trace requests.
-        requests = self._requests = Dispatcher(
-            replica, pending, buckets=buckets, clock=clock, dots=dots, limits=limits,
-            peer_timeouts=peer_timeouts, counters=counters, heard_round=heard_round,
+        self._requests = Dispatcher(
+            replica, pending, buckets=buckets, clock=self._clock, dots=dots, limits=self.limits,
+            peer_timeouts=self._peer_timeouts, counters=counters, heard_round=heard_round,
         )  # fmt: skip
-        self._listings = Listings(replica, pending, requests.admission, buckets, clock, counters)
-        self._build_maintenance(random, handoff_timer, reaping_timer)
+        self._listings = Listings(replica, pending, self._requests.admission, buckets, self._clock, counters)
 
-    def _build_maintenance(self, random: Randomness, handoff_timer: Timer, reaping_timer: Timer) -> None:
-        """Create the components for background work and inspection."""
-        replica, pending, requests, limits = self.replica, self._pending, self._requests, self.limits
-        buckets, throttle, counters, peer_timeouts = self._buckets, self._throttle, self.counters, self._peer_timeouts
-        linked, heard_round = self._handshakes.has_greeted, self._transfers.heard_round
-        self._handoff = Handoff(replica, pending, throttle, peer_timeouts, counters, handoff_timer, linked=linked)
-        self._leftovers = Leftovers(replica, pending, throttle, buckets, counters, self.timers.add(), linked=linked)
-        self._reaper = Reaper(
-            replica, counters, reaping_timer, interval_ms=limits.reap_interval_ms, heal=requests.heal,
-            heard_round=heard_round, random=random,
-        )  # fmt: skip
-        self._checkpoints = Checkpoints(replica, self.timers.add())
-        self._explanations = Explanations(
-            replica, pending, buckets, replica_timeout_ms=limits.replica_timeout_ms,
-            waits=self._reaper.waits,
-        )  # fmt: skip
-        self._anti_entropy = AntiEntropy(
-            replica, throttle, counters, self.timers.add(), interval_ms=limits.repair_interval_ms, linked=linked,
-            heard_round=heard_round, first_number=random.getrandbits(48), delays=self.congestion.delays,
-        )  # fmt: skip
-
-    def _steps_by_event(self) -> dict[type[Event], Callable[..., list[Effect]]]:
+    def _steps_by_event(self) -> Handlers:
         return {
             FromPeer: self._from_peer,
             FromClients: self._from_clients,
@@ -200,9 +179,7 @@ class Node:
             Tick: self._tick,
         }
 
-    def _handlers_with_room(self) -> dict[type[PeerMessage], Handler]:
-        """Return the handler for each type of peer message, for use while the disk is not full."""
-        responder = self._anti_entropy.responder
+    def _own_handlers(self) -> Handlers:
         return {
             peer.StoreReplica: self._incoming.store,
             peer.StoreReplicas: self._incoming.store_all,
@@ -213,28 +190,11 @@ class Node:
             peer.ReplicaFetched: self._requests.fetched,
             peer.ReplicaRefused: self._requests.refused,
             peer.Forward: self._forward,
-            peer.Ping: self._ping,
-            peer.Pong: self._pong,
             peer.Hello: self._hello,
-            peer.Refusal: self._handshakes.refused,
+            ListKeys: self._listings.begin,
             peer.ListReplica: self._listings.list_replica,
-            peer.Inspect: self._explanations.inspect,
             **dict.fromkeys(ANSWERS, self._pending.on_response),
             **dict.fromkeys(TO_ROUTER, self._to_router),
-            background.FetchPartition: self._transfers.page_wanted,
-            background.PartitionPage: self._transfers.page,
-            background.RoundsRequest: self._hint_eligibility.wanted,
-            background.RoundsResponse: self._hint_eligibility.told,
-            background.CompareRecords: self._leftovers.compare,
-            background.RecordsCompared: self._leftovers.compared,
-            layouts.LayoutStatusRequest: self._progress.asked,
-            **dict.fromkeys(background.IN_PASSES, self._reaper.hears),
-            background.CompareHashes: responder.hashes_wanted,
-            background.Hashes: self._anti_entropy.hashes,
-            background.CompareKeys: responder.keys_wanted,
-            background.LeafKeys: self._anti_entropy.answered,
-            background.SwapRecords: responder.swap_wanted,
-            background.RecordsSwapped: self._anti_entropy.answered,
         }
 
     def step(self, event: Event, now: Now) -> list[Effect]:
@@ -272,14 +232,9 @@ class Node:
     def _view_changed(self, event: ViewChanged, now: Now) -> list[Effect]:
         before, view = self.placement, event.view
         placement = self.placement = Placement(view, before)
-        effects: list[Effect] = self._handshakes.view_changed(placement, now.monotonic_ms)
-        effects += self.clock_monitor.on_view_changed(placement, now)
-        effects += self._transfers.view_changed(placement, before, now)
-        self._hint_eligibility.view_changed(placement, now)
-        self._anti_entropy.view_changed(placement, now)
-        self._reaper.on_view_changed(placement)
-        self._handoff.view_changed(placement, now)
-        self._leftovers.view_changed(placement, now)
+        effects: list[Effect] = []
+        for component in self._components:
+            effects += component.on_view(placement, before, now) or ()
         if before is not None and before.layout != placement.layout:
             effects += self._requests.owners_changed(placement, now) + self._listings.owners_changed(placement, now)
             for sender, message, _ in self._fence.adopted(now):
@@ -363,13 +318,6 @@ class Node:
     def _to_router(self, sender: NodeId, message: MembershipMessage, placement: Placement, now: Now) -> list[Effect]:
         return [ToRouter(placement.view.cluster, sender, message)]
 
-    def _ping(self, sender: NodeId, message: peer.Ping, placement: Placement, now: Now) -> list[Effect]:
-        return [Send(sender, self.clock_monitor.pong_for(message, now))]
-
-    def _pong(self, sender: NodeId, message: peer.Pong, placement: Placement, now: Now) -> list[Effect]:
-        news = ToRouter(placement.view.cluster, sender, message)
-        return [news, *self.clock_monitor.on_pong(sender, message, placement, now)]
-
     def _forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:
         origin, request, left_ms = (sender, message.request), message.message, message.deadline_ms
         if self.stopping:
@@ -396,52 +344,25 @@ class Node:
     def _from_client(
         self, client: bytes, request: ClientRequest, waited_ms: int, placement: Placement, now: Now
     ) -> list[Effect]:
-        if self.clock_monitor.refusal and isinstance(request, DataRequest | ListKeys):
+        if self.clock_monitor.refusal and REQUEST_TYPES[type(request)].serves_data:
             return [Reply(client, self._clock_refusal(request))]
         if isinstance(request, DataRequest):
             deadline_ms = request.deadline_ms - waited_ms
             return self._requests.admit(client, request, placement, now, deadline_ms=deadline_ms)
         if error := REQUEST_TYPES[type(request)].level_error(placement.level):
             return [Reply(client, Refused(request.request, error))]
-        if isinstance(request, FinalizeUpgrade):
-            return finalize_upgrade(client, request, placement, self._handshakes)
-        if isinstance(request, DescribeCluster):
-            return describe_cluster(client, request, placement, self._buckets, self.limits, self.counters)
-        if isinstance(request, DescribeNode):
-            return self._describe_node(client, request, placement, now)
-        if isinstance(request, ChangeMember):
-            return change_member(client, request, placement)
-        if isinstance(request, Compact):
-            return compact(client, request, placement, self.store)
-        if isinstance(request, Repair):
-            return self._anti_entropy.repair(client, request, placement, now)
-        if isinstance(request, CheckpointRequest):
-            return self._checkpoints.ask(client, request, now)
-        deadline_ms = request.deadline_ms - waited_ms
-        due_ms = self._requests.admission.due_ms(request, placement, now, deadline_ms=deadline_ms)
+        if type(request) in REQUESTS_WITH_DEADLINE:
+            return self._admit(client, request, waited_ms, placement, now)
+        if request.cluster not in ("", placement.view.cluster) and type(request) is not DescribeNode:
+            reason = placement.other_cluster(request.cluster)
+            self.counters["requests.foreign"] += 1
+            warning = LogEvent("cluster.refused", {"reason": reason}, "warning")
+            return [Reply(client, Refused(request.request, reason)), warning]
+        return self._handlers[type(request)](client, request, placement, now)
+
+    def _admit(self, client: bytes, request: Any, waited_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        """Pass a request with a deadline to its handler, unless it is invalid or late or the node is overloaded."""
+        due_ms = self._requests.admission.due_ms(request, placement, now, deadline_ms=request.deadline_ms - waited_ms)
         if not isinstance(due_ms, int):
             return [Reply(client, due_ms)]
-        if isinstance(request, ListKeys):
-            return self._listings.begin(client, request, due_ms, placement, now)
-        return self._explanations.begin(client, request, due_ms, placement, now)
-
-    def _describe_node(self, client: bytes, request: DescribeNode, placement: Placement, now: Now) -> list[Effect]:
-        served = self.request_statistics
-        counters = self.counters | self._anti_entropy.statistics(now) | self._pending.statistics()
-        counters |= {"reads.with_siblings": served.siblings, "tombstones.waiting": self._reaper.waiting}
-        counters |= self._leftovers.statistics(placement) | self.clock_monitor.statistics()
-        counters |= self._progress.statistics(placement, now)
-        counters |= compaction_statistics(self.store)
-        told = (*notices(placement), *self._transfers.notices(placement), *self._hint_eligibility.notices(placement))
-        told += (*self._leftovers.notices(placement), *self._anti_entropy.notices(placement, now))
-        told += (*self._buckets.notices(now.monotonic_ms), *self.clock_monitor.notices(), *upgrade_notices(placement))
-        told += tuple(self._progress.notices(placement, now))
-        told += compaction_notices(self.store)
-        uptime_ms, hints = now.monotonic_ms - self._started_ms, self._handoff.describe(now)
-        statistics = statistics_of(placement, self.replica, self._buckets, self.limits, served, self.turns)
-        me, cluster, store = placement.view.me, placement.view.cluster, self.store
-        described = NodeDescription(
-            request.request, me.id, me.name, cluster, counters, told, store.engine, store.durability, uptime_ms, hints,
-            statistics, __version__, NEWEST_LEVEL, placement.view.level,
-        )  # fmt: skip
-        return [Reply(client, described)]
+        return self._handlers[type(request)](client, request, due_ms, placement, now)

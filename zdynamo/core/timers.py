@@ -39,8 +39,11 @@ class Timers:
         self.all: list[Timer] = []
         self.next_due_ms = NEVER
 
-    def add(self) -> Timer:
+    def add(self, callback: Callable[..., Any] | None = None) -> Timer:
+        """Create a timer. If `callback` is omitted, assign it before the timer is due."""
         timer = Timer(self)
+        if callback:
+            timer.callback = callback
         self.all.append(timer)
         return timer
 

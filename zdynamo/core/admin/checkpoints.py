@@ -9,14 +9,22 @@ exists. Every write that W replicas had acknowledged by then is in W checkpoints
 moment.
 """
 
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.replica import partitions, startup_check
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
-from zdynamo.core.timers import NEVER, Timer
+from zdynamo.core.timers import NEVER
 from zdynamo.errors import CheckpointFailed
-from zdynamo.protocol.client import CheckpointPart, CheckpointRequest, CheckpointStepped, ReadCheckpoint, Refused
+from zdynamo.protocol.client import (
+    Checkpoint,
+    CheckpointPart,
+    CheckpointRequest,
+    CheckpointStepped,
+    ReadCheckpoint,
+    Refused,
+)
 
 HELD_MS = 60_000  # Maximum time between the "hold" and "make" steps.
 BUSY_MS = 30_000  # Idle time after which another backup may replace the current one.
@@ -24,28 +32,26 @@ OLD = "what this node holds has turned out to be an old copy since the backup be
 UNREAD_MS = 600_000  # Idle time after which a checkpoint is deleted.
 
 
-class Checkpoints:
+class Checkpoints(Service):
     """Serves the checkpoint requests of one backup at a time."""
 
-    def __init__(self, replica: Replica, timer: Timer) -> None:
-        self._replica = replica
-        self._store = replica.store
-        self._timer = timer
-        timer.callback = self.lapse
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self._timer = context.timers.add(self.on_timeout)
         self._backup = ""
         self._busy_until_ms = 0
         self._old = 0  # The count of stale partitions when the backup began.
         self._store.drop_checkpoint()  # The previous process may have left one.
 
-    def ask(self, client: bytes, request: CheckpointRequest, now: Now) -> list[Effect]:
-        """Perform a backup step, or read from the checkpoint."""
-        if isinstance(request, ReadCheckpoint):
-            return self._read(client, request, now)
+    def handlers(self) -> Handlers:
+        return {Checkpoint: self.on_step, ReadCheckpoint: self.on_read}
+
+    def on_step(self, client: bytes, request: Checkpoint, placement: Placement, now: Now) -> list[Effect]:
         if request.step == "hold" and request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
             return [Reply(client, Refused(request.request, "another backup is being made: wait for it"))]
         if request.step == "hold":
             self._backup = request.backup
-            self._old = self._replica.partitions.old
+            self._old = self._partitions.old
             self._replica.keeps_all = True
             self._store.begin_checkpoint()
             self._timer.set(now.monotonic_ms + HELD_MS)
@@ -54,7 +60,7 @@ class Checkpoints:
             return [_refused(client, request)]
         elif request.step == "drop":
             self._end()
-        elif self._replica.partitions.old > self._old:
+        elif self._partitions.old > self._old:
             self._end()
             return [Reply(client, Refused(request.request, OLD))]
         elif self._replica.keeps_all:
@@ -63,7 +69,7 @@ class Checkpoints:
             return [_refused(client, request)]
         return [Reply(client, CheckpointStepped(request.request))]
 
-    def _read(self, client: bytes, request: ReadCheckpoint, now: Now) -> list[Effect]:
+    def on_read(self, client: bytes, request: ReadCheckpoint, placement: Placement, now: Now) -> list[Effect]:
         if request.backup != self._backup:
             return [_refused(client, request)]
         self._timer.set(now.monotonic_ms + UNREAD_MS)
@@ -74,7 +80,7 @@ class Checkpoints:
             return [Reply(client, Refused(request.request, str(error)))]
         return [Reply(client, CheckpointPart(request.request, data))]
 
-    def lapse(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, placement: Placement, now: Now) -> list[Effect]:
         """Abandon a backup whose client has timed out."""
         self._end()
         return []

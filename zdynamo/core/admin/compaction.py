@@ -1,40 +1,48 @@
 """Handle `zdynamo compact`, and report the state of compaction to operators."""
 
-from zdynamo.core.events import Effect, Reply
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import Service
+from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.store import Store
 from zdynamo.protocol.client import Compact, CompactionProgress, Refused
 
 RESTARTED = "the node restarted during the compaction: run zdynamo compact again"
 
 
-def compact(client: bytes, request: Compact, placement: Placement, store: Store) -> list[Effect]:
-    """Start a compaction of the whole store if the request asks for one, and reply with its progress."""
-    if request.cluster and request.cluster != placement.view.cluster:
-        return [Reply(client, Refused(request.request, placement.other_cluster(request.cluster)))]
-    if request.start:
-        store.compact()
-    status = store.compaction
-    if status.manual == "never":
-        return [Reply(client, Refused(request.request, RESTARTED))]
-    size, _ = store.sizes()
-    progress = CompactionProgress(
-        request.request, status.manual == "finished", status.ranges_done, status.ranges_total, size, status.manual_error
-    )
-    return [Reply(client, progress)]
+class Compaction(Service):
+    """Starts manual compactions of the store, and reports on all compactions."""
 
+    def handlers(self) -> Handlers:
+        return {Compact: self.on_compact}
 
-def compaction_statistics(store: Store) -> dict[str, int]:
-    """Return the values of the compaction metrics. The memory engine has none."""
-    if store.engine == "memory":
-        return {}
-    return {
-        "store.garbage_bytes": sum(store.garbage.values()),
-        "store.compactions": store.compaction.compactions,
-        "store.compaction_blocked": int(bool(store.compaction.error)),
-    }
+    def on_compact(self, client: bytes, request: Compact, placement: Placement, now: Now) -> list[Effect]:
+        """Start a compaction of the whole store if the request asks for one, and reply with its progress."""
+        if request.start:
+            self._store.compact()
+        status = self._store.compaction
+        if status.manual == "never":
+            return [Reply(client, Refused(request.request, RESTARTED))]
+        size, _ = self._store.sizes()
+        progress = CompactionProgress(
+            request.request,
+            status.manual == "finished",
+            status.ranges_done,
+            status.ranges_total,
+            size,
+            status.manual_error,
+        )
+        return [Reply(client, progress)]
 
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        """Return the values of the compaction metrics. The memory engine has none."""
+        if self._store.engine == "memory":
+            return {}
+        return {
+            "store.garbage_bytes": sum(self._store.garbage.values()),
+            "store.compactions": self._store.compaction.compactions,
+            "store.compaction_blocked": int(bool(self._store.compaction.error)),
+        }
 
-def compaction_notices(store: Store) -> tuple[str, ...]:
-    error = store.compaction.error
-    return (f"disk space cannot be reclaimed because {error}",) if error else ()
+    def notices(self, placement: Placement, now: Now) -> tuple[str, ...]:
+        error = self._store.compaction.error
+        return (f"disk space cannot be reclaimed because {error}",) if error else ()

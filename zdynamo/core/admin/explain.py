@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from zdynamo.core.buckets.catalog import Buckets
-from zdynamo.core.coordinator.pending import Operation, Pending, answer
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.pending import Operation, answer
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import Sibling, digest_of
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key, storage_key
@@ -32,24 +32,16 @@ class Explanation(Operation):
         self.states: dict[NodeId, ReplicaState] = {}
 
 
-class Explanations:
+class Explanations(Service):
     """Coordinates `Explain` requests, and serves the `Inspect` requests of peers."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        pending: Pending,
-        buckets: Buckets,
-        *,
-        replica_timeout_ms: int,
-        waits: Callable[[bytes, Now], str],
-    ) -> None:
-        """Use `waits` to look up why the dead record under a storage key has not been reaped yet."""
-        self._replica = replica
-        self._pending = pending
-        self._buckets = buckets
-        self._patience_ms = PATIENCE * replica_timeout_ms
-        self._waits = waits
+    def __init__(self, context: NodeContext, waits: Callable[[bytes, Now], str]) -> None:
+        super().__init__(context)
+        self._patience_ms = PATIENCE * context.limits.replica_timeout_ms
+        self._waits = waits  # Returns the reason why the dead record under a storage key is not reaped yet.
+
+    def handlers(self) -> Handlers:
+        return {Explain: self.begin, Inspect: self.inspect, Inspected: self._pending.on_response}
 
     def begin(self, client: bytes, request: Explain, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Start an admitted request by querying the key's owners and fallbacks."""
@@ -100,7 +92,7 @@ class Explanations:
 
     def _held(self, key: bytes, placement: Placement, now: Now) -> ReplicaState:
         """Return the local state of a key, without its values."""
-        copy, partition = self._replica.load(key), self._replica.partitions.of(key)
+        copy, partition = self._replica.load(key), self._partitions.of(key)
         record = copy.record
         dead = bool(copy.encoded) and self._replica.is_dead(key, record)
         return ReplicaState(

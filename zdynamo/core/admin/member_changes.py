@@ -4,7 +4,8 @@ An accepted request only sets a status in the member table, and `membership/reba
 Requests are therefore idempotent, and the change continues if the client disconnects.
 """
 
-from zdynamo.core.events import Effect, Reply, ToRouter
+from zdynamo.core.component import Component, Handlers
+from zdynamo.core.events import Effect, Now, Reply, ToRouter
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
 from zdynamo.protocol.cluster import MemberStatus, NodeId
@@ -13,20 +14,24 @@ from zdynamo.protocol.layouts import MemberStatusChange
 STATUS: dict[str, MemberStatus] = {"join": "member", "leave": "leaving", "remove": "removed"}
 
 
-def change_member(client: bytes, request: ChangeMember, placement: Placement) -> list[Effect]:
-    """Pass the request to the router thread, or refuse it."""
-    reason = refusal(request, placement)
-    if reason:
-        return [Reply(client, Refused(request.request, reason))]
-    wish = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
-    return [ToRouter(placement.view.cluster, placement.me, wish), Reply(client, MemberChanged(request.request))]
+class MemberChanges(Component):
+    """Serves `zdynamo join`, `zdynamo leave` and `zdynamo remove`."""
+
+    def handlers(self) -> Handlers:
+        return {ChangeMember: self.on_change}
+
+    def on_change(self, client: bytes, request: ChangeMember, placement: Placement, now: Now) -> list[Effect]:
+        """Pass the request to the router thread, or refuse it."""
+        reason = refusal(request, placement)
+        if reason:
+            return [Reply(client, Refused(request.request, reason))]
+        wish = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
+        return [ToRouter(placement.view.cluster, placement.me, wish), Reply(client, MemberChanged(request.request))]
 
 
 def refusal(request: ChangeMember, placement: Placement) -> str:
     """Return the reason to refuse the request, or an empty string."""
     member = placement.members.get(request.member)
-    if request.cluster and request.cluster != placement.view.cluster:
-        return placement.other_cluster(request.cluster)
     if member is None:
         return f"there is no member {request.member}: see zdynamo members"
     name = member.record.name

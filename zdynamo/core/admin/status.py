@@ -1,90 +1,85 @@
 """Builds the topology, statistics and notices that a node reports to clients."""
 
+from collections.abc import Callable, Iterator, Sequence
+
+from zdynamo import __version__
 from zdynamo.core.admin.request_metrics import BOUNDS_US, DurationRecorder, RequestStatistics
-from zdynamo.core.buckets.catalog import Buckets, table_digest
-from zdynamo.core.events import Effect, LogEvent, Reply
-from zdynamo.core.replica.replica import Replica
+from zdynamo.core.buckets.catalog import table_digest
+from zdynamo.core.component import Component, Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import ClientLimits, DescribeCluster, Refused, Topology
-from zdynamo.protocol.statistics import Digests, Statistics, StoreSizes
+from zdynamo.protocol.client import ClientLimits, DescribeCluster, DescribeNode, NodeDescription, Topology
+from zdynamo.protocol.levels import NEWEST_LEVEL
+from zdynamo.protocol.statistics import Digests, HintsHeld, Statistics, StoreSizes
 
 
-def describe_cluster(
-    client: bytes,
-    request: DescribeCluster,
-    placement: Placement,
-    buckets: Buckets,
-    limits: NodeLimits,
-    counters: dict[str, int],
-) -> list[Effect]:
-    """Reply with the topology, or refuse a request that names another cluster."""
-    if not request.cluster or request.cluster == placement.view.cluster:
-        return [Reply(client, _topology(request, placement, buckets, limits))]
-    reason = placement.other_cluster(request.cluster)
-    counters["requests.foreign"] += 1
-    return [Reply(client, Refused(request.request, reason)), LogEvent("cluster.refused", {"reason": reason}, "warning")]
+class Status(Service):
+    """Describes the cluster and this node, including the statistics and notices of the other components."""
 
+    def __init__(
+        self,
+        context: NodeContext,
+        components: Sequence[Component],
+        hints: Callable[[Now], tuple[HintsHeld, ...]],
+        now: Now,
+    ) -> None:
+        super().__init__(context)
+        self.requests = RequestStatistics()
+        self.turns = DurationRecorder()  # Durations of event-loop iterations.
+        self._components = (self, *components)
+        self._hints = hints
+        self._started_at_ms = now.monotonic_ms
 
-def _topology(request: DescribeCluster, placement: Placement, buckets: Buckets, limits: NodeLimits) -> Topology:
-    view = placement.view
-    return Topology(
-        request.request,
-        view.cluster,
-        view.me.id,
-        view.constants,
-        view.members,
-        view.layout,
-        view.number,
-        view.table_digest,
-        buckets.table,
-        ClientLimits(limits.key_bytes_max, limits.value_bytes_max),
-        view.removed,
-        view.level,
-    )
+    def handlers(self) -> Handlers:
+        return {DescribeCluster: self.describe_cluster, DescribeNode: self.describe_node}
 
+    def describe_cluster(self, client: bytes, request: DescribeCluster, placement: Placement, now: Now) -> list[Effect]:
+        view, limits = placement.view, ClientLimits(self._limits.key_bytes_max, self._limits.value_bytes_max)
+        topology = Topology(
+            request.request, view.cluster, view.me.id, view.constants, view.members, view.layout, view.number,
+            view.table_digest, self._buckets.table, limits, view.removed, view.level,
+        )  # fmt: skip
+        return [Reply(client, topology)]
 
-def statistics_of(
-    placement: Placement,
-    replica: Replica,
-    buckets: Buckets,
-    limits: NodeLimits,
-    requests: RequestStatistics,
-    turns: DurationRecorder,
-) -> Statistics:
-    view = placement.view
-    return Statistics(
-        limits.r,
-        limits.w,
-        BOUNDS_US,
-        requests.requests(),
-        turns.histogram(),
-        StoreSizes(replica.keys, *replica.store.sizes()),
-        Digests(view.table_digest, view.layout.digest, table_digest(buckets.table)),
-        view.buckets_differ,
-        view.views_differ,
-    )
+    def describe_node(self, client: bytes, request: DescribeNode, placement: Placement, now: Now) -> list[Effect]:
+        view, store, counters = placement.view, self._store, dict(self._counters)
+        for component in self._components:
+            counters |= component.statistics(placement, now)
+        notices = tuple(notice for component in self._components for notice in component.notices(placement, now))
+        sizes = StoreSizes(self._replica.keys, *store.sizes())
+        digests = Digests(view.table_digest, view.layout.digest, table_digest(self._buckets.table))
+        statistics = Statistics(
+            self._limits.r, self._limits.w, BOUNDS_US, self.requests.requests(), self.turns.histogram(), sizes, digests,
+            view.buckets_differ, view.views_differ,
+        )  # fmt: skip
+        description = NodeDescription(
+            request.request, view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
+            now.monotonic_ms - self._started_at_ms, self._hints(now), statistics, __version__, NEWEST_LEVEL, view.level,
+        )  # fmt: skip
+        return [Reply(client, description)]
 
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        return self._pending.statistics() | {"reads.with_siblings": self.requests.siblings}
 
-def notices(placement: Placement) -> tuple[str, ...]:
-    """Return operator notices about replication, unavailable members and diverging views."""
-    view = placement.view
-    found = []
-    copies = min(map(len, placement.readers))
-    if placement.forming:
-        found.append(placement.forming)
-    elif copies < view.constants.n:
-        found.append(f"each key has {copies} of {view.constants.n} copies: more members are needed")
-    down = [member.record.name for member in view.members if member.state == "down"]
-    if down:
-        found.append(f"down: {', '.join(sorted(down))}")
-    cut = [member.record.name for member in view.members if member.state == "unreachable"]
-    if cut:
-        found.append(f"unreachable from here, though others reach it: {', '.join(sorted(cut))} (check the links)")
-    if view.views_differ:
-        others = ", ".join(sorted(placement.name_of(node) for node in view.views_differ))
-        found.append(f"other members or another layout are seen by {others}, for long (check the links)")
-    if view.buckets_differ:
-        others = ", ".join(sorted(placement.name_of(node) for node in view.buckets_differ))
-        found.append(f"bucket tables differ: {others} (compare [buckets] in their configuration)")
-    return tuple(found)
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        """Yield operator notices about replication, unavailable members and diverging views."""
+        view = placement.view
+        copies = min(map(len, placement.readers))
+        if placement.forming:
+            yield placement.forming
+        elif copies < view.constants.n:
+            yield f"each key has {copies} of {view.constants.n} copies: more members are needed"
+        down = [member.record.name for member in view.members if member.state == "down"]
+        if down:
+            yield f"down: {', '.join(sorted(down))}"
+        cut = [member.record.name for member in view.members if member.state == "unreachable"]
+        if cut:
+            yield f"unreachable from here, though others reach it: {', '.join(sorted(cut))} (check the links)"
+        if view.views_differ:
+            others = ", ".join(sorted(placement.name_of(node) for node in view.views_differ))
+            yield f"other members or another layout are seen by {others}, for long (check the links)"
+        if view.buckets_differ:
+            others = ", ".join(sorted(placement.name_of(node) for node in view.buckets_differ))
+            yield f"bucket tables differ: {others} (compare [buckets] in their configuration)"
+        yield from self._buckets.notices(now.monotonic_ms)

@@ -1,6 +1,9 @@
 """Checks an operator's request to finalize an upgrade. `membership/level_upgrade.py` then raises the level."""
 
-from zdynamo.core.events import Effect, Reply, ToRouter
+from collections.abc import Iterator
+
+from zdynamo.core.component import Component, Handlers
+from zdynamo.core.events import Effect, Now, Reply, ToRouter
 from zdynamo.core.peers.handshake import Handshakes
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade, Refused
@@ -8,28 +11,31 @@ from zdynamo.protocol.internal import PrepareLevel
 from zdynamo.protocol.levels import NEWEST_LEVEL, RELEASES
 
 
-def finalize_upgrade(
-    client: bytes, request: FinalizeUpgrade, placement: Placement, handshakes: Handshakes
-) -> list[Effect]:
-    """Pass the request to the router thread, or refuse it. A repeated request succeeds and changes nothing."""
-    view, started = placement.view, Reply(client, FinalizeStarted(request.request))
-    if request.cluster and request.cluster != view.cluster:
-        return [Reply(client, Refused(request.request, placement.other_cluster(request.cluster)))]
-    if request.level <= view.level.prepared:
-        return [started]
-    if obstacle := _find_obstacle(request.level, placement, handshakes):
-        return [Reply(client, Refused(request.request, obstacle))]
-    return [ToRouter(view.cluster, placement.me, PrepareLevel(request.level)), started]
+class Upgrades(Component):
+    """Serves `zdynamo upgrade finalize`."""
 
+    def __init__(self, handshakes: Handshakes) -> None:
+        self._handshakes = handshakes
 
-def upgrade_notices(placement: Placement) -> tuple[str, ...]:
-    """Return the `status` notice about an unfinished upgrade, if there is one."""
-    level = placement.view.level
-    if level.active < level.prepared:
-        return (f"feature level {level.prepared} is prepared but not active: see zdynamo upgrade status",)
-    if level.active < NEWEST_LEVEL:
-        return (f"feature level {level.active} of {NEWEST_LEVEL}: upgrade every node, then zdynamo upgrade finalize",)
-    return ()
+    def handlers(self) -> Handlers:
+        return {FinalizeUpgrade: self.on_finalize}
+
+    def on_finalize(self, client: bytes, request: FinalizeUpgrade, placement: Placement, now: Now) -> list[Effect]:
+        """Pass the request to the router thread, or refuse it. A repeated request succeeds and changes nothing."""
+        view, started = placement.view, Reply(client, FinalizeStarted(request.request))
+        if request.level <= view.level.prepared:
+            return [started]
+        if obstacle := _find_obstacle(request.level, placement, self._handshakes):
+            return [Reply(client, Refused(request.request, obstacle))]
+        return [ToRouter(view.cluster, placement.me, PrepareLevel(request.level)), started]
+
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        """Yield the `status` notice about an unfinished upgrade, if there is one."""
+        level = placement.view.level
+        if level.active < level.prepared:
+            yield f"feature level {level.prepared} is prepared but not active: see zdynamo upgrade status"
+        elif level.active < NEWEST_LEVEL:
+            yield f"feature level {level.active} of {NEWEST_LEVEL}: upgrade every node, then zdynamo upgrade finalize"
 
 
 def _find_obstacle(level: int, placement: Placement, handshakes: Handshakes) -> str:

@@ -122,8 +122,6 @@ class RepairSessions:
 
 def _refusal(request: Repair, placement: Placement) -> str:
     partition = request.partition
-    if request.cluster and request.cluster != placement.view.cluster:
-        return placement.other_cluster(request.cluster)
     if partition == ALL:
         return ""
     if not 0 <= partition < placement.partitions:

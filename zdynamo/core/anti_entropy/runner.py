@@ -6,7 +6,7 @@ from zdynamo.core.anti_entropy.exchange import Exchange
 from zdynamo.core.anti_entropy.hashes import both_own
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Place, RepairSessions
-from zdynamo.core.congestion import TransferDelays
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -18,23 +18,15 @@ EXCHANGES_MAX = 8  # Maximum number of concurrent exchanges.
 QUIET_MS = 10_000  # Backoff after an exchange that found differences but repaired none.
 
 
-class Exchanges:
+class Exchanges(Service):
     """The running exchanges, at most one per partition and peer."""
 
     def __init__(
-        self,
-        records: RecordExchange,
-        sessions: RepairSessions,
-        counters: dict[str, int],
-        delays: TransferDelays,
-        *,
-        numbers: Iterator[int],
+        self, context: NodeContext, records: RecordExchange, sessions: RepairSessions, numbers: Iterator[int]
     ) -> None:
-        """Create a runner that takes its request numbers from `numbers`."""
+        super().__init__(context)
         self._records = records
         self._sessions = sessions
-        self._counters = counters
-        self._delays = delays
         self._numbers = numbers
         self._in_progress: dict[Place, Exchange] = {}  # An exchange moves to the end when it scans keys.
         self._known: dict[Place, int] = {}  # When each unresolved difference was found.
@@ -72,7 +64,7 @@ class Exchanges:
         for exchange in self._in_progress.values():
             if exchange.due_ms <= now.monotonic_ms:
                 exchange.extend(
-                    self._delays.round_trip_ms(placement.writers[exchange.partition], now.monotonic_ms), now
+                    self._congestion.delays.round_trip_ms(placement.writers[exchange.partition], now.monotonic_ms), now
                 )
         due = [exchange for exchange in self._in_progress.values() if exchange.due_ms <= now.monotonic_ms]
         looking = [exchange for exchange in due if exchange.step == "look"][:1]
@@ -97,7 +89,7 @@ class Exchanges:
             return self._went_on(exchange, exchange.keys(message, now), placement, now)
         return self._went_on(exchange, exchange.swapped(message, placement, now), placement, now)
 
-    def view_changed(self, placement: Placement) -> None:
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Abort the exchanges with peers that are down or no longer share the partition."""
         for (peer, partition), exchange in self._in_progress.items():
             if placement.is_down(peer) or not both_own(peer, partition, placement):
@@ -112,7 +104,7 @@ class Exchanges:
         self._known.pop(place, None)
         self._quiet.pop(place, None)
 
-    def statistics(self, now: Now) -> dict[str, int]:
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         """Return the gauges of unresolved differences, once at least one exchange has completed."""
         if not self._counters.get("compare.partitions"):
             return {}

@@ -7,26 +7,34 @@ session, this node queries every other owner regardless of ID.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import count
 
 from msgspec import Struct
 
 from zdynamo.core.anti_entropy.exchange import ANSWER_MS, DOWN, GARBLED, NOT_BUILT, RECOVERING, SILENT
-from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, digest_of, root_of, roots_of, shared
+from zdynamo.core.anti_entropy.hashes import (
+    ALL,
+    both_own,
+    decode_roots,
+    digest_of,
+    hashes_for,
+    root_of,
+    roots_of,
+    shared,
+)
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Place, RepairSessions
-from zdynamo.core.anti_entropy.responder import Responder
 from zdynamo.core.anti_entropy.runner import Exchanges
-from zdynamo.core.congestion import TransferDelays
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.handlers import HeardRound
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import LOOKS, Throttle
-from zdynamo.core.timers import NEVER, Timer
-from zdynamo.protocol.background import CompareHashes, Hashes, LeafKeys, RecordsSwapped
+from zdynamo.core.throttle import LOOKS
+from zdynamo.core.timers import NEVER
+from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.client import Repair
 from zdynamo.protocol.cluster import NodeId
 
@@ -46,46 +54,36 @@ class Pair(Struct):
     asked_ms: int = 0
 
 
-class AntiEntropy:
-    """Builds Merkle trees, compares roots with the other owners and starts exchanges."""
+class AntiEntropy(Service):
+    """Builds Merkle trees, compares roots with the other owners, and starts and serves exchanges."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        throttle: Throttle,
-        counters: dict[str, int],
-        timer: Timer,
-        *,
-        interval_ms: int,
-        linked: Callable[[NodeId], bool],
-        heard_round: HeardRound,
-        first_number: int,
-        delays: TransferDelays,
-    ) -> None:
-        """Compare roots with each peer every `interval_ms`, or only during repairs if it is zero.
-
-        `linked` reports whether a peer's current process has completed the handshake and so accepts requests.
-        """
-        self._replica = replica
-        self._trees = replica.trees
-        self._throttle = throttle
-        self._counters = counters
-        self._timer = timer
-        timer.callback = self.tick
-        self._interval_ms = interval_ms
-        self._linked = linked
+    def __init__(self, context: NodeContext, heard_round: HeardRound, first_number: int) -> None:
+        super().__init__(context)
+        self._trees = context.replica.trees
+        self._timer = context.timers.add(self.tick)
+        self._interval_ms = context.limits.repair_interval_ms  # If zero, roots are compared only during repairs.
         self._heard_round = heard_round
         self._numbers = count(first_number)  # Request numbers.
-        records = RecordExchange(replica, throttle, counters)
-        self.responder = Responder(replica.partitions, records, heard_round=heard_round)
+        self._records = RecordExchange(self._replica, self._throttle, self._counters)
         self._sessions = RepairSessions(first_number)
-        self._exchanges = Exchanges(records, self._sessions, counters, delays, numbers=self._numbers)
+        self._exchanges = Exchanges(context, self._records, self._sessions, self._numbers)
         self._layout = 0  # The layout number that `_pairs` was computed from.
         self._owned = 0  # partitions
         self._pairs: dict[NodeId, Pair] = {}  # The most recently served peer is last.
         self._build_due_ms = 0
 
-    def view_changed(self, placement: Placement, now: Now) -> None:
+    def handlers(self) -> Handlers:
+        return {
+            CompareHashes: self.on_compare_hashes,
+            CompareKeys: self.on_compare_keys,
+            SwapRecords: self.on_swap_records,
+            Hashes: self.on_hashes,
+            LeafKeys: self.on_response,
+            RecordsSwapped: self.on_response,
+            Repair: self.on_repair,
+        }
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Recompute the pairs after a layout change, and abort exchanges that cannot complete."""
         if placement.layout != self._layout:
             self._layout = placement.layout
@@ -98,7 +96,7 @@ class AntiEntropy:
                 for peer in peers
             }
             self._exchanges.owners_changed(placement)
-        self._exchanges.view_changed(placement)
+        self._exchanges.on_view(placement, before, now)
         self._plan(now)
 
     def tick(self, placement: Placement, now: Now) -> list[Effect]:
@@ -113,16 +111,36 @@ class AntiEntropy:
         effects = self._exchanges.act(placement, now)
         return self._go_on(effects + self._ask_roots(placement, now), placement, now)
 
-    def hashes(self, sender: NodeId, message: Hashes, placement: Placement, now: Now) -> list[Effect]:
+    def on_compare_hashes(self, sender: NodeId, message: CompareHashes, placement: Placement, now: Now) -> list[Effect]:
+        effects = self._heard_round(sender, message.partition, message.round, placement)
+        hashes = hashes_for(sender, message, placement, self._partitions)
+        return effects if hashes is None else [*effects, Send(sender, hashes)]
+
+    def on_compare_keys(self, sender: NodeId, message: CompareKeys, placement: Placement, now: Now) -> list[Effect]:
+        effects = self._heard_round(sender, message.partition, message.round, placement)
+        keys = self._records.keys_for(message) if self._can_exchange(sender, message, placement) else None
+        return effects if keys is None else [*effects, Send(sender, keys)]
+
+    def on_swap_records(self, sender: NodeId, message: SwapRecords, placement: Placement, now: Now) -> list[Effect]:
+        effects = self._heard_round(sender, message.partition, message.round, placement)
+        if not message.records or not self._can_exchange(sender, message, placement):
+            return effects
+        return [*effects, Send(sender, self._records.swapped(message, placement))]
+
+    def _can_exchange(self, sender: NodeId, message: CompareKeys | SwapRecords, placement: Placement) -> bool:
+        """Return False unless both nodes own the partition and it is not recovering on this node."""
+        return both_own(sender, message.partition, placement) and self._partitions[message.partition].is_settled
+
+    def on_hashes(self, sender: NodeId, message: Hashes, placement: Placement, now: Now) -> list[Effect]:
         if message.partition != ALL:
-            return self.answered(sender, message, placement, now)
+            return self.on_response(sender, message, placement, now)
         pair = self._pairs.get(sender)
         if pair is None or pair.asked != message.request:
             return []
         self._compare_roots(sender, pair, message, placement, now)
         return self._go_on([], placement, now)
 
-    def answered(
+    def on_response(
         self, sender: NodeId, message: Hashes | LeafKeys | RecordsSwapped, placement: Placement, now: Now
     ) -> list[Effect]:
         """Handle a peer's response within an exchange."""
@@ -130,7 +148,7 @@ class AntiEntropy:
         effects += self._exchanges.answered(sender, message, placement, now)
         return self._go_on(effects, placement, now)
 
-    def repair(self, client: bytes, request: Repair, placement: Placement, now: Now) -> list[Effect]:
+    def on_repair(self, client: bytes, request: Repair, placement: Placement, now: Now) -> list[Effect]:
         """Start a repair session or report its progress."""
         places = [(peer, number) for peer, pair in self._pairs.items() for number in pair.shared]
         waits = self._trees_notice() if self._trees.waiting else ""
@@ -141,13 +159,13 @@ class AntiEntropy:
             self._plan(now)
         return [told]
 
-    def statistics(self, now: Now) -> dict[str, int]:
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         """Return the gauges of tree building and comparisons."""
         trees = {"trees.built": self._owned - self._trees.waiting, "trees.owned": self._owned}
         alike = [pair.alike_ms for pair in self._pairs.values() if pair.leads]
         if alike:
             trees["compare.alike_ms"] = now.monotonic_ms - min(alike) if min(alike) >= 0 else -1
-        return trees | self._exchanges.statistics(now)
+        return trees | self._exchanges.statistics(placement, now)
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield operator notices about incomplete trees and known differences."""
@@ -172,12 +190,12 @@ class AntiEntropy:
             pair.due_ms = now.monotonic_ms + interval_ms
             if pair.queue or pair.asked is not None:
                 continue
-            if placement.is_down(peer) or not self._linked(peer):
+            if placement.is_down(peer) or not self._has_handshake(peer):
                 why = DOWN if placement.is_down(peer) else SILENT
                 self._sessions.missed(peer, now.monotonic_ms, f"{placement.name_of(peer)} {why}")
             elif self._owned > self._trees.waiting:
                 pair.asked, pair.asked_ms = next(self._numbers), now.monotonic_ms
-                digest = digest_of(roots_of(self._replica.partitions, pair.shared))
+                digest = digest_of(roots_of(self._partitions, pair.shared))
                 effects.append(Send(peer, CompareHashes(pair.asked, placement.layout, ALL, digest)))
         return effects
 
@@ -189,7 +207,7 @@ class AntiEntropy:
 
     def _compare_roots(self, peer: NodeId, pair: Pair, message: Hashes, placement: Placement, now: Now) -> None:
         """Compare the peer's roots with the local ones, and queue the partitions that differ."""
-        mine = [root_of(self._replica.partitions[number]) for number in pair.shared]
+        mine = [root_of(self._partitions[number]) for number in pair.shared]
         theirs = mine if message.same else decode_roots(message.hashes)
         if len(theirs) != len(mine):
             self._missed(peer, pair, GARBLED, placement)

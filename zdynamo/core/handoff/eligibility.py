@@ -5,13 +5,14 @@ and every owner would reject them. It therefore requests the rounds from the own
 sufficient: live owners are at most one round apart, and none advances without this node.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.handlers import HeardRound
-from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.timers import NEVER, Timer
+from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.fetch import AGAIN_MS, LINK_MS, ROUND_MAX
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.cluster import NodeId
@@ -19,20 +20,19 @@ from zdynamo.protocol.cluster import NodeId
 NOT_SURE = -1  # Reported if this node does not own the partition or may have lost its round.
 
 
-class HintEligibility:
+class HintEligibility(Service):
     """Requests the rounds of other nodes' partitions, and reports the rounds of this node's partitions."""
 
-    def __init__(
-        self, partitions: Partitions, timer: Timer, *, linked: Callable[[NodeId], bool], heard_round: HeardRound
-    ) -> None:
-        self._partitions = partitions
-        self._timer = timer
-        timer.callback = self.tick
-        self._linked = linked
+    def __init__(self, context: NodeContext, heard_round: HeardRound) -> None:
+        super().__init__(context)
+        self._timer = context.timers.add(self.tick)
         self._heard_round = heard_round
         self._asked_ms: dict[NodeId, int] = {}  # when each peer was asked last
 
-    def view_changed(self, placement: Placement, now: Now) -> None:
+    def handlers(self) -> Handlers:
+        return {RoundsRequest: self.on_request, RoundsResponse: self.on_response}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Retry immediately if rounds are missing, because more owners may now be reachable."""
         self._timer.set(now.monotonic_ms if self._partitions.rounds_lost else NEVER)
 
@@ -48,7 +48,7 @@ class HintEligibility:
             if placement.is_down(peer):
                 continue
             again_ms = self._asked_ms.get(peer, -AGAIN_MS) + AGAIN_MS
-            if not self._linked(peer):
+            if not self._has_handshake(peer):
                 due_ms = min(due_ms, now.monotonic_ms + LINK_MS)
             elif now.monotonic_ms < again_ms:
                 due_ms = min(due_ms, again_ms)
@@ -58,7 +58,7 @@ class HintEligibility:
         self._timer.set(due_ms)
         return effects
 
-    def wanted(self, sender: NodeId, message: RoundsRequest, placement: Placement, now: Now) -> list[Effect]:
+    def on_request(self, sender: NodeId, message: RoundsRequest, placement: Placement, now: Now) -> list[Effect]:
         """Respond with the known rounds of the partitions that this node owns."""
         rounds = tuple(
             partition.round
@@ -68,7 +68,7 @@ class HintEligibility:
         )
         return [Send(sender, RoundsResponse(rounds))]
 
-    def told(self, sender: NodeId, message: RoundsResponse, placement: Placement, now: Now) -> list[Effect]:
+    def on_response(self, sender: NodeId, message: RoundsResponse, placement: Placement, now: Now) -> list[Effect]:
         """Advance to the rounds that an owner reports. Discard local records that are two or more rounds behind."""
         if len(message.rounds) != len(placement.writers) or not self._partitions.rounds_lost:
             return []
@@ -81,7 +81,7 @@ class HintEligibility:
         self._timer.set(now.monotonic_ms)
         return effects
 
-    def notices(self, placement: Placement) -> Iterator[str]:
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield an operator notice while missing rounds prevent this node from storing hints."""
         unknown = self._unknown(placement)
         if not unknown:

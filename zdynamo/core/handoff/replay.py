@@ -5,18 +5,17 @@ stored the current local record. A fallback drops its copy with the last hint. I
 removed, its hint is retargeted to all current owners.
 """
 
-from collections.abc import Callable
 from itertools import islice
 
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.coordinator.pending import Operation, Pending
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.peers.timeouts import PeerTimeouts
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES, Throttle
+from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplayHint, ReplicaStored
@@ -54,37 +53,22 @@ class ReplayedHint(Operation):
         self.replay = replay  # May no longer be the target's current replay.
 
 
-class Handoff:
+class Handoff(Service):
     """Delivers this node's hints to their targets."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        pending: Pending,
-        throttle: Throttle,
-        peer_timeouts: PeerTimeouts,
-        counters: dict[str, int],
-        timer: Timer,
-        *,
-        linked: Callable[[NodeId], bool],
-    ) -> None:
-        """Send records only to peers for which `linked` reports a completed handshake."""
-        self._replica = replica
-        self._hints = replica.hints
-        self._pending = pending
-        self._throttle = throttle
+    def __init__(self, context: NodeContext, peer_timeouts: PeerTimeouts, timer: Timer) -> None:
+        super().__init__(context)
+        self._hints = context.replica.hints
         self._peer_timeouts = peer_timeouts
-        self._counters = counters
         self._timer = timer
         timer.callback = self.tick
-        self._linked = linked
         self._replays: dict[NodeId, Replay] = {}
         self._held_since_ms: dict[NodeId, int] = {}  # Since when each target has had hints at every check.
         self._layout = 0
         self._revised_to: tuple[NodeId, bytes] | None = None  # The retargeting cursor, or None if no scan is needed.
         self._needs_rescan = False  # The current scan has passed a hint that it could not retarget.
 
-    def view_changed(self, placement: Placement, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if placement.layout != self._layout:
             self._layout, self._revised_to = placement.layout, ("", b"")
@@ -105,7 +89,7 @@ class Handoff:
         if self._revised_to is not None:
             self._revise(placement, now)
         for target in list(self._hints.held):
-            if placement.is_down(target) or target in self._peer_timeouts.lost or not self._linked(target):
+            if placement.is_down(target) or target in self._peer_timeouts.lost or not self._has_handshake(target):
                 continue
             replay = self._replays.setdefault(target, Replay())
             if now.monotonic_ms >= replay.rest_until_ms:
@@ -126,7 +110,7 @@ class Handoff:
         key, target = operation.key, operation.target
         if xxh3_64_intdigest(self._replica.fetch(key)) == operation.digest:  # Otherwise it changed and is resent.
             self._counters["hints.replayed"] += self._hints.remove(target, key)
-            partition = self._replica.partitions.of(key)
+            partition = self._partitions.of(key)
             if not (partition.owned or partition.left_over or self._hints.targets_of(key)):
                 self._replica.drop(key)
         self._timer.by(now.monotonic_ms)
@@ -206,7 +190,7 @@ class Handoff:
             record = self._replica.fetch(key)
             if record:
                 effects.append(self._send(target, key, record, replay, placement, now))
-            elif self._replica.partitions.of(key).is_settled:  # Otherwise the record may return from quarantine.
+            elif self._partitions.of(key).is_settled:  # Otherwise the record may return from quarantine.
                 self._hints.remove(target, key)
         if not replay.on_way:
             replay.after = b""
@@ -223,7 +207,7 @@ class Handoff:
         self._throttle.spend(RECORD_BYTES + len(record))
         replay.on_way += 1
         replay.bytes_on_way += operation.size
-        round = self._replica.partitions.of(key).round
+        round = self._partitions.of(key).round
         return Send(target, ReplayHint(operation.number, ANSWER_MS, round, key, record))
 
     def _over(self, operation: ReplayedHint) -> None:

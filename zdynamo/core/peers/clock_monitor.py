@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from statistics import median_low
 from typing import Literal, NamedTuple
 
-from zdynamo.core.events import Effect, LogEvent, Now
+from zdynamo.core.component import Component, Handlers
+from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, partition_of
@@ -47,7 +48,7 @@ class Sample(NamedTuple):
         return max(0, abs(self.epoch_ms - other.epoch_ms) - self.error_ms - other.error_ms)
 
 
-class ClockMonitor:
+class ClockMonitor(Component):
     """The latest measurement of each peer's clock, and the state of this node's clock that follows from them."""
 
     def __init__(self, clock: HybridClock) -> None:
@@ -60,6 +61,9 @@ class ClockMonitor:
         self._offset_ms = 0  # How far the system clock is ahead of the median peer, or of the agreed time.
         self._evaluate_at_ms = 0
 
+    def handlers(self) -> Handlers:
+        return {Ping: self.on_ping, Pong: self.on_pong}
+
     def wall_ms(self, now: Now) -> int:
         """Return the agreed time, or the system time if there is none."""
         return now.wall_ms if self._agreed is None else now.monotonic_ms + self._agreed.epoch_ms
@@ -71,15 +75,18 @@ class ClockMonitor:
         bucket = request.bucket.encode()[:BUCKET_BYTES_MAX]  # Admission refuses a longer name afterwards.
         return not placement.readers_up[partition_of(bucket, request.key, placement.partitions)]
 
-    def pong_for(self, ping: Ping, now: Now) -> Pong:
-        """Return the response to a ping, with a reading of the system clock if the sender measures clocks."""
+    def on_ping(self, peer: NodeId, ping: Ping, placement: Placement, now: Now) -> list[Effect]:
+        """Respond to a ping, with a reading of the system clock if the sender measures clocks."""
         if ping.sent_at_ms is None:
-            return Pong(ping.sequence)
+            return [Send(peer, Pong(ping.sequence))]
         own = Sample(now.wall_ms - now.monotonic_ms)
         is_confirmed = self._agreed is not None and self._agree(self._agreed, own)
-        return Pong(ping.sequence, ClockReading(ping.sent_at_ms, now.wall_ms, is_confirmed))
+        return [Send(peer, Pong(ping.sequence, ClockReading(ping.sent_at_ms, now.wall_ms, is_confirmed)))]
 
     def on_pong(self, peer: NodeId, pong: Pong, placement: Placement, now: Now) -> list[Effect]:
+        return [ToRouter(placement.view.cluster, peer, pong), *self._measure(peer, pong, placement, now)]
+
+    def _measure(self, peer: NodeId, pong: Pong, placement: Placement, now: Now) -> list[Effect]:
         """Record the measurement that a pong completes."""
         reading, now_ms = pong.clock, now.monotonic_ms
         if peer not in placement.members or (reading and reading.ping_sent_at_ms > now_ms):
@@ -97,7 +104,7 @@ class ClockMonitor:
         self._samples[peer] = new
         return self.evaluate(placement, now) if is_news or now_ms >= self._evaluate_at_ms else []
 
-    def on_view_changed(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Forget removed members. A node that has moved to another cluster starts measuring again."""
         if placement.view.cluster != self._cluster:
             self._cluster, self._agreed, self.state = placement.view.cluster, None, "measuring"
@@ -122,12 +129,12 @@ class ClockMonitor:
         fields: dict[str, object] = {"state": self.state, "offset_ms": self._offset_ms}
         return [LogEvent("clock.changed", fields, "warning" if self._problem() else "info")]
 
-    def notices(self) -> Iterator[str]:
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield the notice for operators, if the clock needs attention."""
         if problem := self._problem():
             yield problem
 
-    def statistics(self) -> dict[str, int]:
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         """Return the gauges that metrics and the readiness check use."""
         states = ("measuring", "skewed", "holdover", "disputed")
         gauges = {f"clock.{state}": int(self.state == state) for state in states}

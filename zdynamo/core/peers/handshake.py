@@ -7,6 +7,7 @@ level, receives a Refusal.
 
 from dataclasses import dataclass
 
+from zdynamo.core.component import Component, Handlers
 from zdynamo.core.events import Effect, LogEvent, Now, Send, SendToAddress, ToRouter
 from zdynamo.core.membership.validation import is_valid_record
 from zdynamo.core.ring.placement import Placement
@@ -45,7 +46,7 @@ class Handshake:
     highest_level: int = 0  # The highest feature level that the peer's current process supports.
 
 
-class Handshakes:
+class Handshakes(Component):
     """The handshake state of every peer. Dropped frames are counted in `counters`."""
 
     def __init__(self, counters: dict[str, int]) -> None:
@@ -53,6 +54,9 @@ class Handshakes:
         self._refused: dict[str, int] = {}  # The time of the last refusal, by sender.
         self._counters = counters
         self._generation = 0  # This node's generation in the Hellos that it has sent.
+
+    def handlers(self) -> Handlers:
+        return {Refusal: self.on_refusal}
 
     def generation_of(self, peer: NodeId) -> int:
         """Return the generation of the peer's current process, or 0 if it is unknown."""
@@ -68,7 +72,7 @@ class Handshakes:
         """Return the highest feature level in the peer's last Hello."""
         return self._by_peer[peer].highest_level
 
-    def view_changed(self, placement: Placement, now_ms: int) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Send a Hello to new and restarted members, or to all members if this node's generation has changed."""
         for peer in self._by_peer.keys() - placement.members.keys():
             del self._by_peer[peer]
@@ -87,7 +91,7 @@ class Handshakes:
                     handshake.heard = 0  # The peer runs an older release, so its next Hello is refused.
                 if handshake.connected < generation or handshake.greeted < handshake.latest:
                     handshake.connected = generation
-                    effects.append(self.greet(peer, placement, now_ms))
+                    effects.append(self.greet(peer, placement, now.monotonic_ms))
         return effects
 
     def greet(self, peer: NodeId, placement: Placement, now_ms: int) -> Effect:
@@ -166,7 +170,7 @@ class Handshakes:
             return []
         return [self.greet(sender, placement, now_ms)]
 
-    def refused(self, sender: NodeId, message: Refusal, placement: Placement, now: Now) -> list[Effect]:
+    def on_refusal(self, sender: NodeId, message: Refusal, placement: Placement, now: Now) -> list[Effect]:
         """Log that a peer has refused this node."""
         return [_refused_us(sender, message)]
 

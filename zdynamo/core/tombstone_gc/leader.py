@@ -20,9 +20,10 @@ from typing import Literal
 
 from msgspec import Struct
 
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Randomness, Send
 from zdynamo.core.replica.handlers import HeardRound
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, KEYS_MAX, RECOVERING, Item, Participant
@@ -63,24 +64,14 @@ class Pass(Struct, kw_only=True):
     begin: int = 0  # The round that the participants are advancing to.
 
 
-class Reaper:
+class Reaper(Service):
     """Leads reaping passes, at most one per partition, and participates in the passes of other nodes."""
 
     def __init__(
-        self,
-        replica: Replica,
-        counters: dict[str, int],
-        timer: Timer,
-        *,
-        interval_ms: int,
-        heal: Heal,
-        heard_round: HeardRound,
-        random: Randomness,
+        self, context: NodeContext, timer: Timer, heal: Heal, heard_round: HeardRound, random: Randomness
     ) -> None:
-        """Create a reaper that waits at least `interval_ms` between sweeps of a partition."""
-        self._replica = replica
-        self._partitions = replica.partitions
-        self._counters = counters
+        super().__init__(context)
+        replica, counters, interval_ms = context.replica, context.counters, context.limits.reap_interval_ms
         self._timer = timer
         timer.callback = self.tick
         self._heal = heal
@@ -91,7 +82,7 @@ class Reaper:
         self._free_at_ms = 0  # The earliest time of the next scan.
         self._participant = Participant(replica, counters)
         self._stripper = Stripper(replica, counters)
-        self._handlers: dict[type, Callable[..., list[Effect]]] = {
+        self._handlers: Handlers = {
             ReapAsk: self._asked,
             ReapHeld: self._held,
             BeginRound: self._participant.begin_round,
@@ -100,7 +91,10 @@ class Reaper:
             Reaped: self._reaped,
         }
 
-    def on_view_changed(self, placement: Placement) -> None:
+    def handlers(self) -> Handlers:
+        return dict.fromkeys(self._handlers, self.on_message)
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         self._stripper.on_view_changed(placement)
         self.plan()
 
@@ -111,10 +105,8 @@ class Reaper:
             due_ms = min(due_ms, next(iter(self._passes.values())).due_ms)
         self._timer.set(min(due_ms, self._schedule.fresh_due_ms, self._stripper.due_ms))
 
-    @property
-    def waiting(self) -> int:
-        """The approximate number of local tombstones and records with an expiry time."""
-        return self._schedule.waiting
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        return {"tombstones.waiting": self._schedule.waiting}
 
     def in_progress(self) -> dict[str, int]:
         return {"passes": len(self._passes), "keys in passes": self._keys_in_progress}
@@ -158,7 +150,7 @@ class Reaper:
         seconds = max(0, max(sweep.due_ms, self._free_at_ms) - now.monotonic_ms + 999) // 1000
         return f"{sweep.reason}{'; ' if sweep.reason else ''}next pass in {seconds} s"
 
-    def hears(self, sender: NodeId, message: PassMessage, placement: Placement, now: Now) -> list[Effect]:
+    def on_message(self, sender: NodeId, message: PassMessage, placement: Placement, now: Now) -> list[Effect]:
         """Handle another leader's request, or a response in a pass that this node leads."""
         effects = self._handlers[type(message)](sender, message, placement, now)
         self.plan()

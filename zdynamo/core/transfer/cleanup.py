@@ -8,20 +8,20 @@ An owner that leaves a partition without a successor performs the same handoff b
 its records at that stage.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.buckets.catalog import Buckets
-from zdynamo.core.coordinator.pending import Operation, Pending
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.replica.partitions import Partition
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import LOOKS, RECORD_BYTES, Throttle
-from zdynamo.core.timers import NEVER, Timer
+from zdynamo.core.throttle import LOOKS, RECORD_BYTES
+from zdynamo.core.timers import NEVER
 from zdynamo.keyspace import lies_in, stretch
 from zdynamo.protocol.background import CompareRecords, RecordsCompared
 from zdynamo.protocol.cluster import NodeId
@@ -58,29 +58,12 @@ class Return(Operation):
         self.due_ms = due_ms
 
 
-class Leftovers:
+class Leftovers(Service):
     """Hands off leftover records, one page of one partition at a time."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        pending: Pending,
-        throttle: Throttle,
-        buckets: Buckets,
-        counters: dict[str, int],
-        timer: Timer,
-        *,
-        linked: Callable[[NodeId], bool],
-    ) -> None:
-        """Send requests only to peers for which `linked` reports a completed handshake."""
-        self._replica = replica
-        self._pending = pending
-        self._throttle = throttle
-        self._buckets = buckets
-        self._counters = counters
-        self._timer = timer
-        timer.callback = self.tick
-        self._linked = linked
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self._timer = context.timers.add(self.tick)
         self.pages_completed = 0
         self._numbers = 0
         self._page: Page | None = None
@@ -90,7 +73,10 @@ class Leftovers:
         self._brought: set[int] = set()  # Partitions without a successor whose handoff is complete.
         self._layout = 0
 
-    def view_changed(self, placement: Placement, now: Now) -> None:
+    def handlers(self) -> Handlers:
+        return {CompareRecords: self.on_compare, RecordsCompared: self.on_compared}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Discard all progress if the layout has changed, and schedule any pending handoff."""
         if placement.layout != self._layout:
             self._layout, self._page = placement.layout, None
@@ -101,7 +87,7 @@ class Leftovers:
 
     def left(self) -> list[int]:
         """Return the partitions that this node does not own but may still have records of."""
-        return [number for number, partition in self._replica.partitions.items() if partition.left_over]
+        return [number for number, partition in self._partitions.items() if partition.left_over]
 
     def to_bring(self, placement: Placement) -> list[int]:
         """Return the partitions that this node leaves without a successor and has not yet handed off."""
@@ -120,7 +106,7 @@ class Leftovers:
             self._timer.set(now_ms + pause_ms)
             return []
         for number in (*self.to_bring(placement), *self.left()):
-            partition = self._replica.partitions[number]
+            partition = self._partitions[number]
             rests = now_ms < self._rests_until_ms.get(number, 0)
             if partition.is_settled and not rests and (effects := self._begin(partition, placement, now)):
                 return effects
@@ -128,7 +114,7 @@ class Leftovers:
         self._timer.set(now_ms + AGAIN_MS if waits else NEVER)
         return []
 
-    def compare(self, sender: NodeId, message: CompareRecords, placement: Placement, now: Now) -> list[Effect]:
+    def on_compare(self, sender: NodeId, message: CompareRecords, placement: Placement, now: Now) -> list[Effect]:
         """As an owner, report which records differ here. Matching records are fsynced before the response."""
         number = message.partition
         if message.layout != placement.layout:
@@ -137,9 +123,9 @@ class Leftovers:
             return []
         if placement.me not in placement.writers[number] or len(message.items) > PAGE_RECORDS:
             return []
-        self._replica.store.want_sync()
+        self._store.want_sync()
         held = self._replica.copies([key for key, _ in message.items])
-        is_sure = self._replica.partitions[number].is_settled  # Otherwise the copy may be quarantined later.
+        is_sure = self._partitions[number].is_settled  # Otherwise the copy may be quarantined later.
         differs = tuple(
             at
             for at, (key, digest) in enumerate(message.items)
@@ -148,7 +134,7 @@ class Leftovers:
         self._throttle.spend(len(message.items) * RECORD_BYTES // LOOKS)
         return [Send(sender, RecordsCompared(message.request, placement.layout, differs))]
 
-    def compared(self, sender: NodeId, message: RecordsCompared, placement: Placement, now: Now) -> list[Effect]:
+    def on_compared(self, sender: NodeId, message: RecordsCompared, placement: Placement, now: Now) -> list[Effect]:
         """Record an owner's confirmations, and send it the records that differ."""
         page = self._page
         if page is None or page.number != message.request or sender not in page.waiting:
@@ -192,7 +178,7 @@ class Leftovers:
         number = partition.number
         digests: dict[bytes, int] = {}
         size, held = 0, False
-        for key, stored in self._replica.store.scan(*stretch(number, self._after.get(number, b""))):
+        for key, stored in self._store.scan(*stretch(number, self._after.get(number, b""))):
             if len(digests) >= PAGE_RECORDS or size >= PAGE_BYTES:
                 break
             if not partition.owned and self._replica.hints.targets_of(key):
@@ -204,7 +190,7 @@ class Leftovers:
             self._ends_with(partition, held=held)
             return []
         owners = {owner for owner in _home(number, placement) if owner != placement.me}
-        asked = {owner for owner in owners if not placement.is_down(owner) and self._linked(owner)}
+        asked = {owner for owner in owners if not placement.is_down(owner) and self._has_handshake(owner)}
         if not asked:
             return []
         self._numbers += 1
@@ -228,7 +214,7 @@ class Leftovers:
         self._after.pop(partition.number, None)
         if partition.owned:
             self._brought.add(partition.number)
-        elif not held and next(self._replica.store.scan(*stretch(partition.number)), None) is None:
+        elif not held and next(self._store.scan(*stretch(partition.number)), None) is None:
             partition.nothing_left()
 
     def _return(self, page: Page, owner: NodeId, key: bytes, placement: Placement, now: Now) -> Effect:
@@ -270,7 +256,7 @@ class Leftovers:
         """Return True if the record is unchanged and has no hints."""
         return _digest(self._replica.fetch(key)) == digest and not self._replica.hints.targets_of(key)
 
-    def statistics(self, placement: Placement) -> dict[str, int]:
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         """Return the nonzero gauges of partitions that await handoff."""
         found = {
             "partitions.left_over": len(self.left()),
@@ -278,7 +264,7 @@ class Leftovers:
         }
         return {name: count for name, count in found.items() if count}
 
-    def notices(self, placement: Placement) -> Iterator[str]:
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield an operator notice while leftover partitions remain."""
         if count := len(self.left()):
             yield f"brings home what is left here of {count} partitions that this node does not own"

@@ -14,20 +14,19 @@ so a partition may be partly dropped and partly restored.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zdynamo.core.buckets.catalog import Buckets
-from zdynamo.core.congestion import TransferDelays
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.replica.partitions import Partition, Transfer
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import OLD_FOLDER, StartupCheck
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import GIFTS, RECORD_BYTES, REST_MS_MAX, Throttle
-from zdynamo.core.timers import NEVER, Timer
+from zdynamo.core.throttle import GIFTS, RECORD_BYTES, REST_MS_MAX
+from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.pages import PageMerger, nothing_for, page_for
 from zdynamo.keyspace import stretch
 from zdynamo.protocol.background import FetchPartition, PartitionPage
@@ -51,32 +50,14 @@ class Request(NamedTuple):
     due_ms: int
 
 
-class PartitionTransfers:
+class PartitionTransfers(Service):
     """Fetches recovering partitions, with one request in flight at a time, and serves pages to peers."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        session: StartupCheck,
-        throttle: Throttle,
-        buckets: Buckets,
-        counters: dict[str, int],
-        timer: Timer,
-        *,
-        linked: Callable[[NodeId], bool],
-        delays: TransferDelays,
-    ) -> None:
-        """Send requests only to peers for which `linked` reports a completed handshake."""
-        self._replica = replica
-        self._partitions = replica.partitions
+    def __init__(self, context: NodeContext, session: StartupCheck) -> None:
+        super().__init__(context)
         self._session = session
-        self._throttle = throttle
-        self._buckets = buckets
-        self._counters = counters
-        self._timer = timer
-        timer.callback = self._go_on
-        self._linked = linked
-        self._delays = delays
+        self._timer = context.timers.add(self._go_on)
+        self._delays = self._congestion.delays
         self._owned = 0  # partitions
         self._queue: deque[Partition] = deque()  # Recovering partitions. The first is in progress.
         self.taking_over = 0  # Queued partitions that are new to this node, whose reads other nodes still serve.
@@ -85,13 +66,16 @@ class PartitionTransfers:
         self._layout = 0
         self._quiet: dict[NodeId, int] = {}  # When each peer's backoff ends.
         self._rests_until_ms = 0  # The end of the pause that a peer requested.
-        self._merger = PageMerger(replica, throttle, counters)
+        self._merger = PageMerger(context)
         self._settled = 0  # Partitions settled since the queue was last empty.
         self._unproven = 0  # Partitions that this process settled without enough settled sources.
         self._told = 0  # The value of `_unproven` at the last warning.
         self._lacking: set[str] = set()  # The affected buckets. An empty name stands for all unconfigured ones.
 
-    def view_changed(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def handlers(self) -> Handlers:
+        return {FetchPartition: self.on_fetch, PartitionPage: self.on_page}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Adopt a new layout, start recovery if data may have been lost, and rebuild the queue."""
         view = placement.view
         self._session.generation_seen(view.me.generation)
@@ -121,7 +105,7 @@ class PartitionTransfers:
         if placement.me not in placement.layout_members or sender not in placement.layout_members:
             return []
         partition.begin_round(round)
-        if next(self._replica.store.scan(*stretch(number)), None) is None:  # There is nothing to quarantine.
+        if next(self._store.scan(*stretch(number)), None) is None:  # There is nothing to quarantine.
             if partition.state == "comparing":
                 partition.doubt(partition.reason)  # Earlier transfers may be outdated.
             if partition.state == "comparing" or not partition.owned:
@@ -137,7 +121,7 @@ class PartitionTransfers:
         fields: dict[str, object] = {"partition": number, "peer": placement.name_of(sender), "round": round}
         return [LogEvent("partition.quarantined", fields, "warning")]
 
-    def page_wanted(self, sender: NodeId, message: FetchPartition, placement: Placement, now: Now) -> list[Effect]:
+    def on_fetch(self, sender: NodeId, message: FetchPartition, placement: Placement, now: Now) -> list[Effect]:
         """Respond to a peer's page request."""
         if not 0 <= message.partition < len(placement.readers):
             return []
@@ -150,7 +134,7 @@ class PartitionTransfers:
         self._throttle.spend(sum(RECORD_BYTES + len(key) + len(record) for key, record in page.records) // GIFTS)
         return [*effects, Send(sender, replace(page, rest_ms=self._throttle.pause_ms(now.monotonic_ms)))]
 
-    def page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
+    def on_page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
         """Merge a page from a peer and request the next page."""
         asked, number = self._request, message.partition
         if asked is None or (asked.peer, asked.number, asked.partition) != (sender, message.request, number):
@@ -170,11 +154,11 @@ class PartitionTransfers:
             effects += said
             if again:
                 self._pause(sender, now)
-                if message.last or self._replica.store.room == "little":
+                if message.last or self._store.room == "little":
                     self._queue.rotate(-1)  # A partition that cannot complete must not block the others.
         return effects + self._go_on(placement, now)
 
-    def notices(self, placement: Placement) -> Iterator[str]:
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield operator notices about recovering partitions and possibly incomplete recoveries."""
         if self._queue:
             reasons = ", ".join(sorted({partition.reason for partition in self._queue}))
@@ -207,7 +191,7 @@ class PartitionTransfers:
             self._pause(self._request.peer, now)
             self._request = None
         pause_ms = max(self._throttle.pause_ms(now_ms), self._rests_until_ms - now_ms) if self._queue else 0
-        room = self._replica.store.room
+        room = self._store.room
         if self._queue and room == "none":
             pause_ms = AGAIN_MS
         if pause_ms:
@@ -250,7 +234,7 @@ class PartitionTransfers:
                 continue
             if self._quiet.get(peer, 0) > now.monotonic_ms:
                 continue
-            if not self._linked(peer):
+            if not self._has_handshake(peer):
                 self._quiet[peer] = now.monotonic_ms + LINK_MS
                 continue
             candidates.append((peer != before or not transfer.sure, not transfer.after, not transfer.sure, peer))

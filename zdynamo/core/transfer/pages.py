@@ -2,13 +2,14 @@
 
 from msgspec.structs import replace
 
+from zdynamo.core.context import Service
 from zdynamo.core.events import Effect, LogEvent, fields_of_key
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import RECORD_BYTES, Throttle
+from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.keyspace import PREFIX_BYTES, is_storage_key, partition_of_storage_key, stretch
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
@@ -52,13 +53,8 @@ def nothing_for(message: FetchPartition, placement: Placement) -> PartitionPage:
     return PartitionPage(message.request, message.partition, False, 0, (), last=False, layout=placement.layout)
 
 
-class PageMerger:
+class PageMerger(Service):
     """Merges pages and records the progress of their transfer. A transfer that skipped a record starts again."""
-
-    def __init__(self, replica: Replica, throttle: Throttle, counters: dict[str, int]) -> None:
-        self._replica = replica
-        self._throttle = throttle
-        self._counters = counters
 
     def take(
         self, sender: NodeId, page: PartitionPage, partition: Partition, placement: Placement

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.cleanup import Leftovers
 from zdynamo.core.transfer.fetch import PartitionTransfers
@@ -61,20 +62,20 @@ class StallCheck:
         return self._is_stalled or now_ms < self._retry_at_ms
 
 
-class LayoutProgress:
+class LayoutProgress(Service):
     """Reports progress to the node that drives a layout change, and to operators."""
 
-    def __init__(
-        self, transfers: PartitionTransfers, leftovers: Leftovers, replica: Replica, counters: dict[str, int]
-    ) -> None:
+    def __init__(self, context: NodeContext, transfers: PartitionTransfers, leftovers: Leftovers) -> None:
+        super().__init__(context)
         self._transfers = transfers
         self._leftovers = leftovers
-        self._replica = replica
-        self._counters = counters
         self._space = SpaceCheck()
         self._stall = StallCheck()
 
-    def asked(self, sender: NodeId, message: LayoutStatusRequest, placement: Placement, now: Now) -> list[Effect]:
+    def handlers(self) -> Handlers:
+        return {LayoutStatusRequest: self.on_request}
+
+    def on_request(self, sender: NodeId, message: LayoutStatusRequest, placement: Placement, now: Now) -> list[Effect]:
         """Respond with the progress under this node's layout, which may differ from the sender's."""
         return [Send(sender, self._measure(placement, now))]
 
@@ -104,7 +105,7 @@ class LayoutProgress:
             )
 
     def _measure(self, placement: Placement, now: Now) -> LayoutStatusResponse:
-        store, receiving = self._replica.store, self._transfers.taking_over
+        store, receiving = self._store, self._transfers.taking_over
         lacking, left = receiving + len(self._leftovers.to_bring(placement)), len(self._leftovers.left())
         hints = sum(each.count for each in self._replica.hints.held.values())
         lacks_space = self._space.update(*store.sizes(), is_low=store.room != "enough", is_receiving=receiving > 0)

@@ -1,0 +1,42 @@
+"""The state that a node's components share."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.component import Component
+from zdynamo.core.coordinator.pending import Pending
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.throttle import Throttle
+from zdynamo.core.timers import Timers
+from zdynamo.protocol.cluster import NodeId
+
+
+class NodeContext(NamedTuple):
+    """Objects that exist once per node and are never replaced."""
+
+    replica: Replica
+    pending: Pending
+    buckets: Buckets
+    limits: NodeLimits
+    throttle: Throttle
+    timers: Timers
+    counters: dict[str, int]
+    has_handshake: Callable[[NodeId], bool]  # True if the peer's current process accepts requests from this node.
+
+
+class Service(Component):
+    """A component that works with the node's shared state."""
+
+    def __init__(self, context: NodeContext) -> None:
+        self._replica = context.replica
+        self._store = context.replica.store
+        self._partitions = context.replica.partitions
+        self._pending = context.pending
+        self._congestion = context.pending.congestion
+        self._buckets = context.buckets
+        self._limits = context.limits
+        self._throttle = context.throttle
+        self._counters = context.counters
+        self._has_handshake = context.has_handshake
