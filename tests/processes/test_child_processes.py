@@ -1,4 +1,4 @@
-"""Whoever ends, however that comes about, takes along the processes that it has started."""
+"""Child processes exit with their parent, however the parent exits."""
 
 import signal
 import subprocess
@@ -29,7 +29,7 @@ SIMULATE = command("zdynamo", "simulate", "--seeds=1000", "--jobs=2")
     ],
     ids=["simulate-SIGTERM", "simulate-SIGKILL", "ceiling-SIGKILL"],
 )
-def test_the_workers_of_a_program_end_with_it(started: list[str], number: signal.Signals) -> None:
+def test_workers_exit_with_their_parent(started: list[str], number: signal.Signals) -> None:
     silent = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     with subprocess.Popen(started, env=ENVIRONMENT, **silent) as process:
         try:

@@ -1,4 +1,4 @@
-"""Nodes on a network that has IPv6 alone, and nodes whose names nobody knows."""
+"""Nodes with IPv6 addresses and with unresolvable host names."""
 
 import json
 
@@ -28,7 +28,7 @@ def test_nodes_at_ipv6_addresses_serve_clients_http_and_the_command_line(nodes: 
     assert as_text(zdynamo("get", "k", "--node", other)).stdout == "v\n"
 
 
-def test_a_node_whose_own_name_and_that_of_a_seed_are_not_known_joins_by_another_and_is_alive(nodes: Nodes) -> None:
+def test_a_node_joins_through_another_seed_when_its_name_and_one_seed_do_not_resolve(nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found")
     seeds = [f"--seed={address}" for address in ("nope.invalid:7400", first.address)]
     node = nodes.start("b", 1, "--host=b.invalid", "--bind=127.0.0.1", "--insecure", HTTP, *seeds)

@@ -1,4 +1,4 @@
-"""Encryption is switched on, and the key changed, one node after the other, while clients go on."""
+"""Enabling encryption and rotating the key by rolling restarts, under load."""
 
 import json
 import ssl
@@ -21,7 +21,7 @@ from zdynamo.security.tokens import VARIABLE, Grant, credentials_of, token_for
 
 pytestmark = pytest.mark.slow
 
-SLOWEST_S = 1.0  # of any operation
+SLOWEST_S = 1.0  # Latency limit for every operation.
 
 
 def all_rights(key: ClusterKey) -> str:
@@ -29,7 +29,7 @@ def all_rights(key: ClusterKey) -> str:
 
 
 class Load(threading.Thread):
-    """Puts and gets without a break, and notes what fails and what is slow."""
+    """Puts and gets continuously, and records failed and slow operations."""
 
     def __init__(self, addresses: list[str], token: str) -> None:
         super().__init__()
@@ -55,7 +55,7 @@ class Load(threading.Thread):
 
 
 def roll(nodes: Nodes, running: list[Child], *keys: str) -> None:
-    """Start each again with these keys, and wait for it."""
+    """Restart the nodes one at a time with these keys."""
     flags = [f"--key={key}" for key in keys]
     for at, child in enumerate(running):
         terminate(child)
@@ -64,7 +64,7 @@ def roll(nodes: Nodes, running: list[Child], *keys: str) -> None:
         wait_until(lambda: all(sees_all_alive(each, running) for each in running))
 
 
-def test_no_operation_fails_while_encryption_is_switched_on_and_the_key_changed(
+def test_no_operation_fails_while_encryption_is_enabled_and_the_key_rotated(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (old_file, old), (new_file, new) = key_file(tmp_path, "old.key"), key_file(tmp_path, "new.key")
@@ -87,7 +87,7 @@ def test_no_operation_fails_while_encryption_is_switched_on_and_the_key_changed(
     assert load.operations > 100
 
 
-def test_no_secret_is_in_a_log_or_a_command_line_and_https_takes_tokens(
+def test_logs_and_command_lines_contain_no_secret_and_https_accepts_tokens(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, key = key_file(tmp_path)
@@ -95,7 +95,7 @@ def test_no_secret_is_in_a_log_or_a_command_line_and_https_takes_tokens(
     made = ca.issue_cert("127.0.0.1")
     made.private_key_and_cert_chain_pem.write_to_path(tmp_path / "node.pem")
     monkeypatch.setenv("ZDYNAMO_SECURITY_HTTP_CERTIFICATE", str(tmp_path / "node.pem"))
-    monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "console")  # into the log
+    monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "console")  # Writes spans to the log.
     monkeypatch.setenv("ZDYNAMO_TRACING_SAMPLE_RATIO", "1")
     token = all_rights(key)
     trusting = ssl.create_default_context()
@@ -138,7 +138,7 @@ def wait_until_answered(request: urllib.request.Request, trusting: ssl.SSLContex
 
 
 def command_lines() -> bytes:
-    """Of all processes that this one may look at."""
+    """Return the command lines of all accessible processes."""
     found = b""
     for process in Path("/proc").glob("[0-9]*/cmdline"):
         try:

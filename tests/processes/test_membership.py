@@ -1,4 +1,4 @@
-"""Real nodes find each other, notice who is gone, and know again who comes back."""
+"""Discovery, failure detection and rejoining of real nodes."""
 
 from pathlib import Path
 
@@ -35,10 +35,10 @@ def test_a_third_node_is_listed_by_all_soon_after_its_start(nodes: Nodes) -> Non
     assert took < FOUND_WITHIN_SECONDS
 
 
-def test_a_chain_in_which_each_knows_only_the_one_before_ends_in_one_table(nodes: Nodes) -> None:
+def test_a_chain_of_seeds_converges_to_one_member_table(nodes: Nodes) -> None:
     chain = [nodes.start("e0", 0, "--found")]
 
-    for place in range(1, 5):  # all at once: a seed that is not there yet is asked again
+    for place in range(1, 5):  # Start concurrently. Nodes retry seeds that are not up yet.
         chain.append(nodes.start(f"e{place}", place, f"--seed={chain[-1].address}"))
 
     wait_until(lambda: all(sees_all_alive(node, chain) for node in chain))
@@ -46,7 +46,7 @@ def test_a_chain_in_which_each_knows_only_the_one_before_ends_in_one_table(nodes
     assert all(table == tables[0] for table in tables)
 
 
-def test_a_seed_that_comes_later_than_its_node_is_found(nodes: Nodes) -> None:
+def test_a_seed_that_starts_late_is_discovered(nodes: Nodes) -> None:
     early = nodes.start("b", 1, f"--seed=127.0.0.1:{nodes.port(0)}")
     wait_until(lambda: "seeds.unanswered" in early.log.read_text())
 
@@ -55,7 +55,7 @@ def test_a_seed_that_comes_later_than_its_node_is_found(nodes: Nodes) -> None:
     wait_until(lambda: sees_all_alive(late, [late, early]) and sees_all_alive(early, [late, early]))
 
 
-def test_a_killed_node_is_called_down_by_both_others(nodes: Nodes) -> None:
+def test_a_killed_node_is_marked_down_by_both_peers(nodes: Nodes) -> None:
     first, second, victim = nodes.trio()
 
     kill(victim)
@@ -65,14 +65,14 @@ def test_a_killed_node_is_called_down_by_both_others(nodes: Nodes) -> None:
     assert all('"cause": "lost", "event": "member.suspected"' in node.log.read_text() for node in (first, second))
 
 
-# These restart the third node of one cluster, which has its own folder at first
+# These tests restart the third node of a shared cluster, which initially has its own data directory.
 
 
-def test_a_node_that_restarts_with_its_folder_is_the_same_member(trio: Trio) -> None:
+def test_a_node_restarted_with_its_data_directory_is_the_same_member(trio: Trio) -> None:
     before = {member.record.name: member.record for member in members_of(trio.first)}
     kill(trio.third)
 
-    trio.third = trio.nodes.restart(trio.third)  # without a seed: it knows the others
+    trio.third = trio.nodes.restart(trio.third)  # The saved member table replaces seeds.
 
     wait_until(
         lambda: all(
@@ -94,7 +94,7 @@ def test_a_node_that_restarts_at_another_port_is_one_member(trio: Trio) -> None:
     assert {member.record.name: member.record.id for member in members_of(trio.second)} == before
 
 
-def test_a_node_that_restarts_at_its_address_with_an_empty_folder_is_one_member(trio: Trio, tmp_path: Path) -> None:
+def test_a_node_restarted_at_its_address_with_an_empty_directory_is_one_member(trio: Trio, tmp_path: Path) -> None:
     kill(trio.third)
 
     trio.third = trio.nodes.restart(trio.third, f"--seed={trio.first.address}", data=tmp_path / "empty")
@@ -127,7 +127,7 @@ def test_a_node_of_another_cluster_is_refused_with_the_reason_in_both_logs(nodes
     assert set(states_at(ours[1])) == {"a", "b"}
 
 
-def test_a_node_that_joins_later_takes_its_share_of_the_data_over(nodes: Nodes) -> None:
+def test_a_joining_node_takes_over_its_share_of_the_data(nodes: Nodes) -> None:
     trio = nodes.trio()
     with Client(trio[0].address) as client:
         client.put_many({f"k{number}": number for number in range(200)})
@@ -140,7 +140,7 @@ def test_a_node_that_joins_later_takes_its_share_of_the_data_over(nodes: Nodes) 
 
 
 def _pair(nodes: Nodes, first: str, first_place: int, second: str, second_place: int) -> list[Child]:
-    """A cluster of two that own data."""
+    """Start a cluster of two owners."""
     founder = nodes.start(first, first_place, "--found")
     pair = [founder, nodes.start(second, second_place, f"--seed={founder.address}")]
     wait_until(lambda: all_own(pair))

@@ -32,7 +32,7 @@ def described(simulation: Simulation) -> BackedUpCluster:
 
 
 def checkpoint(simulation: Simulation, step: Literal["hold", "make"], *names: str) -> dict[str, SimulatedStore]:
-    """What they are asked for, they do; returns what there is then."""
+    """Run a checkpoint step on these nodes, and return the checkpoints that then exist."""
     for name in names:
         stepped = send_request(simulation, name, Checkpoint(request_id(), "", "nightly", step))
         assert isinstance(stepped, CheckpointStepped), stepped
@@ -81,7 +81,7 @@ def test_a_restored_cluster_serves_immediately_and_keeps_deleted_keys_deleted() 
     assert [values(get(simulation, name, key)) for name in "abc" for key in (b"kept", b"gone")] == [{b"v"}, set()] * 3
 
 
-def test_a_cluster_that_has_grown_begins_anew_without_a_doubt_though_a_node_is_not_in_the_backup() -> None:
+def test_after_restoring_a_grown_cluster_only_the_node_without_a_backup_recovers() -> None:
     simulation = cluster()
     simulation.start("d", "a")
     simulation.run_until(lambda: simulation.all_see("abcd") and all_own(simulation), 20_000)

@@ -1,4 +1,4 @@
-"""Histories made by hand: one key, times in milliseconds, values as letters."""
+"""Build single-key histories, with times in milliseconds and one letter per value."""
 
 from itertools import count
 from typing import Any
@@ -12,7 +12,7 @@ _requests = count(1)
 
 
 def put(value: str, begin_ms: int, end_ms: int, seen: str | None = None, **fields: Any) -> Operation:
-    """`seen`: the values that its context covers, a letter each; None: without a context."""
+    """Return a put whose context covers the values in `seen`. If `seen` is None, it has no context."""
     return _operation("put", begin_ms, end_ms, value=value.encode(), context_values=_letters(seen), **fields)
 
 
@@ -25,7 +25,7 @@ def get(shown: str, begin_ms: int, end_ms: int, **fields: Any) -> Operation:
 
 
 def broken(*operations: Operation, final: str | dict[str, str] | None = None, lww: bool = False) -> list[str]:
-    """The names of the promises that the history breaks, each once. `final`: of all replicas, or of each."""
+    """Return the names of the violated invariants. `final` is the end state of all replicas, or of each."""
     history = History(operations=list(operations), ended_ms=100_000, lww=frozenset({BUCKET} if lww else ()))
     if final is not None:
         held = final if isinstance(final, dict) else dict.fromkeys("abc", final)

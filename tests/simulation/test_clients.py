@@ -1,4 +1,4 @@
-"""Simulated clients: what they do that a client of zdynamo does not, and what is made of what they are told."""
+"""Simulated clients: random routing, broken connections and the classification of outcomes."""
 
 from random import Random
 
@@ -30,7 +30,7 @@ ID = bytes(16)
 
 
 def call(client: SimulatedClient, operation: Operation, request: ClientRequest) -> None:
-    """Until it has ended."""
+    """Run the simulation until the call completes."""
     operation.answers, operation.begin_ms = 0, client.simulation.time_ms
     client.call([(operation, request)], lambda *_: None)
     client.simulation.run_until(lambda: operation.answers > 0)
@@ -41,14 +41,14 @@ def client_of(simulation: Simulation) -> SimulatedClient:
 
 
 def puts(simulation: Simulation, client: SimulatedClient) -> list[Operation]:
-    """All owners hold what is put, each under a key of its own."""
+    """Put values under distinct keys, and replicate each to all its owners."""
     operations = [put(f"v{number}", 0, -1, outcome="") for number in range(PUTS)]
     for number, operation in enumerate(operations):
         call(client, operation, make_put(b"key-%d" % number, ("", operation.value), "default", w=3))
     return operations
 
 
-def test_requests_go_to_all_owners_of_a_key_and_to_nodes_that_are_none() -> None:
+def test_requests_go_to_all_owners_of_a_key_and_to_non_owners() -> None:
     simulation = cluster(names=NAMES)
     client = client_of(simulation)
 
@@ -60,7 +60,7 @@ def test_requests_go_to_all_owners_of_a_key_and_to_nodes_that_are_none() -> None
     assert sum(counted["requests.forwarded"] > 2 for counted in counters) == len(NAMES) - simulation.n
 
 
-def test_connections_break_now_and_then_and_what_is_tried_again_for_that_is_one_write() -> None:
+def test_a_retry_after_a_broken_connection_is_one_write() -> None:
     simulation = cluster(names=NAMES)
     client = client_of(simulation)
 
@@ -90,5 +90,5 @@ def test_connections_break_now_and_then_and_what_is_tried_again_for_that_is_one_
         (Refused(ID, "no"), "nothing", "nothing"),
     ],
 )
-def test_a_user_may_conclude_from_an_error_what_the_docs_say(told: Outcome, write: str, read: str) -> None:
+def test_errors_are_classified_as_documented(told: Outcome, write: str, read: str) -> None:
     assert (outcome_of(put("a", 0, 5), told), outcome_of(get("", 0, 5), told)) == (write, read)

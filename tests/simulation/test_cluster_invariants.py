@@ -1,4 +1,4 @@
-"""What only an observer of all nodes can check: each audit finds what is broken on purpose."""
+"""Each cluster-wide invariant detects a deliberate violation."""
 
 from support.records import merged, record, sibling
 from support.scenarios import BUCKET, NAMES, cluster, delete, put
@@ -20,13 +20,13 @@ DOT = (1, 1, 1)
 
 
 def planted(simulation: Simulation, name: str, encoded: bytes) -> None:
-    """Write a record past the node."""
+    """Write a record directly to a node's disk."""
     store = simulation.disks[name].store
     store.put(STORED, UNBORN + encoded)
     store.commit()
 
 
-def test_a_node_that_ends_by_itself_is_found_though_it_is_started_again_unless_its_disk_has_failed() -> None:
+def test_an_unexpected_exit_is_detected_after_a_restart_unless_the_disk_failed() -> None:
     simulation = cluster()
     for name, reason in (("a", DISK_FAILED), ("b", "another node with this ID is running")):
         simulation.nodes[name]._fail(reason)
@@ -39,7 +39,7 @@ def found(audit: cluster_invariants.Audit, simulation: Simulation) -> list[str]:
     return [broken.promise for broken in audit(simulation)]
 
 
-def test_a_dot_of_two_writes_is_found_and_one_of_two_copies_is_not() -> None:
+def test_a_reused_dot_is_detected_and_a_replicated_dot_is_not() -> None:
     dots = DotRegistry()
 
     dots.watch({STORED: UNBORN + record(b"one", actor=1)})
@@ -50,7 +50,7 @@ def test_a_dot_of_two_writes_is_found_and_one_of_two_copies_is_not() -> None:
     assert (before, [broken.promise for broken in dots.violations]) == ([], ["dots-are-unique"])
 
 
-def test_owners_that_hold_different_bytes_are_found() -> None:
+def test_divergent_owners_are_detected() -> None:
     simulation = cluster()
     put(simulation, "a", KEY, b"v", w=3)
     before = found(cluster_invariants.convergence, simulation)
@@ -60,7 +60,7 @@ def test_owners_that_hold_different_bytes_are_found() -> None:
     assert (before, found(cluster_invariants.convergence, simulation)) == ([], ["convergence"])
 
 
-def test_what_is_dead_is_removed_by_each_in_its_own_time() -> None:
+def test_owners_may_reap_a_dead_record_at_different_times() -> None:
     simulation = cluster()
 
     planted(simulation, "b", encode_record(Record(Clock((DOT,)), (Sibling(DOT, 0, 1, False, "", b"v", b"r" * 16),))))
@@ -69,7 +69,7 @@ def test_what_is_dead_is_removed_by_each_in_its_own_time() -> None:
     assert found(cluster_invariants.reaped, simulation) != []
 
 
-def test_what_the_last_write_hides_is_dead_with_it_only_in_a_bucket_where_that_wins() -> None:
+def test_hidden_siblings_are_dead_only_in_lww_buckets() -> None:
     hidden, deleted = sibling(1, actor=8), sibling(1, ahead_ms=1, tombstone=True)
     told = []
 
@@ -82,7 +82,7 @@ def test_what_the_last_write_hides_is_dead_with_it_only_in_a_bucket_where_that_w
     assert told == [(["convergence"], []), ([], ["reaping"])]
 
 
-def test_a_copy_that_nobody_should_hold_is_found() -> None:
+def test_a_stray_replica_is_detected() -> None:
     simulation = cluster(names=("a", "b", "c", "d"))
     put(simulation, "a", KEY, b"v", w=3)
     owning = cluster_invariants.owners_by_partition(simulation)[int.from_bytes(STORED[:2], "big")]
@@ -94,7 +94,7 @@ def test_a_copy_that_nobody_should_hold_is_found() -> None:
     assert (before, found(cluster_invariants.hints_drained, simulation)) == ([], ["hints-drain"])
 
 
-def test_a_tombstone_that_is_still_there_is_found() -> None:
+def test_an_unreaped_tombstone_is_detected() -> None:
     simulation = cluster()
     put(simulation, "a", KEY, b"v", w=3)
     before = found(cluster_invariants.reaped, simulation)
@@ -116,7 +116,7 @@ def test_nodes_that_do_not_see_each_other_have_no_view_in_common() -> None:
     assert set(found(cluster_invariants.one_view, simulation)) == {"one-view"}
 
 
-def test_a_number_that_is_not_counted_down_is_found_at_rest_and_one_above_its_limit_at_any_time() -> None:
+def test_a_leaked_count_is_detected_at_rest_and_an_exceeded_limit_at_any_time() -> None:
     simulation = cluster()
     put(simulation, "a", KEY, b"v", w=3)
     simulation.run(5_000)
@@ -130,7 +130,7 @@ def test_a_number_that_is_not_counted_down_is_found_at_rest_and_one_above_its_li
     assert (before, at_rest, found(cluster_invariants.bounded, simulation)) == ([], ["bounded"], ["bounded"])
 
 
-def test_an_answer_to_what_was_answered_before_is_found() -> None:
+def test_a_duplicate_response_is_detected() -> None:
     simulation = cluster()
     answers: list[ClientAnswer] = []
     simulation.request("a", DescribeNode(b"r" * 16, ""), answers.append)
@@ -142,7 +142,7 @@ def test_an_answer_to_what_was_answered_before_is_found() -> None:
     assert (before, found(cluster_invariants.answered_once, simulation)) == ([], ["one-answer"])
 
 
-def test_a_lost_disk_that_is_not_filled_again_is_found() -> None:
+def test_a_disk_that_is_never_refilled_is_detected() -> None:
     simulation = cluster()
     put(simulation, "a", KEY, b"v", w=3)
     before = found(cluster_invariants.settled, simulation)

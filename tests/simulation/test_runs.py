@@ -1,4 +1,4 @@
-"""Runs: the same seed is the same run, faults come two at a time and end, and what is broken is found and told."""
+"""Simulator runs are deterministic, inject bounded faults and report violations."""
 
 import subprocess
 import sys
@@ -25,13 +25,13 @@ for _ in range(2):
 
 
 def worked(plan: RunPlan) -> RandomRun:
-    """One whose clients have worked while things broke; it has not come to rest, which takes most of the time."""
+    """Return a run after its workload and faults. Skip the settling phase, which takes most of the time."""
     done = RandomRun(plan)
     assert done.form() and done.work(), done.violations
     return done
 
 
-def test_the_same_seed_is_the_same_run_in_every_process_and_twice_in_one() -> None:
+def test_a_seed_is_reproducible_within_and_across_processes() -> None:
     printed = [
         subprocess.run(
             [sys.executable, "-c", PRINT_RUN], env={"PYTHONHASHSEED": seed}, capture_output=True, check=True
@@ -44,7 +44,7 @@ def test_the_same_seed_is_the_same_run_in_every_process_and_twice_in_one() -> No
     assert len(runs[0]) > 1_000
 
 
-def test_faults_come_two_at_a_time_and_all_have_ended() -> None:
+def test_two_faults_run_at_a_time_and_all_end() -> None:
     faults = worked(RunPlan(seed=3, nodes=5)).faults.log
 
     begun = [(fault.begin_ms, 1) for fault in faults]
@@ -58,7 +58,7 @@ def test_faults_come_two_at_a_time_and_all_have_ended() -> None:
     assert all(fault.end_ms > 0 for fault in faults)
 
 
-def test_a_kind_of_fault_that_is_not_given_does_not_happen() -> None:
+def test_only_the_selected_fault_kinds_are_injected() -> None:
     result = run(RunPlan(seed=2, nodes=3, faults=("kill", "pause"), seconds=8))
 
     assert result.violations == []
@@ -66,7 +66,7 @@ def test_a_kind_of_fault_that_is_not_given_does_not_happen() -> None:
 
 
 def _lose_two_disks(faults: FaultSchedule) -> ActiveFault:
-    """More copies than may be lost: one node is away while others write, and lose their disks before it is back."""
+    """Lose too many replicas: two nodes accept writes and lose their disks while the third is down."""
     simulation = faults.simulation
     faults.claim("all")
     if len(simulation.nodes) < 3:
@@ -85,7 +85,7 @@ def _lose_two_disks(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(" and ".join(writers), 3_000, end)
 
 
-def test_a_cluster_that_loses_more_copies_than_it_may_is_found_out() -> None:
+def test_losing_too_many_replicas_is_detected() -> None:
     broken = RandomRun(RunPlan(seed=4, nodes=3))
     broken.faults = FaultSchedule(broken.simulation, Random(1), {"two disks": _lose_two_disks}, losses=1)
 
@@ -94,14 +94,14 @@ def test_a_cluster_that_loses_more_copies_than_it_may_is_found_out() -> None:
     assert "no-lost-write" in {each.promise for each in result.violations}
 
 
-def test_a_node_that_is_never_told_that_it_was_put_back_to_a_snapshot_is_found_out() -> None:
+def test_a_rolled_back_node_that_is_never_notified_is_detected() -> None:
     run = RandomRun(RunPlan(seed=3, nodes=3, faults=(), seconds=1))
     run.faults.reversions.append(("a", 500))
 
     assert "regular-reads" in {each.promise for each in run.result().violations}
 
 
-def test_a_node_put_back_to_before_it_had_joined_takes_over_its_place_and_needs_no_telling() -> None:
+def test_a_node_rolled_back_to_before_its_join_replaces_itself_without_notification() -> None:
     run = RandomRun(RunPlan(seed=3, nodes=3, faults=(), seconds=4))
     simulation = run.simulation
 
@@ -128,7 +128,7 @@ def test_a_write_that_no_replica_has_any_more_is_lost() -> None:
     assert "no-lost-write" in {each.promise for each in check(done.history())}
 
 
-def test_the_story_of_a_key_tells_operations_versions_and_faults() -> None:
+def test_the_trace_of_a_key_shows_operations_versions_and_faults() -> None:
     plan = RunPlan(seed=3, nodes=3, seconds=8)
 
     lines = story(plan, ("default", b"register-0"))

@@ -1,4 +1,4 @@
-"""What can happen to a simulated process, its disk and its links, and who notices."""
+"""Faults of simulated processes, disks and links, and their visible effects."""
 
 from random import Random
 
@@ -17,12 +17,12 @@ KEY = b"k"
 
 
 def write(simulation: Simulation, node: str, answers: list[ClientAnswer], *, w: int = 2) -> None:
-    """Begin to put, without waiting."""
+    """Start a put without waiting for its response."""
     simulation.request(node, Put(request_id(), "", 2_000, "default", KEY, b"v", "", w=w), answers.append)
 
 
 def ask_a_paused_node(simulation: Simulation, node: str) -> list[Outcome]:
-    """What a client is told of a put at that node, which stands still."""
+    """Return the outcome of a put sent to a paused node."""
     told: list[Outcome] = []
     simulation.pause(node)
     driver = VirtualDriver(simulation, NAMES, random=Random(1))
@@ -32,13 +32,13 @@ def ask_a_paused_node(simulation: Simulation, node: str) -> list[Outcome]:
 
 
 def commits(simulation: Simulation, name: str) -> list[int]:
-    """The number of entries of each commit from now on."""
+    """Record the number of entries in each subsequent commit."""
     seen: list[int] = []
     simulation.disks[name].store.watch = lambda staged: seen.append(len(staged))
     return seen
 
 
-def test_what_arrives_while_a_commit_goes_on_is_the_next_batch() -> None:
+def test_messages_that_arrive_during_a_commit_form_the_next_batch() -> None:
     simulation = cluster()
     simulation.disks["a"].slow_ms = (50, 50)
     seen, answers = commits(simulation, "a"), []
@@ -65,7 +65,7 @@ def test_nothing_is_answered_before_a_slow_commit_is_done() -> None:
     assert (early, [type(answer) for answer in answers]) == ([], [Done])
 
 
-def test_a_paused_node_takes_what_has_waited_when_it_goes_on() -> None:
+def test_a_resumed_node_processes_queued_messages() -> None:
     simulation = cluster()
     answers: list[ClientAnswer] = []
     simulation.pause("a")
@@ -80,7 +80,7 @@ def test_a_paused_node_takes_what_has_waited_when_it_goes_on() -> None:
 
 
 @pytest.mark.parametrize("room", ["little", "none"])
-def test_a_full_disk_refuses_and_has_written_nothing(room: DiskSpace) -> None:
+def test_a_full_disk_rejects_a_write_without_storing_it(room: DiskSpace) -> None:
     simulation = cluster()
     simulation.disks["a"].store.room = room
 
@@ -91,7 +91,7 @@ def test_a_full_disk_refuses_and_has_written_nothing(room: DiskSpace) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_commit_that_fails_ends_the_node_and_nobody_hears_of_what_it_held(seed: int) -> None:
+def test_a_failed_commit_stops_the_node_without_sending_its_effects(seed: int) -> None:
     simulation = cluster()
     simulation.disks["a"].store.breaks = Random(seed)
     answers: list[ClientAnswer] = []
@@ -104,7 +104,7 @@ def test_a_commit_that_fails_ends_the_node_and_nobody_hears_of_what_it_held(seed
     assert [stored_values(simulation, name, KEY) for name in "bc"] == [set()] * 2
 
 
-def test_a_power_cut_takes_what_was_not_fsynced_and_a_kill_does_not() -> None:
+def test_a_power_failure_loses_unsynced_writes_and_a_kill_does_not() -> None:
     simulation = cluster()
     simulation.run(2_000)
     put(simulation, "a", KEY, b"v", w=3)
@@ -115,7 +115,7 @@ def test_a_power_cut_takes_what_was_not_fsynced_and_a_kill_does_not() -> None:
     assert [stored_values(simulation, name, KEY) for name in NAMES] == [set(), {b"v"}, {b"v"}]
 
 
-def test_a_power_cut_may_leave_the_earlier_ones_of_the_commits_that_were_not_fsynced() -> None:
+def test_a_power_failure_may_keep_a_prefix_of_the_unsynced_commits() -> None:
     simulation = cluster()
     simulation.run(2_000)
     keys = [b"k1", b"k2", b"k3"]
@@ -131,7 +131,7 @@ def test_a_power_cut_may_leave_the_earlier_ones_of_the_commits_that_were_not_fsy
     assert there == sorted(there, reverse=True) and True in there and False in there
 
 
-def test_whoever_is_connected_to_a_process_that_ends_is_told_at_once() -> None:
+def test_a_process_exit_closes_its_connections_immediately() -> None:
     simulation = cluster()
     told = ask_a_paused_node(simulation, "a")
 
@@ -142,7 +142,7 @@ def test_whoever_is_connected_to_a_process_that_ends_is_told_at_once() -> None:
     assert all(node.node.counters["peers.unreachable"] for node in simulation.nodes.values())
 
 
-def test_a_client_takes_a_machine_without_power_for_silent_until_heartbeats_are_missed() -> None:
+def test_a_client_detects_a_power_failure_only_by_missed_heartbeats() -> None:
     simulation = cluster()
     told = ask_a_paused_node(simulation, "a")
 
@@ -167,7 +167,7 @@ def test_a_client_loses_its_connection_when_a_machine_is_back_from_a_power_cut()
     assert (early, told) == ([], [DeadlinePassed(10_000, attempts=1, last="")])
 
 
-def test_a_link_that_stands_still_delivers_late_and_is_full_in_the_end() -> None:
+def test_a_stalled_link_delays_messages_and_eventually_fills() -> None:
     simulation = cluster()
     network, arrived = simulation.network, []
     network.stall([("x", "y")])
@@ -182,7 +182,7 @@ def test_a_link_that_stands_still_delivers_late_and_is_full_in_the_end() -> None
     assert (early, sorted(arrived)) == ([], list(range(QUEUE_MAX)))
 
 
-def test_a_link_that_is_cut_loses_what_is_sent() -> None:
+def test_a_cut_link_drops_messages() -> None:
     simulation = cluster()
     network, arrived = simulation.network, []
     network.isolate("x", ["y"])

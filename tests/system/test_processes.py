@@ -36,5 +36,5 @@ def test_a_repeated_sighup_interrupts_only_once() -> None:
         signal.raise_signal(signal.SIGHUP)
 
     signal.raise_signal(signal.SIGHUP)
-    with pytest.raises(KeyboardInterrupt):  # that is haste
+    with pytest.raises(KeyboardInterrupt):  # A further SIGTERM still interrupts.
         signal.raise_signal(signal.SIGTERM)

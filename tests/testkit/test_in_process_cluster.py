@@ -1,4 +1,4 @@
-"""The cluster that users are given for their tests: it forms, and nodes of it end and come back."""
+"""The in-process cluster of the test kit: formation, restarts and membership changes."""
 
 import asyncio
 import re
@@ -14,7 +14,7 @@ Factory = Callable[..., InProcessCluster]
 
 
 @pytest.mark.zdynamo(n=3, w=2)
-def test_what_was_acknowledged_is_there_after_every_node_was_stopped_or_killed(
+def test_acknowledged_writes_survive_stopping_or_killing_every_node(
     zdynamo_cluster: InProcessCluster,
 ) -> None:
     db = zdynamo_cluster.client()
@@ -34,7 +34,7 @@ def test_what_was_acknowledged_is_there_after_every_node_was_stopped_or_killed(
 
 
 @pytest.mark.zdynamo(nodes=5)
-def test_requests_go_on_at_once_when_two_of_five_are_killed(zdynamo_cluster: InProcessCluster) -> None:
+def test_requests_succeed_immediately_after_two_of_five_nodes_are_killed(zdynamo_cluster: InProcessCluster) -> None:
     db = zdynamo_cluster.client()
     db.put("k", "before")
 
@@ -46,7 +46,7 @@ def test_requests_go_on_at_once_when_two_of_five_are_killed(zdynamo_cluster: InP
     assert [db.get(f"k{number}").value for number in range(300)] == list(range(300))
 
 
-def test_a_node_that_lost_its_disk_has_all_again_when_the_cluster_is_ready(zdynamo_cluster: InProcessCluster) -> None:
+def test_a_wiped_node_has_recovered_when_the_cluster_is_ready(zdynamo_cluster: InProcessCluster) -> None:
     db = zdynamo_cluster.client()
     for number in range(50):
         db.put(f"k{number}", number, w=3)
@@ -61,7 +61,7 @@ def test_a_node_that_lost_its_disk_has_all_again_when_the_cluster_is_ready(zdyna
     assert [alone.get(f"k{number}", r=1).value for number in range(50)] == list(range(50))
 
 
-def test_clients_of_before_use_a_node_that_was_started_again(zdynamo_cluster: InProcessCluster) -> None:
+def test_existing_clients_use_a_restarted_node(zdynamo_cluster: InProcessCluster) -> None:
     only_a = zdynamo_cluster.client("a")
     only_a.put("k", "v")
 
@@ -74,7 +74,7 @@ def test_clients_of_before_use_a_node_that_was_started_again(zdynamo_cluster: In
     assert only_a.node_status(zdynamo_cluster.address("b")).name == "b"
 
 
-def test_a_write_that_could_not_be_sent_is_not_carried_out_when_the_node_is_back(
+def test_an_unsent_write_is_not_applied_when_the_node_returns(
     zdynamo_cluster_factory: Factory,
 ) -> None:
     with zdynamo_cluster_factory(nodes=1) as cluster:
@@ -92,7 +92,7 @@ def test_a_write_that_could_not_be_sent_is_not_carried_out_when_the_node_is_back
         assert db.get("k", deadline_ms=5_000).siblings == ["before"]
 
 
-def test_a_node_that_is_added_has_taken_its_share_over_when_the_cluster_is_ready(
+def test_an_added_node_owns_its_share_when_the_cluster_is_ready(
     zdynamo_cluster: InProcessCluster,
 ) -> None:
     db = zdynamo_cluster.client()
@@ -108,7 +108,7 @@ def test_a_node_that_is_added_has_taken_its_share_over_when_the_cluster_is_ready
     assert [zdynamo_cluster.client("d").get(f"k{number}", r=3).value for number in range(50)] == list(range(50))
 
 
-def test_nodes_leave_are_removed_and_replaced_and_what_they_had_is_with_the_others(
+def test_data_survives_leave_remove_and_replace(
     zdynamo_cluster_factory: Factory,
 ) -> None:
     with zdynamo_cluster_factory(nodes=5) as cluster:
@@ -129,12 +129,12 @@ def test_nodes_leave_are_removed_and_replaced_and_what_they_had_is_with_the_othe
             assert [cluster.client(name).get(f"k{number}", r=3).value for number in range(50)] == list(range(50))
 
 
-def test_a_cluster_ends_though_a_node_has_not_left_yet(zdynamo_cluster_factory: Factory) -> None:
+def test_a_cluster_stops_while_a_node_is_leaving(zdynamo_cluster_factory: Factory) -> None:
     with zdynamo_cluster_factory(nodes=2) as cluster:
         cluster.leave("b", fewer_copies=True)
 
 
-def test_who_waits_in_vain_is_told_what_is_missing(zdynamo_cluster: InProcessCluster) -> None:
+def test_a_wait_that_times_out_reports_the_unmet_condition(zdynamo_cluster: InProcessCluster) -> None:
     seen = "a sees c as alive; b sees c as alive; c sees c as alive"
     with pytest.raises(NotReady, match=rf"^timed out after 0\.05 s: {seen}$"):
         zdynamo_cluster.wait_until_down("c", within_s=0.05)
@@ -148,7 +148,7 @@ def test_who_waits_in_vain_is_told_what_is_missing(zdynamo_cluster: InProcessClu
     assert re.fullmatch(r"|not within 0 s: ([ab] has not noticed yet that c is gone(; )?)+", told)
 
 
-def test_a_node_that_waits_for_others_says_so() -> None:
+def test_a_node_reports_that_it_waits_for_members() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
         cluster.kill("a")
@@ -160,7 +160,7 @@ def test_a_node_that_waits_for_others_says_so() -> None:
             cluster.wait_until_ready(within_s=0.1)
 
 
-def test_names_that_cannot_be_are_errors_that_say_what_there_is(zdynamo_cluster: InProcessCluster) -> None:
+def test_an_invalid_node_name_is_an_error_that_lists_the_valid_names(zdynamo_cluster: InProcessCluster) -> None:
     zdynamo_cluster.stop("b")
 
     for call, problem in [

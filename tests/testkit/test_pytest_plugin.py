@@ -1,7 +1,4 @@
-"""The plugin as pytest runs it: markers, seeds, what a failure says, and the examples of docs/guide/testing.md.
-
-Each test writes tests of its own.
-"""
+"""The pytest plugin: markers, seeds, failure reports and the examples in docs/guide/testing.md."""
 
 import re
 import shlex
@@ -20,7 +17,7 @@ FILE = re.compile(r"```python\n# (\w+)\.py\n(.*?)```", re.DOTALL)
 
 @pytest.fixture(autouse=True)
 def no_other_plugins(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """To look for those that are installed takes longer than to run the tests."""
+    """Disable plugin autoloading, which takes longer than the tests."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     pytester.makeini(
         "[pytest]\naddopts = -p zdynamo.testkit.plugin\nfilterwarnings = ignore:Module already imported so cannot be"
@@ -32,7 +29,7 @@ def outcome(pytester: pytest.Pytester, tests: str, *arguments: str) -> pytest.Ru
     return pytester.runpytest_inprocess(*arguments)
 
 
-def test_markers_of_class_and_test_go_together_and_the_closer_wins(pytester: pytest.Pytester) -> None:
+def test_class_and_test_markers_are_merged_and_the_closer_wins(pytester: pytest.Pytester) -> None:
     tests = """
 @pytest.mark.zdynamo(nodes=2, w=2)
 class TestShape:
@@ -63,7 +60,7 @@ class TestShape:
         ("3", "@pytest.mark.zdynamo accepts only keyword arguments: *"),
     ],
 )
-def test_a_shape_that_cannot_be_is_an_error_of_one_line(pytester: pytest.Pytester, marker: str, problem: str) -> None:
+def test_an_invalid_shape_is_a_one_line_error(pytester: pytest.Pytester, marker: str, problem: str) -> None:
     result = outcome(pytester, f"@pytest.mark.zdynamo({marker})\ndef test_it(zdynamo_simulation): pass")
 
     result.assert_outcomes(errors=1)
@@ -71,7 +68,7 @@ def test_a_shape_that_cannot_be_is_an_error_of_one_line(pytester: pytest.Pyteste
 
 
 @pytest.mark.parametrize("count", ["'10'", "0", "-3", "True"])
-def test_a_number_of_seeds_that_cannot_be_is_an_error_of_one_line(pytester: pytest.Pytester, count: str) -> None:
+def test_an_invalid_seed_count_is_a_one_line_error(pytester: pytest.Pytester, count: str) -> None:
     result = outcome(pytester, f"@pytest.mark.zdynamo_seeds({count})\ndef test_it(zdynamo_simulation): pass")
 
     result.assert_outcomes(errors=1)
@@ -79,7 +76,7 @@ def test_a_number_of_seeds_that_cannot_be_is_an_error_of_one_line(pytester: pyte
 
 
 @pytest.mark.parametrize("count", ["0", "-3", "x"])
-def test_the_option_takes_a_number_of_one_or_more(pytester: pytest.Pytester, count: str) -> None:
+def test_the_option_requires_a_positive_number(pytester: pytest.Pytester, count: str) -> None:
     result = outcome(pytester, "def test_it(zdynamo_simulation): pass", f"--zdynamo-seeds={count}")
 
     assert result.ret == pytest.ExitCode.USAGE_ERROR
@@ -109,7 +106,7 @@ def test_they_differ():
     outcome(pytester, tests).assert_outcomes(passed=7)
 
 
-def test_a_failure_says_its_seed_how_to_repeat_it_and_what_happened(pytester: pytest.Pytester) -> None:
+def test_a_failure_reports_its_seed_a_rerun_command_and_the_event_trace(pytester: pytest.Pytester) -> None:
     tests = """
 @pytest.mark.zdynamo_seeds(3)
 def test_it(zdynamo_simulation):
@@ -134,7 +131,7 @@ def test_it(zdynamo_simulation):
         )
 
 
-def test_seeds_of_the_command_line_are_for_every_simulation(pytester: pytest.Pytester) -> None:
+def test_command_line_seeds_apply_to_every_simulation(pytester: pytest.Pytester) -> None:
     tests = """
 def test_it(zdynamo_simulation): pass
 
@@ -147,7 +144,7 @@ def test_that_names_its_seeds(zdynamo_simulation): assert zdynamo_simulation.see
     outcome(pytester, tests, "--zdynamo-seeds", "5").assert_outcomes(passed=5 + 1 + 2)
 
 
-def test_the_command_that_repeats_a_failure_finds_the_test_whatever_gave_it_its_seed(
+def test_the_rerun_command_selects_the_test_regardless_of_the_source_of_its_seed(
     pytester: pytest.Pytester,
 ) -> None:
     tests = "def test_it(zdynamo_simulation): assert zdynamo_simulation.seed not in (0, 2)"
@@ -169,7 +166,7 @@ def test_without_marker_and_option_a_test_runs_once_with_one_seed(pytester: pyte
     outcome(pytester, tests.format(9), "--zdynamo-seed", "9").assert_outcomes(passed=1)
 
 
-def test_a_client_left_open_fails_the_test_and_says_what_to_do(pytester: pytest.Pytester) -> None:
+def test_a_leaked_client_fails_the_test_with_a_remedy(pytester: pytest.Pytester) -> None:
     tests = """
 left = []
 
@@ -190,7 +187,7 @@ def test_the_next_is_not_touched(zdynamo_cluster):
     result.stdout.fnmatch_lines(["*sockets are still open*close every client that you made*"])
 
 
-def test_of_a_failure_on_a_cluster_the_log_of_its_nodes_is_shown(pytester: pytest.Pytester) -> None:
+def test_a_failure_shows_the_node_logs(pytester: pytest.Pytester) -> None:
     result = outcome(pytester, "def test_it(zdynamo_cluster): assert 0", "--log-level=INFO")
 
     result.assert_outcomes(failed=1)
@@ -201,7 +198,7 @@ def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
     files = dict(FILE.findall(PAGE.read_text()))
     pytester.makepyfile(**files)
     tests = sum(text.count("def test_") for text in files.values())
-    seeds = 10 - 1  # of one of them
+    seeds = 10 - 1  # One example runs with ten seeds.
 
     result = pytester.runpytest_inprocess()
 

@@ -1,4 +1,4 @@
-"""What users can do with a simulated cluster: the client is the real one, and what befalls the cluster shows in it."""
+"""The simulated cluster of the test kit, and its faults as seen through the real client."""
 
 import time
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from zdynamo.testkit.simulated import SimulatedCluster
 BUCKETS = {"tags": {"conflict": "merge:zdynamo.merge:union"}, "latest": {"conflict": "lww"}}
 
 
-def test_the_client_is_a_client_with_all_its_calls(zdynamo_simulation: SimulatedCluster) -> None:
+def test_the_client_supports_the_full_api(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
 
     context = db.put("k", {"list": [1, 2.5, None, "ü"]})
@@ -55,7 +55,7 @@ def test_time_is_virtual(zdynamo_simulation: SimulatedCluster) -> None:
 
 @pytest.mark.zdynamo(buckets=BUCKETS, r=1, w=1)
 @pytest.mark.zdynamo_seeds(5)
-def test_what_both_sides_of_a_split_have_written_is_merged_when_it_heals(zdynamo_simulation: SimulatedCluster) -> None:
+def test_writes_on_both_sides_of_a_partition_are_merged_after_healing(zdynamo_simulation: SimulatedCluster) -> None:
     one, other = zdynamo_simulation.client(beside="a"), zdynamo_simulation.client(beside="c")
     one.put("k", ["before"], bucket="tags", w=3)
     zdynamo_simulation.split("ab", "c")
@@ -71,7 +71,7 @@ def test_what_both_sides_of_a_split_have_written_is_merged_when_it_heals(zdynamo
 
 
 @pytest.mark.zdynamo(buckets=BUCKETS, r=1, w=1)
-def test_a_clock_that_is_behind_loses_in_a_bucket_where_the_last_write_wins(
+def test_a_slow_clock_loses_in_an_lww_bucket(
     zdynamo_simulation: SimulatedCluster,
 ) -> None:
     here, there = zdynamo_simulation.client(beside="a"), zdynamo_simulation.client(beside="c")
@@ -88,7 +88,7 @@ def test_a_clock_that_is_behind_loses_in_a_bucket_where_the_last_write_wins(
 
 
 @pytest.mark.zdynamo_seeds(5)
-def test_calls_go_on_while_a_node_dies_and_comes_back_with_nothing(zdynamo_simulation: SimulatedCluster) -> None:
+def test_calls_succeed_while_a_node_crashes_and_returns_wiped(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     puts = {f"k{number}": db.submit_put(f"k{number}", number) for number in range(30)}
     zdynamo_simulation.run(3)
@@ -103,7 +103,7 @@ def test_calls_go_on_while_a_node_dies_and_comes_back_with_nothing(zdynamo_simul
 
 
 @pytest.mark.zdynamo_seeds(3)
-def test_calls_go_on_while_nodes_join_leave_are_removed_and_replaced(zdynamo_simulation: SimulatedCluster) -> None:
+def test_calls_succeed_during_join_leave_remove_and_replace(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     changes = (
         lambda: (zdynamo_simulation.join("d"), zdynamo_simulation.join("e")),
@@ -126,7 +126,7 @@ def test_calls_go_on_while_nodes_join_leave_are_removed_and_replaced(zdynamo_sim
         ] * 4
 
 
-def test_a_node_that_is_killed_while_it_leaves_goes_on_leaving_when_it_is_back(
+def test_a_leave_resumes_after_a_crash(
     zdynamo_simulation_factory: Callable[..., SimulatedCluster],
 ) -> None:
     simulation = zdynamo_simulation_factory(nodes=4)
@@ -143,7 +143,7 @@ def test_a_node_that_is_killed_while_it_leaves_goes_on_leaving_when_it_is_back(
     assert simulation.client().get("k", r=3).value == "v"
 
 
-def test_a_node_leaves_too_few_others_for_all_copies_only_if_there_may_be_fewer(
+def test_leaving_below_the_replication_factor_requires_permission(
     zdynamo_simulation: SimulatedCluster,
 ) -> None:
     with pytest.raises(errors.Refused, match="members left then: 2, for 3 copies"):
@@ -156,7 +156,7 @@ def test_a_node_leaves_too_few_others_for_all_copies_only_if_there_may_be_fewer(
 
 
 @pytest.mark.parametrize("one_way", [("a", "b"), ("b", "a")])
-def test_of_a_link_that_is_cut_in_one_direction_neither_side_hears_an_answer(
+def test_a_one_way_cut_blocks_round_trips_in_both_directions(
     zdynamo_simulation: SimulatedCluster, one_way: tuple[str, str]
 ) -> None:
     db = zdynamo_simulation.client(beside="a", deadline_ms=300)
@@ -185,7 +185,7 @@ def test_links_are_fast_again_when_they_are_healed(zdynamo_simulation: Simulated
     assert took[0] >= 600 and took[1] < 100
 
 
-def test_the_story_tells_what_befell_the_cluster_and_what_nodes_made_of_it(
+def test_the_event_trace_shows_faults_and_node_reactions(
     zdynamo_simulation: SimulatedCluster,
 ) -> None:
     zdynamo_simulation.stop("c")
@@ -204,7 +204,7 @@ def test_the_story_tells_what_befell_the_cluster_and_what_nodes_made_of_it(
 
 
 @pytest.mark.zdynamo(nodes=2)
-def test_names_that_cannot_be_are_errors_that_say_what_there_is(zdynamo_simulation: SimulatedCluster) -> None:
+def test_an_invalid_node_name_is_an_error_that_lists_the_valid_names(zdynamo_simulation: SimulatedCluster) -> None:
     zdynamo_simulation.kill("b")
 
     for call, problem in [

@@ -1,4 +1,4 @@
-"""Checkpoints for a backup: nothing that one node hands to another may be missing in those of both."""
+"""Backup checkpoints: a record that moves between two nodes is in at least one of their checkpoints."""
 
 from support.fallbacks import RECORD, NodeOfFive, replayed_hints
 from support.nodes import LoneNode, put, request_id, sent
@@ -23,13 +23,13 @@ from zdynamo.simulation.disk import SimulatedStore
 
 
 def told(node: LoneNode, step: str, backup: str = "first") -> ClientAnswer:
-    """What the node answers to who makes a backup."""
+    """Send a checkpoint request, and return the response."""
     (answer,) = node.submit(Checkpoint(request_id(1), "", backup, step))  # type: ignore[arg-type]
     assert isinstance(answer, Reply)
     return answer.answer
 
 
-def test_a_hint_stays_though_its_owner_has_the_record_until_the_checkpoint_is_made() -> None:
+def test_a_delivered_hint_is_kept_until_the_checkpoint_is_created() -> None:
     node = NodeOfFive(owning=False)
     node.store_hint(node.others[0])
     told(node, "hold")
@@ -44,8 +44,8 @@ def test_a_hint_stays_though_its_owner_has_the_record_until_the_checkpoint_is_ma
     assert (node.hint_backlog, node.store.get(node.key)) == ({}, None)
 
 
-def test_no_reaping_round_begins_until_the_checkpoint_is_made_and_tombstones_stay() -> None:
-    """Else the checkpoint of who made it before the round would be taken for an old copy."""
+def test_reaping_pauses_until_the_checkpoint_is_created() -> None:
+    """Otherwise a checkpoint from before the round would be restored as a stale replica."""
     node = holding_dead((KEY, TOMBSTONE))
     item = (KEY, digest(TOMBSTONE))
     node.receive("b", ReapAsk(7, PARTITION, 1, 0, (item,)))
@@ -61,7 +61,7 @@ def test_no_reaping_round_begins_until_the_checkpoint_is_made_and_tombstones_sta
     assert later == [Send("b", RoundBegun(7, PARTITION, 1, ""))]
 
 
-def test_who_is_being_backed_up_leads_no_pass() -> None:
+def test_a_node_leads_no_reaping_pass_during_a_backup() -> None:
     node = holding_dead((KEY, TOMBSTONE))
     told(node, "hold")
     asked = [sent(until_next_pass(node, HELD_MS - 1), ReapAsk)]
@@ -71,7 +71,7 @@ def test_who_is_being_backed_up_leads_no_pass() -> None:
     assert [bool(each) for each in asked] == [False, True]
 
 
-def test_a_checkpoint_has_all_that_was_acknowledged_before() -> None:
+def test_a_checkpoint_contains_all_acknowledged_writes() -> None:
     store = SimulatedStore()
     node = LoneNode(store=store)
     node.submit(put(1, b"k"))
@@ -85,8 +85,8 @@ def test_a_checkpoint_has_all_that_was_acknowledged_before() -> None:
     assert store.checkpoint.get(node.key(b"later")) is None
 
 
-def test_a_node_that_does_not_hold_makes_no_checkpoint() -> None:
-    """It was started again since, or the one who asked was away too long: it may have let go of something."""
+def test_a_checkpoint_requires_an_active_hold() -> None:
+    """After a restart or an expired hold, the node may have deleted records."""
     node = LoneNode(store=SimulatedStore())
     never = told(node, "make")
     told(node, "hold")
@@ -101,7 +101,7 @@ def test_a_node_that_does_not_hold_makes_no_checkpoint() -> None:
     assert isinstance(told(node, "make", "second"), CheckpointStepped)
 
 
-def test_a_checkpoint_that_nobody_reads_any_more_goes() -> None:
+def test_an_abandoned_checkpoint_is_deleted() -> None:
     node = LoneNode(store=SimulatedStore())
     told(node, "hold")
     told(node, "make")
@@ -115,8 +115,8 @@ def test_a_checkpoint_that_nobody_reads_any_more_goes() -> None:
     assert [type(reply.answer) for reply in answers] == [CheckpointPart, CheckpointPart, Refused]  # type: ignore[union-attr]
 
 
-def test_what_turns_out_to_be_an_old_copy_is_no_checkpoint() -> None:
-    """Else a cluster that begins from it would bring back what had been deleted."""
+def test_a_checkpoint_is_discarded_if_the_store_turns_out_to_be_stale() -> None:
+    """Restoring it would resurrect deleted keys."""
     node = LoneNode(store=SimulatedStore())  # type: ignore[arg-type]
     node.submit(put(1, w=1))
     told(node, "hold")

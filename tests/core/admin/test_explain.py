@@ -1,4 +1,4 @@
-"""Explaining a key: who should have it, and what each owner holds."""
+"""Explain reports a key's preference list and the record on each owner."""
 
 import pytest
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ def explain(**fields: object) -> Explain:
 
 
 def hold(node: LoneNode, record: Record) -> bytes:
-    """The node is sent a record for keeping. Returns: its bytes."""
+    """Replicate a record to the node, and return its encoding."""
     encoded = encode_record(record)
     node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), encoded))
     return encoded
@@ -46,7 +46,7 @@ def held(node: str, digest: int = 1) -> ReplicaState:
     return ReplicaState(node, reachable=True, settled=True, digest=digest)
 
 
-def test_a_key_is_explained_by_what_each_of_its_owners_holds() -> None:
+def test_explain_reports_the_record_of_each_owner() -> None:
     node = LoneNode()
 
     begun = node.submit(explain())
@@ -75,7 +75,7 @@ def test_a_key_is_explained_by_what_each_of_its_owners_holds() -> None:
     assert node.node.idle
 
 
-def test_a_node_tells_all_of_a_record_but_its_values() -> None:
+def test_a_node_reports_record_metadata_without_values() -> None:
     node = LoneNode()
     encoded = hold(node, BOTH)
 
@@ -97,7 +97,7 @@ def test_a_node_tells_all_of_a_record_but_its_values() -> None:
     assert effects == [Send("b", Inspected(7, state))]
 
 
-def test_two_nodes_that_hold_the_same_tell_the_same_digest() -> None:
+def test_identical_replicas_report_the_same_digest() -> None:
     one, other = LoneNode(), LoneNode(view(me="b", others="ac"))
     hold(one, BOTH)
     other.receive("a", StoreReplica(0, 1000, 1, 0, one.key(b"k"), encode_record(BOTH)))
@@ -111,7 +111,7 @@ def test_two_nodes_that_hold_the_same_tell_the_same_digest() -> None:
     assert digest(one, b"nothing") == 0
 
 
-def test_the_fallbacks_come_in_the_order_in_which_they_would_be_asked_and_who_holds_something_tells() -> None:
+def test_fallbacks_are_listed_in_preference_order_with_their_records() -> None:
     node = LoneNode(view(others="bcdefg", layout="abcdefg"))
 
     assert node.view.layout is not None
@@ -129,7 +129,7 @@ def test_the_fallbacks_come_in_the_order_in_which_they_would_be_asked_and_who_ho
     assert [state.node for state in told.replicas] == [*told.owners, holding]
 
 
-def test_the_rules_are_those_in_force_for_the_bucket() -> None:
+def test_explain_reports_the_effective_bucket_settings() -> None:
     rules = Bucket("sessions", pr=3, expiry_ms=5, conflict="lww")
     node = LoneNode(view(others="", layout="a"), buckets=(rules,))
 
@@ -140,7 +140,7 @@ def test_the_rules_are_those_in_force_for_the_bucket() -> None:
     assert other.bucket == Bucket("others", 2, 2)
 
 
-def test_owners_that_are_down_or_silent_are_not_reachable() -> None:
+def test_down_and_unresponsive_owners_are_unreachable() -> None:
     node = LoneNode(view(down="b"))
 
     begun = node.submit(explain())
@@ -174,7 +174,7 @@ def test_an_owner_that_goes_down_or_refuses_is_not_waited_for() -> None:
     assert sum(state.reachable for state in explained(down).replicas) == 1
 
 
-def test_an_owner_answers_once_for_itself_and_a_node_that_was_not_asked_never() -> None:
+def test_duplicate_and_unsolicited_responses_are_ignored() -> None:
     node = LoneNode(view(others="bcd", layout="abc"))
 
     begun = node.submit(explain())
@@ -188,7 +188,7 @@ def test_an_owner_answers_once_for_itself_and_a_node_that_was_not_asked_never() 
     assert late == []
 
 
-def test_a_node_that_owns_nothing_explains_what_the_owners_hold() -> None:
+def test_a_non_owner_can_explain_a_key() -> None:
     node = LoneNode(view(me="d", others="abc"))
 
     begun = node.submit(explain())
@@ -206,7 +206,7 @@ def test_a_replica_that_lost_its_disk_is_not_settled() -> None:
     assert (state.reachable, state.settled) == (True, False)
 
 
-def test_what_a_dead_record_waits_for_is_told_and_of_a_living_one_nothing() -> None:
+def test_only_a_dead_record_reports_why_it_is_not_reaped() -> None:
     def waits(*records: Record) -> str:
         node = LoneNode()
         for record in records:
@@ -229,26 +229,26 @@ def test_what_a_dead_record_waits_for_is_told_and_of_a_living_one_nothing() -> N
         ({"deadline_ms": 1001}, "the deadline is 1001 ms: use 1 to 1000"),
     ],
 )
-def test_what_is_beyond_a_limit_is_refused(fields: dict[str, object], reason: str) -> None:
+def test_a_request_over_a_limit_is_rejected(fields: dict[str, object], reason: str) -> None:
     node = LoneNode(limits=NodeLimits(key_bytes_max=10, deadline_ms_max=1000))
 
     assert node.submit(explain(**fields)) == [Reply(b"client", Refused(request_id(1), reason))]
 
 
-def test_a_node_with_as_many_requests_as_it_takes_sheds_explanations_too() -> None:
+def test_an_overloaded_node_sheds_explain_requests() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
     node.submit(explain())
 
     assert [type(answer) for answer in responses(node.submit(explain()))] == [Overloaded]
 
 
-def test_a_request_that_waited_past_its_deadline_is_refused_and_may_be_asked_again() -> None:
+def test_a_request_queued_past_its_deadline_is_rejected_as_retryable() -> None:
     late = responses(LoneNode().submit(explain(), waited_ms=1000))
 
     assert late == [Refused(request_id(1), LATE, retry=True)]
 
 
-def test_a_key_that_is_none_is_not_inspected() -> None:
+def test_an_invalid_key_is_not_inspected() -> None:
     effects = LoneNode().receive("b", Inspect(7, 500, b"\xff\xffcounter"))
 
     assert effects == [Send("b", ReplicaRefused(7, "malformed"))]

@@ -1,4 +1,4 @@
-"""What a node counts of the requests of its clients."""
+"""Counts and latencies of client requests."""
 
 from bisect import bisect_left
 
@@ -35,7 +35,7 @@ def took(*each_us: int) -> Histogram:
     return Histogram(sum(each_us), tuple(counts))
 
 
-def test_a_request_is_counted_by_its_kind_and_its_answer_with_the_time_between() -> None:
+def test_a_request_is_counted_by_type_and_outcome_with_its_latency() -> None:
     served = RequestStatistics()
 
     served.taken([put(1), get(2), put(3)], 1_000)
@@ -47,7 +47,7 @@ def test_a_request_is_counted_by_its_kind_and_its_answer_with_the_time_between()
     assert told(served, "delete") == RequestCounts("delete", {}, UNASKED)
 
 
-def test_what_is_turned_away_at_once_is_counted_but_not_timed() -> None:
+def test_an_immediate_rejection_is_counted_but_not_timed() -> None:
     served = RequestStatistics()
 
     served.taken([put(1)], 0)
@@ -56,7 +56,7 @@ def test_what_is_turned_away_at_once_is_counted_but_not_timed() -> None:
     assert told(served, "put") == RequestCounts("put", {"overloaded": 1}, UNASKED)
 
 
-def test_the_answer_to_a_request_that_came_twice_counts_once() -> None:
+def test_a_duplicate_request_counts_once() -> None:
     served = RequestStatistics()
     served.taken([put(1)], 0)
     served.taken([put(1)], 100)
@@ -66,7 +66,7 @@ def test_the_answer_to_a_request_that_came_twice_counts_once() -> None:
     assert told(served, "put") == RequestCounts("put", {"done": 1}, took(300))
 
 
-def test_an_answer_of_another_kind_under_the_id_of_a_request_counts_nothing_and_hurts_nobody() -> None:
+def test_a_response_of_an_unrelated_type_is_ignored() -> None:
     served = RequestStatistics()
     served.taken([put(1)], 0)
 
@@ -84,7 +84,7 @@ def test_reads_that_show_siblings_are_counted() -> None:
     assert served.siblings == 1
 
 
-def test_of_requests_that_are_never_answered_only_so_many_are_remembered() -> None:
+def test_tracking_of_unanswered_requests_is_bounded() -> None:
     served = RequestStatistics()
 
     served.taken([put(number) for number in range(WAITING_MAX + 1)], 0)
@@ -94,7 +94,7 @@ def test_of_requests_that_are_never_answered_only_so_many_are_remembered() -> No
 
 
 @given(st.lists(st.integers(-1, 20_000_000)))
-def test_each_time_is_in_one_bucket_that_has_room_for_it(each_us: list[int]) -> None:
+def test_each_latency_falls_in_one_histogram_bucket(each_us: list[int]) -> None:
     histogram = DurationRecorder()
 
     for us in each_us:
@@ -105,7 +105,7 @@ def test_each_time_is_in_one_bucket_that_has_room_for_it(each_us: list[int]) -> 
         assert sum(histogram.counts[: place + 1]) == sum(us <= bound for us in each_us)
 
 
-def test_a_node_tells_what_its_driver_has_counted() -> None:
+def test_a_node_reports_the_statistics_of_its_driver() -> None:
     node = LoneNode()
     node.node.request_statistics.taken([put(1)], 0)
     node.node.request_statistics.answered([Done(request_id(1), b"")], 900)

@@ -1,4 +1,4 @@
-"""What clients and operators are told about the cluster and its node."""
+"""The cluster and node status reported to clients and operators."""
 
 from msgspec.structs import replace
 from support.nodes import LoneNode, request_id, responses, view
@@ -21,7 +21,7 @@ def notices(node: LoneNode) -> tuple[str, ...]:
     return answer.notices
 
 
-def test_clients_learn_the_rules_of_buckets_and_the_limits() -> None:
+def test_clients_receive_bucket_settings_and_limits() -> None:
     rules = (Bucket("carts", conflict="merge:zdynamo.merge:union"), Bucket("a", r=1))
     node = LoneNode(limits=NodeLimits(key_bytes_max=10, value_bytes_max=20), buckets=rules)
 
@@ -31,21 +31,21 @@ def test_clients_learn_the_rules_of_buckets_and_the_limits() -> None:
     assert told.limits == ClientLimits(10, 20)
 
 
-def test_an_operator_is_told_whose_bucket_tables_differ() -> None:
+def test_a_notice_names_nodes_with_different_bucket_tables() -> None:
     node = LoneNode(replace(view(), buckets_differ=("c", "b")))
 
     assert notices(node) == ("bucket tables differ: b, c (compare [buckets] in their configuration)",)
 
 
-def test_there_is_nothing_to_tell_of_a_node_where_all_is_well() -> None:
+def test_a_healthy_node_has_no_notices() -> None:
     assert notices(LoneNode()) == ()
 
 
-def test_an_operator_is_told_who_is_down() -> None:
+def test_a_notice_names_down_members() -> None:
     assert notices(LoneNode(view(down="cb"))) == ("down: b, c",)
 
 
-def test_an_operator_is_told_of_links_that_are_cut_from_here() -> None:
+def test_a_notice_names_unreachable_members() -> None:
     seen = view(down="b")
     cut = tuple(replace(each, state="unreachable") if each.record.id == "c" else each for each in seen.members)
 
@@ -55,13 +55,13 @@ def test_an_operator_is_told_of_links_that_are_cut_from_here() -> None:
     )
 
 
-def test_an_operator_is_told_that_there_are_fewer_copies_than_there_should_be() -> None:
+def test_a_notice_reports_under_replication() -> None:
     node = LoneNode(view(others="b", layout="ab"))
 
     assert notices(node) == ("each key has 2 of 3 copies: more members are needed",)
 
 
-def test_an_operator_is_told_that_the_cluster_is_forming() -> None:
+def test_a_notice_reports_a_forming_cluster() -> None:
     node = LoneNode(view(layout="a", min_members=4))
 
     assert notices(node) == ("the cluster is forming: 3 of 4 members have joined, start the others",)

@@ -1,4 +1,4 @@
-"""Anti-entropy: who asks whom for what, what is answered, and what follows; the peers say what the test says."""
+"""The anti-entropy protocol, with scripted peers."""
 
 from array import array
 from random import Random
@@ -33,7 +33,7 @@ LEAVES = leaves_of(PARTITIONS)
 
 
 def covering(encoded: bytes, *, tombstone: bool = False) -> bytes:
-    """A later write over a record."""
+    """Return a record that supersedes this one."""
     clock = decode_record(encoded).clock
     dot = (9, 1, 1)
     sibling = Sibling(dot, (WALL_MS + 1) << 16, 0, tombstone, "", b"" if tombstone else b"later", request_id(9))
@@ -41,7 +41,7 @@ def covering(encoded: bytes, *, tombstone: bool = False) -> bytes:
 
 
 def keys_in(partition: int, count: int) -> list[bytes]:
-    """Storage keys of one partition, in order."""
+    """Return sorted storage keys of one partition."""
     found: list[bytes] = []
     number = 0
     while len(found) < count:
@@ -57,7 +57,7 @@ VALUE = record()
 
 
 class Comparing(LoneNode):
-    """A node that compares of its own accord."""
+    """A node with periodic anti-entropy enabled."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Comparing(LoneNode):
         self.receive(peer, StoreReplica(0, 1000, 1, round, key, encoded))
 
     def waits(self, for_ms: int) -> list[Effect]:
-        """Time passes, with a tick whenever one is due."""
+        """Advance time, ticking whenever a timer is due."""
         effects: list[Effect] = []
         until_ms = self.monotonic_ms + for_ms
         while (due_ms := self.next_due_ms) is not None and due_ms <= until_ms:
@@ -92,19 +92,19 @@ class Comparing(LoneNode):
         return root_of(self.node.replica.partitions[partition])
 
     def place_of(self, key: bytes) -> int:
-        """Of the leaf in which a key counts."""
+        """Return the index of the key's Merkle leaf."""
         tree = self.node.replica.partitions.of(key).tree
         assert tree is not None
         return tree.place_of(key)
 
 
 def peer_of(node: Comparing, holds: dict[bytes, bytes], me: str = "b") -> Comparing:
-    """Another owner, with what it holds."""
+    """Return another owner that stores these records."""
     return Comparing(view(me, "".join(sorted({*"abc"} - {me}))), holds=holds)
 
 
 def asked_by(effects: list[Effect], to: str = "b") -> PeerMessage:
-    """The one message to that peer."""
+    """Return the only message sent to the peer."""
     (message,) = [effect.message for effect in effects if isinstance(effect, Send) and effect.to == to]
     return message
 
@@ -112,7 +112,7 @@ def asked_by(effects: list[Effect], to: str = "b") -> PeerMessage:
 def talk(
     one: Comparing, other: Comparing, effects: list[Effect], name: str = "a", peer: str = "b"
 ) -> list[PeerMessage]:
-    """All that the two say to each other from here on, as long as there is something to answer."""
+    """Relay messages between two nodes until neither sends more."""
     said: list[PeerMessage] = []
     while True:
         messages = [effect.message for effect in effects if isinstance(effect, Send) and effect.to == "b"]
@@ -126,13 +126,13 @@ def talk(
         said += answered
         effects = [effect for message in answered for effect in one.receive("b", message)]
         if not effects:
-            effects = one.waits(10)  # its own keys are looked through in a step of their own
+            effects = one.waits(10)  # Local keys are scanned in a separate step.
         if not any(isinstance(effect, Send) and effect.to == "b" for effect in effects):
             return said
 
 
 def to_the_keys(node: Comparing, other: Comparing) -> list[Effect]:
-    """Up to what follows from the second look at the leaves."""
+    """Run an exchange through the second comparison of leaves, and return the effects."""
     roots = asked_by(node.waits(INTERVAL_MS))
     first = asked_by(node.receive("b", asked_by(other.receive("a", roots), "a")))
     assert node.receive("b", asked_by(other.receive("a", first), "a")) == []
@@ -143,7 +143,7 @@ def to_the_keys(node: Comparing, other: Comparing) -> list[Effect]:
 # Rounds
 
 
-def test_after_the_interval_each_owner_behind_it_in_order_is_asked_for_its_roots() -> None:
+def test_after_the_interval_roots_are_requested_from_each_later_owner() -> None:
     node = Comparing()
 
     effects = node.waits(INTERVAL_MS)
@@ -159,26 +159,26 @@ def test_after_the_interval_each_owner_behind_it_in_order_is_asked_for_its_roots
     assert first.request != second.request
 
 
-def test_of_two_owners_only_one_asks() -> None:
+def test_only_one_owner_of_a_pair_initiates() -> None:
     node = Comparing(view("b", "ac"))
 
     assert {to for to, _ in sent(node.waits(3 * INTERVAL_MS), CompareHashes)} == {"c"}
     assert sent(Comparing(view("c", "ab")).waits(3 * INTERVAL_MS), CompareHashes) == []
 
 
-def test_an_interval_of_0_asks_for_nothing() -> None:
+def test_an_interval_of_0_disables_exchanges() -> None:
     node = Comparing(limits=NodeLimits(repair_interval_ms=0))
 
     assert node.next_due_ms is None
 
 
-def test_who_is_down_is_not_asked() -> None:
+def test_a_down_owner_is_skipped() -> None:
     node = Comparing(view(down="b"))
 
     assert {to for to, _ in sent(node.waits(INTERVAL_MS), CompareHashes)} == {"c"}
 
 
-def test_owners_that_are_alike_are_left_alone() -> None:
+def test_equal_roots_need_no_exchange() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {KEY: VALUE})
 
     asked = asked_by(node.waits(INTERVAL_MS))
@@ -205,13 +205,13 @@ def test_a_partition_that_differs_is_compared_by_its_leaves() -> None:
     assert effects == [Send("b", CompareHashes(leaves.request, 1, 3, root, 0))]
 
 
-def test_a_leaf_that_differs_only_once_was_a_write_under_way() -> None:
+def test_a_leaf_that_differs_only_once_is_treated_as_a_write_in_flight() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
     asked = asked_by(node.waits(INTERVAL_MS))
     first = asked_by(node.receive("b", asked_by(other.receive("a", asked), "a")))
     at_once = node.receive("b", asked_by(other.receive("a", first), "a"))
     other.stores(KEY, VALUE)
-    node.stores(OTHER, VALUE)  # another one is under way by now
+    node.stores(OTHER, VALUE)  # Another write is now in flight.
 
     second = asked_by(node.waits(AGAIN_MS))
     effects = node.receive("b", asked_by(other.receive("a", second), "a"))
@@ -222,7 +222,7 @@ def test_a_leaf_that_differs_only_once_was_a_write_under_way() -> None:
     assert node.counter("compare.differing") == 0
 
 
-def test_a_leaf_that_differs_twice_is_looked_into() -> None:
+def test_a_leaf_that_differs_twice_is_compared_by_keys() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
 
     effects = to_the_keys(node, other)
@@ -232,7 +232,7 @@ def test_a_leaf_that_differs_twice_is_looked_into() -> None:
     assert effects == [Send("b", CompareKeys(asked.request, 3, 0, (node.place_of(KEY),), b""))]
 
 
-def test_only_so_many_partitions_are_compared_at_a_time() -> None:
+def test_concurrent_exchanges_are_bounded() -> None:
     node = Comparing(holds={keys_in(partition, 1)[0]: VALUE for partition in range(PARTITIONS)})
     other = peer_of(node, {})
 
@@ -242,7 +242,7 @@ def test_only_so_many_partitions_are_compared_at_a_time() -> None:
     assert len(sent(effects, CompareHashes)) == EXCHANGES_MAX < PARTITIONS
 
 
-def test_the_next_round_waits_until_all_that_differed_has_had_its_turn() -> None:
+def test_the_next_round_waits_for_all_pending_exchanges() -> None:
     node = Comparing(holds={keys_in(partition, 1)[0]: VALUE for partition in range(PARTITIONS)})
     other = peer_of(node, {})
     asked = asked_by(node.waits(INTERVAL_MS))
@@ -253,7 +253,7 @@ def test_the_next_round_waits_until_all_that_differed_has_had_its_turn() -> None
     assert ALL not in {message.partition for to, message in sent(effects, CompareHashes) if to == "b"}  # type: ignore[attr-defined]
 
 
-def test_what_is_not_answered_is_left_to_a_later_round() -> None:
+def test_an_unanswered_exchange_is_left_to_a_later_round() -> None:
     node = Comparing(holds={KEY: VALUE})
     asked = asked_by(node.waits(INTERVAL_MS))
 
@@ -268,7 +268,7 @@ def test_what_is_not_answered_is_left_to_a_later_round() -> None:
 # Keys and records
 
 
-def test_what_one_of_two_holds_is_brought_to_the_other_both_ways() -> None:
+def test_missing_records_are_sent_in_both_directions() -> None:
     node = Comparing(holds={KEY: VALUE, OTHER: VALUE})
     other = peer_of(node, {THIRD: VALUE, OTHER: VALUE})
 
@@ -296,7 +296,7 @@ def test_concurrent_writes_are_merged_on_both_sides() -> None:
 
 
 @pytest.mark.parametrize("here", [True, False])
-def test_a_tombstone_is_brought_to_who_holds_what_it_covers(here: bool) -> None:
+def test_a_tombstone_is_sent_to_a_replica_with_the_deleted_value(here: bool) -> None:
     dead = covering(VALUE, tombstone=True)
     node = Comparing(holds={KEY: dead if here else VALUE})
     other = peer_of(node, {KEY: VALUE if here else dead})
@@ -307,7 +307,7 @@ def test_a_tombstone_is_brought_to_who_holds_what_it_covers(here: bool) -> None:
 
 
 @pytest.mark.parametrize("here", [True, False])
-def test_what_has_expired_is_not_brought_to_who_holds_nothing_and_not_tried_again_at_once(here: bool) -> None:
+def test_an_expired_record_is_not_sent_to_an_empty_replica_or_retried_immediately(here: bool) -> None:
     expired = record(expires_ms=WALL_MS - 10_000)
     node = Comparing(holds={KEY: expired} if here else {})
     other = peer_of(node, {} if here else {KEY: expired})
@@ -352,7 +352,7 @@ def test_records_go_in_messages_of_bounded_size() -> None:
     assert all(node.record(key) == big for key in keys)
 
 
-def test_what_is_larger_when_it_is_merged_is_taken_all_the_same() -> None:
+def test_a_record_that_grows_by_merging_is_accepted() -> None:
     keys = keys_in(3, 40)
     node = Comparing(holds=dict.fromkeys(keys, record(b"x" * 6_000, actor=1)))
     other = peer_of(node, dict.fromkeys(keys, record(b"y" * 6_000, actor=2)))
@@ -362,7 +362,7 @@ def test_what_is_larger_when_it_is_merged_is_taken_all_the_same() -> None:
     assert [key for key in keys if node.record(key) != other.record(key)] == []
 
 
-def test_the_pace_of_background_work_is_kept() -> None:
+def test_exchanges_are_throttled() -> None:
     slow = NodeLimits(background_bytes_per_s=50_000)
     node, other = Comparing(holds={KEY: VALUE}, limits=slow), peer_of(Comparing(), {})
     asked = asked_by(node.waits(INTERVAL_MS))
@@ -378,12 +378,12 @@ def test_the_pace_of_background_work_is_kept() -> None:
 
 
 def to_the_swap(node: Comparing, other: Comparing) -> PeerMessage:
-    """Up to the records that are sent."""
+    """Run an exchange until records are sent."""
     keys = asked_by(to_the_keys(node, other))
     return asked_by(node.receive("b", asked_by(other.receive("a", keys), "a")) or node.waits(0))
 
 
-def test_what_the_other_refuses_stays_known() -> None:
+def test_a_rejected_record_remains_a_known_difference() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
     swap = to_the_swap(node, other)
     assert isinstance(swap, SwapRecords)
@@ -419,12 +419,12 @@ def test_an_owner_that_goes_down_ends_the_comparison() -> None:
     assert node.counter("compare.failed") == 1
 
 
-# The other's part
+# The responder
 
 
-def test_what_cannot_be_compared_is_told_as_such() -> None:
+def test_a_partition_that_cannot_be_compared_is_reported() -> None:
     first = Comparing(holds={KEY: VALUE})
-    node = Comparing(store=first.store)  # another process: its trees are to be built
+    node = Comparing(store=first.store)  # After a restart, the trees must be rebuilt.
     node.node.replica.partitions[0].doubt("for this test")
 
     told = asked_by(node.receive("b", CompareHashes(7, 1, ALL, 0)))
@@ -433,7 +433,7 @@ def test_what_cannot_be_compared_is_told_as_such() -> None:
     assert array("Q", told.hashes).tolist() == [UNKNOWN] + [BUILDING] * (PARTITIONS - 1)
 
 
-def test_no_leaves_are_given_of_what_cannot_be_compared() -> None:
+def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared() -> None:
     node = Comparing(holds={KEY: VALUE})
     node.node.replica.partitions[3].doubt("for this test")
 
@@ -458,14 +458,14 @@ def test_no_leaves_are_given_of_what_cannot_be_compared() -> None:
         RecordsSwapped(7, 3, 0, 1, 1, 0, ()),
     ],
 )
-def test_what_makes_no_sense_is_dropped(message: PeerMessage) -> None:
+def test_invalid_requests_are_dropped(message: PeerMessage) -> None:
     node = Comparing(holds={KEY: VALUE})
 
     assert node.receive("b", message) == []
     assert node.record(KEY) == VALUE
 
 
-def test_who_owns_nothing_together_with_this_node_is_not_answered() -> None:
+def test_a_peer_without_shared_partitions_gets_no_response() -> None:
     node = Comparing(view(others="bcd"), holds={KEY: VALUE})
     stranger_asks = [
         CompareHashes(7, 1, 3, 0),
@@ -477,7 +477,7 @@ def test_who_owns_nothing_together_with_this_node_is_not_answered() -> None:
     assert node.record(OTHER) == b""
 
 
-def test_records_of_other_partitions_and_no_records_are_refused_one_by_one() -> None:
+def test_invalid_records_and_those_of_other_partitions_are_rejected_individually() -> None:
     node = Comparing()
     elsewhere = keys_in(4, 1)[0]
 
@@ -501,7 +501,7 @@ def test_a_straggler_of_an_earlier_round_is_refused() -> None:
     "message",
     [CompareHashes(7, 0, 3, 0, 2), CompareKeys(7, 3, 2, (), b""), SwapRecords(7, 3, 2, ((OTHER, VALUE),))],
 )
-def test_whoever_hears_a_round_far_above_its_own_finds_that_it_holds_an_old_copy(message: PeerMessage) -> None:
+def test_a_much_higher_round_reveals_a_stale_replica(message: PeerMessage) -> None:
     node = Comparing(holds={KEY: VALUE})
 
     effects = node.receive("b", message)
@@ -511,7 +511,7 @@ def test_whoever_hears_a_round_far_above_its_own_finds_that_it_holds_an_old_copy
     assert not node.node.replica.partitions[3].is_settled
 
 
-def test_the_keys_of_some_leaves_are_given_and_of_all_where_none_is_named() -> None:
+def test_keys_are_returned_for_the_requested_leaves_or_for_all_by_default() -> None:
     keys = keys_in(3, 20)
     node = Comparing(holds=dict.fromkeys(keys, VALUE))
     place = node.place_of(keys[0])
@@ -526,7 +526,7 @@ def test_the_keys_of_some_leaves_are_given_and_of_all_where_none_is_named() -> N
     assert all_of_them == [Send("b", LeafKeys(8, 3, 0, found[5:], keys[-1], True))]
 
 
-def test_tombstones_are_not_named() -> None:
+def test_tombstones_are_not_listed() -> None:
     node = Comparing(holds={KEY: record(tombstone=True), OTHER: VALUE})
 
     told = asked_by(node.receive("b", CompareKeys(7, 3, 0, (), b"")))
@@ -535,7 +535,7 @@ def test_tombstones_are_not_named() -> None:
     assert [key for key, _ in told.entries] == [OTHER]
 
 
-def test_one_step_looks_through_a_bounded_number_of_keys() -> None:
+def test_one_step_scans_a_bounded_number_of_keys() -> None:
     node = Comparing(holds=dict.fromkeys(keys_in(3, LOOK_RECORDS + 5), VALUE))
     nowhere = LEAVES + 1  # no key is in that leaf
 
@@ -549,7 +549,7 @@ def test_one_step_looks_through_a_bounded_number_of_keys() -> None:
 EXPIRED = record(expires_ms=WALL_MS - 10_000)
 
 
-def test_what_is_dead_is_not_taken_by_who_holds_nothing() -> None:
+def test_an_empty_replica_does_not_store_a_dead_record() -> None:
     node = Comparing()
     records = ((KEY, EXPIRED), (OTHER, record(tombstone=True)), (THIRD, VALUE))
 
@@ -559,7 +559,7 @@ def test_what_is_dead_is_not_taken_by_who_holds_nothing() -> None:
     assert [node.record(key) for key in (KEY, OTHER, THIRD)] == [b"", b"", VALUE]
 
 
-def test_what_is_dead_is_not_given_to_who_holds_nothing() -> None:
+def test_a_dead_record_is_not_returned_to_an_empty_replica() -> None:
     node = Comparing(holds={KEY: EXPIRED, OTHER: record(tombstone=True), THIRD: VALUE})
 
     effects = node.receive("b", SwapRecords(7, 3, 0, ((KEY, b""), (OTHER, b""), (THIRD, b""))))
@@ -567,7 +567,7 @@ def test_what_is_dead_is_not_given_to_who_holds_nothing() -> None:
     assert effects == [Send("b", RecordsSwapped(7, 3, 0, 3, 0, 0, ((THIRD, VALUE),)))]
 
 
-def test_what_is_dead_is_not_even_sent_where_the_other_has_named_nothing() -> None:
+def test_a_dead_record_is_not_sent_for_a_key_that_the_peer_did_not_list() -> None:
     node, other = Comparing(holds={KEY: EXPIRED}), peer_of(Comparing(), {})
 
     said = talk(node, other, to_the_keys(node, other))
@@ -575,7 +575,7 @@ def test_what_is_dead_is_not_even_sent_where_the_other_has_named_nothing() -> No
     assert [type(message) for message in said] == [CompareKeys, LeafKeys]
 
 
-def test_a_dead_record_of_a_bucket_of_last_writes_is_not_even_sent_though_it_hides_a_value() -> None:
+def test_a_dead_lww_record_with_a_hidden_value_is_not_sent() -> None:
     hiding = encode_record(merged(sibling(actor=8), sibling(ahead_ms=1, tombstone=True)))
     said = []
 
@@ -599,7 +599,7 @@ def test_a_dead_record_of_a_bucket_of_last_writes_is_not_even_sent_though_it_hid
         (tuple((key, 1) for key in keys_in(3, KEYS_MAX + 1)), keys_in(3, KEYS_MAX + 1)[-1], True),
     ],
 )
-def test_keys_that_are_no_stretch_end_the_comparison(
+def test_an_invalid_key_range_ends_the_exchange(
     entries: tuple[tuple[bytes, int], ...], reached: bytes, last: bool
 ) -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
@@ -631,7 +631,7 @@ GARBAGE = st.one_of(
 
 @given(st.data())
 @settings(max_examples=50)
-def test_no_answer_whatsoever_hurts(data: st.DataObject) -> None:
+def test_no_response_crashes_the_node(data: st.DataObject) -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {OTHER: VALUE})
     effects = to_the_keys(node, other) if data.draw(st.booleans()) else node.waits(INTERVAL_MS)
 
@@ -644,7 +644,7 @@ def test_no_answer_whatsoever_hurts(data: st.DataObject) -> None:
     assert 0 <= node.counter("compare.stored_there") <= 20
 
 
-# Repairs that somebody asks for
+# Repair sessions
 
 
 def begun(node: Comparing, partition: int = ALL) -> RepairProgress:
@@ -659,7 +659,7 @@ def progress_of(node: Comparing, run: int) -> RepairProgress:
     return progress
 
 
-def test_a_repair_asks_every_other_owner_at_once() -> None:
+def test_a_repair_contacts_all_other_owners_immediately() -> None:
     node = Comparing(view("c", "ab"), limits=NodeLimits(repair_interval_ms=0))
     run = begun(node).run
 
@@ -669,7 +669,7 @@ def test_a_repair_asks_every_other_owner_at_once() -> None:
     assert progress_of(node, run) == RepairProgress(request_id(2), run, False, 2 * PARTITIONS, 0, 0, 0, 0, ())
 
 
-def test_a_repair_compares_what_differs_as_it_is_compared_anyhow() -> None:
+def test_a_repair_uses_regular_exchanges() -> None:
     node = Comparing(holds={KEY: VALUE}, limits=NodeLimits(repair_interval_ms=0))
     other = peer_of(node, {})
     run = begun(node, 3).run
@@ -681,7 +681,7 @@ def test_a_repair_compares_what_differs_as_it_is_compared_anyhow() -> None:
     assert (progress.compared, progress.differing, progress.stored_there, progress.total) == (1, 1, 1, 2)
 
 
-def test_a_partition_that_was_being_compared_when_a_repair_began_is_compared_once_more_for_it() -> None:
+def test_a_repair_repeats_an_exchange_that_began_before_it() -> None:
     node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
     keys = asked_by(to_the_keys(node, other))
     run = begun(node, 3).run
@@ -692,10 +692,10 @@ def test_a_partition_that_was_being_compared_when_a_repair_began_is_compared_onc
         CompareKeys, LeafKeys, SwapRecords, RecordsSwapped, CompareHashes, Hashes
     }  # fmt: skip
     progress = progress_of(node, run)
-    assert (progress.compared, progress.differing) == (1, 0)  # by the look that began after it
+    assert (progress.compared, progress.differing) == (1, 0)  # From the exchange that began after the repair.
 
 
-def test_a_repair_that_is_going_on_is_joined() -> None:
+def test_a_second_repair_joins_the_running_one() -> None:
     node = Comparing()
 
     assert begun(node).run == begun(node).run
@@ -713,8 +713,8 @@ def test_a_repair_waits_for_the_trees() -> None:
     assert {to for to, _ in sent(effects, CompareHashes)} == {"b", "c"}
 
 
-def test_a_repair_that_begins_while_the_trees_are_built_gives_up_none_of_them() -> None:
-    """Also where this node asks the other owner anyhow."""
+def test_a_repair_started_during_the_tree_build_skips_no_partition() -> None:
+    """This includes partitions for which the node also initiates periodic exchanges."""
     holds = {key: VALUE for partition in range(PARTITIONS) for key in keys_in(partition, 50)}
     first = Comparing(holds=holds)
     node, other = Comparing(store=first.store), peer_of(first, holds)
@@ -727,7 +727,7 @@ def test_a_repair_that_begins_while_the_trees_are_built_gives_up_none_of_them() 
     assert progress_of(node, run).failed == ()
 
 
-def test_a_repair_looks_again_soon_at_what_it_could_not_compare_though_owners_are_compared_seldom() -> None:
+def test_a_repair_retries_soon_regardless_of_the_interval() -> None:
     holds = {key: VALUE for partition in range(PARTITIONS) for key in keys_in(partition, 50)}
     first = Comparing(holds=holds)
     node, other = Comparing(store=first.store, limits=NodeLimits(repair_interval_ms=3_600_000)), peer_of(first, holds)
@@ -741,7 +741,7 @@ def test_a_repair_looks_again_soon_at_what_it_could_not_compare_though_owners_ar
     assert "b" in {to for to, _ in sent(effects, CompareHashes)}
 
 
-def test_a_repair_counts_what_could_not_be_compared_and_why() -> None:
+def test_a_repair_counts_skipped_partitions_by_reason() -> None:
     node = Comparing(view(down="c"), limits=NodeLimits(repair_interval_ms=0))
     run = begun(node).run
     asked = asked_by(node.waits(0))
@@ -755,7 +755,7 @@ def test_a_repair_counts_what_could_not_be_compared_and_why() -> None:
     assert progress.failed == (("b is recovering", 1), ("b is still building its trees", 1), ("c is down", PARTITIONS))
 
 
-def test_a_repair_without_an_answer_ends_and_says_so() -> None:
+def test_a_repair_reports_an_unresponsive_owner() -> None:
     node = Comparing(limits=NodeLimits(repair_interval_ms=0))
     run = begun(node).run
     node.waits(0)
@@ -782,11 +782,11 @@ def test_a_repair_without_an_answer_ends_and_says_so() -> None:
         ),
     ],
 )
-def test_a_repair_that_makes_no_sense_is_refused(request_: Repair, reason: str) -> None:
+def test_an_invalid_repair_request_is_rejected(request_: Repair, reason: str) -> None:
     assert responses(Comparing().submit(request_)) == [Refused(request_id(1), reason)]
 
 
-def test_a_repair_of_what_this_node_does_not_own_is_refused() -> None:
+def test_a_repair_of_an_unowned_partition_is_rejected() -> None:
     node = Comparing(view("d", "abc"))
 
     (answer,) = responses(node.submit(Repair(request_id(1), "", 3)))
@@ -795,7 +795,7 @@ def test_a_repair_of_what_this_node_does_not_own_is_refused() -> None:
     assert "does not own the partition" in answer.reason
 
 
-def test_a_node_alone_has_repaired_all_at_once() -> None:
+def test_a_repair_on_a_single_node_completes_immediately() -> None:
     node = Comparing(view(others="", layout="a"))
     run = begun(node).run
 

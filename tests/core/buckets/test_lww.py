@@ -1,4 +1,4 @@
-"""Buckets that keep only what was written last: what a reader is shown, what a write covers, what is counted."""
+"""Last-write-wins buckets: reads, superseded writes and conflict counts."""
 
 from functools import partial
 
@@ -29,7 +29,7 @@ def lww_node(me: str = "a") -> LoneNode:
 
 
 def owner(*, first: bool) -> LoneNode:
-    """A node that is the first owner of the key, or a later one."""
+    """Return a node that is the first owner of the key, or a later one."""
     order = lww_node().node.placement.readers_of(lww_node().key(b"k", "last"))  # type: ignore[union-attr]
     return lww_node(order[0] if first else order[1])
 
@@ -56,7 +56,7 @@ def conflicts(node: LoneNode) -> int:
     return node.counter("lww.conflicts")
 
 
-def test_a_reader_is_shown_only_what_was_written_last() -> None:
+def test_a_read_returns_only_the_last_write() -> None:
     node = owner(first=False)
 
     hears_of(node, merged(written(1, 20), written(2, 10), written(3, 15)))
@@ -64,7 +64,7 @@ def test_a_reader_is_shown_only_what_was_written_last() -> None:
     assert values(read(node)) == [b"1@20"]
 
 
-def test_of_two_written_at_the_same_time_all_readers_are_shown_the_same() -> None:
+def test_timestamp_ties_are_broken_deterministically() -> None:
     node, other = owner(first=False), owner(first=True)
     hears_of(node, merged(written(1, 10), written(2, 10)))
     hears_of(other, merged(written(2, 10), written(1, 10)))
@@ -72,7 +72,7 @@ def test_of_two_written_at_the_same_time_all_readers_are_shown_the_same() -> Non
     assert values(read(node)) == values(read(other)) == [b"2@10"]
 
 
-def test_what_was_deleted_or_has_expired_last_is_absent_though_something_older_is_there() -> None:
+def test_a_deleted_or_expired_last_write_hides_older_values() -> None:
     deleted, expired = owner(first=False), owner(first=False)
     hears_of(deleted, merged(written(1, 10), written(2, 20, tombstone=True)))
     hears_of(expired, merged(written(1, 10), written(2, 20, expires_ms=WALL_MS)))
@@ -80,7 +80,7 @@ def test_what_was_deleted_or_has_expired_last_is_absent_though_something_older_i
     assert [type(read(node)) for node in (deleted, expired)] == [Absent, Absent]
 
 
-def test_in_other_buckets_a_reader_is_shown_all() -> None:
+def test_other_buckets_return_all_siblings() -> None:
     node = LoneNode(buckets=(LAST,))
     together = encode_record(merged(written(1, 10), written(2, 20)))
     node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), together))
@@ -109,7 +109,7 @@ def test_a_second_attempt_covers_only_what_its_context_names() -> None:
     assert siblings_of(effects) == [b"held", b"late"]
 
 
-def test_a_write_is_later_than_all_that_its_coordinator_holds_though_another_clock_was_ahead() -> None:
+def test_a_write_is_timestamped_after_all_local_siblings_despite_clock_skew() -> None:
     node = owner(first=False)
     hears_of(node, merged(written(1, 200)))
 
@@ -120,7 +120,7 @@ def test_a_write_is_later_than_all_that_its_coordinator_holds_though_another_clo
     assert sibling.time > (WALL_MS + 200) << 16
 
 
-def test_a_put_without_a_context_through_a_lagging_coordinator_is_written_over_what_others_hold() -> None:
+def test_a_put_without_a_context_through_a_lagging_coordinator_supersedes_remote_values() -> None:
     node = owner(first=False)
     begun = node.submit(put(1, w=2))
     (to, message), *_ = sent(begun, StoreReplica)
@@ -130,7 +130,7 @@ def test_a_put_without_a_context_through_a_lagging_coordinator_is_written_over_w
     assert len(sent(again, StoreReplica)) == 2
 
 
-def test_a_delete_without_a_context_leaves_nothing_that_was_hidden_behind_it() -> None:
+def test_a_delete_without_a_context_removes_hidden_siblings() -> None:
     node = owner(first=False)
     hears_of(node, merged(written(1, 10), written(2, 20, tombstone=True)))
 
@@ -143,7 +143,7 @@ def test_a_delete_without_a_context_leaves_nothing_that_was_hidden_behind_it() -
     assert not done.changed
 
 
-def test_a_write_over_another_that_its_writer_has_not_seen_is_a_conflict() -> None:
+def test_overwriting_an_unseen_write_is_a_conflict() -> None:
     node = owner(first=False)
     (first,) = responses(node.submit(put(1)))
     node.submit(put(2 + ANOTHER_CLIENT, value=b"unseen", context=first.context))  # type: ignore[union-attr]
@@ -155,7 +155,7 @@ def test_a_write_over_another_that_its_writer_has_not_seen_is_a_conflict() -> No
     assert (once, conflicts(node)) == (1, 2)
 
 
-def test_a_conflict_counts_once_for_a_write_also_where_each_replica_names_another() -> None:
+def test_a_conflict_counts_once_even_if_replicas_report_different_siblings() -> None:
     node = owner(first=False)
     context = read(node).context  # type: ignore[union-attr]
     hears_of(node, merged(written(1, 10)))
@@ -178,7 +178,7 @@ def test_a_write_that_only_a_replica_knows_of_is_a_conflict_at_the_coordinator()
     assert conflicts(node) == 1
 
 
-def test_what_a_context_has_seen_is_replaced_without_a_conflict() -> None:
+def test_overwriting_a_seen_write_is_not_a_conflict() -> None:
     node = owner(first=True)
     (first,) = responses(node.submit(put(1)))
 
@@ -188,7 +188,7 @@ def test_what_a_context_has_seen_is_replaced_without_a_conflict() -> None:
     assert conflicts(node) == 0
 
 
-def test_a_write_without_a_context_asks_to_overwrite_what_is_there_and_is_no_conflict() -> None:
+def test_a_write_without_a_context_is_not_a_conflict() -> None:
     node = owner(first=True)
 
     node.submit(put(1))
@@ -197,7 +197,7 @@ def test_a_write_without_a_context_asks_to_overwrite_what_is_there_and_is_no_con
     assert conflicts(node) == 0
 
 
-def test_a_late_attempt_that_comes_to_stand_beside_another_write_is_a_conflict() -> None:
+def test_a_late_attempt_that_creates_a_sibling_is_a_conflict() -> None:
     node = owner(first=True)
     hears_of(node, merged(written(9, 400)))
 
@@ -206,7 +206,7 @@ def test_a_late_attempt_that_comes_to_stand_beside_another_write_is_a_conflict()
     assert conflicts(node) == 1
 
 
-def test_an_attempt_is_in_no_conflict_with_an_earlier_one() -> None:
+def test_attempts_of_one_request_do_not_conflict() -> None:
     node = owner(first=True)
     hears_of(node, merged(written(1, 10, request=request_id(1))))
 
@@ -215,7 +215,7 @@ def test_an_attempt_is_in_no_conflict_with_an_earlier_one() -> None:
     assert conflicts(node) == 0
 
 
-def test_writes_that_meet_in_a_copy_are_counted_where_they_were_coordinated_and_not_there() -> None:
+def test_conflicts_are_counted_by_coordinators_not_replicas() -> None:
     node = owner(first=True)
 
     for actor in (1, 2, 3):

@@ -1,4 +1,4 @@
-"""Buckets that keep only what was written last: a record goes with its last write, and what that hides goes too."""
+"""In last-write-wins buckets, a record whose last write is dead is reaped with its hidden siblings."""
 
 import pytest
 from support.nodes import WALL_MS, LoneNode, get, sent
@@ -34,7 +34,7 @@ DEAD = pytest.mark.parametrize("dead", [DELETED, EXPIRED], ids=["deleted", "expi
 
 
 def in_round_two(node: LoneNode) -> LoneNode:
-    """Take part in a pass up to the point at which the leader says to remove."""
+    """Participate in a pass up to the leader's removal request."""
     node.receive("b", ASK)
     for number in (1, 2):
         assert node.receive("b", BeginRound(7, PARTITION, 1, number)) == [
@@ -48,7 +48,7 @@ def copy_and_entry(node: LoneNode) -> tuple[bool, bool]:
 
 
 @DEAD
-def test_a_pass_asks_for_a_record_whose_last_write_is_dead_and_removes_all_of_it(dead: bytes) -> None:
+def test_a_record_whose_last_write_is_dead_is_reaped_entirely(dead: bytes) -> None:
     node = node_with((KEY, dead), buckets=LWW)
 
     ((_, ask), _) = sent(until_next_pass(node), ReapAsk)
@@ -65,7 +65,7 @@ def test_a_pass_asks_for_a_record_whose_last_write_is_dead_and_removes_all_of_it
     assert (before, copy_and_entry(node)) == ((True, True), (False, False))
 
 
-def test_what_was_hidden_is_refused_when_it_comes_after_the_pass() -> None:
+def test_a_hidden_sibling_that_arrives_after_the_pass_is_rejected() -> None:
     node = in_round_two(node_with((KEY, DELETED), buckets=LWW))
     node.receive("b", Reap(7, PARTITION, 1, 2, (ITEM,)))
 
@@ -76,7 +76,7 @@ def test_what_was_hidden_is_refused_when_it_comes_after_the_pass() -> None:
 
 
 @DEAD
-def test_an_owner_says_that_it_holds_a_dead_record_only_where_the_last_write_wins(dead: bytes) -> None:
+def test_an_owner_confirms_a_dead_last_write_only_in_an_lww_bucket(dead: bytes) -> None:
     ask = ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(dead)),))
 
     answers = [node_with((KEY, dead), buckets=table).receive("b", ask) for table in (LWW, ())]
@@ -97,7 +97,7 @@ def test_a_record_whose_last_write_is_a_value_stays(since: bytes) -> None:
     assert until_next_pass(node) == []
 
 
-def test_what_has_met_a_later_write_since_it_was_proven_is_kept() -> None:
+def test_a_record_written_after_its_confirmation_is_kept() -> None:
     node = in_round_two(node_with((KEY, DELETED), buckets=LWW))
     node.receive("c", StoreReplica(9, 1000, 1, 2, KEY, BACK))
 
@@ -105,8 +105,8 @@ def test_what_has_met_a_later_write_since_it_was_proven_is_kept() -> None:
     assert node.store.get(KEY)
 
 
-def test_who_has_come_to_another_table_since_it_was_asked_keeps_what_shows_there() -> None:
-    """It has lost the thread of the pass with its process."""
+def test_an_owner_restarted_with_other_bucket_settings_keeps_visible_siblings() -> None:
+    """The restart discards the state of the pass."""
     before = in_round_two(node_with((KEY, DELETED), buckets=LWW))
     node = node_with(store=before.store)
 
@@ -114,7 +114,7 @@ def test_who_has_come_to_another_table_since_it_was_asked_keeps_what_shows_there
     assert node.store.get(KEY)
 
 
-def test_what_was_stored_before_the_last_write_won_is_found_after_the_restart_that_made_it_so() -> None:
+def test_existing_records_are_indexed_after_a_bucket_becomes_lww() -> None:
     before = node_with((KEY, DELETED))
     assert copy_and_entry(before) == (True, False)
 
@@ -124,8 +124,8 @@ def test_what_was_stored_before_the_last_write_won_is_found_after_the_restart_th
     assert ask.items == (ITEM,)  # type: ignore[attr-defined]
 
 
-def test_what_was_to_be_looked_at_years_later_is_found_so_too() -> None:
-    """Where all siblings count, the record lives as long as the last of them."""
+def test_records_with_a_distant_expiry_are_reindexed_after_a_bucket_becomes_lww() -> None:
+    """In a bucket with siblings, a record lives as long as its longest-lived sibling."""
     late = encode_record(
         merged(
             sibling(1, actor=8, value=b"hidden", expires_ms=WALL_MS + 10**11), sibling(1, ahead_ms=1, tombstone=True)
@@ -141,7 +141,7 @@ def test_what_was_to_be_looked_at_years_later_is_found_so_too() -> None:
 
 
 @DEAD
-def test_a_dead_record_with_a_hidden_value_is_not_swapped_with_who_holds_nothing(dead: bytes) -> None:
+def test_anti_entropy_does_not_send_a_dead_record_with_a_hidden_value_to_an_empty_replica(dead: bytes) -> None:
     empty, holds = node_with(buckets=LWW), node_with((KEY, dead), buckets=LWW)
 
     taken = empty.receive("b", SwapRecords(7, PARTITION, 0, ((KEY, dead),)))
@@ -153,7 +153,7 @@ def test_a_dead_record_with_a_hidden_value_is_not_swapped_with_who_holds_nothing
 
 @DEAD
 @pytest.mark.parametrize(("held", "sends"), [(EMPTY, False), (merged(HIDDEN), True)], ids=["nothing", "value"])
-def test_read_repair_brings_a_dead_record_to_who_holds_what_it_hides_but_not_to_who_holds_nothing(
+def test_read_repair_sends_a_dead_record_only_to_replicas_with_the_hidden_value(
     dead: bytes, held: Record, sends: bool
 ) -> None:
     node = LoneNode(buckets=LWW, limits=LIMITS)
@@ -170,7 +170,7 @@ def test_read_repair_brings_a_dead_record_to_who_holds_what_it_hides_but_not_to_
     assert brought == ([("c", dead)] if sends else [])
 
 
-def test_a_dead_record_with_a_hidden_value_says_what_it_waits_for() -> None:
+def test_a_dead_record_with_a_hidden_value_reports_why_it_is_not_reaped() -> None:
     told = []
 
     for table, record in ((LWW, DELETED), (LWW, SHOWN), ((), DELETED)):

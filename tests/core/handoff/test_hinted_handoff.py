@@ -1,4 +1,4 @@
-"""What a node holds for owners that are away: it is kept, it comes home whole, and only then is it forgotten."""
+"""Hints are stored, delivered, and deleted only after delivery."""
 
 import pytest
 from support.nodes import PARTITIONS, LoneNode, get, put, request_id, responses, sent, view
@@ -31,7 +31,7 @@ SIZE = len(VALUE)
 
 
 def key_where(owning: bool) -> tuple[bytes, bytes]:
-    """A key and its storage key that `a` owns, or not."""
+    """Return a key and its storage key, which `a` either owns or does not own."""
     placement = Placement(view(others="bcde", layout=LAYOUT))
     for number in range(100):
         name = b"%d" % number
@@ -61,17 +61,17 @@ def held(node: LoneNode) -> dict[NodeId, HintBacklog]:
 
 
 def ticked(node: LoneNode, ms: int = AGAIN_MS) -> list[tuple[NodeId, ReplayHint]]:
-    """What is handed over when so much time has passed."""
+    """Advance time, and return the replayed hints."""
     node.monotonic_ms += ms
     return sent(node.step(Tick()), ReplayHint)  # type: ignore[return-value]
 
 
 def soon(node: LoneNode) -> list[tuple[NodeId, ReplayHint]]:
-    """The next that is handed over; a sweep that left something is begun anew after a rest."""
+    """Return the next replayed hints, waiting out the delay after an incomplete sweep."""
     return next((handed for _ in range(4) if (handed := ticked(node))), [])
 
 
-def test_a_fallback_acknowledges_what_it_holds_and_knows_for_whom_also_after_a_restart() -> None:
+def test_a_fallback_acknowledges_a_hint_and_keeps_its_targets_across_a_restart() -> None:
     store = MemoryStore()
     node = fallback(store)
 
@@ -84,7 +84,7 @@ def test_a_fallback_acknowledges_what_it_holds_and_knows_for_whom_also_after_a_r
 
 
 @pytest.mark.parametrize("targets", [(), ("a",), tuple(set(LAYOUT) - set(OWNERS) - {"a"})])
-def test_what_would_be_held_for_nobody_is_not_acknowledged(targets: tuple[NodeId, ...]) -> None:
+def test_a_hint_without_a_valid_target_is_not_acknowledged(targets: tuple[NodeId, ...]) -> None:
     node = fallback()
 
     answered = told_to_hold(node, *targets)
@@ -93,7 +93,7 @@ def test_what_would_be_held_for_nobody_is_not_acknowledged(targets: tuple[NodeId
     assert node.node.replica.fetch(KEY) == b""
 
 
-def test_a_fallback_that_holds_as_much_as_it_may_refuses_more() -> None:
+def test_a_fallback_at_its_hint_limit_rejects_more() -> None:
     node = fallback(hint_count_max=1)
     told_to_hold(node, OWNERS[1])
     other = next(key for key in keys_of_partition() if key != KEY)
@@ -104,8 +104,8 @@ def test_a_fallback_that_holds_as_much_as_it_may_refuses_more() -> None:
     assert held(node) == {OWNERS[1]: HintBacklog(1, SIZE)}
 
 
-def test_a_fallback_that_is_full_takes_what_is_newer_of_what_it_holds() -> None:
-    """Or the older one would come home, and be read, after the newer one was acknowledged."""
+def test_a_full_fallback_accepts_updates_to_hinted_keys() -> None:
+    """Otherwise the older value would be delivered and read after the newer one was acknowledged."""
     node = fallback(hint_count_max=1)
     told_to_hold(node, OWNERS[1])
 
@@ -115,7 +115,7 @@ def test_a_fallback_that_is_full_takes_what_is_newer_of_what_it_holds() -> None:
     assert node.node.replica.fetch(KEY) == RECREATED
 
 
-def test_hint_and_copy_go_when_the_target_has_it() -> None:
+def test_the_hint_and_record_are_deleted_after_delivery() -> None:
     node = fallback()
     told_to_hold(node, OWNERS[1])
 
@@ -141,7 +141,7 @@ def test_the_copy_stays_until_the_last_target_has_it() -> None:
     assert node.node.replica.fetch(KEY) == b""
 
 
-def test_a_target_that_stays_silent_is_sent_it_again() -> None:
+def test_an_unacknowledged_hint_is_sent_again() -> None:
     node = fallback()
     told_to_hold(node, OWNERS[1])
     ((_, handed),) = ticked(node)
@@ -155,7 +155,7 @@ def test_a_target_that_stays_silent_is_sent_it_again() -> None:
     assert held(node) == {OWNERS[1]: HintBacklog(1, SIZE)}
 
 
-def test_what_has_changed_on_its_way_is_handed_over_again_as_it_is_now() -> None:
+def test_a_record_that_changed_in_flight_is_sent_again() -> None:
     node = fallback()
     told_to_hold(node, OWNERS[1])
     ((target, handed),) = ticked(node)
@@ -169,7 +169,7 @@ def test_what_has_changed_on_its_way_is_handed_over_again_as_it_is_now() -> None
     assert again.record == RECREATED
 
 
-def test_what_is_handed_over_is_fsynced_before_it_is_acknowledged_also_what_was_there_already() -> None:
+def test_a_replayed_hint_is_fsynced_before_acknowledgement_even_if_already_stored() -> None:
     store = SimulatedStore()
     node = LoneNode(view(others="bcde", layout=LAYOUT), store=store)
     for key, record in ((OWN_KEY, RECREATED), (OWN_KEY, RECREATED)):
@@ -182,7 +182,7 @@ def test_what_is_handed_over_is_fsynced_before_it_is_acknowledged_also_what_was_
     assert node.node.replica.fetch(OWN_KEY) == RECREATED
 
 
-def test_a_fallback_says_what_it_holds_and_never_that_there_is_nothing() -> None:
+def test_a_fallback_returns_its_record_but_never_confirms_absence() -> None:
     node = fallback()
     question = FetchReplica(3, 1000, 1, KEY)
 
@@ -194,7 +194,7 @@ def test_a_fallback_says_what_it_holds_and_never_that_there_is_nothing() -> None
     assert something == sent_one("b", ReplicaFetched(3, False, 0, VALUE))
 
 
-def test_of_a_write_with_pw_fallbacks_count_for_w_and_owners_alone_for_pw() -> None:
+def test_fallbacks_count_toward_w_but_not_pw() -> None:
     node = fallback(down=PEERS[0])
     begun = node.submit(put(1, OWN_NAME, w=2, pw=2))
     ((standing, holding),) = sent(begun, StoreHint)
@@ -222,7 +222,7 @@ def test_a_read_with_pr_asks_owners_only() -> None:
     assert [type(answer) for answer in responses(by_owner)] == [Found]
 
 
-def test_with_too_few_owners_up_a_strict_read_fails_at_once() -> None:
+def test_with_too_few_owners_up_a_strict_read_fails_immediately() -> None:
     node = fallback(down="".join(PEERS))
 
     answered = node.submit(get(1, OWN_NAME, r=2, pr=2))
@@ -230,7 +230,7 @@ def test_with_too_few_owners_up_a_strict_read_fails_at_once() -> None:
     assert responses(answered) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(PEERS)}")]
 
 
-def test_a_fallback_that_holds_something_new_takes_back_that_it_holds_nothing() -> None:
+def test_a_new_hint_retracts_the_reaping_confirmation_of_a_fallback() -> None:
     node = fallback()
     leader = OWNERS[0]
     other = next(key for key in keys_of_partition() if key != KEY)

@@ -1,4 +1,4 @@
-"""Handing over what is held: how much at a time, what ends a hint, and what is left when something fails (4.6)."""
+"""Hint replay: windows, deletion of delivered hints, and retries (paper 4.6)."""
 
 import pytest
 from support.fallbacks import RECORD, NodeOfFive, replayed_hints, request_number
@@ -15,11 +15,11 @@ from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, Sto
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.storage.memory import MemoryStore
 
-PAUSE_MS = 200  # more than a window has to be paid for
+PAUSE_MS = 200  # Longer than the throttle's delay for one window.
 
 
 def holding(count: int = 1, *, record: bytes = RECORD, owning: bool = False) -> NodeOfFive:
-    """A fallback that holds so many records for its first owner, who is there."""
+    """Return a fallback with this many hints for the first owner, which is alive."""
     node = NodeOfFive(owning=owning)
     for key in [node.key, *node.more_keys(count - 1)]:
         node.store_hint(node.others[0], key=key, record=record)
@@ -27,16 +27,16 @@ def holding(count: int = 1, *, record: bytes = RECORD, owning: bool = False) -> 
 
 
 def answered(node: NodeOfFive, over: list[ReplayHint]) -> list[Effect]:
-    """The target says of all of these that it has them."""
+    """Acknowledge these hints from the target."""
     return node.receive(node.others[0], *(ReplicaStored(message.request) for message in over))
 
 
 def sent_again(node: NodeOfFive) -> list[ReplayHint]:
-    """What is handed over when it has rested and begun another sweep."""
+    """Wait for the next sweep, and return the hints that it replays."""
     return [message for _ in range(4) for message in replayed_hints(node.advance(AGAIN_MS))]
 
 
-def test_paper_4_6_what_is_held_is_sent_to_its_owner_as_it_is() -> None:
+def test_a_hinted_record_is_sent_unchanged_to_its_owner() -> None:
     node = holding()
 
     effects = node.advance(0)
@@ -48,7 +48,7 @@ def test_paper_4_6_what_is_held_is_sent_to_its_owner_as_it_is() -> None:
     )
 
 
-def test_paper_4_6_once_the_owner_has_it_the_fallback_forgets_it() -> None:
+def test_a_fallback_deletes_a_delivered_record() -> None:
     node = holding()
 
     effects = answered(node, replayed_hints(node.advance(0)))
@@ -58,7 +58,7 @@ def test_paper_4_6_once_the_owner_has_it_the_fallback_forgets_it() -> None:
     assert node.next_due_ms is None or node.advance(AGAIN_MS) == []
 
 
-def test_a_record_is_kept_until_the_last_for_whom_it_is_held_has_it() -> None:
+def test_a_record_is_kept_until_its_last_target_has_it() -> None:
     node = NodeOfFive(owning=False)
     first, second = node.others[:2]
     node.store_hint(first, second)
@@ -85,7 +85,7 @@ def test_an_owner_keeps_its_own_copy() -> None:
     assert node.store.get(node.key(b"k")) is not None
 
 
-def test_a_window_is_on_its_way_at_a_time_in_the_order_of_the_keys() -> None:
+def test_one_window_is_in_flight_at_a_time_in_key_order() -> None:
     node = holding(WINDOW + 10)
     keys = sorted([node.key, *node.more_keys(WINDOW + 9)])
 
@@ -99,7 +99,7 @@ def test_a_window_is_on_its_way_at_a_time_in_the_order_of_the_keys() -> None:
     assert [message.key for message in next_] == keys[WINDOW : WINDOW + 3]
 
 
-def test_the_next_window_waits_until_background_work_may_go_on() -> None:
+def test_the_next_window_waits_for_the_throttle() -> None:
     node = holding(5, record=record(bytes(WINDOW_BYTES // 2)))
 
     first = replayed_hints(node.advance(0))
@@ -109,7 +109,7 @@ def test_the_next_window_waits_until_background_work_may_go_on() -> None:
     assert (len(first), at_once, len(later)) == (2, [], 2)
 
 
-def test_so_many_bytes_are_on_their_way_at_a_time() -> None:
+def test_bytes_in_flight_are_bounded() -> None:
     large = record(bytes(WINDOW_BYTES // 2))
     node = holding(5, record=large)
 
@@ -120,7 +120,7 @@ def test_so_many_bytes_are_on_their_way_at_a_time() -> None:
     assert (len(first), len(next_)) == (2, 2)
 
 
-def test_all_that_is_held_drains() -> None:
+def test_all_hints_drain() -> None:
     node = holding(3 * WINDOW)
 
     for _ in range(10):
@@ -142,7 +142,7 @@ def test_a_target_that_is_down_is_sent_nothing_until_it_is_back() -> None:
     assert (replayed_hints(away), len(replayed_hints(back))) == ([], 1)
 
 
-def test_a_target_whose_connection_is_lost_is_sent_nothing_until_it_is_heard() -> None:
+def test_a_disconnected_target_is_sent_nothing_until_it_responds() -> None:
     node = holding()
     node.step(PeerUnreachable(node.others[0]))
 
@@ -153,8 +153,8 @@ def test_a_target_whose_connection_is_lost_is_sent_nothing_until_it_is_heard() -
     assert (replayed_hints(away), len(replayed_hints(back))) == ([], 1)
 
 
-def test_a_target_that_has_restarted_is_sent_nothing_before_it_has_said_hello() -> None:
-    """It would drop it."""
+def test_a_restarted_target_is_sent_nothing_before_its_hello() -> None:
+    """The target would drop the message."""
     node = holding()
     seen = node.view
     restarted = tuple(
@@ -172,7 +172,7 @@ def _fields(record: object) -> dict[str, object]:
     return {name: getattr(record, name) for name in record.__struct_fields__}  # type: ignore[attr-defined]
 
 
-def test_what_is_written_over_meanwhile_is_sent_once_more() -> None:
+def test_a_record_overwritten_in_flight_is_sent_again() -> None:
     node = holding()
     first = replayed_hints(node.advance(0))
     later = record(b"later", 2)
@@ -189,7 +189,7 @@ def test_what_is_written_over_meanwhile_is_sent_once_more() -> None:
 
 
 @pytest.mark.parametrize("reason", ["disk", "clock skew", "stale layout"])
-def test_after_a_refusal_it_rests_and_tries_again(reason: str) -> None:
+def test_a_rejected_hint_is_retried_after_a_delay(reason: str) -> None:
     node = holding()
     (over,) = replayed_hints(node.advance(0))
 
@@ -201,7 +201,7 @@ def test_after_a_refusal_it_rests_and_tries_again(reason: str) -> None:
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
 
 
-def test_after_a_silence_it_tries_again() -> None:
+def test_a_hint_is_retried_after_a_timeout() -> None:
     node = holding()
     node.advance(0)
 
@@ -212,8 +212,8 @@ def test_after_a_silence_it_tries_again() -> None:
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
 
 
-def test_an_answer_after_that_is_none() -> None:
-    """Something older may have been stored in between by another process of the target."""
+def test_an_acknowledgement_after_the_timeout_is_ignored() -> None:
+    """A restarted target may since have stored an older record."""
     node = holding()
     (over,) = replayed_hints(node.advance(0))
     node.advance(ANSWER_MS)
@@ -223,7 +223,7 @@ def test_an_answer_after_that_is_none() -> None:
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
 
 
-def test_another_than_the_target_can_neither_take_nor_refuse_it() -> None:
+def test_only_the_target_can_acknowledge_or_reject_a_hint() -> None:
     node = holding()
     (over,) = replayed_hints(node.advance(0))
 
@@ -236,7 +236,7 @@ def test_another_than_the_target_can_neither_take_nor_refuse_it() -> None:
     assert node.hint_backlog == {}
 
 
-def test_the_same_answer_twice_is_one() -> None:
+def test_a_duplicate_acknowledgement_counts_once() -> None:
     node = holding(2)
     over = replayed_hints(node.advance(0))
 
@@ -247,7 +247,7 @@ def test_the_same_answer_twice_is_one() -> None:
     assert node.node.counters["hints.replayed"] == 1
 
 
-def test_what_was_on_its_way_to_a_target_that_restarts_is_sent_again() -> None:
+def test_hints_in_flight_are_sent_again_when_the_target_restarts() -> None:
     node = holding(3)
     node.advance(0)
 
@@ -258,7 +258,7 @@ def test_what_was_on_its_way_to_a_target_that_restarts_is_sent_again() -> None:
     assert len({message.key for message in again}) == len(again) == 3
 
 
-def test_a_hint_without_a_record_ends() -> None:
+def test_a_hint_without_a_record_is_dropped() -> None:
     node = holding()
     node.node.replica.drop(node.key)
     node.store.commit()
@@ -269,7 +269,7 @@ def test_a_hint_without_a_record_ends() -> None:
 
 
 def test_while_a_partition_is_in_doubt_its_hints_stay() -> None:
-    """Its records are out of sight, and may come back."""
+    """The records are quarantined and may be restored."""
     node = NodeOfFive()
     node.mark_down(node.others[0])
     begun = node.submit(put(1, node.name))
@@ -287,7 +287,7 @@ def test_while_a_partition_is_in_doubt_its_hints_stay() -> None:
     assert list(node.hint_backlog) == [node.others[0]]
 
 
-def test_hints_without_a_record_end_so_many_in_a_step() -> None:
+def test_a_step_drops_a_bounded_number_of_hints_without_records() -> None:
     node = NodeOfFive()
     node.mark_down(node.others[0])
     for key in node.more_keys(2 * LOOKED_MAX):
@@ -303,8 +303,8 @@ def test_hints_without_a_record_end_so_many_in_a_step() -> None:
     assert left == [LOOKED_MAX, 0]
 
 
-def test_what_is_held_for_who_owns_the_key_no_more_goes_to_all_who_do() -> None:
-    """The new owners may have taken the partition over before it was written."""
+def test_a_hint_for_a_former_owner_is_sent_to_all_current_owners() -> None:
+    """The new owners may have copied the partition before the write."""
     before, after = (layout_owned_by(*[owners] * 15, "ade", number=at) for at, owners in ((1, "abc"), (2, "bcd")))
     node = LoneNode(view("e", "abcd", layout=before, down="a"))
     node.receive("b", StoreHint(1, 1000, 1, 0, node.key(b"k"), RECORD, ("a",)))
@@ -320,7 +320,7 @@ def test_what_is_held_for_who_owns_the_key_no_more_goes_to_all_who_do() -> None:
 
 
 class Synced(MemoryStore):
-    """Tells whether an fsync is wanted."""
+    """Exposes whether an fsync is pending."""
 
     wanted = 0
 
@@ -332,7 +332,7 @@ def over_to(node: LoneNode, key: bytes, record: bytes = RECORD, round: int = 0) 
     return ReplayHint(9, 1000, round, key, record)
 
 
-def test_the_owner_says_that_it_has_it_only_after_an_fsync() -> None:
+def test_the_owner_acknowledges_only_after_an_fsync() -> None:
     store = Synced()
     node = NodeOfFive(store=store)
 
@@ -342,8 +342,8 @@ def test_the_owner_says_that_it_has_it_only_after_an_fsync() -> None:
     assert store.get(node.key) == bytes(8) + RECORD
 
 
-def test_what_the_owner_has_already_is_fsynced_too() -> None:
-    """It may be in memory only, and the fallback forgets it now."""
+def test_a_record_that_the_owner_already_has_is_fsynced_too() -> None:
+    """The record may not be durable yet, and the fallback is about to delete its copy."""
     store = SimulatedStore()
     node = NodeOfFive(store=store)
     node.receive(node.fallbacks[0], StoreReplica(8, 1000, 1, 0, node.key, RECORD))
@@ -354,8 +354,8 @@ def test_what_the_owner_has_already_is_fsynced_too() -> None:
     assert store.get(node.key) == bytes(8) + RECORD
 
 
-def test_who_does_not_own_it_does_not_say_that_it_has_it() -> None:
-    """The fallback would forget it, and nobody would bring it to an owner."""
+def test_a_non_owner_does_not_acknowledge_a_replayed_hint() -> None:
+    """The fallback would delete the record, which would then never reach an owner."""
     node = NodeOfFive(owning=False)
 
     effects = node.receive("b", over_to(node, node.key))
@@ -364,8 +364,8 @@ def test_who_does_not_own_it_does_not_say_that_it_has_it() -> None:
     assert node.store.get(node.key) is None
 
 
-def test_a_copy_is_not_left_with_a_node_that_does_not_own_it() -> None:
-    """It has no hint: nobody would ever take it away, and no reaping round would be told of it."""
+def test_a_non_owner_does_not_store_a_replica() -> None:
+    """Without a hint, the record would never be handed off or seen by a reaping pass."""
     node = NodeOfFive(owning=False)
     message = StoreReplica(9, 1000, 1, 0, node.key, RECORD)
 

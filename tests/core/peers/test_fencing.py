@@ -1,4 +1,4 @@
-"""What replicas do with messages that were sent under another layout than theirs."""
+"""Handling of replica messages that were sent under a different layout."""
 
 import pytest
 from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
@@ -25,12 +25,12 @@ STAYS = next(key for key in KEYS if not TAKING.others[partition_of_storage_key(k
 
 
 def settled_node() -> LoneNode:
-    """Node `a`, under the first layout."""
+    """Return node `a` under the first layout."""
     return LoneNode(view(others="bcd"))
 
 
 def adopts(node: LoneNode) -> list[Effect]:
-    """It adopts the second layout."""
+    """Make the node adopt the second layout."""
     return node.step(ViewChanged(view(others="bcd", layout=TAKING, number=2)))
 
 
@@ -44,8 +44,8 @@ def adopts(node: LoneNode) -> list[Effect]:
     ],
     ids=type,
 )
-def test_what_was_sent_before_a_partition_began_to_change_hands_is_refused(message: StoreReplica) -> None:
-    """Its sender counts the owners of then."""
+def test_a_message_sent_before_its_partition_began_to_move_is_rejected(message: StoreReplica) -> None:
+    """The sender would count its quorum over the former owners."""
     node = settled_node()
     adopts(node)
 
@@ -53,14 +53,14 @@ def test_what_was_sent_before_a_partition_began_to_change_hands_is_refused(messa
     assert node.record(MOVES) == b""
 
 
-def test_where_the_owners_stay_it_makes_no_difference_under_which_layout_something_was_sent() -> None:
+def test_the_layout_number_is_ignored_for_partitions_that_do_not_move() -> None:
     node = settled_node()
     adopts(node)
 
     assert node.receive("b", StoreReplica(7, 1000, 1, 0, STAYS, record())) == [Send("b", ReplicaStored(7))]
 
 
-def test_what_comes_under_a_later_layout_is_done_when_that_is_adopted() -> None:
+def test_a_message_from_a_later_layout_is_deferred_until_its_adoption() -> None:
     node = settled_node()
 
     at_first = node.receive("d", FetchReplica(7, 1000, 2, MOVES))
@@ -70,7 +70,7 @@ def test_what_comes_under_a_later_layout_is_done_when_that_is_adopted() -> None:
     assert sent(then, ReplicaFetched) == [("d", ReplicaFetched(7, True, 0, b""))]
 
 
-def test_nothing_is_done_for_which_nobody_waits_any_more() -> None:
+def test_an_expired_deferred_message_is_dropped() -> None:
     node = settled_node()
     node.receive("d", FetchReplica(7, 1000, 2, MOVES))
 
@@ -79,7 +79,7 @@ def test_nothing_is_done_for_which_nobody_waits_any_more() -> None:
     assert sent(adopts(node), ReplicaFetched) == []
 
 
-def test_what_waits_for_a_layout_is_bounded_and_the_latest_is_kept() -> None:
+def test_deferred_messages_are_bounded_and_the_newest_are_kept() -> None:
     node = settled_node()
     for number in range(EARLY_MAX + 5):
         node.receive("d", FetchReplica(number, 1000, 2, MOVES))

@@ -1,4 +1,4 @@
-"""Who may talk to a node: greeted, refused or heard."""
+"""The peer handshake: sending, accepting and rejecting Hello."""
 
 import itertools
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ from zdynamo.protocol.peer import Frame, Hello, IndirectPong, PeerMessage, Ping,
 
 @dataclass
 class Heard:
-    """A node, and what follows when somebody says something to it."""
+    """A node to which the test delivers arbitrary frames."""
 
     node: LoneNode
 
@@ -35,7 +35,7 @@ class Heard:
 
 
 def silent_node() -> Heard:
-    """Its peers have not said Hello, and its own Hellos are long out."""
+    """Return a node that sent its Hellos long ago and has received none."""
     node = LoneNode(view(me="a", others=""))
     node.view = view()
     node.step(ViewChanged(node.view))
@@ -53,7 +53,7 @@ def hello(node: LoneNode, peer: str = "b", generation: int = 1, **fields: object
     return replace(node.hello(peer), member=member(peer, generation), **fields)
 
 
-def test_a_new_view_greets_everybody_once() -> None:
+def test_a_new_view_greets_every_peer_once() -> None:
     node = LoneNode(view(me="a", others=""))
 
     first = node.step(ViewChanged(view()))
@@ -72,7 +72,7 @@ def test_a_member_in_a_new_generation_is_greeted_and_the_others_are_not() -> Non
     assert [to for to, _ in sent(effects, Hello)] == ["b"]
 
 
-def test_a_node_in_a_new_generation_greets_everybody() -> None:
+def test_a_node_in_a_new_generation_greets_every_peer() -> None:
     node = LoneNode()
 
     effects = node.step(ViewChanged(with_generation(view(number=2), "a", 2)))
@@ -90,7 +90,7 @@ def test_a_message_without_hello_is_dropped_and_its_sender_greeted() -> None:
     assert heard.node.node.counters["frames.unexpected"] == 1
 
 
-def test_who_goes_on_without_hello_is_greeted_no_more_than_once_in_a_while() -> None:
+def test_repeated_greetings_are_rate_limited() -> None:
     heard = silent_node()
 
     greeted = 0
@@ -101,7 +101,7 @@ def test_who_goes_on_without_hello_is_greeted_no_more_than_once_in_a_while() -> 
     assert greeted == 500 // HELLO_EVERY_MS
 
 
-def test_a_hello_that_has_ours_is_not_answered() -> None:
+def test_a_hello_that_acknowledges_ours_is_not_answered() -> None:
     heard = silent_node()
 
     effects = heard.frame(hello(heard.node, heard_generation=1))
@@ -110,7 +110,7 @@ def test_a_hello_that_has_ours_is_not_answered() -> None:
     assert [type(effect) for effect in effects] == [ToRouter]
 
 
-def test_a_hello_that_does_not_have_ours_is_answered() -> None:
+def test_a_hello_that_does_not_acknowledge_ours_is_answered() -> None:
     heard = silent_node()
 
     effects = heard.frame(hello(heard.node, heard_generation=0))
@@ -120,7 +120,7 @@ def test_a_hello_that_does_not_have_ours_is_answered() -> None:
     assert answer.heard_generation == 1  # type: ignore[attr-defined]
 
 
-def test_after_hello_messages_are_heard() -> None:
+def test_messages_are_accepted_after_hello() -> None:
     heard = silent_node()
 
     heard.frame(hello(heard.node))
@@ -128,7 +128,7 @@ def test_after_hello_messages_are_heard() -> None:
     assert heard.frame(Ping(7)) == [Send("b", Pong(7))]
 
 
-def test_messages_behind_a_hello_in_one_frame_are_heard() -> None:
+def test_messages_after_a_hello_in_the_same_frame_are_accepted() -> None:
     heard = silent_node()
 
     effects = heard.frame(hello(heard.node), Ping(7))
@@ -141,7 +141,7 @@ def test_messages_behind_a_hello_in_one_frame_are_heard() -> None:
     [{"generation": 2}, {"generation": 0}, {"to_generation": 2}, {"to_generation": 0}, {"to": "c"}, {"to": ""}],
     ids=str,
 )
-def test_a_frame_of_another_generation_or_for_somebody_else_is_dropped_and_greeted(wrong: dict[str, object]) -> None:
+def test_a_frame_for_another_generation_or_node_is_dropped_and_its_sender_greeted(wrong: dict[str, object]) -> None:
     heard = acquainted_node()
 
     effects = heard.frame(Ping(1), **wrong)  # type: ignore[arg-type]
@@ -150,22 +150,22 @@ def test_a_frame_of_another_generation_or_for_somebody_else_is_dropped_and_greet
     assert [to for to, _ in sent(effects, Hello)] == ["b"]
 
 
-def test_a_frame_of_somebody_unknown_without_hello_has_no_effect() -> None:
+def test_a_frame_from_an_unknown_peer_without_hello_is_ignored() -> None:
     heard = acquainted_node()
 
     assert heard.frame(Ping(1), sender="unknown") == []
     assert heard.node.node.counters["frames.unexpected"] == 1
 
 
-def test_a_hello_of_somebody_unknown_goes_to_the_router() -> None:
+def test_a_hello_from_an_unknown_peer_goes_to_the_router() -> None:
     heard = acquainted_node()
     said = hello(heard.node, "d")
 
     assert heard.frame(said, sender="d") == [ToRouter(CLUSTER, "d", said)]
 
 
-def test_a_member_that_the_view_does_not_have_yet_is_no_trouble_when_a_late_frame_of_it_comes() -> None:
-    """As for a node on an old member table: the Hello is there before the view that has its sender."""
+def test_a_late_frame_from_a_member_not_yet_in_the_view_is_tolerated() -> None:
+    """With a stale member table, a Hello arrives before the view that contains its sender."""
     node = acquainted_node()
     node.frame(hello(node.node, "x"), sender="x")
 
@@ -173,7 +173,7 @@ def test_a_member_that_the_view_does_not_have_yet_is_no_trouble_when_a_late_fram
     assert [to for to, _ in sent(node.node.step(ViewChanged(view(others="bcx", number=2))), Hello)] == ["x"]
 
 
-def test_a_node_of_another_cluster_is_refused_with_the_reason_at_both() -> None:
+def test_a_node_of_another_cluster_is_rejected_and_both_sides_get_the_reason() -> None:
     heard = acquainted_node()
     said = hello(heard.node, "x")
 
@@ -189,7 +189,7 @@ def test_a_node_of_another_cluster_is_refused_with_the_reason_at_both() -> None:
     assert told == [LogEvent("peer.refused_us", {"sender": "y", "reason": "why"}, "warning")]
 
 
-def test_a_stranger_is_refused_no_more_than_once_in_a_while() -> None:
+def test_rejections_of_a_non_member_are_rate_limited() -> None:
     heard = acquainted_node()
 
     refused = []
@@ -201,7 +201,7 @@ def test_a_stranger_is_refused_no_more_than_once_in_a_while() -> None:
     assert [later - earlier for earlier, later in itertools.pairwise(refused)] == [REFUSAL_EVERY_MS] * 2
 
 
-def test_the_strangers_that_are_remembered_are_bounded() -> None:
+def test_tracking_of_non_members_is_bounded() -> None:
     heard = acquainted_node()
 
     for number in range(REFUSED_MAX + 1):
@@ -212,8 +212,8 @@ def test_the_strangers_that_are_remembered_are_bounded() -> None:
     assert [type(effect) for effect in remembered + forgotten] == [LogEvent]
 
 
-def test_a_frame_that_is_no_hello_is_not_answered_to_a_stranger() -> None:
-    """Nobody knows where to."""
+def test_a_non_member_gets_a_response_only_to_hello() -> None:
+    """Only a Hello carries a return address."""
     heard = acquainted_node()
 
     effects = heard.frame(Ping(1), cluster="another", sender="x")
@@ -237,7 +237,7 @@ def test_a_frame_that_is_no_hello_is_not_answered_to_a_stranger() -> None:
         ({"hash_version": 2}, "hash_version differs: 1 here, 2 there"),
     ],
 )
-def test_who_cannot_work_with_this_node_is_refused_and_told_why(said: dict[str, int], reason: str) -> None:
+def test_an_incompatible_peer_is_rejected_with_the_reason(said: dict[str, int], reason: str) -> None:
     heard = silent_node()
     versions = {key: value for key, value in said.items() if key in ("lowest", "highest")}
     constants = {key: value for key, value in said.items() if key not in versions}
@@ -251,7 +251,7 @@ def test_who_cannot_work_with_this_node_is_refused_and_told_why(said: dict[str, 
     assert not sent(effects, Pong)
 
 
-def test_a_later_version_that_also_speaks_ours_is_heard() -> None:
+def test_a_newer_compatible_version_is_accepted() -> None:
     heard = silent_node()
 
     effects = heard.frame(hello(heard.node, highest=7), Ping(1))
@@ -260,7 +260,7 @@ def test_a_later_version_that_also_speaks_ours_is_heard() -> None:
 
 
 @pytest.mark.parametrize("generation", [0, -1, NUMBER_MAX, 2**64 - 1])
-def test_a_hello_with_a_generation_that_cannot_be_does_not_cut_the_link(generation: int) -> None:
+def test_a_hello_with_an_invalid_generation_does_not_break_the_link(generation: int) -> None:
     heard = acquainted_node()
 
     heard.frame(hello(heard.node, "b", generation))
@@ -271,7 +271,7 @@ def test_a_hello_with_a_generation_that_cannot_be_does_not_cut_the_link(generati
     assert heard.node.node.frame("b", ()).to_generation == 1
 
 
-def test_a_hello_in_the_name_of_another_does_not_cut_the_link() -> None:
+def test_a_hello_for_another_member_does_not_break_the_link() -> None:
     heard = acquainted_node()
 
     heard.frame(hello(heard.node, "c", generation=9))
@@ -279,8 +279,8 @@ def test_a_hello_in_the_name_of_another_does_not_cut_the_link() -> None:
     assert heard.node.node.frame("b", ()).to_generation == 1
 
 
-def test_mail_to_a_peer_that_is_not_alive_is_preceded_by_hello() -> None:
-    """It may be another process by now."""
+def test_a_message_to_a_peer_that_is_not_alive_is_preceded_by_hello() -> None:
+    """The peer may have restarted."""
     node = LoneNode(view(down="b"))
 
     effects = node.step(FromRouter("b", Ping(1)))
@@ -291,17 +291,17 @@ def test_mail_to_a_peer_that_is_not_alive_is_preceded_by_hello() -> None:
     ]
 
 
-def test_mail_to_a_peer_that_is_alive_goes_as_it_is() -> None:
+def test_a_message_to_a_live_peer_is_sent_without_hello() -> None:
     assert LoneNode().step(FromRouter("b", Ping(1))) == [Send("b", Ping(1, sent_at_ms=1_000))]
 
 
 @pytest.mark.parametrize("to", ["a", "nobody"])
-def test_mail_to_this_node_or_to_nobody_is_dropped(to: str) -> None:
+def test_a_message_to_this_node_or_an_unknown_node_is_dropped(to: str) -> None:
     assert LoneNode().step(FromRouter(to, IndirectPong(1, "b", True, False))) == []
 
 
-def test_a_ping_to_this_node_is_answered_at_once() -> None:
-    """The router wants to know whether this thread runs."""
+def test_a_self_ping_is_answered_immediately() -> None:
+    """The router uses it to check that the process thread is running."""
     assert LoneNode().step(FromRouter("a", Ping(7))) == [ToRouter(CLUSTER, "a", Pong(7))]
 
 
@@ -314,7 +314,7 @@ def with_generation(seen: View, node: str, generation: int) -> View:
 
 
 @pytest.mark.parametrize("forged", [{"generation": 2, "version": 1}, {"generation": 2**40, "version": 9}], ids=str)
-def test_a_forged_hello_of_a_later_process_does_not_keep_out_the_one_that_is_there(forged: dict[str, int]) -> None:
+def test_a_forged_hello_from_a_later_generation_does_not_lock_out_the_real_peer(forged: dict[str, int]) -> None:
     node = LoneNode()
     members = tuple(
         replace(known, record=replace(known.record, version=3)) if known.record.id == "b" else known

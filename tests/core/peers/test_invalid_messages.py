@@ -1,4 +1,4 @@
-"""What a broken or hostile peer sends is turned down and never hurts the node."""
+"""A node rejects invalid keys and records from peers."""
 
 import pytest
 from support.nodes import PARTITIONS, LoneNode, sent
@@ -12,7 +12,7 @@ NO_STORAGE_KEYS = [b"", b"\x00", b"\x00\x00\x03abc", b"\x7f\xff\x01bk", b"\xff\x
 
 
 @pytest.mark.parametrize("key", NO_STORAGE_KEYS)
-def test_a_fetch_of_what_is_no_storage_key_is_refused(key: bytes) -> None:
+def test_a_fetch_of_an_invalid_storage_key_is_rejected(key: bytes) -> None:
     node = LoneNode()
 
     effects = node.receive("b", FetchReplica(7, 100, 1, key))
@@ -21,7 +21,7 @@ def test_a_fetch_of_what_is_no_storage_key_is_refused(key: bytes) -> None:
 
 
 @pytest.mark.parametrize("key", NO_STORAGE_KEYS)
-def test_a_copy_under_what_is_no_storage_key_is_refused_and_not_stored(key: bytes) -> None:
+def test_a_write_to_an_invalid_storage_key_is_rejected(key: bytes) -> None:
     node = LoneNode()
     before = node.store.get(key)
 
@@ -31,8 +31,8 @@ def test_a_copy_under_what_is_no_storage_key_is_refused_and_not_stored(key: byte
     assert node.store.get(key) == before
 
 
-def test_a_record_of_nothing_is_refused_and_not_stored() -> None:
-    """It would be a key that nobody can see or remove."""
+def test_an_empty_record_is_rejected() -> None:
+    """It could be neither read nor reaped."""
     node = LoneNode()
 
     effects = node.receive("b", StoreReplica(7, 100, 1, 0, node.key(b"k"), encode_record(EMPTY)))
@@ -42,7 +42,7 @@ def test_a_record_of_nothing_is_refused_and_not_stored() -> None:
 
 
 @pytest.mark.parametrize("key", NO_STORAGE_KEYS)
-def test_what_is_no_storage_key_is_held_by_nobody_who_is_asked_for_what_is_dead(key: bytes) -> None:
+def test_a_reaping_query_reports_an_invalid_storage_key_as_not_stored(key: bytes) -> None:
     for partition in range(PARTITIONS):
         effects = LoneNode().receive("b", ReapAsk(7, partition, 1, 0, ((key, 1),)))
 

@@ -1,4 +1,4 @@
-"""How long a peer is waited for, and how many are replaced that nobody suspects (paper 4.6)."""
+"""Adaptive peer timeouts, and the budget for replacing unsuspected peers with fallbacks (paper 4.6)."""
 
 import pytest
 
@@ -9,19 +9,19 @@ TIMEOUT_MS = 100
 
 
 def told(knows: PeerTimeouts, peer: str, *took_ms: int) -> None:
-    """Those who coordinate tell what is above `quick_ms`."""
+    """Report latencies as a coordinator does: only those above `quick_ms`."""
     for took in took_ms:
         if took > knows.quick_ms:
             knows.answered(peer, took)
 
 
-def test_a_peer_that_has_said_nothing_yet_is_waited_for_as_configured() -> None:
+def test_a_new_peer_has_the_configured_timeout() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     assert knows.timeout_ms(("b", "c"), 0) == TIMEOUT_MS
 
 
-def test_quick_answers_change_nothing_and_are_not_kept() -> None:
+def test_fast_responses_are_not_tracked() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     told(knows, "b", *range(TIMEOUT_MS // 2 + 1))
@@ -29,7 +29,7 @@ def test_quick_answers_change_nothing_and_are_not_kept() -> None:
     assert (knows.timeout_ms(("b",), 0), knows._slowest_ms) == (TIMEOUT_MS, {})
 
 
-def test_a_slow_peer_is_waited_for_twice_as_long_as_it_took() -> None:
+def test_the_timeout_of_a_slow_peer_is_twice_its_latency() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     told(knows, "b", 180)
@@ -39,7 +39,7 @@ def test_a_slow_peer_is_waited_for_twice_as_long_as_it_took() -> None:
     assert knows.timeout_ms(("b", "c"), 0) == 360
 
 
-def test_however_slow_a_peer_was_it_is_not_waited_for_longer_than_that() -> None:
+def test_the_timeout_is_capped() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     told(knows, "b", 60_000)
@@ -47,7 +47,7 @@ def test_however_slow_a_peer_was_it_is_not_waited_for_longer_than_that() -> None
     assert knows.timeout_ms(("b",), 0) == SLOWEST * TIMEOUT_MS
 
 
-def test_a_peer_that_is_quick_again_is_soon_waited_for_as_configured() -> None:
+def test_the_timeout_decays_when_a_peer_is_fast_again() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
     told(knows, "b", 400)
 
@@ -61,7 +61,7 @@ def test_a_peer_that_is_quick_again_is_soon_waited_for_as_configured() -> None:
     assert (waits[-1], knows._slowest_ms) == (TIMEOUT_MS, {})
 
 
-def test_one_slow_peer_is_no_reason_to_wait_for_the_others() -> None:
+def test_timeouts_are_per_peer() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
     told(knows, "b", 400)
 
@@ -71,20 +71,20 @@ def test_one_slow_peer_is_no_reason_to_wait_for_the_others() -> None:
     assert knows.timeout_ms(("c",), 0) == TIMEOUT_MS
 
 
-def test_large_records_are_waited_for_longer() -> None:
+def test_large_records_have_longer_timeouts() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     assert knows.timeout_ms(("b",), 100 * BYTES_PER_MS) == TIMEOUT_MS + 100
 
 
-def test_who_is_suspected_is_always_replaced_and_costs_nothing() -> None:
+def test_replacing_a_suspect_uses_no_budget() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     assert all(knows.may_replace(suspect=True) for _ in range(1000))
     assert sum(knows.may_replace(suspect=False) for _ in range(1000)) == SAVED_MAX
 
 
-def test_of_those_that_nobody_suspects_a_tenth_of_the_requests_is_replaced_in_the_long_run() -> None:
+def test_unsuspected_peers_are_replaced_in_a_tenth_of_requests() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
     while knows.may_replace(suspect=False):
         pass
@@ -97,7 +97,7 @@ def test_of_those_that_nobody_suspects_a_tenth_of_the_requests_is_replaced_in_th
     assert 1000 * SHARE - 1 <= replaced <= 1000 * SHARE
 
 
-def test_what_was_not_used_is_saved_up_to_a_limit() -> None:
+def test_unused_budget_accumulates_up_to_a_limit() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
     knows.requests = 1_000_000
 
@@ -105,24 +105,24 @@ def test_what_was_not_used_is_saved_up_to_a_limit() -> None:
 
 
 def timeouts(knows: PeerTimeouts, peer: str, count: int, from_ms: int = 0) -> list[bool]:
-    """One after the other; whether each was one too many."""
+    """Report consecutive timeouts, and return whether each exceeded the threshold."""
     times_ms = [from_ms + number * TIMEOUT_MS for number in range(count)]
     return [knows.timed_out(peer, at_ms, at_ms + TIMEOUT_MS) for at_ms in times_ms]
 
 
-def test_a_peer_that_lets_several_requests_in_a_row_time_out_is_to_be_looked_after() -> None:
+def test_consecutive_timeouts_flag_a_peer() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     assert timeouts(knows, "b", 2 * TIMEOUTS) == 2 * ([False] * (TIMEOUTS - 1) + [True])
 
 
-def test_requests_that_wait_at_the_same_time_are_one_silence() -> None:
+def test_concurrent_timeouts_count_once() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     assert not any(knows.timed_out("b", began_ms, TIMEOUT_MS) for began_ms in range(TIMEOUT_MS))
 
 
-def test_the_silence_of_one_peer_is_not_that_of_another() -> None:
+def test_consecutive_timeouts_are_counted_per_peer() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     for at_ms in range(0, TIMEOUTS * TIMEOUT_MS, TIMEOUT_MS):
@@ -135,7 +135,7 @@ def test_the_silence_of_one_peer_is_not_that_of_another() -> None:
     [ReplicaStored(1), ReplicaFetched(1, True, 0, b""), ReplicaRefused(1, "disk")],
     ids=type,
 )
-def test_an_answer_of_any_kind_ends_a_silence_however_late_it_is(answer: PeerMessage) -> None:
+def test_any_response_resets_the_timeout_count(answer: PeerMessage) -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
     timeouts(knows, "b", TIMEOUTS - 1)
 
@@ -145,7 +145,7 @@ def test_an_answer_of_any_kind_ends_a_silence_however_late_it_is(answer: PeerMes
 
 
 @pytest.mark.parametrize("message", [Ping(1), FetchReplica(1, 100, 1, b"")], ids=type)
-def test_what_a_peer_asks_says_nothing_of_whether_it_hears(message: PeerMessage) -> None:
+def test_a_request_from_a_peer_does_not_reset_the_timeout_count(message: PeerMessage) -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
     timeouts(knows, "b", TIMEOUTS - 1)
 

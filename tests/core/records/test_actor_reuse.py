@@ -1,7 +1,7 @@
-"""The actor-reuse family: a node that has forgotten what it minted mints again, and nothing may be eaten by that.
+"""A node that has forgotten its earlier writes loses no new write to actor reuse.
 
-A clock's entry claims all earlier dots of its actor. If an actor ever minted below what others have seen of it, they
-would take the new write for an old one and drop it.
+A version vector entry covers all earlier dots of its actor. If an actor issued a dot below one that replicas have seen,
+they would drop the new write as obsolete.
 """
 
 from support.nodes import LoneNode, put, sent, view
@@ -13,22 +13,22 @@ KEY = b"cart"
 
 
 def written(node: LoneNode, number: int, value: bytes) -> bytes:
-    """The record that a put of this node sends to the others; it covers nothing that it was not told of."""
+    """Return the record that the node replicates for a put that covers only its context."""
     return sent(node.submit(put(number, KEY, value, attempt=2, w=1)), StoreReplica)[0][1].record  # type: ignore[attr-defined, no-any-return]
 
 
 def values(*records: bytes) -> set[bytes]:
-    """What a third replica holds in the end, having heard of these in this order."""
+    """Return the values of a replica that merges these records in order."""
     held = EMPTY
     for record in records:
         held = merge(held, decode_record(record))
     return {sibling.value for sibling in held.siblings}
 
 
-def test_a_fallback_that_coordinates_twice_with_a_hand_over_between_eats_nothing() -> None:
+def test_a_fallback_that_coordinates_before_and_after_a_handoff_loses_no_write() -> None:
     fallback = LoneNode()
     first = written(fallback, 1, b"first")
-    fallback.store.delete(fallback.key(KEY))  # handed over: its copy goes
+    fallback.store.delete(fallback.key(KEY))  # Handoff deletes the local copy.
     fallback.store.commit()
 
     second = written(fallback, 2, b"second")
@@ -38,7 +38,7 @@ def test_a_fallback_that_coordinates_twice_with_a_hand_over_between_eats_nothing
     assert values(third, first) == {b"first", b"second", b"third"}
 
 
-def test_an_owner_that_lost_a_partition_and_got_it_back_eats_nothing() -> None:
+def test_an_owner_that_lost_and_regained_a_partition_loses_no_write() -> None:
     owner = LoneNode()
     first = written(owner, 1, b"first")
     other = LoneNode(view(me="b", others="ac"))
@@ -47,7 +47,7 @@ def test_an_owner_that_lost_a_partition_and_got_it_back_eats_nothing() -> None:
     owner.store.delete(owner.key(KEY))
     owner.store.commit()
 
-    early = written(owner, 3, b"early")  # before it has got anything back
+    early = written(owner, 3, b"early")  # Before any record is recovered.
     owner.receive("b", StoreReplica(1, 1000, 1, 0, owner.key(KEY), second))
     late = written(owner, 4, b"late")
 
@@ -56,7 +56,7 @@ def test_an_owner_that_lost_a_partition_and_got_it_back_eats_nothing() -> None:
     assert values(late, first) == everything
 
 
-def test_a_node_that_restores_an_old_copy_and_then_writes_eats_nothing() -> None:
+def test_a_write_after_restoring_a_stale_store_loses_no_write() -> None:
     node = LoneNode()
     first = written(node, 1, b"first")
     old = dict(node.store.scan(b"", b"\xff" * 8))
@@ -72,7 +72,7 @@ def test_a_node_that_restores_an_old_copy_and_then_writes_eats_nothing() -> None
     assert values(first, third, second) == {b"first", b"second", b"third"}
 
 
-def test_a_node_that_re_creates_a_key_after_its_tombstone_is_gone_eats_nothing() -> None:
+def test_recreating_a_reaped_key_loses_no_write() -> None:
     node = LoneNode()
     written(node, 1, b"first")
     node.store.delete(node.key(KEY))

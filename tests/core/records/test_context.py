@@ -1,4 +1,4 @@
-"""The token that a reader gets: whole, or not taken."""
+"""Encoding and validation of contexts."""
 
 import pytest
 from hypothesis import given
@@ -16,7 +16,7 @@ dots = st.tuples(*[st.integers(0, 2**64 - 1)] * 3)
 
 
 @given(st.lists(dots, unique_by=lambda dot: dot[:2]), st.lists(dots, unique=True))
-def test_a_context_gives_back_the_clock_that_it_was_made_of(
+def test_a_context_round_trips_its_clock(
     entries: list[tuple[int, int, int]], cloud: list[tuple[int, int, int]]
 ) -> None:
     clock = Clock(tuple(sorted(entries)), tuple(sorted(cloud)))
@@ -24,7 +24,7 @@ def test_a_context_gives_back_the_clock_that_it_was_made_of(
     assert decode_context(encode_context(clock, KEY), KEY) == clock
 
 
-def test_a_context_cut_short_anywhere_is_not_taken() -> None:
+def test_a_truncated_context_is_rejected() -> None:
     token = encode_context(CLOCK, KEY)
 
     for length in range(len(token)):
@@ -32,7 +32,7 @@ def test_a_context_cut_short_anywhere_is_not_taken() -> None:
             decode_context(token[:length], KEY)
 
 
-def test_a_context_with_any_bit_flipped_is_not_taken() -> None:
+def test_a_context_with_a_flipped_bit_is_rejected() -> None:
     token = encode_context(CLOCK, KEY)
 
     for bit in range(8 * len(token)):
@@ -43,12 +43,12 @@ def test_a_context_with_any_bit_flipped_is_not_taken() -> None:
 
 
 @pytest.mark.parametrize("foreign", [b"", b"\x01", b"\x01" + bytes(4), b"g2wAAAABaAJtAAAADL", b"\x02" + bytes(20)])
-def test_a_token_of_somebody_else_is_not_taken(foreign: bytes) -> None:
+def test_a_foreign_token_is_rejected(foreign: bytes) -> None:
     with pytest.raises(Malformed, match="not one that a read of this key has given"):
         decode_context(foreign, KEY)
 
 
-def test_a_context_of_another_key_is_not_taken() -> None:
+def test_a_context_of_another_key_is_rejected() -> None:
     with pytest.raises(Malformed, match="of this key"):
         decode_context(encode_context(CLOCK, KEY), KEY + b"s")
 

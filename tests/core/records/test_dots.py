@@ -1,4 +1,4 @@
-"""Dots are unique, whatever is lost: blocks are reserved on disk before they are used."""
+"""Dots stay unique across crashes, because counter blocks are reserved on disk before use."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def started(store: Store, actor: int = 1) -> Dots:
-    """The dots of a process that starts with this store."""
+    """Return the dot allocator of a process that starts with this store."""
     dots = Dots(store, actor)
     store.commit()
     return dots
@@ -33,7 +33,7 @@ def test_nothing_is_minted_before_the_first_block_is_on_disk() -> None:
         dots.mint(0)
 
 
-def test_counters_are_not_handed_out_again_after_a_power_cut() -> None:
+def test_counters_are_not_reused_after_a_power_failure() -> None:
     store = SimulatedStore()
     before = started(store).mint(0)
 
@@ -42,7 +42,7 @@ def test_counters_are_not_handed_out_again_after_a_power_cut() -> None:
     assert (before, started(store).mint(0)) == ((1, 1, 1), (1, BLOCK + 1, BLOCK + 1))
 
 
-def test_counters_go_up_by_one_and_never_beyond_what_a_power_cut_leaves_reserved() -> None:
+def test_counters_are_consecutive_and_within_the_durable_reservation() -> None:
     store = SimulatedStore()
     dots = started(store)
 
@@ -71,7 +71,7 @@ def test_the_next_block_is_reserved_while_half_of_this_one_is_left() -> None:
     assert blocks == dict.fromkeys(range(1, BLOCK // 2 + 1), BLOCK) | {BLOCK // 2 + 1: 2 * BLOCK}
 
 
-def test_no_counter_is_used_of_a_block_that_is_not_committed() -> None:
+def test_an_uncommitted_block_is_not_used() -> None:
     store = SimulatedStore()
     dots = started(store)
     for _ in range(BLOCK):
@@ -84,7 +84,7 @@ def test_no_counter_is_used_of_a_block_that_is_not_committed() -> None:
     assert dots.mint(1) == (1, 1, BLOCK + 1)
 
 
-def test_a_copy_is_born_with_the_first_dot_minted_in_it() -> None:
+def test_the_birth_of_a_copy_is_its_first_local_dot() -> None:
     dots = started(SimulatedStore())
 
     assert [dots.mint(0), dots.mint(1), dots.mint(0)] == [(1, 1, 1), (1, 1, 2), (1, 3, 3)]
@@ -97,7 +97,7 @@ def test_a_birth_of_an_earlier_process_is_not_continued_by_another_actor() -> No
     assert started(store, actor=2).mint(birth) == (2, BLOCK + 1, BLOCK + 1)
 
 
-def test_a_birth_is_of_this_process_only_if_it_has_minted_there_first() -> None:
+def test_a_birth_belongs_to_this_process_only_if_it_issued_the_first_dot() -> None:
     store = SimulatedStore()
     _, before, _ = started(store).mint(0)
     dots = started(store, actor=2)

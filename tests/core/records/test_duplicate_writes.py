@@ -1,4 +1,4 @@
-"""A request that two coordinators wrote: what comes to light of it late shows nothing new."""
+"""When two coordinators write the same request, the late duplicate does not change what readers see."""
 
 from collections.abc import Callable
 from itertools import count
@@ -11,7 +11,7 @@ from zdynamo.protocol.client import Absent, Done, Found
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
 
 KEY = b"k"
-numbers = count(10)  # of requests: each is later than those before
+numbers = count(10)  # Increasing request numbers.
 
 
 def record_of(effects: list[object]) -> bytes:
@@ -19,7 +19,7 @@ def record_of(effects: list[object]) -> bytes:
 
 
 def hidden_twin() -> bytes:
-    """What a node wrote that was killed before it could tell anybody."""
+    """Return the record of a coordinator that crashed before replicating it."""
     return record_of(LoneNode(view(me="b", others="ac")).submit(put(1, KEY, w=1)))
 
 
@@ -58,9 +58,7 @@ def overwrite_what_was_read(node: LoneNode) -> None:
         ([remove, overwrite_what_was_read, remove], set()),
     ],
 )
-def test_a_twin_that_comes_to_light_late_shows_nothing_new(
-    later: list[Callable[[LoneNode], None]], left: set[bytes]
-) -> None:
+def test_a_late_duplicate_is_not_visible(later: list[Callable[[LoneNode], None]], left: set[bytes]) -> None:
     twin, node = hidden_twin(), LoneNode()
     node.submit(put(1, KEY, attempt=2, w=1))
     for step in later:
@@ -72,8 +70,8 @@ def test_a_twin_that_comes_to_light_late_shows_nothing_new(
     assert shown(node) == left
 
 
-def test_a_twin_of_a_deleted_value_found_by_the_delete_elsewhere_stays_away() -> None:
-    """The coordinator of the delete has not got the value itself; it reads it from another."""
+def test_a_duplicate_stays_hidden_after_a_delete_through_a_lagging_coordinator() -> None:
+    """The coordinator of the delete reads the value from another replica."""
     twin, node, other = hidden_twin(), LoneNode(), LoneNode(view(me="c", others="ab"))
     second = record_of(other.submit(put(1, KEY, attempt=2, w=1)))
     begun = node.submit(delete(2, KEY, w=1))
@@ -85,7 +83,7 @@ def test_a_twin_of_a_deleted_value_found_by_the_delete_elsewhere_stays_away() ->
     assert shown(node) == set()
 
 
-def test_a_late_attempt_of_what_has_been_deleted_writes_nothing() -> None:
+def test_a_late_attempt_of_a_deleted_put_writes_nothing() -> None:
     node = LoneNode()
     node.submit(put(1, KEY, attempt=2, w=1))
     remove(node)
@@ -95,7 +93,7 @@ def test_a_late_attempt_of_what_has_been_deleted_writes_nothing() -> None:
     assert shown(node) == set()
 
 
-def test_a_value_of_another_request_is_shown_beside() -> None:
+def test_a_value_from_another_request_is_a_sibling() -> None:
     twin, node = record_of(LoneNode(view(me="b", others="ac")).submit(put(5, KEY, b"other", w=1))), LoneNode()
     node.submit(put(1, KEY, attempt=2, w=1))
     remove(node)
@@ -105,7 +103,7 @@ def test_a_value_of_another_request_is_shown_beside() -> None:
     assert shown(node) == {b"other"}
 
 
-def test_a_record_of_which_only_a_twin_is_left_is_dead() -> None:
+def test_a_record_with_only_a_duplicate_left_is_dead() -> None:
     twin, node = hidden_twin(), LoneNode()
     node.submit(put(1, KEY, attempt=2, w=1))
     remove(node)
@@ -116,7 +114,7 @@ def test_a_record_of_which_only_a_twin_is_left_is_dead() -> None:
     assert entries == [(node.key(KEY), 0)]
 
 
-def test_a_late_attempt_of_a_delete_takes_nothing_that_was_written_since() -> None:
+def test_a_late_attempt_of_a_delete_keeps_later_writes() -> None:
     node = LoneNode()
     node.submit(put(1, KEY, w=1))
     first = delete(next(numbers), KEY, r=1, w=1)
@@ -129,7 +127,7 @@ def test_a_late_attempt_of_a_delete_takes_nothing_that_was_written_since() -> No
     assert shown(node) == {b"new"}
 
 
-def test_a_delete_reads_from_owners_that_know() -> None:
+def test_a_delete_reads_from_settled_owners() -> None:
     node = LoneNode()
     begun = node.submit(delete(next(numbers), KEY))
     number = sent(begun, FetchReplica)[0][1].request  # type: ignore[attr-defined]

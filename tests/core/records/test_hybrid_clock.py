@@ -1,4 +1,4 @@
-"""Hybrid logical time: what is minted is accepted by peers, whatever the wall clock of a node does."""
+"""Hybrid logical timestamps stay acceptable to peers despite wall clock errors."""
 
 import pytest
 from support.nodes import WALL_MS, LoneNode, put, sent, view
@@ -14,7 +14,7 @@ MINT_EVERY_MS = 100
 
 
 class Peer:
-    """A clock whose wall may be off, and which minutes it lives through."""
+    """A hybrid clock with an adjustable wall clock offset."""
 
     def __init__(self, off_ms: int = 0) -> None:
         self.clock = HybridClock(SKEW_MS)
@@ -37,7 +37,7 @@ def ahead_ms(time: int, true_ms: int) -> int:
     return wall_ms_of(time) - WALL_MS - true_ms
 
 
-def test_times_of_one_node_go_up_while_its_wall_clock_goes_on() -> None:
+def test_timestamps_increase_with_the_wall_clock() -> None:
     peer = Peer()
 
     times = [peer.mints(ms // 10) for ms in range(1000)]
@@ -45,7 +45,7 @@ def test_times_of_one_node_go_up_while_its_wall_clock_goes_on() -> None:
     assert times == sorted(set(times))
 
 
-def test_times_go_up_while_the_wall_clock_stands_still_or_steps_back_a_little() -> None:
+def test_timestamps_increase_when_the_wall_clock_stalls_or_steps_back_slightly() -> None:
     peer = Peer()
     times = [peer.mints(1000)]
 
@@ -56,7 +56,7 @@ def test_times_go_up_while_the_wall_clock_stands_still_or_steps_back_a_little() 
     assert times == sorted(set(times))
 
 
-def test_a_time_is_above_whatever_was_seen() -> None:
+def test_a_timestamp_exceeds_all_observed_timestamps() -> None:
     peer = Peer()
 
     assert peer.accepts((WALL_MS + 100) << 16, 0)
@@ -64,19 +64,19 @@ def test_a_time_is_above_whatever_was_seen() -> None:
     assert peer.mints(0) == ((WALL_MS + 100) << 16) + 1
 
 
-def test_a_time_is_above_what_it_is_written_over_even_after_a_restart() -> None:
+def test_a_timestamp_exceeds_the_overwritten_one_even_after_a_restart() -> None:
     held = (WALL_MS + 100) << 16
 
     assert Peer().mints(0, above=held) == held + 1
 
 
-def test_a_time_is_in_the_future_from_the_millisecond_after_what_clocks_may_differ_by() -> None:
+def test_a_timestamp_is_in_the_future_one_millisecond_beyond_the_allowed_skew() -> None:
     first_refused = (WALL_MS + SKEW_MS + 1) << 16
 
     assert [Peer().accepts(time, 0) for time in (first_refused - 1, first_refused)] == [True, False]
 
 
-def test_who_has_seen_a_time_from_the_future_stays_within_half_of_what_peers_accept() -> None:
+def test_observing_a_future_timestamp_advances_the_clock_by_at_most_half_the_skew() -> None:
     peer = Peer()
 
     assert peer.accepts((WALL_MS + SKEW_MS) << 16, 0)
@@ -86,8 +86,8 @@ def test_who_has_seen_a_time_from_the_future_stays_within_half_of_what_peers_acc
 
 
 @pytest.mark.parametrize("ahead", [0, 100, 249, 251, 450, 500])
-def test_a_peer_whose_clock_is_ahead_makes_nobody_refuse_anybody(ahead: int) -> None:
-    """Times are handed on from node to node, and the one that is ahead goes on being heard."""
+def test_a_peer_with_a_fast_clock_causes_no_rejections(ahead: int) -> None:
+    """Timestamps propagate between the nodes while the fast peer keeps sending."""
     peers = [Peer(ahead), Peer(), Peer(), Peer(-50)]
     refused = 0
 
@@ -112,7 +112,7 @@ def test_a_jump_ahead_by_an_hour_and_back_leaves_no_trace() -> None:
         assert jumps.accepts(steady.mints(true_ms), true_ms)
 
 
-def test_a_clock_that_stays_ahead_is_believed_after_a_while() -> None:
+def test_a_persistent_forward_step_is_eventually_trusted() -> None:
     peer = Peer()
     peer.mints(0)
     peer.off_ms = HOUR_MS
@@ -123,7 +123,7 @@ def test_a_clock_that_stays_ahead_is_believed_after_a_while() -> None:
     assert (doubted, believed) == ([0, 0], HOUR_MS)
 
 
-def test_a_second_jump_ahead_is_doubted_from_its_own_beginning() -> None:
+def test_a_second_forward_step_restarts_the_waiting_period() -> None:
     peer = Peer()
     peer.mints(0)
     for off_ms, at_ms in ((HOUR_MS, 1), (0, DOUBT_MS - 1), (HOUR_MS, DOUBT_MS)):
@@ -151,7 +151,7 @@ def test_a_future_time_does_not_advance_the_clock() -> None:
     assert peer.mints(0) == WALL_MS << 16
 
 
-def test_a_clock_that_had_been_an_hour_ahead_comes_back_and_mints_what_others_take_at_once() -> None:
+def test_a_clock_corrected_by_an_hour_immediately_issues_acceptable_timestamps() -> None:
     jumps, steady = Peer(HOUR_MS), Peer()
     jumps.mints(0)
     assert not steady.accepts(jumps.mints(1), 1)
@@ -169,7 +169,7 @@ def test_drift_and_small_steps_are_followed() -> None:
         assert ahead_ms(peer.mints(step), step) == peer.off_ms
 
 
-def test_the_writes_of_a_node_whose_wall_clock_jumps_ahead_are_taken_by_its_peers() -> None:
+def test_peers_accept_writes_after_a_forward_clock_step() -> None:
     node, peer = LoneNode(), LoneNode(view(me="b", others="ac"))
     node.wall_ms += HOUR_MS
     node.monotonic_ms += 10
@@ -180,7 +180,7 @@ def test_the_writes_of_a_node_whose_wall_clock_jumps_ahead_are_taken_by_its_peer
     assert len(sent(answered, ReplicaStored)) == 1
 
 
-def test_a_node_whose_wall_clock_jumped_back_goes_on_taking_what_its_peers_write() -> None:
+def test_a_node_accepts_peer_writes_after_a_backward_clock_step() -> None:
     node, peer = LoneNode(), LoneNode(view(me="b", others="ac"))
     node.submit(put(9, b"before"))
     node.wall_ms -= HOUR_MS
@@ -191,7 +191,7 @@ def test_a_node_whose_wall_clock_jumped_back_goes_on_taking_what_its_peers_write
     assert (len(sent(answered, ReplicaStored)), len(sent(answered, ReplicaRefused))) == (1, 0)
 
 
-def test_a_write_is_later_than_what_it_replaces_where_its_coordinator_has_restarted() -> None:
+def test_a_write_is_later_than_the_value_it_replaces_after_a_coordinator_restart() -> None:
     peer, node = LoneNode(view(me="b", others="ac")), LoneNode()
     peer.wall_ms += 200
     first = sent(peer.submit(put(1)), StoreReplica)[0][1]

@@ -1,4 +1,4 @@
-"""The index of what is held for others: what it counts, what it refuses, and what is left of it (paper 4.6)."""
+"""The hint index: accounting, limits and persistence (paper 4.6)."""
 
 from support.fallbacks import RECORD, NodeOfFive
 from support.nodes import sent
@@ -39,8 +39,8 @@ def test_an_entry_is_counted_once_however_often_it_is_added() -> None:
     assert hints.held == {"b": HintBacklog(1, 100)}
 
 
-def test_an_entry_has_the_size_of_the_record_that_came_last() -> None:
-    """Else a small record that grows under its hint would take any amount of the disk."""
+def test_an_entry_has_the_size_of_the_latest_record() -> None:
+    """Otherwise a hinted record could grow without limit."""
     hints = index()
     hints.add("b", key(1), 100)
 
@@ -49,7 +49,7 @@ def test_an_entry_has_the_size_of_the_record_that_came_last() -> None:
     assert hints.held == {"b": HintBacklog(1, 5000)}
 
 
-def test_the_end_of_what_is_not_there_is_nothing() -> None:
+def test_removing_a_missing_entry_has_no_effect() -> None:
     hints = index()
     hints.add("b", key(1), 100)
 
@@ -60,7 +60,7 @@ def test_the_end_of_what_is_not_there_is_nothing() -> None:
     assert hints.held == {"b": HintBacklog(1, 100)}
 
 
-def test_with_its_last_entry_a_target_is_forgotten() -> None:
+def test_a_target_is_dropped_with_its_last_entry() -> None:
     hints = index()
     hints.add("b", key(1), 100)
 
@@ -79,13 +79,13 @@ def test_a_record_is_held_for_all_its_targets() -> None:
     assert sorted(hints.targets_of(key(1))) == ["b", "c"]
 
 
-def test_the_keys_of_a_target_come_in_order_and_none_of_another() -> None:
+def test_keys_are_listed_in_order_per_target() -> None:
     store = MemoryStore()
     hints = index(store)
     keys = sorted(key(number) for number in range(20))
     for each in keys:
         hints.add("b", each, 100)
-        hints.add("bb", each + b"x", 100)  # its name begins with the other's
+        hints.add("bb", each + b"x", 100)  # The other target's name is a prefix of this one.
     store.commit()
 
     assert list(hints.keys("b", b"")) == keys
@@ -93,7 +93,7 @@ def test_the_keys_of_a_target_come_in_order_and_none_of_another() -> None:
     assert list(hints.keys("b", keys[-1])) == []
 
 
-def test_there_is_room_for_so_many_records_for_each_target() -> None:
+def test_hint_count_is_limited_per_target() -> None:
     hints = index(count_max=2)
     for number in range(2):
         hints.add("b", key(number), 100)
@@ -103,7 +103,7 @@ def test_there_is_room_for_so_many_records_for_each_target() -> None:
     assert hints.has_room("c", key(2))
 
 
-def test_there_is_room_for_so_many_bytes_and_the_last_may_go_over() -> None:
+def test_hint_bytes_are_limited_and_the_last_hint_may_exceed_the_limit() -> None:
     hints = index(bytes_max=150)
     rooms = []
     for number in range(2):
@@ -113,7 +113,7 @@ def test_there_is_room_for_so_many_bytes_and_the_last_may_go_over() -> None:
     assert (rooms, hints.has_room("b", key(2))) == ([True, True], False)
 
 
-def test_what_was_kept_is_counted_again_after_a_restart() -> None:
+def test_hints_are_recounted_after_a_restart() -> None:
     store = MemoryStore()
     hints = index(store)
     for target, count in (("b", 3), ("long-name-of-a-node", 2)):
@@ -128,7 +128,7 @@ def test_what_was_kept_is_counted_again_after_a_restart() -> None:
     )
 
 
-def test_what_is_held_anew_is_counted_by_partition() -> None:
+def test_new_hints_are_counted_by_partition() -> None:
     hints, partition = index(), partition_of_storage_key(key(1))
 
     taken = []
@@ -139,7 +139,7 @@ def test_what_is_held_anew_is_counted_by_partition() -> None:
     assert taken == [0, 1, 2]
 
 
-def test_the_first_hint_wakes_who_brings_them_home() -> None:
+def test_the_first_hint_wakes_the_replay() -> None:
     timer = Timers().add()
     hints = index(timer=timer)
     dues_ms = []
@@ -158,7 +158,7 @@ def hold(node: NodeOfFive, *targets: str, number: int = 7, round: int = 0) -> St
     return StoreHint(number, 1000, 1, round, node.key, RECORD, targets)
 
 
-def test_paper_4_6_a_fallback_stores_the_record_and_a_hint_that_tells_whose_it_is() -> None:
+def test_a_fallback_stores_the_record_and_a_hint_for_its_owner() -> None:
     node = NodeOfFive(owning=False)
 
     effects = node.receive("b", hold(node, node.others[1]))
@@ -168,7 +168,7 @@ def test_paper_4_6_a_fallback_stores_the_record_and_a_hint_that_tells_whose_it_i
     assert node.hint_backlog == {node.others[1]: HintBacklog(1, len(RECORD))}
 
 
-def test_what_is_held_for_nobody_is_not_taken() -> None:
+def test_a_hint_without_targets_is_rejected() -> None:
     node = NodeOfFive(owning=False)
 
     for targets in ((), ("a",), ("nobody",), (node.fallbacks[0],), ("",)):
@@ -178,7 +178,7 @@ def test_what_is_held_for_nobody_is_not_taken() -> None:
     assert (node.store.get(node.key), node.hint_backlog) == (None, {})
 
 
-def test_only_owners_are_held_for() -> None:
+def test_only_owners_can_be_hint_targets() -> None:
     node = NodeOfFive(owning=False)
 
     node.receive("b", hold(node, "a", "nobody", node.fallbacks[0], node.others[0], node.others[0]))
@@ -186,7 +186,7 @@ def test_only_owners_are_held_for() -> None:
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
 
 
-def test_a_refused_hint_is_no_acknowledgement() -> None:
+def test_a_rejected_hint_is_not_acknowledged() -> None:
     node = NodeOfFive(owning=False, limits=NodeLimits(hint_count_max=0))
 
     effects = node.receive("b", hold(node, node.others[0]))
@@ -197,7 +197,7 @@ def test_a_refused_hint_is_no_acknowledgement() -> None:
     assert node.node.counters["hints.refused"] == 1
 
 
-def test_what_is_held_for_one_of_two_is_acknowledged_and_comes_to_that_one() -> None:
+def test_a_hint_stored_for_one_of_two_targets_is_acknowledged_and_delivered() -> None:
     node = NodeOfFive(owning=False, limits=NodeLimits(hint_count_max=1))
     full, other = node.others[:2]
     node.store_hint(full, key=node.more_keys(1)[0])
@@ -218,7 +218,7 @@ def test_a_record_that_is_refused_leaves_no_hint() -> None:
     assert (node.store.get(node.key), node.hint_backlog) == (None, {})
 
 
-def test_an_owner_that_is_asked_to_hold_takes_it_as_an_owner() -> None:
+def test_an_owner_stores_a_hinted_write_as_a_replica() -> None:
     node = NodeOfFive()
 
     effects = node.receive("b", hold(node, "a"))
@@ -227,7 +227,7 @@ def test_an_owner_that_is_asked_to_hold_takes_it_as_an_owner() -> None:
     assert (node.store.get(node.key), node.hint_backlog) == (bytes(8) + RECORD, {})
 
 
-def test_a_later_record_is_merged_into_what_is_held() -> None:
+def test_a_later_record_is_merged_into_the_hinted_record() -> None:
     node = NodeOfFive(owning=False)
     node.store_hint(node.others[0])
 
@@ -247,7 +247,7 @@ def test_hints_are_described_after_a_restart_as_before() -> None:
     assert again.describe().hints == node.describe().hints == described
 
 
-def test_how_long_something_is_held_is_told_from_when_there_was_nothing() -> None:
+def test_backlog_age_is_measured_from_when_it_was_last_empty() -> None:
     node = NodeOfFive(owning=False)
     node.store_hint("b")
     node.step(Tick())

@@ -1,4 +1,4 @@
-"""Hash trees: whatever is stored, dropped or quarantined, they are what a look at the store would make of it."""
+"""Incrementally maintained Merkle trees always match a scan of the store."""
 
 from array import array
 from collections.abc import Callable
@@ -26,7 +26,7 @@ KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(
 
 
 class Copies:
-    """A node's copies and their trees, and nothing else of it."""
+    """A replica store and its trees, without a node."""
 
     def __init__(self, store: MemoryStore | None = None, owned: range = range(PARTITIONS)) -> None:
         self.store = store or MemoryStore()
@@ -41,7 +41,7 @@ class Copies:
         self.store.commit()
 
     def own(self, owned: range) -> None:
-        """By the next layout."""
+        """Adopt a new layout in which the node owns these partitions."""
         self.placement = placement_owning(owned, number=self.placement.layout + 1)
         self.replica.adopt(self.placement)
 
@@ -49,7 +49,7 @@ class Copies:
         assert isinstance(self.replica.merge(0, key, record, 0), ReplicaStored)
 
     def restart(self) -> "Copies":
-        """Another process with what was committed."""
+        """Restart from the committed state."""
         return Copies(self.store)
 
     def build(self) -> None:
@@ -69,7 +69,7 @@ class Copies:
         return [self.tree(partition).root for partition in range(PARTITIONS)]
 
     def counted(self, partition: int) -> "array[int]":
-        """The leaves as a look at the store makes them."""
+        """Compute the leaves by scanning the store."""
         leaves = [0] * leaves_of(PARTITIONS)
         for key, stored in self.store.scan(*stretch(partition)):
             encoded = stored[BIRTH_BYTES:]
@@ -118,7 +118,7 @@ STEPS = st.lists(st.tuples(st.sampled_from(DEEDS), st.sampled_from(KEYS), st.int
 
 @given(before=STEPS, after=STEPS)
 @settings(max_examples=100)
-def test_trees_are_what_is_stored_whatever_happens_while_they_are_built(
+def test_trees_match_the_store_despite_changes_during_the_build(
     before: list[tuple[Deed, bytes, int]], after: list[tuple[Deed, bytes, int]]
 ) -> None:
     first = Copies()
@@ -170,11 +170,11 @@ def test_the_same_record_under_two_keys_counts_twice() -> None:
 
 
 @pytest.mark.parametrize("leaves", [b"", bytes(8), bytes(8 * leaves_of(PARTITIONS) + 1)])
-def test_what_is_no_tree_differs_in_no_leaf(leaves: bytes) -> None:
+def test_an_invalid_tree_has_no_differing_leaves(leaves: bytes) -> None:
     assert Copies().tree(0).differing(leaves) is None
 
 
-def test_a_tombstone_counts_nothing() -> None:
+def test_tombstones_are_not_hashed() -> None:
     copies = Copies()
     empty = copies.tree_of(KEYS[0]).root
     copies.merge(KEYS[0], record())
@@ -196,7 +196,7 @@ def test_an_expired_value_counts_until_it_is_removed() -> None:
     assert copies.tree_of(KEYS[0]).root == empty
 
 
-def test_an_empty_store_has_its_trees_at_once() -> None:
+def test_an_empty_store_has_its_trees_immediately() -> None:
     assert Copies().replica.trees.waiting == 0
 
 
@@ -214,7 +214,7 @@ def test_after_a_start_there_is_no_root_until_all_is_scanned() -> None:
     assert second.roots == first.roots
 
 
-def test_what_was_staged_before_there_was_a_tree_is_counted_too() -> None:
+def test_writes_staged_before_the_tree_existed_are_hashed() -> None:
     copies = Copies(owned=range(0))
     copies.merge(KEYS[0], record())
 
@@ -225,7 +225,7 @@ def test_what_was_staged_before_there_was_a_tree_is_counted_too() -> None:
     assert copies.is_right
 
 
-def test_there_is_a_tree_of_what_is_owned_and_of_nothing_else() -> None:
+def test_only_owned_partitions_have_trees() -> None:
     copies = Copies(owned=range(4))
 
     copies.own(range(2, 6))
@@ -234,7 +234,7 @@ def test_there_is_a_tree_of_what_is_owned_and_of_nothing_else() -> None:
     assert sorted(numbers) == [2, 3, 4, 5]
 
 
-def test_a_partition_that_is_given_away_while_its_tree_is_built_is_waited_for_no_longer() -> None:
+def test_losing_a_partition_cancels_its_tree_build() -> None:
     first = Copies()
     first.merge(KEYS[0], record())
     first.store.commit()
@@ -245,7 +245,7 @@ def test_a_partition_that_is_given_away_while_its_tree_is_built_is_waited_for_no
     assert second.replica.trees.waiting == 0
 
 
-def test_a_partition_that_is_owned_again_counts_what_is_still_there_also_where_nothing_was_at_the_start() -> None:
+def test_a_regained_partition_hashes_remaining_records_even_if_the_store_started_empty() -> None:
     copies = Copies()
     for key in KEYS:
         copies.merge(key, record())
@@ -265,7 +265,7 @@ def test_trees_of_all_partitions_take_4_mib_at_most(partitions: int) -> None:
     assert 8 * leaves * partitions <= 4 * 2**20
 
 
-def test_a_copy_that_is_staged_over_nothing_counts_all() -> None:
+def test_a_record_staged_under_a_new_key_is_hashed() -> None:
     copies = Copies()
 
     copies.replica.stage(KEYS[0], 1, decode_record(record()), NO_COPY)

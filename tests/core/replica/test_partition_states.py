@@ -1,4 +1,4 @@
-"""The states of a partition: each change by its method, and none that `CHANGES` does not name."""
+"""Partition states allow exactly the transitions in `CHANGES`."""
 
 from collections.abc import Callable
 from typing import get_args
@@ -10,8 +10,8 @@ from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, POWER_CUT
 from zdynamo.core.store import Store
 from zdynamo.storage.memory import MemoryStore
 
-ROUND = 7  # told by a peer that showed that the copy here is old
-WAYS: dict[State, list[State]] = {  # how a partition comes into each state
+ROUND = 7  # The peer's round that reveals the local replica as stale.
+WAYS: dict[State, list[State]] = {  # The transitions that lead to each state.
     "settled": [],
     "comparing": ["comparing"],
     "quarantining": ["quarantining"],
@@ -39,7 +39,7 @@ def partition_in(state: State, store: Store | None = None) -> Partition:
 
 
 @pytest.mark.parametrize(("before", "after"), ALLOWED)
-def test_a_partition_goes_from_state_to_state_as_the_table_says(before: State, after: State) -> None:
+def test_every_listed_transition_is_allowed(before: State, after: State) -> None:
     partition = partition_in(before)
 
     CHANGE[after](partition)
@@ -56,7 +56,7 @@ def test_a_partition_goes_from_state_to_state_as_the_table_says(before: State, a
         if after not in CHANGES[before] and (before, after) != ("quarantining", "quarantining")
     ],
 )
-def test_any_other_change_is_an_error_of_the_program(before: State, after: State) -> None:
+def test_any_other_transition_fails_an_assertion(before: State, after: State) -> None:
     partition = partition_in(before)
 
     with pytest.raises(AssertionError, match=f"partition 3 cannot go from {before} to {after}"):
@@ -76,7 +76,7 @@ def test_any_other_change_is_an_error_of_the_program(before: State, after: State
         ("restoring", "quarantined"),
     ],
 )
-def test_in_doubt_all_is_compared_anew_and_an_old_copy_stays_out_of_sight(before: State, after: State) -> None:
+def test_a_new_doubt_restarts_recovery_and_keeps_a_stale_replica_hidden(before: State, after: State) -> None:
     partition = partition_in(before)
     partition.keep_transfer("b", Transfer(whole=True))
 
@@ -85,7 +85,7 @@ def test_in_doubt_all_is_compared_anew_and_an_old_copy_stays_out_of_sight(before
     assert (partition.state, partition.transfers) == (after, {})
 
 
-def test_an_older_copy_that_turns_up_while_one_is_moved_away_makes_the_move_begin_anew() -> None:
+def test_detecting_staleness_again_restarts_the_move_to_quarantine() -> None:
     partition = partition_in("quarantining")
     partition.hidden_to(b"key")
     partition.keep_transfer("b", Transfer(whole=True))
@@ -105,7 +105,7 @@ def test_an_older_copy_that_turns_up_while_one_is_moved_away_makes_the_move_begi
         ((POWER_CUT, POWER_CUT), POWER_CUT),
     ],
 )
-def test_of_two_reasons_a_power_cut_is_the_lesser(reasons: tuple[str, str], told: str) -> None:
+def test_a_power_failure_is_the_lesser_of_two_recovery_reasons(reasons: tuple[str, str], told: str) -> None:
     partition = partition_in("settled")
 
     for reason in reasons:
@@ -114,7 +114,7 @@ def test_of_two_reasons_a_power_cut_is_the_lesser(reasons: tuple[str, str], told
     assert partition.reason == told
 
 
-def test_nothing_of_a_recovery_is_left_once_the_partition_is_settled() -> None:
+def test_settling_clears_the_recovery_state() -> None:
     partition = partition_in("dropping")
     partition.keep_transfer("b", Transfer(whole=True))
     partition.go_on("comparing")

@@ -1,4 +1,4 @@
-"""What a node knows of its partitions over restarts and power cuts: what it may have lost, and the reaping rounds."""
+"""Recovery state and reaping rounds of partitions, across restarts and power failures."""
 
 import pytest
 from support.nodes import layout_changing, placement_owning, view
@@ -18,7 +18,7 @@ ALL_OWNED = placement_owning(OWNED)
 
 
 def recovering(store: Store, *owned: int, loss: str = LOST_DISK) -> Partitions:
-    """Partitions of a node that has lost what it held of those."""
+    """Return the partitions of a node that has lost its data."""
     partitions = Partitions(store, loss=loss)
     partitions.adopt(placement_owning(owned))
     return partitions
@@ -27,7 +27,7 @@ def recovering(store: Store, *owned: int, loss: str = LOST_DISK) -> Partitions:
 @pytest.mark.parametrize(
     ("took_over", "loss", "reason"), [(False, "", ""), (True, "", TOOK_OVER), (False, LOST_DISK, LOST_DISK)]
 )
-def test_what_is_owned_is_settled_unless_it_may_have_been_lost(took_over: bool, loss: str, reason: str) -> None:
+def test_an_owned_partition_is_settled_unless_data_may_be_lost(took_over: bool, loss: str, reason: str) -> None:
     partitions = Partitions(MemoryStore(), loss=loss)
 
     assert partitions.adopt(placement_owning(OWNED, took_over=took_over)) == reason
@@ -35,7 +35,7 @@ def test_what_is_owned_is_settled_unless_it_may_have_been_lost(took_over: bool, 
     assert {partitions[number].reason for number in OWNED} == {reason}
 
 
-def test_only_what_is_owned_recovers() -> None:
+def test_only_owned_partitions_recover() -> None:
     partitions = Partitions(MemoryStore(), loss=LOST_DISK)
 
     partitions.adopt(placement_owning([3, 5]))
@@ -44,7 +44,7 @@ def test_only_what_is_owned_recovers() -> None:
     assert [partitions[number].owned for number in (2, 3, 4, 5)] == [False, True, False, True]
 
 
-def test_a_partition_that_another_layout_gives_away_is_owned_no_more() -> None:
+def test_a_reassigned_partition_is_no_longer_owned() -> None:
     partitions, before = Partitions(MemoryStore()), placement_owning([3, 5])
     partitions.adopt(before)
 
@@ -53,14 +53,14 @@ def test_a_partition_that_another_layout_gives_away_is_owned_no_more() -> None:
     assert [number for number, partition in sorted(partitions.items()) if partition.owned] == [5, 6]
 
 
-def test_a_loss_is_found_once() -> None:
+def test_a_loss_is_detected_once() -> None:
     partitions = Partitions(MemoryStore(), loss=LOST_DISK)
 
     assert partitions.adopt(ALL_OWNED) == LOST_DISK
     assert partitions.adopt(placement_owning(OWNED, number=2, took_over=True)) == ""
 
 
-def test_a_loss_that_was_found_before_any_layout_was_adopted_is_not_forgotten_by_a_restart() -> None:
+def test_a_loss_detected_before_the_first_layout_survives_a_restart() -> None:
     store = MemoryStore()
     Partitions(store, loss=POWER_CUT)
     store.commit()
@@ -90,7 +90,7 @@ def test_an_owner_that_has_had_a_layout_is_settled_after_a_restart() -> None:
     assert again.recovering == []
 
 
-def test_what_has_been_settled_again_stays_so_over_a_power_cut() -> None:
+def test_the_settled_state_survives_a_power_failure() -> None:
     store = SimulatedStore()
     recovering(store, 3, 5)[3].settle()
     store.commit()
@@ -100,7 +100,7 @@ def test_what_has_been_settled_again_stays_so_over_a_power_cut() -> None:
     assert Partitions(store).recovering == [5]
 
 
-def test_how_far_a_partition_has_been_compared_outlives_a_restart() -> None:
+def test_recovery_progress_survives_a_restart() -> None:
     store = MemoryStore()
     partition = recovering(store, 3)[3]
     partition.keep_transfer("b", Transfer(b"\0\3key", sure=False, whole=True))
@@ -109,7 +109,7 @@ def test_how_far_a_partition_has_been_compared_outlives_a_restart() -> None:
     assert Partitions(store)[3].transfers == {"b": Transfer(b"\0\3key", sure=False, whole=True)}
 
 
-def test_a_power_cut_hides_no_worse_loss_that_was_found_just_before_it() -> None:
+def test_a_power_failure_does_not_mask_a_worse_loss() -> None:
     store = MemoryStore()
     Partitions(store, loss=LOST_DISK)
     store.commit()
@@ -121,8 +121,8 @@ def test_a_power_cut_hides_no_worse_loss_that_was_found_just_before_it() -> None
 
 
 @pytest.mark.parametrize("proven", [True, False])
-def test_what_was_settled_without_proof_is_compared_again_when_there_is_another_layout(proven: bool) -> None:
-    """An old copy from when its node was alone finds the others only later."""
+def test_a_partition_settled_without_proof_recovers_again_under_a_new_layout(proven: bool) -> None:
+    """A stale store from a single-node cluster discovers the other members only later."""
     store = MemoryStore()
     recovering(store, 3)[3].settle(proven=proven)
     store.commit()
@@ -133,7 +133,7 @@ def test_what_was_settled_without_proof_is_compared_again_when_there_is_another_
     assert partitions.recovering == ([] if proven else [3])
 
 
-# Partitions that change hands
+# Rebalancing
 
 TAKING = layout_changing("abc", "abcd")
 LEAVING = with_reads_moved(TAKING)
@@ -147,7 +147,7 @@ TAKER = seen_by("d", TAKING)
 TAKEN = [partition for partition in OWNED if TAKER.takes_over(partition)]
 
 
-def test_who_is_to_own_a_partition_lacks_all_of_it() -> None:
+def test_an_incoming_owner_lacks_the_whole_partition() -> None:
     partitions = Partitions(MemoryStore())
 
     partitions.adopt(TAKER)
@@ -157,7 +157,7 @@ def test_who_is_to_own_a_partition_lacks_all_of_it() -> None:
     assert len(TAKEN) == 12  # a quarter of 16 partitions with 3 copies each
 
 
-def test_who_takes_a_partition_over_goes_on_after_a_restart() -> None:
+def test_an_incoming_transfer_resumes_after_a_restart() -> None:
     store = MemoryStore()
     partitions = Partitions(store)
     partitions.adopt(TAKER)
@@ -171,10 +171,10 @@ def test_who_takes_a_partition_over_goes_on_after_a_restart() -> None:
 
 
 @pytest.mark.parametrize(("skipped", "restarted", "counts"), [(0, False, True), (1, False, False), (0, True, False)])
-def test_what_was_given_counts_under_the_next_layout_where_the_same_are_to_own_a_partition(
+def test_transfer_progress_carries_over_to_the_next_layout_with_the_same_incoming_owners(
     skipped: int, restarted: bool, counts: bool
 ) -> None:
-    """A node that has missed a layout, or may have, does not know who took writes under that."""
+    """A node that may have missed a layout does not know which owners accepted writes under it."""
     partitions = Partitions(MemoryStore())
     partitions.adopt(TAKER)
     stays, changes, *_ = TAKEN
@@ -190,7 +190,7 @@ def test_what_was_given_counts_under_the_next_layout_where_the_same_are_to_own_a
     assert partitions.recovering == TAKEN
 
 
-def test_who_has_all_when_it_begins_to_answer_reads_is_an_owner_like_others() -> None:
+def test_an_incoming_owner_that_completed_its_transfer_becomes_a_regular_owner() -> None:
     partitions = Partitions(MemoryStore())
     partitions.adopt(TAKER)
     for number in TAKEN:
@@ -201,7 +201,7 @@ def test_who_has_all_when_it_begins_to_answer_reads_is_an_owner_like_others() ->
     assert partitions.recovering == []
 
 
-def test_who_has_missed_the_layout_by_which_it_should_have_taken_a_partition_lacks_all_of_it() -> None:
+def test_an_owner_that_missed_the_transfer_layout_lacks_the_whole_partition() -> None:
     partitions = Partitions(MemoryStore())
 
     partitions.adopt(seen_by("d", LEAVING))
@@ -209,7 +209,7 @@ def test_who_has_missed_the_layout_by_which_it_should_have_taken_a_partition_lac
     assert partitions.recovering == TAKEN
 
 
-def test_who_owns_a_partition_no_more_has_something_left_over_where_it_holds_records() -> None:
+def test_a_former_owner_needs_cleanup_where_it_has_records() -> None:
     store, before, after = MemoryStore(), seen_by("a", LEAVING), seen_by("a", at_rest(LEAVING))
     partitions = Partitions(store)
     partitions.adopt(before)
@@ -236,7 +236,7 @@ def test_every_partition_begins_in_round_0_and_never_goes_back() -> None:
     assert [partitions[number].round for number in (0, 4, 5)] == [0, 0, 3]
 
 
-def test_rounds_that_are_committed_outlive_a_power_cut() -> None:
+def test_committed_rounds_survive_a_power_failure() -> None:
     store = SimulatedStore()
     partitions = Partitions(store)
     for number in (0, 1, 255, 256, 32_767):
@@ -249,7 +249,7 @@ def test_rounds_that_are_committed_outlive_a_power_cut() -> None:
     assert [again[number].round for number in (0, 1, 2, 255, 256, 32_767)] == [1, 2, 0, 256, 257, 32_768]
 
 
-def test_only_what_is_from_before_the_previous_round_comes_too_late() -> None:
+def test_only_messages_from_before_the_previous_round_are_too_old() -> None:
     partition = Partitions(MemoryStore())[0]
     partition.begin_round(5)
 
@@ -257,14 +257,14 @@ def test_only_what_is_from_before_the_previous_round_comes_too_late() -> None:
 
 
 @pytest.mark.parametrize(("loss", "lost"), [("", False), (POWER_CUT, False), (LOST_DISK, True), (COPIED, True)])
-def test_rounds_are_lost_with_the_disk_but_not_with_the_power(loss: str, lost: bool) -> None:
+def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(loss: str, lost: bool) -> None:
     partitions = recovering(MemoryStore(), *OWNED, loss=loss)
 
     assert partitions.rounds_lost == lost
     assert partitions.may_hold_hints(99) == (not lost)
 
 
-def test_lost_rounds_are_known_again_once_all_are_told_also_after_a_restart() -> None:
+def test_lost_rounds_are_known_once_all_are_reported_even_after_a_restart() -> None:
     store = MemoryStore()
     partitions = recovering(store, *OWNED)
     partitions.round_told(99)

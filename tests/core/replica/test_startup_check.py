@@ -1,4 +1,4 @@
-"""Does a node notice at its start that its store may not hold all that it has acknowledged?"""
+"""Detecting at startup that the store may lack acknowledged writes."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from zdynamo.simulation.disk import SimulatedStore
 def start(
     store: SimulatedStore, *, had_data: bool = True, generation: int = 1, machine: str = "one", place: str = "here"
 ) -> StartupCheck:
-    """Started, and its first commit done."""
+    """Run the startup check and the first commit."""
     session = StartupCheck(store, generation=generation, machine=machine, place=place, had_data=had_data)
     Dots(store, actor=1)
     store.commit()
@@ -19,7 +19,7 @@ def start(
 
 
 def store_of(generation: int = 0, machine: str = "one", *, clean: bool = False, place: str = "here") -> SimulatedStore:
-    """What a first process has left: it was started when the membership had kept that generation."""
+    """Return the store left by a process that started in this generation."""
     store = SimulatedStore()
     session = start(store, had_data=False, generation=generation, machine=machine, place=place)
     if clean:
@@ -40,15 +40,15 @@ def test_a_killed_process_has_lost_nothing() -> None:
     assert start(store_of()).doubt == ""
 
 
-def test_a_machine_that_went_down_may_have_lost_what_was_not_fsynced() -> None:
+def test_a_machine_crash_may_lose_unsynced_writes() -> None:
     assert start(store_of(), machine="two").doubt == POWER_CUT
 
 
-def test_after_a_clean_stop_the_machine_may_be_started_again() -> None:
+def test_a_reboot_after_a_clean_stop_loses_nothing() -> None:
     assert start(store_of(clean=True), machine="two").doubt == ""
 
 
-def test_the_durability_before_a_power_cut_counts_and_not_the_one_after():
+def test_the_durability_setting_from_before_the_power_failure_applies():
     store = store_of()
     store.durability = "always"
 
@@ -70,7 +70,7 @@ def test_a_clean_stop_counts_once() -> None:
     assert start(store, generation=2, machine="two").doubt == POWER_CUT
 
 
-def test_a_start_takes_the_mark_of_a_clean_stop_back_also_through_a_power_cut() -> None:
+def test_a_start_durably_clears_the_clean_stop_marker() -> None:
     store = store_of(clean=True)
     StartupCheck(store, generation=1, machine="one", place="here", had_data=True)
     store.commit()
@@ -81,12 +81,12 @@ def test_a_start_takes_the_mark_of_a_clean_stop_back_also_through_a_power_cut() 
 
 
 @pytest.mark.parametrize(("before", "after"), [("", "two"), ("one", ""), ("", "")])
-def test_where_the_boot_is_not_known_only_a_clean_stop_is_safe(before: str, after: str) -> None:
+def test_without_a_boot_id_only_a_clean_stop_is_safe(before: str, after: str) -> None:
     assert start(store_of(machine=before), machine=after).doubt == POWER_CUT
     assert start(store_of(machine=before, clean=True), machine=after).doubt == ""
 
 
-def test_with_every_commit_fsynced_a_power_cut_takes_nothing() -> None:
+def test_a_power_failure_loses_nothing_if_every_commit_is_fsynced() -> None:
     store = SimulatedStore()
     store.durability = "always"
     start(store, had_data=False, generation=0)
@@ -94,7 +94,7 @@ def test_with_every_commit_fsynced_a_power_cut_takes_nothing() -> None:
     assert start(store, machine="two").doubt == ""
 
 
-def test_a_store_from_before_the_last_start_is_an_old_copy() -> None:
+def test_a_store_from_before_the_last_start_is_stale() -> None:
     store = store_of(generation=3)
 
     assert start(store.copy(), generation=4).doubt == ""
@@ -102,24 +102,24 @@ def test_a_store_from_before_the_last_start_is_an_old_copy() -> None:
 
 
 @pytest.mark.parametrize("clean", [False, True])
-def test_a_store_that_was_copied_or_moved_may_be_an_old_copy_and_that_is_found_once(clean: bool) -> None:
-    """Taken while a process ran, and given to the next one: no start in between has left a greater generation."""
+def test_a_copied_or_moved_store_is_reported_once_as_possibly_stale(clean: bool) -> None:
+    """A copy from the latest run has the current generation, so only its location reveals it."""
     store = store_of(clean=clean)
 
     assert start(store, place="there").doubt == COPIED
     assert start(store, generation=2, place="there").doubt == ""
 
 
-def test_a_copy_that_is_known_to_be_old_is_called_that() -> None:
+def test_a_copy_known_to_be_stale_is_reported_as_stale() -> None:
     assert start(store_of(generation=3), generation=5, place="there").doubt == OLD_STORE
 
 
 @pytest.mark.parametrize(("before", "after"), [("", "there"), ("here", ""), ("", "")])
-def test_where_the_place_is_not_known_no_store_is_taken_for_a_copy(before: str, after: str) -> None:
+def test_without_a_directory_identity_no_store_is_considered_a_copy(before: str, after: str) -> None:
     assert start(store_of(place=before), place=after).doubt == ""
 
 
-def test_a_place_that_is_not_known_for_a_while_is_not_forgotten() -> None:
+def test_a_temporarily_unavailable_directory_identity_is_remembered() -> None:
     store = store_of(place="here")
     start(store, place="")
 
@@ -127,7 +127,7 @@ def test_a_place_that_is_not_known_for_a_while_is_not_forgotten() -> None:
     assert start(store.copy(), generation=2, place="there").doubt == COPIED
 
 
-def test_a_generation_raised_while_the_node_ran_is_no_old_copy() -> None:
+def test_a_generation_raised_at_runtime_does_not_make_the_store_stale() -> None:
     store = store_of()
     session = start(store)
     session.generation_seen(9)
@@ -136,7 +136,7 @@ def test_a_generation_raised_while_the_node_ran_is_no_old_copy() -> None:
     assert start(store, generation=9).doubt == ""
 
 
-def test_each_old_copy_is_told_of_once_over_restarts_too() -> None:
+def test_each_stale_store_is_reported_once_across_restarts() -> None:
     store = store_of()
     first = start(store)
 

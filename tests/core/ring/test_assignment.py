@@ -1,4 +1,4 @@
-"""Who owns what in the next layout: exact shares, the fewest moves, distinct owners and zones."""
+"""Partition assignment: exact shares, minimal movement, and distinct owners and zones."""
 
 import hashlib
 from collections import Counter
@@ -22,7 +22,7 @@ def node(number: int) -> NodeId:
 
 
 def members(*given: tuple[str, int], first: int = 0) -> Members:
-    """Of (zone, weight); the i-th always has the same id."""
+    """Return members with these (zone, weight) pairs. A member's ID depends only on its position."""
     return sorted(LayoutMember(node(first + i), zone, weight) for i, (zone, weight) in enumerate(given))
 
 
@@ -39,12 +39,12 @@ def loads(owned: Owners) -> Counter[NodeId]:
 
 
 def moved(before: Owners, after: Owners) -> int:
-    """Copies that someone has to fetch."""
+    """Return the number of replicas that must be transferred."""
     return sum(len(set(new) - set(old)) for old, new in zip(before, after, strict=True))
 
 
 def fewest_moves(before: Owners, after: Members) -> int:
-    """What has to move by the shares alone: all that members hold who have gone, or what others are short of."""
+    """Return a lower bound on moves: the replicas of departed members, or the deficit of the others."""
     had = loads(before)
     dues = target_shares(after, PARTITIONS, min(3, len(after)))
     short = sum(max(0, floor(due) - had[member.id]) for member, due in zip(after, dues, strict=True))
@@ -56,10 +56,10 @@ memberships = st.lists(st.tuples(st.sampled_from(["", "x", "y", "z", "u"]), st.i
 
 @given(memberships, memberships, st.integers(0, 9), st.integers(1, 5), st.integers(1, 5))
 @settings(max_examples=200)
-def test_after_every_change_owners_are_distinct_in_as_many_zones_as_there_are_and_each_has_its_share(
+def test_every_change_keeps_owners_distinct_zones_spread_and_shares_exact(
     before: list[tuple[str, int]], after: list[tuple[str, int]], first: int, n_before: int, n: int
 ) -> None:
-    """Members come and go, and change their zones and weights."""
+    """Members join, leave, and change their zones and weights."""
     of = members(*after, first=first)
     copies, zones = min(n, len(of)), {member.id: member.zone for member in of}
 
@@ -106,13 +106,13 @@ def test_shares_stay_even_over_many_changes() -> None:
     assert max(fullest) <= 1.02
 
 
-def test_nothing_moves_where_nobody_comes_or_goes() -> None:
+def test_nothing_moves_without_a_membership_change() -> None:
     owned = owners(plain(5))
 
     assert owners(plain(5), owned) == owned
 
 
-def test_fewer_members_than_copies_own_everything() -> None:
+def test_with_fewer_members_than_replicas_each_owns_everything() -> None:
     assert {frozenset(group) for group in owners(plain(2))} == {frozenset({node(0), node(1)})}
     assert set(owners(plain(1))) == {(node(0),)}
 
@@ -126,7 +126,7 @@ def test_members_coordinate_equally_many_partitions(count: int) -> None:
         assert max(leads.values()) - min(leads.values()) <= 4
 
 
-def test_who_coordinates_a_partition_goes_on_while_its_owners_stay() -> None:
+def test_a_partition_with_unchanged_owners_keeps_its_coordinator() -> None:
     before = owners(plain(10))
 
     after = owners(plain(11), before)
@@ -135,7 +135,7 @@ def test_who_coordinates_a_partition_goes_on_while_its_owners_stay() -> None:
 
 
 def test_each_member_shares_partitions_with_all_others() -> None:
-    """They have its load while it is away, and all of them refill it."""
+    """This spreads the load of its failure and of its recovery."""
     for member in plain(10):
         shares = loads([group for group in owners(plain(10)) if member.id in group])
 
@@ -144,7 +144,7 @@ def test_each_member_shares_partitions_with_all_others() -> None:
 
 
 def dues_of(*given: tuple[str, int]) -> list[int]:
-    """Of three copies, in the order given."""
+    """Return each member's target share for three replicas, in the order given."""
     of = members(*given)
     by_id = {member.id: due for member, due in zip(of, target_shares(of, 240, 3), strict=True)}
     return [round(by_id[node(i)]) for i in range(len(given))]
@@ -154,13 +154,13 @@ def test_shares_follow_weights() -> None:
     assert dues_of(("", 1), ("", 1), ("", 2), ("", 2), ("", 3)) == [80, 80, 160, 160, 240]
 
 
-def test_a_member_is_due_no_more_than_one_copy_of_each_partition_and_the_others_share_the_rest() -> None:
+def test_a_member_share_is_capped_at_one_replica_per_partition() -> None:
     assert dues_of(("", 100), ("", 1), ("", 1), ("", 2)) == [240, 120, 120, 240]
 
 
-def test_with_zones_enough_a_zone_is_due_no_more_than_one_copy_of_each_partition() -> None:
+def test_with_enough_zones_a_zone_share_is_capped_at_one_replica_per_partition() -> None:
     assert dues_of(("x", 1), ("x", 1), ("x", 1), ("y", 1), ("z", 1)) == [80, 80, 80, 240, 240]
 
 
-def test_with_fewer_zones_than_copies_each_zone_is_due_a_copy_of_each_partition() -> None:
+def test_with_fewer_zones_than_replicas_each_zone_gets_every_partition() -> None:
     assert dues_of(("x", 1), ("y", 1), ("y", 1), ("y", 1), ("y", 1)) == [240, 120, 120, 120, 120]

@@ -1,4 +1,4 @@
-"""Layouts: the same members make the same one, owners change in three steps, and one that is not whole is noticed."""
+"""Layouts are deterministic, change owners in three steps, and are validated."""
 
 import pytest
 from msgspec import msgpack
@@ -33,7 +33,7 @@ def test_members_in_any_order_make_the_same_layout() -> None:
     assert (FIRST.number, FIRST.step, FIRST.members) == (1, "rest", (A, B, C))
 
 
-def test_first_the_old_owners_answer_reads_then_the_new_ones_and_then_those_alone_take_writes() -> None:
+def test_reads_move_to_the_new_owners_before_writes_leave_the_old_ones() -> None:
     rest = at_rest(LEAVING)
 
     assert [(layout.number, layout.step) for layout in (TAKING, LEAVING, rest)] == [
@@ -50,14 +50,14 @@ def test_first_the_old_owners_answer_reads_then_the_new_ones_and_then_those_alon
     assert rest.others == ()
 
 
-def test_a_change_that_is_given_up_leaves_the_owners_as_they_were() -> None:
+def test_a_rolled_back_change_restores_the_owners() -> None:
     given_up = roll_back(range(4), TAKING)
 
     assert (given_up.number, given_up.step, given_up.owners) == (3, "rest", FIRST.owners)
     assert is_valid_layout(given_up, CONSTANTS)
 
 
-def test_where_only_some_partitions_are_to_stay_the_others_go_on_changing_hands() -> None:
+def test_a_partial_rollback_lets_the_other_partitions_continue() -> None:
     constants = Constants(16, 2, HASH_VERSION, 1)
     taking = change_to([A, B, C, D], first_layout([A, B, C], constants), constants)
     stays, *changing = (at for at, new in enumerate(taking.others) if new)
@@ -69,7 +69,7 @@ def test_where_only_some_partitions_are_to_stay_the_others_go_on_changing_hands(
     assert is_valid_layout(later, constants)
 
 
-def test_a_change_moves_only_what_the_newcomer_is_due() -> None:
+def test_a_join_moves_only_the_share_of_the_new_member() -> None:
     constants = Constants(16, 3, HASH_VERSION, 1)
     *before, newcomer = (LayoutMember(letter * 16, "", 1) for letter in "abcd")
 
@@ -79,13 +79,13 @@ def test_a_change_moves_only_what_the_newcomer_is_due() -> None:
     assert comes == [{newcomer.id}] * 12  # a quarter of 16 partitions with 3 copies each
 
 
-def test_where_nobody_has_anything_to_take_over_the_next_layout_is_at_rest_at_once() -> None:
+def test_a_change_without_transfers_completes_immediately() -> None:
     heavier = replace(A, weight=2), replace(B, weight=4), replace(C, weight=2)
 
     assert change_to(heavier, FIRST, CONSTANTS) == build_layout(2, "rest", heavier, PLACES)
 
 
-def test_who_owns_nothing_any_more_stays_in_the_layout_until_it_is_taken_out() -> None:
+def test_a_member_without_partitions_stays_in_the_layout_until_removed() -> None:
     left = at_rest(with_reads_moved(change_to([B, C], FIRST, CONSTANTS)))
 
     gone = without({A.id}.__contains__, left)
@@ -110,7 +110,7 @@ def test_layouts_that_differ_have_different_digests(other: Layout) -> None:
 
 
 @pytest.mark.parametrize("layout", [FIRST, TAKING, LEAVING, at_rest(LEAVING)], ids=lambda layout: layout.number)
-def test_a_layout_survives_the_wire(layout: Layout) -> None:
+def test_a_layout_round_trips(layout: Layout) -> None:
     read = msgpack.decode(msgpack.encode(layout), type=Layout)
 
     assert read == layout
@@ -118,12 +118,12 @@ def test_a_layout_survives_the_wire(layout: Layout) -> None:
 
 
 def owned(*last: int) -> Layout:
-    """The first, with another set of owners of the last partition."""
+    """Return the first layout with different owners for the last partition."""
     return build_layout(1, "rest", FIRST.members, (*PLACES[:-1], last))
 
 
 def taken(*last: int) -> Layout:
-    """One in which these are to own the last partition."""
+    """Return a layout with these incoming owners for the last partition."""
     return build_layout(2, "taking", FIRST.members, PLACES, ((), (), (), last))
 
 
@@ -156,5 +156,5 @@ def taken(*last: int) -> Layout:
         "copies to be", "owner to be twice", "nobody to be",
     ],
 )  # fmt: skip
-def test_a_layout_that_is_not_whole_is_noticed(forged: Layout) -> None:
+def test_an_invalid_layout_is_detected(forged: Layout) -> None:
     assert not is_valid_layout(forged, CONSTANTS)

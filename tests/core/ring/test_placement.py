@@ -1,4 +1,4 @@
-"""Who can be asked for a key."""
+"""Selecting the nodes that serve a key."""
 
 import pytest
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ KEY = storage_key(b"default", b"k", PARTITIONS)
     ("state", "others_up"),
     [("alive", {"b", "c"}), ("suspect", {"b", "c"}), ("unreachable", {"b"}), ("down", {"b"})],
 )
-def test_a_suspect_is_asked_and_who_is_not_reached_from_here_is_not(state: MemberState, others_up: set[str]) -> None:
+def test_suspects_receive_requests_and_unreachable_members_do_not(state: MemberState, others_up: set[str]) -> None:
     seen = view()
     members = tuple(replace(each, state=state) if each.record.id == "c" else each for each in seen.members)
 
@@ -28,7 +28,7 @@ def test_a_suspect_is_asked_and_who_is_not_reached_from_here_is_not(state: Membe
     assert placement.is_down("c") == ("c" not in others_up)
 
 
-# Partitions that change hands
+# Rebalancing
 
 FIRST = layout_of("abc")
 TAKING = layout_changing("abc", "abcd")
@@ -41,7 +41,7 @@ def seen_by(me: str, layout: Layout, before: Placement | None = None) -> Placeme
     return Placement(view(me, "abcd".replace(me, ""), layout=layout), before)
 
 
-def test_who_takes_a_partition_over_stores_records_and_vouches_for_nothing() -> None:
+def test_an_incoming_owner_stores_records_but_is_not_authoritative() -> None:
     node = LoneNode(view("d", "abc", layout=TAKING))
     assert partition_of_storage_key(KEY) in CHANGING
 
@@ -52,7 +52,7 @@ def test_who_takes_a_partition_over_stores_records_and_vouches_for_nothing() -> 
     assert fetched == [("b", ReplicaFetched(2, False, 0, record()))]
 
 
-def test_while_a_partition_changes_hands_both_sets_of_owners_take_writes_and_one_answers_reads() -> None:
+def test_a_moving_partition_is_written_to_both_owner_sets_and_read_from_one() -> None:
     first, taking, leaving, rest = (seen_by("a", layout) for layout in (FIRST, TAKING, LEAVING, REST))
 
     assert taking.readers == first.readers
@@ -61,7 +61,7 @@ def test_while_a_partition_changes_hands_both_sets_of_owners_take_writes_and_one
     assert [set(owners) for owners in taking.writers] == [set(owners) for owners in leaving.writers] == both
 
 
-def test_only_partitions_that_change_hands_refuse_what_was_sent_under_the_layout_before() -> None:
+def test_only_moving_partitions_reject_messages_from_the_previous_layout() -> None:
     placement, fenced = seen_by("a", FIRST), []
     for layout in (TAKING, LEAVING, REST):
         placement = seen_by("a", layout, placement)
@@ -72,18 +72,18 @@ def test_only_partitions_that_change_hands_refuse_what_was_sent_under_the_layout
 
 
 @pytest.mark.parametrize("before", [None, seen_by("a", FIRST)], ids=["after a start", "over a gap"])
-def test_who_has_missed_a_layout_refuses_all_that_was_sent_before_its_present_one(before: Placement | None) -> None:
-    """It cannot know which partitions have changed hands."""
+def test_a_node_that_missed_a_layout_rejects_all_older_messages(before: Placement | None) -> None:
+    """The node cannot know which partitions have moved."""
     assert seen_by("a", LEAVING, before).fences == (3,) * PARTITIONS
 
 
-def test_another_view_of_the_same_layout_refuses_no_more_than_the_one_before() -> None:
+def test_a_new_view_of_the_same_layout_does_not_change_fencing() -> None:
     before = seen_by("a", TAKING, seen_by("a", FIRST))
 
     assert seen_by("a", TAKING, before).fences == before.fences
 
 
-def test_who_takes_a_partition_over_comes_in_the_place_of_one_owner() -> None:
+def test_an_incoming_owner_replaces_one_owner() -> None:
     newcomer = seen_by("d", TAKING)
 
     for partition in range(PARTITIONS):
@@ -91,7 +91,7 @@ def test_who_takes_a_partition_over_comes_in_the_place_of_one_owner() -> None:
         assert {newcomer.predecessor(partition)} == (leaves or {None})
 
 
-def test_who_comes_to_a_partition_with_too_few_owners_comes_in_nobodys_place() -> None:
+def test_an_incoming_owner_of_an_under_replicated_partition_replaces_no_owner() -> None:
     newcomer = Placement(view("c", "ab", layout=layout_changing("ab", "abc")))
 
     assert all(newcomer.takes_over(partition) for partition in range(PARTITIONS))
@@ -101,7 +101,9 @@ def test_who_comes_to_a_partition_with_too_few_owners_comes_in_nobodys_place() -
 @pytest.mark.parametrize(
     ("before", "after", "given_up"), [("abc", "ab", set(range(PARTITIONS))), ("abcd", "abc", set())]
 )
-def test_who_leaves_gives_up_the_partitions_that_nobody_takes_over(before: str, after: str, given_up: set[int]) -> None:
+def test_a_leaving_member_releases_partitions_that_have_no_incoming_owner(
+    before: str, after: str, given_up: set[int]
+) -> None:
     changing = layout_changing(before, after)
     leaver, *others = (Placement(view(node, before.replace(node, ""), layout=changing)) for node in reversed(before))
 

@@ -1,4 +1,4 @@
-"""Who stands in for the owners of a partition."""
+"""The fallbacks of a partition."""
 
 from collections import Counter
 
@@ -10,7 +10,7 @@ MEMBERS = "abcdefg"
 RING = Ring(layout_of(MEMBERS, 256))
 
 
-def test_paper_4_3_who_does_not_own_a_partition_is_a_fallback_for_it() -> None:
+def test_every_non_owner_of_a_partition_is_a_fallback() -> None:
     for partition, owners in enumerate(RING.owners):
         assert sorted(owners + RING.fallbacks(partition)) == list(MEMBERS)
 

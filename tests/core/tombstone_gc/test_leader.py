@@ -1,4 +1,4 @@
-"""Leading a pass: what is dead goes when every owner has proved to hold it, and stays when anything is against it."""
+"""The leader of a reaping pass removes a dead record only after every owner has confirmed it."""
 
 from collections.abc import Callable
 
@@ -56,7 +56,7 @@ def by_peer(effects: list[Effect]) -> list[Effect]:
 
 
 def asked(node: LoneNode) -> ReapAsk:
-    """The question with which the next pass begins."""
+    """Wait for the next pass, and return its first request."""
     effects = by_peer(until_next_pass(node))
     assert [type(effect.message) for effect in effects if isinstance(effect, Send)] == [ReapAsk, ReapAsk]
     ask = effects[0]
@@ -66,7 +66,7 @@ def asked(node: LoneNode) -> ReapAsk:
 
 
 def both_say(node: LoneNode, message: PeerMessage) -> list[Effect]:
-    """What follows when b and then c say this; nothing may follow from b's answer alone."""
+    """Deliver a response from b, which must have no effect, and then from c. Return the effects."""
     assert node.receive("b", message) == []
     return by_peer(node.receive("c", message))
 
@@ -76,7 +76,7 @@ def held_by(ask: ReapAsk, *, round: int = 0, blocked: str = "", differs: tuple[i
 
 
 def proven(node: LoneNode) -> int:
-    """Lead a pass up to the point at which the others are told to remove. Its number."""
+    """Lead a pass up to the removal request, and return the pass number."""
     ask = asked(node)
     both_say(node, held_by(ask))
     both_say(node, RoundBegun(ask.request, PARTITION, 1, ""))
@@ -90,16 +90,16 @@ def has_copy_and_entry(node: LoneNode, key: bytes = KEY) -> tuple[bool, bool]:
 
 
 def waits(node: LoneNode, key: bytes = KEY) -> str:
-    """Why a dead record is still there."""
+    """Return the reason why a dead record has not been reaped."""
     return node.inspect(key).waits.partition("; ")[0]
 
 
 def entries(node: LoneNode) -> int:
-    """Of the index of what is dead, or will be, as far as it has been looked through."""
+    """Return the number of tombstone index entries scanned so far."""
     return node.describe().counters["tombstones.waiting"]
 
 
-def test_a_pass_asks_every_other_owner_for_exactly_what_is_dead_here() -> None:
+def test_a_pass_asks_every_other_owner_to_confirm_the_dead_records() -> None:
     keys = keys_of(3)
     node = node_with((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE))
 
@@ -109,7 +109,7 @@ def test_a_pass_asks_every_other_owner_for_exactly_what_is_dead_here() -> None:
     assert waits(node) == "being proven"
 
 
-def test_a_node_tells_how_many_entries_it_has_found_in_the_index_of_what_is_dead() -> None:
+def test_a_node_reports_the_size_of_its_tombstone_index() -> None:
     keys = keys_of(4)
     node = node_with((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE), (keys[3], EXPIRING))
     before = entries(node)
@@ -125,7 +125,7 @@ def test_a_node_tells_how_many_entries_it_has_found_in_the_index_of_what_is_dead
     assert (before, meanwhile, after) == (0, 3, 1)
 
 
-def test_two_rounds_are_begun_one_after_the_other_and_only_then_is_anything_removed() -> None:
+def test_removal_follows_two_consecutive_round_increments() -> None:
     node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
@@ -146,7 +146,7 @@ def test_two_rounds_are_begun_one_after_the_other_and_only_then_is_anything_remo
     assert node.node.counters["reap.passes"] == 1
 
 
-def test_the_rounds_go_two_above_the_highest_that_an_owner_is_in() -> None:
+def test_a_pass_advances_two_rounds_past_the_highest_owner() -> None:
     node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
@@ -160,7 +160,7 @@ def test_the_rounds_go_two_above_the_highest_that_an_owner_is_in() -> None:
     assert reap == to_others(Reap(ask.request, PARTITION, 1, 3, (ITEM,)))
 
 
-def test_a_late_copy_from_before_the_removal_is_refused_and_one_from_after_it_is_taken() -> None:
+def test_a_write_from_before_the_removal_is_rejected_and_a_later_one_accepted() -> None:
     node = node_with((KEY, TOMBSTONE))
     both_say(node, Reaped(proven(node), PARTITION, ()))
 
@@ -173,7 +173,7 @@ def test_a_late_copy_from_before_the_removal_is_refused_and_one_from_after_it_is
     assert not sent(new, ReplicaRefused)
 
 
-def test_what_one_owner_does_not_hold_stays_and_the_rest_goes_on() -> None:
+def test_an_unconfirmed_record_stays_and_the_rest_are_reaped() -> None:
     keys = keys_of(3)
     node = node_with(*((key, TOMBSTONE) for key in keys))
     ask = asked(node)
@@ -188,7 +188,7 @@ def test_what_one_owner_does_not_hold_stays_and_the_rest_goes_on() -> None:
     assert [has_copy_and_entry(node, key) for key in keys] == [(False, False), (True, True), (False, False)]
 
 
-def test_nothing_begins_when_an_owner_holds_none_of_it() -> None:
+def test_no_round_begins_if_an_owner_confirms_no_record() -> None:
     node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
@@ -200,7 +200,7 @@ def test_nothing_begins_when_an_owner_holds_none_of_it() -> None:
     assert waits(node) == "1 records are being brought to all owners"
 
 
-def test_nothing_is_asked_while_an_owner_is_down() -> None:
+def test_no_pass_starts_while_an_owner_is_down() -> None:
     node = node_with((KEY, TOMBSTONE))
     node.step(ViewChanged(view(number=2, down="b")))
 
@@ -212,7 +212,7 @@ def test_nothing_is_asked_while_an_owner_is_down() -> None:
     assert node.next_due_ms is not None and node.next_due_ms - node.monotonic_ms >= LIMITS.reap_interval_ms
 
 
-def test_a_pass_goes_on_after_the_owner_that_was_down_is_back() -> None:
+def test_reaping_resumes_when_a_down_owner_returns() -> None:
     node = node_with((KEY, TOMBSTONE))
     node.step(ViewChanged(view(number=2, down="b")))
     until_next_pass(node, 30_000)
@@ -235,7 +235,7 @@ def test_a_pass_ends_when_an_owner_goes_down_in_the_middle() -> None:
 
 
 @pytest.mark.parametrize("step", ["ask", "begin"])
-def test_a_pass_ends_when_something_is_against_it_at_an_owner(step: str) -> None:
+def test_a_pass_ends_when_an_owner_objects(step: str) -> None:
     node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
     answer: PeerMessage = held_by(ask, blocked="is recovering")
@@ -276,11 +276,11 @@ def test_an_owner_that_answers_twice_counts_once() -> None:
     once = node.receive("b", RoundBegun(ask.request, PARTITION, 2, ""))
 
     assert twice == again == [[], []]
-    assert late == [[]] * 4  # said of the first round, once more, in the second
+    assert late == [[]] * 4  # Duplicates from the first round, received in the second.
     assert once == []
 
 
-def test_a_leader_two_behind_another_owner_finds_out_that_it_holds_an_old_copy() -> None:
+def test_a_leader_two_rounds_behind_detects_its_stale_replica() -> None:
     node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
@@ -292,10 +292,8 @@ def test_a_leader_two_behind_another_owner_finds_out_that_it_holds_an_old_copy()
 
 
 @pytest.mark.parametrize(("leader", "latest", "behind"), [(5, 5, 3), (1, 2, 0)])
-def test_an_owner_far_behind_another_ends_the_pass_and_hears_of_the_latest_round(
-    leader: int, latest: int, behind: int
-) -> None:
-    """Else no pass would ever end where the leader's own round tells it nothing."""
+def test_an_owner_far_behind_ends_the_pass_and_is_sent_the_latest_round(leader: int, latest: int, behind: int) -> None:
+    """The leader's own round may be too low to reveal the staleness, and then no pass could complete."""
     node = node_with((KEY, TOMBSTONE))
     node.node.replica.partitions[PARTITION].begin_round(leader)
     ask = asked(node)
@@ -316,7 +314,7 @@ def test_a_clock_that_jumps_ahead_removes_nothing_that_has_not_expired() -> None
     assert effects == []
 
 
-def test_what_somebody_has_kept_stays_with_the_leader() -> None:
+def test_the_leader_keeps_a_record_that_a_participant_kept() -> None:
     keys = keys_of(2)
     node = node_with(*((key, TOMBSTONE) for key in keys))
     number = proven(node)
@@ -327,7 +325,7 @@ def test_what_somebody_has_kept_stays_with_the_leader() -> None:
     assert [has_copy_and_entry(node, key) for key in keys] == [(True, True), (False, False)]
 
 
-def test_what_changes_at_the_leader_between_proof_and_removal_stays() -> None:
+def test_a_record_changed_on_the_leader_after_confirmation_stays() -> None:
     node = node_with((KEY, TOMBSTONE))
     number = proven(node)
 
@@ -337,7 +335,7 @@ def test_what_changes_at_the_leader_between_proof_and_removal_stays() -> None:
     assert node.store.get(KEY) == bytes(8) + TOMBSTONE_AND_VALUE
 
 
-def test_the_leader_removes_nothing_when_one_owner_has_not_said_that_it_has() -> None:
+def test_the_leader_removes_nothing_until_every_owner_has() -> None:
     node = node_with((KEY, TOMBSTONE))
     number = proven(node)
 
@@ -347,7 +345,7 @@ def test_the_leader_removes_nothing_when_one_owner_has_not_said_that_it_has() ->
     assert has_copy_and_entry(node) == (True, True)
 
 
-def test_an_expired_value_is_asked_for_when_it_is_past_its_expiry_by_every_clock() -> None:
+def test_an_expired_value_is_proposed_once_it_has_expired_by_every_clock() -> None:
     node = node_with((KEY, EXPIRING))
 
     early = until_next_pass(node, EXPIRES_MS + LIMITS.clock_skew_ms - 1 - WALL_MS)
@@ -379,7 +377,7 @@ def test_an_entry_without_a_record_is_dropped() -> None:
     assert (effects, has_copy_and_entry(node)) == ([], (False, False))
 
 
-def test_an_entry_whose_record_will_expire_later_than_it_says_is_mended() -> None:
+def test_an_entry_with_too_early_an_expiry_is_corrected() -> None:
     node = node_with((KEY, EXPIRING))
     node.store.put(INDEX + KEY, (1).to_bytes(8, "big"))
     node.store.commit()
@@ -389,7 +387,7 @@ def test_an_entry_whose_record_will_expire_later_than_it_says_is_mended() -> Non
     assert node.store.get(INDEX + KEY) == EXPIRES_MS.to_bytes(8, "big")
 
 
-def test_a_node_that_holds_nothing_dead_does_nothing() -> None:
+def test_a_node_without_dead_records_is_idle() -> None:
     assert node_with((KEY, VALUE)).next_due_ms is None
 
 
@@ -401,7 +399,7 @@ def test_after_everything_is_removed_there_is_nothing_to_do() -> None:
     assert node.next_due_ms is None
 
 
-def test_what_is_dead_is_found_again_after_a_restart() -> None:
+def test_dead_records_are_found_after_a_restart() -> None:
     node = node_with((KEY, TOMBSTONE))
 
     restarted = LoneNode(limits=LIMITS, store=node.store)
@@ -409,7 +407,7 @@ def test_what_is_dead_is_found_again_after_a_restart() -> None:
     assert asked(restarted).items == (ITEM,)
 
 
-def test_the_only_owner_removes_by_itself_and_its_rounds_go_on() -> None:
+def test_a_sole_owner_reaps_alone_and_advances_its_rounds() -> None:
     node = LoneNode(view(n=1, others="", layout="a"), limits=LIMITS)
     node.submit(put(1))
     node.submit(delete(2))
@@ -423,7 +421,7 @@ def test_the_only_owner_removes_by_itself_and_its_rounds_go_on() -> None:
     assert node_round(node, key) == 2
 
 
-def test_a_pass_takes_so_many_records_at_most_and_the_next_follows_soon() -> None:
+def test_a_pass_is_bounded_in_records_and_the_next_follows_soon() -> None:
     keys = keys_of(KEYS_MAX + 5)
     node = node_with(*((key, TOMBSTONE) for key in keys))
 
@@ -436,7 +434,7 @@ def test_a_pass_takes_so_many_records_at_most_and_the_next_follows_soon() -> Non
     assert node.monotonic_ms - ended_ms < 50
 
 
-def test_a_look_loads_so_many_bytes_at_most() -> None:
+def test_a_scan_loads_a_bounded_number_of_bytes() -> None:
     keys = keys_of(3)
     large = record_of(replace(sibling(2, expires_ms=EXPIRES_MS), value=bytes(BYTES_MAX)))
     node = node_with(*((key, large) for key in keys))
@@ -455,7 +453,7 @@ def test_another_owner_leads_only_if_the_first_has_left_something() -> None:
     assert asked(node).items == ((key, digest(TOMBSTONE)),)
 
 
-def test_an_owner_that_is_asked_for_proof_does_not_begin_a_pass_of_its_own() -> None:
+def test_a_participant_does_not_start_its_own_pass() -> None:
     node = node_with((KEY, TOMBSTONE))
     until_next_pass(node, 5_000)
 
@@ -465,7 +463,7 @@ def test_an_owner_that_is_asked_for_proof_does_not_begin_a_pass_of_its_own() -> 
     assert waits(node) == "b has asked the owners for proof"
 
 
-def test_a_leader_that_recovers_begins_nothing_and_says_so() -> None:
+def test_a_recovering_leader_starts_no_pass_and_reports_why() -> None:
     node = node_with((KEY, TOMBSTONE))
     node.node.replica.partitions[PARTITION].doubt(LOST_DISK)
 
@@ -485,7 +483,7 @@ def test_a_leader_that_recovers_begins_nothing_and_says_so() -> None:
         RoundBegun(2**63, -7, 2**63, "x"),
     ],
 )
-def test_answers_to_nothing_are_ignored(garbage: PeerMessage) -> None:
+def test_unsolicited_responses_are_ignored(garbage: PeerMessage) -> None:
     node = node_with((KEY, TOMBSTONE))
     idle = node.receive("b", garbage)
     ask = asked(node)
@@ -495,7 +493,7 @@ def test_answers_to_nothing_are_ignored(garbage: PeerMessage) -> None:
     assert both_say(node, held_by(ask)) == to_others(BeginRound(ask.request, PARTITION, 1, 1))
 
 
-def test_places_that_were_not_asked_for_are_ignored() -> None:
+def test_out_of_range_indexes_are_ignored() -> None:
     node = node_with((KEY, TOMBSTONE))
     ask = asked(node)
 
@@ -521,10 +519,10 @@ def test_a_node_that_is_stopping_begins_nothing() -> None:
     assert node.next_due_ms is None
 
 
-def test_what_is_deleted_in_the_very_batch_in_which_nothing_is_found_is_found_later() -> None:
+def test_a_delete_in_the_same_batch_as_an_empty_scan_is_found_later() -> None:
     old, new = keys_of(2)
     node = node_with((old, TOMBSTONE), (old, RECREATED))
-    assert until_next_pass(node, 15_000) == []  # the entry that is out of date goes
+    assert until_next_pass(node, 15_000) == []  # Drops the outdated entry.
     due_ms = node.next_due_ms
     assert due_ms is not None
     advance_clocks(node, due_ms - node.monotonic_ms)
@@ -536,7 +534,7 @@ def test_what_is_deleted_in_the_very_batch_in_which_nothing_is_found_is_found_la
     assert asked(node).items == ((new, digest(TOMBSTONE)),)
 
 
-def test_what_is_dead_behind_much_that_is_not_is_found() -> None:
+def test_a_dead_record_after_many_live_entries_is_found() -> None:
     keys = keys_of(ENTRIES_MAX + 2)
     node = node_with(*((key, EXPIRING) for key in keys[:-1]), (keys[-1], TOMBSTONE))
 
@@ -544,7 +542,7 @@ def test_what_is_dead_behind_much_that_is_not_is_found() -> None:
 
 
 def dead_in(count: int, *, each: int = 1, first: str = "abc") -> dict[int, list[bytes]]:
-    """Storage keys in that many partitions, by partition."""
+    """Return storage keys in this many partitions, by partition."""
     owners = Placement(view()).readers
     found: dict[int, list[bytes]] = {}
     for number in range(100_000):
@@ -559,13 +557,13 @@ def dead_in(count: int, *, each: int = 1, first: str = "abc") -> dict[int, list[
 
 
 def bury(node: LoneNode, keys: dict[int, list[bytes]]) -> None:
-    """It is sent tombstones under all of these."""
+    """Replicate tombstones for these keys to the node."""
     buried = (key for of_partition in keys.values() for key in of_partition)
     node.receive("b", *(StoreReplica(0, 1000, 1, 0, key, TOMBSTONE) for key in buried))
 
 
 def holding_dead(keys: dict[int, list[bytes]]) -> LoneNode:
-    """A node for which it is time to look at all of it."""
+    """Return a node with tombstones whose sweeps are all due."""
     node = LoneNode(limits=LIMITS)
     bury(node, keys)
     while node.node.replica.tombstones.fresh:
@@ -594,7 +592,7 @@ def test_passes_over_several_partitions_begin_in_one_step_and_share_its_commit()
     ]
 
 
-def test_each_of_several_passes_goes_its_own_way() -> None:
+def test_concurrent_passes_are_independent() -> None:
     node = holding_dead(dead_in(3))
     blocked, slow, quick = asks(node.step(Tick()))
 
@@ -625,7 +623,7 @@ def test_an_answer_about_another_partition_counts_for_no_pass() -> None:
         assert node.receive(peer, ReapHeld(one.request, other.partition, 0, "", ())) == []
 
 
-def test_so_many_keys_and_passes_are_in_progress_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_and_passes_in_progress_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "PARTITIONS", 256)
     node = holding_dead(dead_in(PASSES_MAX * 2, each=2))
     deep = holding_dead(dead_in(16, each=KEYS_MAX))
@@ -643,7 +641,7 @@ def test_so_many_keys_and_passes_are_in_progress_at_most(monkeypatch: pytest.Mon
     assert node.next_due_ms is not None and node.next_due_ms > node.monotonic_ms
 
 
-def test_a_pass_that_ends_makes_room_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_completed_pass_frees_capacity_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "PARTITIONS", 256)
     node = holding_dead(dead_in(PASSES_MAX + 1))
     begun = asks(node.step(Tick()))
@@ -658,7 +656,7 @@ def test_a_pass_that_ends_makes_room_for_another(monkeypatch: pytest.MonkeyPatch
     assert more[0].partition not in {ask.partition for ask in begun}
 
 
-def test_with_an_owner_down_a_step_looks_at_a_few_partitions_and_all_have_their_turn(
+def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(nodes, "PARTITIONS", 1_024)
@@ -687,11 +685,11 @@ def test_with_an_owner_down_a_step_looks_at_a_few_partitions_and_all_have_their_
     assert left == 1_024 - TAKEN_MAX
     assert most == LOOKS_MAX
     assert steps == 1_024 // LOOKS_MAX
-    assert node.monotonic_ms - began_ms >= 1_000  # it rests now
+    assert node.monotonic_ms - began_ms >= 1_000  # The leader is now idle.
     assert blocked["reap.blocked"] == 1_024
 
 
-def test_a_step_finds_so_many_keys_at_most_in_all_partitions_and_then_rests_as_long_as_they_are_work() -> None:
+def test_a_step_scans_a_bounded_number_of_keys_and_then_pauses_in_proportion() -> None:
     node = holding_dead(dead_in(4, each=100))
 
     found, pauses = [], []
@@ -706,7 +704,7 @@ def test_a_step_finds_so_many_keys_at_most_in_all_partitions_and_then_rests_as_l
     assert 25 <= pauses[0] <= 50
 
 
-def test_what_passes_have_done_makes_room_for_what_others_will() -> None:
+def test_completed_passes_release_their_key_budget() -> None:
     node = holding_dead(dead_in(16, each=KEYS_MAX))
     begun: list[ReapAsk] = []
     for _ in range(200):
@@ -719,7 +717,7 @@ def test_what_passes_have_done_makes_room_for_what_others_will() -> None:
     assert sum(len(ask.items) for ask in begun) == 16 * KEYS_MAX
 
 
-def test_after_a_pass_that_failed_a_few_are_asked_for_before_all() -> None:
+def test_after_a_failed_pass_a_small_probe_precedes_a_full_pass() -> None:
     keys = keys_of(2 * KEYS_AFTER_FAILURE + 5)
     node = node_with(*((key, TOMBSTONE) for key in keys))
     node.receive("b", held_by(asked(node), blocked="is recovering"))
@@ -737,7 +735,7 @@ def test_after_a_pass_that_failed_a_few_are_asked_for_before_all() -> None:
     assert node.monotonic_ms - ended_ms < 100
 
 
-def test_when_a_pass_takes_its_time_the_next_one_comes_later() -> None:
+def test_a_slow_pass_delays_the_next_one() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys_of(2 * KEYS_MAX + 5)))
     rests = []
     for took_ms in (0, 100):
@@ -755,7 +753,7 @@ def test_when_a_pass_takes_its_time_the_next_one_comes_later() -> None:
     assert rests[1] == 200
 
 
-def test_after_the_longest_pass_a_node_rests_a_second() -> None:
+def test_the_delay_after_a_pass_is_at_most_one_second() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_MAX + 5)))
     ask = asked(node)
     both_say(node, held_by(ask))
@@ -783,7 +781,7 @@ def test_a_partition_has_one_pass_at_a_time_however_long_it_takes() -> None:
     assert has_copy_and_entry(node) == (False, False)
 
 
-def test_each_pass_has_its_own_time_to_be_answered_in() -> None:
+def test_each_pass_has_its_own_timeout() -> None:
     node = holding_dead(dead_in(2))
     first, second = asks(node.step(Tick()))
     advance_clocks(node, ANSWER_MS - 1)
@@ -800,11 +798,11 @@ def test_each_pass_has_its_own_time_to_be_answered_in() -> None:
     assert node.next_due_ms == node.monotonic_ms - 1 + ANSWER_MS
 
 
-# With members that own nothing of the partition
+# With fallbacks
 
 
 def leading() -> NodeOfFive:
-    """An owner of five members that holds one tombstone."""
+    """Return an owner with one tombstone in a cluster of five."""
     node = NodeOfFive(limits=LIMITS)
     node.receive(node.others[0], StoreReplica(0, 1000, 1, 0, node.key, TOMBSTONE))
     return node
@@ -813,7 +811,7 @@ def leading() -> NodeOfFive:
 def all_say(
     node: NodeOfFive, effects: list[Effect], kind: type, answer: Callable[[PeerMessage], PeerMessage]
 ) -> list[Effect]:
-    """Whoever was asked this answers; what follows from the last of them."""
+    """Deliver a response from every recipient, and return the effects of the last."""
     for to, message in sent(effects, kind):
         last = node.receive(to, answer(message))  # type: ignore[arg-type]
     return last
@@ -829,7 +827,7 @@ def begins(begin: PeerMessage) -> PeerMessage:
     return RoundBegun(begin.request, begin.partition, begin.round, "")
 
 
-def test_all_members_of_the_layout_are_asked_and_begin_the_rounds_and_owners_remove() -> None:
+def test_all_layout_members_advance_their_rounds_and_only_owners_remove() -> None:
     node = leading()
 
     asks = until_next_pass(node)
@@ -843,7 +841,7 @@ def test_all_members_of_the_layout_are_asked_and_begin_the_rounds_and_owners_rem
     assert sorted(to for to, _ in sent(reaps, Reap)) == sorted(node.others)
 
 
-def test_what_a_fallback_holds_something_under_stays() -> None:
+def test_a_key_that_a_fallback_stores_is_not_reaped() -> None:
     node = leading()
     asks = until_next_pass(node)
     ask = asks[0].message  # type: ignore[union-attr]
@@ -857,7 +855,7 @@ def test_what_a_fallback_holds_something_under_stays() -> None:
 
 
 @pytest.mark.parametrize("silent", [0, 1])
-def test_without_the_word_of_every_fallback_nothing_goes_on(silent: int) -> None:
+def test_a_pass_needs_a_response_from_every_fallback(silent: int) -> None:
     node = leading()
     asks = until_next_pass(node)
 
@@ -870,8 +868,8 @@ def test_without_the_word_of_every_fallback_nothing_goes_on(silent: int) -> None
     assert not any(effects)
 
 
-def test_nothing_is_asked_while_a_fallback_is_down() -> None:
-    """It may hold what the tombstone covers."""
+def test_no_pass_starts_while_a_fallback_is_down() -> None:
+    """The fallback may store the deleted value."""
     node = leading()
     node.mark_down(node.fallbacks[1])
 
@@ -889,14 +887,14 @@ def test_a_pass_ends_when_a_fallback_goes_down_in_the_middle() -> None:
     assert not any(effects)
 
 
-def test_members_outside_the_layout_have_no_part_in_it() -> None:
+def test_members_outside_the_layout_do_not_participate() -> None:
     node = LoneNode(view(others="bcd", layout="abc", down="d"), limits=LIMITS)
     node.receive("b", StoreReplica(0, 1000, 1, 0, KEY, TOMBSTONE))
 
     assert sorted(to for to, _ in sent(until_next_pass(node), ReapAsk)) == ["b", "c"]
 
 
-def test_who_holds_a_tombstone_for_others_leads_no_pass_and_looks_for_none() -> None:
+def test_a_fallback_with_a_tombstone_neither_leads_nor_scans() -> None:
     node = NodeOfFive(owning=False, limits=LIMITS)
     node.store_hint(node.others[0], record=TOMBSTONE)
     node.mark_down(*node.others)

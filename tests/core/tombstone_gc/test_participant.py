@@ -1,4 +1,4 @@
-"""Taking part in the passes of others: what an owner says, when it begins a round, and what it removes."""
+"""Participants in a reaping pass confirm records, advance rounds and remove records."""
 
 import pytest
 from support import nodes
@@ -35,7 +35,7 @@ ASK = ReapAsk(7, PARTITION, 1, 0, (ITEM,))
 
 
 def says(node: LoneNode, message: PeerMessage, leader: str = "b") -> PeerMessage | None:
-    """What the node answers to the leader of a pass, if anything."""
+    """Deliver a message from the leader, and return the response, if any."""
     effects = node.receive(leader, message)
     assert len(effects) <= 1
     if not effects:
@@ -45,7 +45,7 @@ def says(node: LoneNode, message: PeerMessage, leader: str = "b") -> PeerMessage
 
 
 def in_round(round: int, node: LoneNode) -> LoneNode:
-    """Take part in a pass until that round is begun."""
+    """Participate in a pass until this round has begun."""
     says(node, ASK)
     for number in range(node_round(node) + 1, round + 1):
         assert says(node, BeginRound(7, PARTITION, 1, number)) == RoundBegun(7, PARTITION, number, "")
@@ -55,7 +55,7 @@ def in_round(round: int, node: LoneNode) -> LoneNode:
 @pytest.mark.parametrize(
     "held", [VALUE, RECREATED, TOMBSTONE_AND_VALUE, EXPIRING, record_of(sibling(1, tombstone=True)), b""]
 )
-def test_an_owner_says_what_it_does_not_hold_exactly_like_that(held: bytes) -> None:
+def test_an_owner_reports_missing_and_differing_records(held: bytes) -> None:
     keys = keys_of(3)
     node = node_with((keys[0], TOMBSTONE), (keys[2], TOMBSTONE), *([(keys[1], held)] if held else []))
 
@@ -64,7 +64,7 @@ def test_an_owner_says_what_it_does_not_hold_exactly_like_that(held: bytes) -> N
     assert answer == ReapHeld(7, PARTITION, 0, "", (1,))
 
 
-def test_an_owner_whose_clock_is_not_past_the_expiry_does_not_call_it_dead() -> None:
+def test_an_owner_does_not_confirm_a_value_that_is_unexpired_by_its_clock() -> None:
     node = node_with((KEY, EXPIRING))
     ask = ReapAsk(7, PARTITION, 1, 0, ((KEY, digest(EXPIRING)),))
 
@@ -89,7 +89,7 @@ def test_an_expired_value_is_removed_only_when_it_is_past_its_expiry_here() -> N
     assert (early, late) == (Reaped(7, PARTITION, (0,)), Reaped(7, PARTITION, ()))
 
 
-def test_what_was_proven_is_removed_with_its_entry() -> None:
+def test_a_confirmed_record_is_removed_with_its_index_entry() -> None:
     node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     answer = says(node, Reap(7, PARTITION, 1, 2, (ITEM,)))
@@ -99,7 +99,7 @@ def test_what_was_proven_is_removed_with_its_entry() -> None:
     assert node.node.counters["tombstones.reaped"] == 1
 
 
-def test_to_remove_it_twice_is_to_remove_it_once() -> None:
+def test_removal_is_idempotent() -> None:
     node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     answers = [says(node, Reap(7, PARTITION, 1, 2, (ITEM, ITEM))) for _ in range(2)]
@@ -135,7 +135,7 @@ def test_a_round_is_begun_only_after_the_one_before_it() -> None:
     assert answer == RoundBegun(7, PARTITION, 0, OLD_COPY)
 
 
-def test_a_round_that_is_begun_already_is_said_and_never_goes_back() -> None:
+def test_a_repeated_round_is_acknowledged_and_rounds_never_decrease() -> None:
     node = in_round(2, node_with((KEY, TOMBSTONE)))
 
     assert says(node, BeginRound(7, PARTITION, 1, 1)) == RoundBegun(7, PARTITION, 2, "")
@@ -149,7 +149,7 @@ def test_the_round_is_kept_over_a_restart() -> None:
 
 
 def test_an_owner_that_has_restarted_takes_no_further_part() -> None:
-    """It may have lost what it said that it holds, if its disk had not kept that yet."""
+    """The owner may have lost confirmed records that were not yet fsynced."""
     node = in_round(1, node_with((KEY, TOMBSTONE)))
     restarted = LoneNode(limits=LIMITS, store=node.store)
 
@@ -191,7 +191,7 @@ def test_one_leader_may_lead_in_several_partitions_at_a_time() -> None:
     assert says(node, Reap(7, PARTITION, 1, 2, (ITEM,))) == Reaped(7, PARTITION, ())
 
 
-def test_an_owner_remembers_so_many_passes_of_a_leader_and_forgets_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_passes_per_leader_are_bounded_and_the_oldest_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "PARTITIONS", 2 * PASSES_MAX)
     node = LoneNode(view(), limits=LIMITS)
     for partition in (*range(PASSES_MAX), 0, PASSES_MAX):
@@ -213,7 +213,7 @@ def test_an_owner_one_behind_the_leader_takes_part() -> None:
     assert says(node, ReapAsk(7, PARTITION, 1, 1, (ITEM,))) == ReapHeld(7, PARTITION, 0, "", ())
 
 
-def test_an_owner_two_behind_the_leader_finds_out_that_it_holds_an_old_copy() -> None:
+def test_an_owner_two_rounds_behind_detects_its_stale_replica() -> None:
     node = node_with((KEY, TOMBSTONE))
 
     effects = node.receive("b", ReapAsk(7, PARTITION, 1, 2, (ITEM,)))
@@ -222,7 +222,7 @@ def test_an_owner_two_behind_the_leader_finds_out_that_it_holds_an_old_copy() ->
     assert [effect.name for effect in effects if isinstance(effect, LogEvent)] == ["partition.quarantined"]
 
 
-def test_a_round_that_no_owner_can_be_in_is_not_believed() -> None:
+def test_an_implausible_round_is_ignored() -> None:
     node = node_with((KEY, TOMBSTONE))
 
     assert says(node, ReapAsk(7, PARTITION, 1, 2**63, (ITEM,))) == ReapHeld(7, PARTITION, 0, OLD_COPY, ())
@@ -248,7 +248,7 @@ def test_an_owner_that_recovers_takes_no_part(message: PeerMessage) -> None:
 
 
 @pytest.mark.parametrize("partition", [-1, PARTITIONS, 2**40])
-def test_a_partition_that_does_not_exist_is_no_question(partition: int) -> None:
+def test_a_request_for_an_unknown_partition_is_invalid(partition: int) -> None:
     node = node_with((KEY, TOMBSTONE))
 
     assert says(node, ReapAsk(7, partition, 1, 0, (ITEM,))) is None
@@ -270,7 +270,7 @@ def test_a_node_that_owns_nothing_takes_no_part() -> None:
     assert says(node, ASK) is None
 
 
-def test_more_than_a_pass_may_hold_is_no_question() -> None:
+def test_an_oversized_request_is_invalid() -> None:
     node = in_round(2, node_with((KEY, TOMBSTONE)))
     items = (ITEM,) * (KEYS_MAX + 1)
 
@@ -279,7 +279,7 @@ def test_more_than_a_pass_may_hold_is_no_question() -> None:
 
 
 @pytest.mark.parametrize("key", [b"", b"\xff\xffcounter", b"\x00", KEY + b"x", keys_of(1, first="b")[0]])
-def test_keys_of_elsewhere_are_not_held_and_not_removed(key: bytes) -> None:
+def test_keys_of_other_partitions_are_neither_confirmed_nor_removed(key: bytes) -> None:
     node = in_round(2, node_with((KEY, TOMBSTONE), (keys_of(1, first="b")[0], TOMBSTONE)))
     item = (key, digest(TOMBSTONE))
     before = node.store.get(key)
@@ -290,19 +290,19 @@ def test_keys_of_elsewhere_are_not_held_and_not_removed(key: bytes) -> None:
     assert node.store.get(key) == before
 
 
-def test_an_owner_that_is_called_down_may_still_lead() -> None:
-    """Being down is an opinion; what it asks is answered."""
+def test_an_owner_that_is_marked_down_may_still_lead() -> None:
+    """The failure detector can be wrong."""
     node = node_with((KEY, TOMBSTONE))
     node.step(ViewChanged(view(number=2, down="b")))
 
     assert says(node, ASK) == ReapHeld(7, PARTITION, 0, "", ())
 
 
-# A member of the layout that owns nothing of the partition
+# Fallbacks
 
 
 def stand_in(*records: tuple[bytes, bytes], store: MemoryStore | None = None, round: int = 0) -> NodeOfFive:
-    """It holds these records for an owner."""
+    """Return a fallback that stores these records as hints."""
     node = NodeOfFive(owning=False, store=store)
     for key, record in records:
         node.store_hint(node.others[0], key=key, record=record, round=round)
@@ -313,15 +313,15 @@ def ask_of(node: NodeOfFive, *keys: bytes, number: int = 7, round: int = 0) -> R
     return ReapAsk(number, node.partition, 1, round, tuple((key, digest(TOMBSTONE)) for key in keys or (node.key,)))
 
 
-def test_who_stands_in_says_that_it_holds_nothing_under_the_keys() -> None:
+def test_a_fallback_confirms_that_it_stores_none_of_the_keys() -> None:
     node = stand_in()
 
     assert says(node, ask_of(node), node.others[0]) == ReapHeld(7, node.partition, 0, "", ())
 
 
 @pytest.mark.parametrize("held", [VALUE, TOMBSTONE, TOMBSTONE_AND_VALUE, EXPIRING])
-def test_whatever_it_holds_under_a_key_keeps_what_is_dead_there(held: bytes) -> None:
-    """It may be what the tombstone covers; also a tombstone is still to be brought to its owner."""
+def test_any_record_on_a_fallback_blocks_reaping_of_its_key(held: bytes) -> None:
+    """The record may be the deleted value, or a tombstone that still needs delivery."""
     node = stand_in()
     other = node.more_keys(1)[0]
     node.store_hint(node.others[0], key=other, record=held)
@@ -331,7 +331,7 @@ def test_whatever_it_holds_under_a_key_keeps_what_is_dead_there(held: bytes) -> 
     assert answer == ReapHeld(7, node.partition, 0, "", (1,))
 
 
-def test_who_stands_in_begins_the_rounds_and_takes_nothing_older_afterwards() -> None:
+def test_a_fallback_advances_its_round_and_then_rejects_older_writes() -> None:
     node = stand_in()
     leader = node.others[0]
     says(node, ask_of(node), leader)
@@ -345,8 +345,8 @@ def test_who_stands_in_begins_the_rounds_and_takes_nothing_older_afterwards() ->
 
 
 @pytest.mark.parametrize("begun", [0, 1])
-def test_what_it_is_given_to_hold_after_it_has_spoken_ends_the_pass(begun: int) -> None:
-    """It was minted or read before, and may be what is about to be removed."""
+def test_a_hint_stored_after_confirmation_ends_the_pass(begun: int) -> None:
+    """The hint predates the pass and may contain a deleted value."""
     node = stand_in()
     leader = node.others[0]
     says(node, ask_of(node), leader)
@@ -360,7 +360,7 @@ def test_what_it_is_given_to_hold_after_it_has_spoken_ends_the_pass(begun: int) 
     )
 
 
-def test_what_it_is_given_to_hold_of_another_partition_ends_no_pass() -> None:
+def test_a_hint_for_another_partition_does_not_end_the_pass() -> None:
     node = stand_in()
     leader = node.others[0]
     elsewhere = next(
@@ -374,8 +374,8 @@ def test_what_it_is_given_to_hold_of_another_partition_ends_no_pass() -> None:
     assert says(node, BeginRound(7, node.partition, 1, 1), leader) == RoundBegun(7, node.partition, 1, "")
 
 
-def test_what_it_has_said_holds_for_the_process_that_said_it() -> None:
-    """What it had handed over and forgotten may be back, if that was not on its disk yet."""
+def test_the_confirmation_of_a_fallback_does_not_survive_a_restart() -> None:
+    """A delivered hint can reappear if its deletion was not fsynced."""
     node = stand_in()
     says(node, ask_of(node), node.others[0])
 
@@ -386,7 +386,7 @@ def test_what_it_has_said_holds_for_the_process_that_said_it() -> None:
     )
 
 
-def test_once_it_has_handed_over_what_it_held_it_says_so() -> None:
+def test_a_fallback_confirms_after_delivering_its_hint() -> None:
     node = stand_in((stand_in().key, VALUE))
     leader = node.others[0]
     before = says(node, ask_of(node), leader)
@@ -398,14 +398,14 @@ def test_once_it_has_handed_over_what_it_held_it_says_so() -> None:
     assert says(node, ask_of(node), leader) == ReapHeld(7, node.partition, 0, "", ())
 
 
-def test_who_stands_in_may_not_lead() -> None:
+def test_a_fallback_cannot_lead() -> None:
     node = NodeOfFive()
 
     assert says(node, ask_of(node), node.fallbacks[0]) is None
 
 
-def test_who_stands_in_removes_only_what_it_holds_exactly_like_that() -> None:
-    """It is never asked to."""
+def test_a_fallback_removes_only_identical_records() -> None:
+    """A correct leader never sends this request."""
     node = stand_in((stand_in().key, VALUE))
     leader = node.others[0]
     says(node, ask_of(node), leader)
@@ -416,8 +416,8 @@ def test_who_stands_in_removes_only_what_it_holds_exactly_like_that() -> None:
     assert node.store.get(node.key) == bytes(8) + VALUE
 
 
-def test_who_stands_in_and_holds_nothing_learns_the_round_without_a_doubt() -> None:
-    """It may have lost its disk; what is not there cannot be old."""
+def test_an_empty_fallback_adopts_the_round_without_recovery() -> None:
+    """The fallback may have lost its disk, but it has no records that could be stale."""
     node = stand_in()
 
     effects = node.receive(node.others[0], ask_of(node, round=5))
@@ -425,7 +425,7 @@ def test_who_stands_in_and_holds_nothing_learns_the_round_without_a_doubt() -> N
     assert sent(effects, ReapHeld) == [(node.others[0], ReapHeld(7, node.partition, 5, "", ()))]
 
 
-def test_who_stands_in_with_an_old_copy_takes_no_part() -> None:
+def test_a_stale_fallback_does_not_participate() -> None:
     node = stand_in((stand_in().key, VALUE))
 
     effects = node.receive(node.others[0], ask_of(node, round=5))

@@ -1,5 +1,7 @@
-"""What is removed stays removed: three owners, with and without two others that stand in for them, and a network that
-delays, reorders and repeats as it likes."""
+"""Reaped keys never resurrect.
+
+Three owners, with and without two fallbacks, run on a network that delays, reorders and duplicates messages.
+"""
 
 from random import Random
 
@@ -25,18 +27,18 @@ LIMITS = NodeLimits(reap_interval_ms=100)
 NAMES = [b"one", b"two"]
 KEYS = [storage_key(b"default", name, PARTITIONS) for name in NAMES]
 RECORDS = (StoreReplica, StoreHint, ReplayHint, ReplicaFetched, PartitionPage)
-CALM_STEPS = 50  # of two seconds, in which all that is deleted goes
+CALM_STEPS = 50  # Two-second steps, enough to reap every tombstone.
 SEEDS = range(60)
-LATE = 0.05  # of the messages with records are held back, for as long as the whole run
+LATE = 0.05  # Fraction of record messages that are delayed, possibly for the whole run.
 
 
 class Owners:
-    """Real nodes. `removed` holds the clock of everything that any of them has removed on proof."""
+    """A group of nodes. `removed` contains the clocks of all reaped records."""
 
     def __init__(self, seed: int, names: str = OWNERS) -> None:
         self.random = Random(seed)
         self.names = names
-        self.away: dict[str, set[str]] = {name: set() for name in names}  # whom each calls down
+        self.away: dict[str, set[str]] = {name: set() for name in names}  # Peers that each node considers down.
         self.now_ms = 1_000
         self.late_chance = LATE
         self.requests = 0
@@ -58,7 +60,7 @@ class Owners:
         return Now(self.now_ms, WALL_MS + self.now_ms)
 
     def start(self, name: str) -> None:
-        """Start a node, again if it runs: what it held in memory is gone."""
+        """Start or restart a node, discarding its in-memory state."""
         self.nodes[name] = Node(
             store=self.disks[name],
             limits=LIMITS,
@@ -75,14 +77,14 @@ class Owners:
                 self.step(other, ViewChanged(self.view(other)))
 
     def change_its_mind(self, name: str) -> None:
-        """A node calls others down that it did not, or no longer does."""
+        """Change the set of peers that a node considers down."""
         others = [other for other in self.names if other != name]
         self.away[name] = set(self.random.sample(others, self.random.choice((0, 0, 1, 2, 3, 4))))
         self.opinions += 1
         self.step(name, ViewChanged(self.view(name)))
 
     def cut_power(self, name: str) -> None:
-        """What was not fsynced is gone."""
+        """Discard a node's unsynced writes."""
         self.disks[name].cut_power()
         self.boots[name] += "again"
         self.start(name)
@@ -92,7 +94,7 @@ class Owners:
         self.start(name)
 
     def see_all(self, name: str) -> None:
-        """A node calls nobody down any more."""
+        """Make a node consider all peers alive."""
         if self.away[name]:
             self.away[name] = set()
             self.opinions += 1
@@ -131,7 +133,7 @@ class Owners:
                 assert not revived, f"{name} holds what was deleted and removed"
 
     def calm_down(self) -> None:
-        """From now on nothing is lost or late. What is on its way arrives."""
+        """Stop injecting faults, and deliver all messages in flight."""
         self.late_chance = 0.0
         while self.late or self.on_the_way:
             self.deliver(self.late or self.on_the_way)
@@ -151,7 +153,7 @@ class Owners:
         return self.nodes[name].counters["tombstones.reaped"]
 
     def ask(self, kind: type[Put | Delete | Get], name: bytes = b"") -> None:
-        """A client asks any node something about that key, or about any."""
+        """Send a request to a random node, for this key or a random one."""
         name = name or self.random.choice(NAMES)
         self.requests += 1
         values = (b"%d" % self.requests, "") if kind is Put else ()
@@ -159,7 +161,7 @@ class Owners:
         self.step(self.random.choice(self.names), FromClients([(b"client", [request])]))
 
     def deliver(self, box: list[tuple[str, Frame]]) -> None:
-        """Any of these messages arrives; one in ten will arrive again."""
+        """Deliver a random message. One in ten is duplicated."""
         if not box:
             return
         place = self.random.randrange(len(box))
@@ -176,7 +178,7 @@ class Owners:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nothing_that_a_removed_record_covers_is_ever_stored_again(seed: int) -> None:
+def test_a_reaped_version_is_never_stored_again(seed: int) -> None:
     owners = Owners(seed)
     random = owners.random
 
@@ -208,8 +210,8 @@ def test_nothing_that_a_removed_record_covers_is_ever_stored_again(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nothing_that_a_removed_record_covers_is_ever_stored_again_by_those_who_stand_in(seed: int) -> None:
-    """Each node has its own opinion of who is down, and changes it: any of them may hold anything for any other."""
+def test_a_reaped_version_is_never_stored_again_with_fallbacks(seed: int) -> None:
+    """Each node's view of failures changes independently, so any node may store hints for any other."""
     members = Owners(seed, FIVE)
     random = members.random
 

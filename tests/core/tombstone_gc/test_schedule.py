@@ -1,4 +1,4 @@
-"""Whose sweep it is, and how long a partition rests."""
+"""Scheduling of tombstone sweeps."""
 
 from random import Random
 
@@ -12,7 +12,7 @@ def empty_schedule() -> TombstoneSchedule:
     return TombstoneSchedule(set(), Random(0), interval_ms=1_000)
 
 
-def test_the_first_that_is_due_comes_first() -> None:
+def test_the_earliest_sweep_runs_first() -> None:
     schedule = empty_schedule()
     schedule.set(1, 300)
     schedule.set(2, 200)
@@ -43,7 +43,7 @@ def test_nothing_is_due_when_nothing_is_left() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_is_put_forward_put_off_or_dropped_each_comes_once_when_it_is_due(seed: int) -> None:
+def test_each_sweep_runs_once_when_due_despite_rescheduling_and_cancellation(seed: int) -> None:
     random, schedule = Random(seed), empty_schedule()
     dues: dict[int, int] = {}
     for now_ms in range(0, 2_000, 5):
@@ -64,7 +64,7 @@ def test_whatever_is_put_forward_put_off_or_dropped_each_comes_once_when_it_is_d
         assert all(due_ms <= now_ms for due_ms in came)
 
 
-def test_sweeps_that_are_put_off_over_and_over_take_no_more_room() -> None:
+def test_repeatedly_postponed_sweeps_use_bounded_memory() -> None:
     schedule = empty_schedule()
     for now_ms in range(10_000):
         for partition in range(4):
@@ -76,7 +76,7 @@ def test_sweeps_that_are_put_off_over_and_over_take_no_more_room() -> None:
     assert len(schedule) <= 4 * 5
 
 
-def test_a_partition_in_which_nothing_has_expired_rests_until_something_does() -> None:
+def test_a_partition_without_dead_records_waits_for_the_next_expiry() -> None:
     sweep = Sweep(due_ms=0)
     sweep.begin()
     sweep.will_end(70_000)
@@ -87,17 +87,17 @@ def test_a_partition_in_which_nothing_has_expired_rests_until_something_does() -
     assert sweep.rest_ms(10_000, -(10**9)) == LATE_MS_MAX
 
 
-def test_a_partition_with_something_dead_or_new_rests_as_usual() -> None:
+def test_a_partition_with_dead_or_new_entries_waits_the_usual_interval() -> None:
     dead, fresh = Sweep(due_ms=0), Sweep(due_ms=0)
     for sweep in (dead, fresh):
         sweep.begin()
         sweep.will_end(70_000)
-    dead.again = fresh.fresh = True  # each found while the sweep went on
+    dead.again = fresh.fresh = True  # Both are set during a sweep.
 
     assert [sweep.rest_ms(10_000, 20_000) for sweep in (dead, fresh)] == [10_000, 10_000]
 
 
-def test_while_a_partition_is_looked_through_again_the_entries_found_last_time_count() -> None:
+def test_the_previous_entry_count_is_reported_during_a_sweep() -> None:
     schedule = empty_schedule()
     sweep = schedule.set(1, 0)
     sweep.waiting = 3

@@ -1,4 +1,4 @@
-"""What a node holds of partitions that it owns no more: brought home, and dropped only when the owners have it."""
+"""A former owner drops its records only after the current owners have them."""
 
 from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
 from support.records import record
@@ -20,7 +20,7 @@ RECORD = record()
 
 
 class FormerOwner(LoneNode):
-    """Node `a`, which holds a record of a partition that it has left to `d`."""
+    """Node `a`, with a record of a partition that has moved to `d`."""
 
     def __init__(self) -> None:
         super().__init__(view(others="bcd"))
@@ -38,7 +38,7 @@ class FormerOwner(LoneNode):
         return self.step(Tick())
 
     def compared(self, *holding: str, lacking: str = "") -> list[Effect]:
-        """It asks the owners: these hold the same record, and those do not."""
+        """Run a comparison in which some owners have the same record and others do not."""
         asked = dict(sent(self.advance(AGAIN_MS), CompareRecords))
         assert sorted(asked) == ["b", "c", "d"]
         request = asked["b"].request  # type: ignore[attr-defined]
@@ -49,13 +49,13 @@ class FormerOwner(LoneNode):
 
     @property
     def partitions_left(self) -> int:
-        """What it tells of itself."""
+        """Return the reported number of partitions that await cleanup."""
         ((_, told),) = sent(self.receive("b", LayoutStatusRequest(4)), LayoutStatusResponse)
         assert isinstance(told, LayoutStatusResponse)
         return told.left
 
 
-def test_what_is_left_is_dropped_when_the_owners_have_it() -> None:
+def test_a_leftover_record_is_dropped_when_the_owners_have_it() -> None:
     node = FormerOwner()
     before = node.partitions_left
 
@@ -66,8 +66,8 @@ def test_what_is_left_is_dropped_when_the_owners_have_it() -> None:
     assert node.store.get(node.left) is None
 
 
-def test_what_is_left_stays_until_the_checkpoint_of_a_backup_is_made() -> None:
-    """The new owner may have made its own before it got it."""
+def test_a_leftover_record_stays_until_the_backup_checkpoint_is_created() -> None:
+    """The new owner may have created its checkpoint before it received the record."""
     node = FormerOwner()
     kept = []
 
@@ -80,7 +80,7 @@ def test_what_is_left_stays_until_the_checkpoint_of_a_backup_is_made() -> None:
     assert kept == [True, False]
 
 
-def test_an_owner_that_holds_another_record_or_none_is_sent_this_one() -> None:
+def test_an_owner_with_a_different_or_missing_record_is_sent_this_one() -> None:
     node = FormerOwner()
 
     effects = node.compared("b", "c", lacking="d")
@@ -92,7 +92,7 @@ def test_an_owner_that_holds_another_record_or_none_is_sent_this_one() -> None:
     assert (held, node.record(node.left)) == (RECORD, b"")
 
 
-def test_what_too_few_owners_are_known_to_hold_stays_and_is_tried_again() -> None:
+def test_a_record_confirmed_by_too_few_owners_is_kept_and_retried() -> None:
     node = FormerOwner()
 
     node.compared("b")
@@ -102,8 +102,8 @@ def test_what_too_few_owners_are_known_to_hold_stays_and_is_tried_again() -> Non
     assert sent(node.advance(AGAIN_MS), CompareRecords)
 
 
-def test_what_has_changed_since_the_owners_were_asked_stays() -> None:
-    """It is held for an owner, and will be handed over to it."""
+def test_a_record_changed_during_the_comparison_is_kept() -> None:
+    """The record is now a hint, which handoff will deliver."""
     node = FormerOwner()
     newer = record(b"newer", counter=2)
     asked = dict(sent(node.advance(AGAIN_MS), CompareRecords))
@@ -115,7 +115,7 @@ def test_what_has_changed_since_the_owners_were_asked_stays() -> None:
     assert node.record(node.left) == newer
 
 
-def test_an_owner_tells_which_records_it_does_not_hold_like_that() -> None:
+def test_an_owner_reports_missing_and_differing_records() -> None:
     former = FormerOwner()
     ((_, message), *_) = sent(former.advance(AGAIN_MS), CompareRecords)
     assert isinstance(message, CompareRecords)
@@ -131,8 +131,8 @@ def test_an_owner_tells_which_records_it_does_not_hold_like_that() -> None:
     assert holds == [Send("a", RecordsCompared(message.request, 4, ()))]
 
 
-def test_an_owner_that_may_lack_newer_records_itself_never_says_that_it_holds_one() -> None:
-    """Else the last copy of what is newest could be dropped."""
+def test_a_recovering_owner_never_confirms_a_record() -> None:
+    """Otherwise the last copy of the newest version could be dropped."""
     former = FormerOwner()
     ((_, message), *_) = sent(former.advance(AGAIN_MS), CompareRecords)
     assert isinstance(message, CompareRecords)
@@ -143,8 +143,8 @@ def test_an_owner_that_may_lack_newer_records_itself_never_says_that_it_holds_on
     assert emptied.receive("a", message) == [Send("a", RecordsCompared(message.request, 4, (0,)))]
 
 
-def test_an_owner_in_whose_place_nobody_comes_lacks_something_until_those_who_stay_have_all() -> None:
-    """Three nodes become two: reads must not move before."""
+def test_a_leaving_owner_without_a_successor_waits_until_the_remaining_owners_have_all_records() -> None:
+    """When three nodes shrink to two, reads must not move earlier."""
     node = LoneNode()
     key = node.key(b"k")
     node.receive("b", StoreReplica(0, 1000, 1, 0, key, RECORD))
@@ -161,7 +161,7 @@ def test_an_owner_in_whose_place_nobody_comes_lacks_something_until_those_who_st
 
 
 def lacking(node: LoneNode) -> int:
-    """Partitions that it still has to take over, or to bring to others."""
+    """Return the number of partitions that the node must still fetch or push."""
     ((_, told),) = sent(node.receive("b", LayoutStatusRequest(2)), LayoutStatusResponse)
     assert isinstance(told, LayoutStatusResponse)
     return told.lacking

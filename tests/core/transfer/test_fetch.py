@@ -1,4 +1,4 @@
-"""Partition transfers: whom an owner that recovers asks, what it takes, and when it is settled again."""
+"""Partition transfers: choosing sources, accepting pages and settling."""
 
 from collections.abc import Callable
 
@@ -49,7 +49,7 @@ Records = tuple[tuple[bytes, bytes], ...]
 
 
 def keys_in(partition: int, count: int, bucket: bytes = b"default") -> list[bytes]:
-    """Storage keys of one partition, in order."""
+    """Return sorted storage keys of one partition."""
     found = []
     number = 0
     while len(found) < count:
@@ -61,7 +61,7 @@ def keys_in(partition: int, count: int, bucket: bytes = b"default") -> list[byte
 
 
 class RecoveringNode(LoneNode):
-    """A node that took over the place of a member, and whose peers give what the test says."""
+    """A replacement node whose peers send scripted pages."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class RecoveringNode(LoneNode):
         self.effects = self.tick()
 
     def follow(self, effects: list[Effect]) -> list[Effect]:
-        """Keep in mind which page is on its way."""
+        """Record the outstanding page request."""
         for effect in effects:
             if isinstance(effect, Send) and isinstance(effect.message, FetchPartition):
                 self.asked_for = (effect.to, effect.message)
@@ -91,7 +91,7 @@ class RecoveringNode(LoneNode):
         return self.follow(self.step(Tick()))
 
     def gets(self, records: Records = (), *, settled: bool = True, round: int = 0, last: bool = True) -> list[Effect]:
-        """The page that was asked for comes."""
+        """Deliver the requested page."""
         assert self.asked_for is not None
         (peer, asked), self.asked_for = self.asked_for, None
         return self.follow(
@@ -101,7 +101,7 @@ class RecoveringNode(LoneNode):
         )
 
     def gets_all(self, peer_gives: Callable[[str, FetchPartition], PartitionPage] | None = None) -> list[Effect]:
-        """Whatever it asks for comes, until all is settled."""
+        """Deliver every requested page until all partitions are settled."""
         effects: list[Effect] = []
         for _ in range(10_000):
             if self.asked_for is not None and peer_gives is not None:
@@ -124,18 +124,18 @@ class RecoveringNode(LoneNode):
         return self.describe().notices
 
     def transfer(self, peer: str = "b") -> Transfer:
-        """How much of partition 0 a peer has given."""
+        """Return the progress of partition 0's transfer from a peer."""
         return self.node.replica.partitions[0].transfers[peer]
 
     def fetched(self, key: bytes) -> ReplicaFetched:
-        """What it answers to whoever reads the key."""
+        """Return the node's response to a replica read of the key."""
         ((_, fetched),) = sent(self.receive("b", FetchReplica(5, 1000, 1, key)), ReplicaFetched)
         assert isinstance(fetched, ReplicaFetched)
         return fetched
 
 
 def quarantined(node: LoneNode) -> list[bytes]:
-    """What is left there of old copies."""
+    """Return the contents of the quarantine."""
     return [key for key, _ in node.store.scan(QUARANTINE, QUARANTINE + b"\xff\xff")]
 
 
@@ -147,7 +147,7 @@ def fetches(effects: list[Effect]) -> list[tuple[str, FetchPartition]]:
     return sent(effects, FetchPartition)  # type: ignore[return-value]
 
 
-def test_one_page_is_asked_for_at_a_time() -> None:
+def test_one_page_is_requested_at_a_time() -> None:
     node = RecoveringNode()
 
     assert [(to, asked.partition, asked.after, asked.bytes_max) for to, asked in fetches(node.effects)] == [
@@ -156,7 +156,7 @@ def test_one_page_is_asked_for_at_a_time() -> None:
     assert node.tick(10) == []
 
 
-def test_the_next_page_begins_behind_the_last() -> None:
+def test_the_next_page_starts_after_the_last_key() -> None:
     node = RecoveringNode()
     first, second, third = keys_in(0, 3)
 
@@ -167,7 +167,7 @@ def test_the_next_page_begins_behind_the_last() -> None:
     assert node.store.get(third) is None
 
 
-def test_what_is_given_is_merged_with_what_was_written_meanwhile() -> None:
+def test_transferred_records_are_merged_with_concurrent_writes() -> None:
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
     node.receive("c", StoreReplica(1, 1000, 1, 0, key, record(b"new", actor=8)))
@@ -177,7 +177,7 @@ def test_what_is_given_is_merged_with_what_was_written_meanwhile() -> None:
     assert {sibling.value for sibling in node.node.replica.load(key).record.siblings} == {b"new", b"old"}
 
 
-def test_a_partition_is_settled_when_n_minus_w_plus_1_others_have_given_it() -> None:
+def test_a_partition_settles_after_transfers_from_n_minus_w_plus_1_owners() -> None:
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
 
@@ -190,7 +190,7 @@ def test_a_partition_is_settled_when_n_minus_w_plus_1_others_have_given_it() -> 
     assert [(to, asked.partition) for to, asked in fetches(effects)] == [("b", 1)]
 
 
-def test_with_w_3_one_other_is_enough() -> None:
+def test_with_w_3_one_source_is_enough() -> None:
     node = RecoveringNode(limits=NodeLimits(w=3))
 
     node.gets()
@@ -198,7 +198,7 @@ def test_with_w_3_one_other_is_enough() -> None:
     assert 0 not in node.recovering
 
 
-def test_all_is_settled_in_the_end_and_absent_keys_are_answered_again() -> None:
+def test_all_partitions_settle_and_absent_keys_are_served_again() -> None:
     node = RecoveringNode()
 
     effects = node.gets_all()
@@ -211,7 +211,7 @@ def test_all_is_settled_in_the_end_and_absent_keys_are_answered_again() -> None:
     assert node.notices == ()
 
 
-def test_until_then_an_absent_key_is_not_answered_by_its_word() -> None:
+def test_a_recovering_owner_does_not_confirm_absence() -> None:
     node = RecoveringNode()
 
     asked = node.submit(get(1, b"nothing"))
@@ -222,7 +222,7 @@ def test_until_then_an_absent_key_is_not_answered_by_its_word() -> None:
     assert [type(answer) for answer in responses(last)] == [QuorumNotMet]
 
 
-def test_owners_that_are_in_doubt_themselves_settle_it_only_loudly() -> None:
+def test_settling_from_recovering_sources_is_reported() -> None:
     node = RecoveringNode()
 
     effects = node.gets_all(
@@ -234,7 +234,7 @@ def test_owners_that_are_in_doubt_themselves_settle_it_only_loudly() -> None:
     assert "settled on the word of too few owners" in node.notices[0]
 
 
-def test_an_owner_that_comes_into_doubt_midway_does_not_count_as_sure() -> None:
+def test_a_source_that_starts_recovering_midway_is_not_authoritative() -> None:
     node = RecoveringNode()
     first, second = keys_in(0, 2)
 
@@ -244,7 +244,7 @@ def test_an_owner_that_comes_into_doubt_midway_does_not_count_as_sure() -> None:
     assert not node.transfer().sure
 
 
-def test_alone_it_is_settled_at_once_and_loudly() -> None:
+def test_a_single_node_settles_immediately_and_reports_it() -> None:
     node = RecoveringNode(view(others="", layout="a", took_over=True))
 
     assert node.recovering == []
@@ -264,14 +264,14 @@ def test_owners_that_are_down_are_waited_for_without_a_busy_loop() -> None:
 
 
 class Stranger(RecoveringNode):
-    """Nobody has said Hello to it."""
+    """A node that has received no Hello."""
 
     def hello(self, peer: str) -> Hello:
         return Pong(0)  # type: ignore[return-value]
 
 
-def test_a_peer_is_asked_once_it_has_said_hello() -> None:
-    """Before, it would drop the question."""
+def test_a_page_is_requested_only_after_the_handshake() -> None:
+    """The peer would drop an earlier request."""
     node = Stranger()
 
     node.receive("c", LoneNode.hello(node, "c"))
@@ -281,7 +281,7 @@ def test_a_peer_is_asked_once_it_has_said_hello() -> None:
     assert [to for to, _ in fetches(later)] == ["c"]
 
 
-def test_an_owner_that_does_not_answer_is_left_alone_for_a_while() -> None:
+def test_an_unresponsive_source_is_retried_after_a_delay() -> None:
     node = RecoveringNode()
 
     silent = node.tick(ANSWER_MS)
@@ -294,7 +294,7 @@ def test_an_owner_that_does_not_answer_is_left_alone_for_a_while() -> None:
     assert [to for to, _ in fetches(again)] == ["b"]
 
 
-def test_a_restarted_node_goes_on_where_it_was() -> None:
+def test_a_transfer_resumes_after_a_restart() -> None:
     node = RecoveringNode()
     node.gets()
     node.gets()
@@ -307,7 +307,7 @@ def test_a_restarted_node_goes_on_where_it_was() -> None:
     assert [(asked.partition, asked.after) for _, asked in fetches(again.effects)] == [(1, second)]
 
 
-def test_a_page_that_nobody_asked_for_is_not_taken() -> None:
+def test_an_unsolicited_page_is_ignored() -> None:
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
     assert node.asked_for is not None
@@ -320,8 +320,8 @@ def test_a_page_that_nobody_asked_for_is_not_taken() -> None:
     assert len(node.recovering) == PARTITIONS
 
 
-def test_a_page_of_a_round_that_nobody_can_have_reached_is_not_taken() -> None:
-    """It would be kept on disk, and every record refused for good."""
+def test_a_page_with_an_implausible_round_is_ignored() -> None:
+    """The round would be persisted, and every later record rejected."""
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
 
@@ -333,7 +333,7 @@ def test_a_page_of_a_round_that_nobody_can_have_reached_is_not_taken() -> None:
     assert [to for to, _ in fetches(node.tick(ANSWER_MS))] == ["c"]
 
 
-def test_keys_that_do_not_belong_there_are_not_taken_and_whoever_gives_them_is_not_sure() -> None:
+def test_misplaced_keys_are_rejected_and_their_source_is_not_authoritative() -> None:
     node = RecoveringNode()
     (outside,) = keys_in(1, 1)
     garbage = ((outside, record(b"v")), (b"\0\0", record(b"v")), (b"\0\0\x01bx", record(b"v")), (b"", b""))
@@ -344,7 +344,7 @@ def test_keys_that_do_not_belong_there_are_not_taken_and_whoever_gives_them_is_n
     assert not node.transfer().sure
 
 
-def test_a_page_without_records_and_without_an_end_is_asked_for_again_later() -> None:
+def test_an_empty_non_final_page_is_requested_again_later() -> None:
     node = RecoveringNode()
 
     effects = node.gets(last=False)
@@ -401,7 +401,7 @@ def test_transfers_are_throttled() -> None:
     assert [asked.after for _, asked in fetches(node.tick(100))] == [key]
 
 
-def test_a_round_is_learnt_from_whoever_gives() -> None:
+def test_the_round_is_learned_from_the_source() -> None:
     node = RecoveringNode()
 
     node.gets(round=1)
@@ -409,7 +409,7 @@ def test_a_round_is_learnt_from_whoever_gives() -> None:
     assert node.node.replica.partitions[0].round == 1
 
 
-def test_what_an_owner_gives_of_an_old_copy_is_not_taken() -> None:
+def test_a_page_from_a_stale_replica_is_ignored() -> None:
     node = RecoveringNode()
     (key,) = keys_in(0, 1)
     node.receive("c", StoreReplica(1, 1000, 1, 5, key, record(b"new")))
@@ -422,7 +422,7 @@ def test_what_an_owner_gives_of_an_old_copy_is_not_taken() -> None:
     assert not node.transfer().whole
 
 
-# Giving
+# The source node
 
 
 def giver(*keys: bytes, value: bytes = b"v") -> LoneNode:
@@ -459,7 +459,7 @@ def test_a_page_ends_at_the_bytes_asked_for_and_one_record_may_be_larger() -> No
     assert not page.last
 
 
-def test_a_page_has_so_many_records_at_most() -> None:
+def test_a_page_has_a_bounded_number_of_records() -> None:
     node = giver(*keys_in(3, PAGE_RECORDS_MAX + 1))
 
     page = page_of(node, FetchPartition(9, 3, b"", PAGE_BYTES, 0, 1))
@@ -479,27 +479,27 @@ def test_a_page_has_so_many_records_at_most() -> None:
         FetchPartition(1, 2**40, b"", 10, 2**63, 1),
     ],
 )
-def test_nothing_is_given_to_senseless_questions(message: FetchPartition) -> None:
+def test_an_invalid_request_returns_no_records(message: FetchPartition) -> None:
     assert page_of(giver(*keys_in(3, 1)), message) is None
 
 
-def test_a_node_that_does_not_own_the_partition_gives_nothing() -> None:
+def test_a_non_owner_returns_no_records() -> None:
     node = LoneNode(view(layout="bcd", others="bcd"))
 
     assert page_of(node, FetchPartition(1, 3, b"", PAGE_BYTES, 0, 1)) is None
 
 
-def test_an_owner_that_recovers_says_so_in_what_it_gives() -> None:
+def test_a_recovering_source_marks_its_pages() -> None:
     page = page_of(LoneNode(view(took_over=True)), FetchPartition(1, 3, b"", PAGE_BYTES, 0, 1))
 
     assert page is not None
     assert (page.settled, page.durable) == (False, False)
 
 
-def test_an_owner_that_is_unsure_since_a_power_cut_says_that_it_has_what_was_there_before() -> None:
+def test_a_source_recovering_from_a_power_failure_reports_that_its_older_data_is_intact() -> None:
     store = SimulatedStore()
     LoneNode(store=store)
-    node = LoneNode(store=store)  # nobody knows whether the machine has been down
+    node = LoneNode(store=store)  # Without a boot ID, a power failure is assumed.
 
     page = page_of(node, FetchPartition(1, 3, b"", PAGE_BYTES, 0, 1))
 
@@ -507,14 +507,14 @@ def test_an_owner_that_is_unsure_since_a_power_cut_says_that_it_has_what_was_the
     assert (page.settled, page.durable) == (False, True)
 
 
-# Old copies of a partition
+# Stale replicas
 
 
 OLD, NEW, THIRD = keys_in(0, 3)
 
 
 def old_copy(*, buckets: tuple[Bucket, ...] = ()) -> RecoveringNode:
-    """A settled node that holds a value which the others have removed: they are in round 5."""
+    """Return a settled node with a value that its peers, now in round 5, have reaped."""
     node = RecoveringNode(view(), buckets=buckets)
     node.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
     return node
@@ -523,13 +523,13 @@ def old_copy(*, buckets: tuple[Bucket, ...] = ()) -> RecoveringNode:
 def given(
     node: RecoveringNode, records: Records, *, settled: bool = True, durable: bool = False, round: int = 5
 ) -> list[Effect]:
-    """The others give partition 0, as often as they are asked."""
+    """Respond to every page request for partition 0."""
     return node.gets_all(
         lambda _, asked: PartitionPage(asked.request, asked.partition, settled, round, records, True, 1, durable)
     )
 
 
-def test_an_owner_two_rounds_behind_knows_nothing_of_the_partition_any_more() -> None:
+def test_an_owner_two_rounds_behind_stops_serving_the_partition() -> None:
     node = old_copy()
 
     effects = node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
@@ -541,7 +541,7 @@ def test_an_owner_two_rounds_behind_knows_nothing_of_the_partition_any_more() ->
     assert node.recovering == [0]
 
 
-def test_one_round_behind_is_no_old_copy() -> None:
+def test_one_round_behind_is_not_stale() -> None:
     node = old_copy()
 
     node.receive("b", StoreReplica(2, 1000, 1, 1, NEW, record(b"new", actor=8)))
@@ -550,7 +550,7 @@ def test_one_round_behind_is_no_old_copy() -> None:
     assert node.fetched(OLD).record == record(b"removed since")
 
 
-def test_only_owners_are_believed_to_be_ahead() -> None:
+def test_a_higher_round_is_trusted_only_from_owners() -> None:
     node = RecoveringNode(view(others="bcd", layout="abc"))
 
     node.receive("d", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
@@ -558,7 +558,7 @@ def test_only_owners_are_believed_to_be_ahead() -> None:
     assert node.recovering == []
 
 
-def test_what_was_removed_elsewhere_does_not_come_back_from_an_old_copy() -> None:
+def test_a_stale_replica_does_not_resurrect_a_reaped_key() -> None:
     node = old_copy()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -570,7 +570,7 @@ def test_what_was_removed_elsewhere_does_not_come_back_from_an_old_copy() -> Non
     assert quarantined(node) == []
 
 
-def test_where_nobody_else_is_sure_an_old_copy_comes_back_and_the_node_says_so() -> None:
+def test_without_an_authoritative_source_a_stale_replica_is_restored_and_reported() -> None:
     node = old_copy()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -581,8 +581,8 @@ def test_where_nobody_else_is_sure_an_old_copy_comes_back_and_the_node_says_so()
     assert "removed ones be back" in node.notices[0]
 
 
-def test_an_old_copy_does_not_come_back_because_a_power_cut_has_made_the_others_unsure() -> None:
-    """What it holds was on their disks when they began the rounds since."""
+def test_a_power_failure_of_the_sources_does_not_restore_a_stale_replica() -> None:
+    """The sources fsynced its records when they began the later rounds."""
     node = old_copy()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -592,7 +592,7 @@ def test_an_old_copy_does_not_come_back_because_a_power_cut_has_made_the_others_
     assert "acknowledged writes may be missing" in node.notices[0]
 
 
-def test_who_has_not_begun_the_round_by_which_a_copy_is_old_may_have_lost_what_is_in_it() -> None:
+def test_a_source_behind_the_revealing_round_may_have_lost_the_quarantined_records() -> None:
     node = old_copy()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -601,8 +601,8 @@ def test_who_has_not_begun_the_round_by_which_a_copy_is_old_may_have_lost_what_i
     assert node.fetched(OLD).record == record(b"removed since")
 
 
-def test_of_an_old_copy_only_what_is_in_buckets_without_proof_comes_back() -> None:
-    """Where one copy is enough for a write, two others cannot know all; elsewhere they do."""
+def test_only_buckets_without_proof_are_restored_from_quarantine() -> None:
+    """With W=1, the two other owners may lack a write. With a larger W, one of them has it."""
     (cached,) = keys_in(0, 1, b"cache")
     node = old_copy(buckets=(Bucket("cache", w=1), Bucket("strict", w=3)))
     node.receive("b", StoreReplica(1, 1000, 1, 0, cached, record(b"cached")))
@@ -628,9 +628,7 @@ ONE, THREE = Bucket("one", w=1), Bucket("three", w=3)
         ("", (THREE,), "all"),
     ],
 )
-def test_a_node_says_which_buckets_were_settled_without_proof(
-    sure: str, buckets: tuple[Bucket, ...], told: str
-) -> None:
+def test_a_node_reports_buckets_settled_without_proof(sure: str, buckets: tuple[Bucket, ...], told: str) -> None:
     node = old_copy(buckets=buckets)
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -641,7 +639,7 @@ def test_a_node_says_which_buckets_were_settled_without_proof(
     assert [notice.rpartition(": ")[2] for notice in node.notices] == ([f"{told})"] if told else [])
 
 
-def test_an_old_copy_is_found_by_a_page_a_question_a_refusal_and_a_read() -> None:
+def test_staleness_is_detected_from_a_page_a_request_a_rejection_or_a_read() -> None:
     by_page, by_question, by_refusal, by_read = RecoveringNode(), old_copy(), old_copy(), old_copy()
     by_page.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
 
@@ -660,7 +658,7 @@ def test_an_old_copy_is_found_by_a_page_a_question_a_refusal_and_a_read() -> Non
         assert node.counter("partitions.quarantined") == 1
 
 
-def test_what_recovers_and_holds_nothing_has_nothing_to_hide_but_what_it_was_given_may_be_out_of_date() -> None:
+def test_an_empty_recovering_partition_needs_no_quarantine_but_transferred_records_may_be_stale() -> None:
     node = RecoveringNode()
     node.gets()
 
@@ -672,7 +670,7 @@ def test_what_recovers_and_holds_nothing_has_nothing_to_hide_but_what_it_was_giv
     assert (node.asked_for[0], node.asked_for[1].partition, node.asked_for[1].round) == ("b", 0, 5)
 
 
-def test_what_this_process_has_written_over_nothing_is_not_quarantined() -> None:
+def test_a_new_key_written_by_this_process_is_not_quarantined() -> None:
     node = old_copy()
     assert node.key(NEW[10:]) == NEW
     node.submit(put(1, NEW[10:], b"mine", w=1))
@@ -685,8 +683,8 @@ def test_what_this_process_has_written_over_nothing_is_not_quarantined() -> None
     assert {sibling.value for sibling in found.siblings} == {b"mine", b"new"}
 
 
-def test_what_this_process_has_written_over_an_old_copy_is_written_anew_by_a_retry() -> None:
-    """Its record cannot be taken apart into what was seen in the old copy and what the writer had seen."""
+def test_a_write_over_a_stale_record_is_written_again_by_a_retry() -> None:
+    """The record's clock mixes the stale history with the writer's context, and cannot be separated."""
     node = old_copy()
     assert node.key(OLD[10:]) == OLD
     effects = node.submit(put(1, OLD[10:], b"mine"))
@@ -707,8 +705,8 @@ def test_what_this_process_has_written_over_an_old_copy_is_written_anew_by_a_ret
     assert [sibling.value for sibling in decode_record(again.record).siblings] == [b"mine"]
 
 
-def test_what_another_has_written_since_is_not_taken_for_what_was_quarantined() -> None:
-    """Else the first would be acknowledged, and be nowhere."""
+def test_a_later_write_is_not_mistaken_for_a_quarantined_one() -> None:
+    """Otherwise the first write would be acknowledged but stored nowhere."""
     node = old_copy()
     effects = node.submit(put(1, OLD[10:], b"mine"))
     ((_, store), _) = sent(effects, StoreReplica)
@@ -722,7 +720,7 @@ def test_what_another_has_written_since_is_not_taken_for_what_was_quarantined() 
     assert [type(answer) for answer in responses(lost)] == [OutcomeUnknown]
 
 
-def test_what_is_written_behind_the_first_slice_of_an_old_copy_is_new() -> None:
+def test_a_write_after_the_first_quarantine_batch_is_treated_as_new() -> None:
     first, *keys = keys_in(0, SLICE_RECORDS + 50)
     node = RecoveringNode(view())
     for key in keys:
@@ -740,7 +738,7 @@ def test_what_is_written_behind_the_first_slice_of_an_old_copy_is_new() -> None:
     assert [key for key, _ in node.store.scan(b"", b"\x80")] == [first, keys[-1]]
 
 
-def test_moving_into_quarantine_goes_on_after_a_restart() -> None:
+def test_the_move_to_quarantine_resumes_after_a_restart() -> None:
     node = old_copy()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -752,8 +750,8 @@ def test_moving_into_quarantine_goes_on_after_a_restart() -> None:
 
 
 @pytest.mark.parametrize("settled", [True, False], ids=["others_sure", "others_unsure"])
-def test_a_backup_made_while_an_older_one_was_in_quarantine_is_an_old_copy_as_a_whole(settled: bool) -> None:
-    """What had come in sight by then is as old as what was hidden, also under a key that has been moved before."""
+def test_a_backup_created_during_a_quarantine_is_entirely_stale(settled: bool) -> None:
+    """Its visible records are as stale as the quarantined ones, even under keys that were already moved."""
     node = old_copy()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
     node.tick()
@@ -774,7 +772,7 @@ def test_a_backup_made_while_an_older_one_was_in_quarantine_is_an_old_copy_as_a_
     assert quarantined(backup) == []
 
 
-def test_while_an_old_copy_is_on_its_way_out_of_sight_nothing_of_it_is_given() -> None:
+def test_no_pages_are_served_during_the_move_to_quarantine() -> None:
     node = old_copy()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -783,11 +781,11 @@ def test_while_an_old_copy_is_on_its_way_out_of_sight_nothing_of_it_is_given() -
     )
 
 
-# Old copies of what is held for others
+# Stale hints
 
 
 def stand_in(round: int = 0, **of: MemoryStore) -> NodeOfFive:
-    """It holds a value for an owner, under that round."""
+    """Return a fallback that stored a hint in this round."""
     node = NodeOfFive(owning=False, **of)
     node.store_hint(node.others[0], round=round)
     return node
@@ -801,8 +799,8 @@ def until_settled(node: NodeOfFive) -> None:
     raise AssertionError("it does not come to an end")
 
 
-def test_an_old_copy_of_what_is_held_for_others_goes_with_its_hint() -> None:
-    """It may be what was removed since; as with a lost disk, others have it, or it is among the copies lost."""
+def test_a_stale_hinted_record_is_dropped_with_its_hint() -> None:
+    """The key may have been reaped since. Dropping the record is equivalent to losing this disk."""
     node = stand_in()
 
     effects = node.receive(node.others[1], ReplicaRefused(0, "nothing"), _held_elsewhere(node, round=5))
@@ -817,11 +815,11 @@ def test_an_old_copy_of_what_is_held_for_others_goes_with_its_hint() -> None:
 
 
 def _held_elsewhere(node: NodeOfFive, round: int) -> StoreHint:
-    """A record of the same partition, to be held under that round."""
+    """Return a hint for another key of the partition, sent in this round."""
     return StoreHint(3, 1000, 1, round, node.more_keys(1)[0], record(b"new", actor=8), (node.others[0],))
 
 
-def test_what_it_is_given_under_the_new_round_stays() -> None:
+def test_a_hint_from_the_new_round_is_kept() -> None:
     node = stand_in()
     later = _held_elsewhere(node, round=5)
 
@@ -833,8 +831,8 @@ def test_what_it_is_given_under_the_new_round_stays() -> None:
     assert node.node.replica.hints.targets_of(later.key) == [node.others[0]]
 
 
-def test_an_old_copy_goes_away_also_when_it_was_moved_in_the_same_turn() -> None:
-    """A page comes and a tick follows, before anything is committed."""
+def test_a_stale_record_is_dropped_even_if_it_was_moved_in_the_same_turn() -> None:
+    """A page and a tick are processed before any commit."""
     node = stand_in()
     first, second, owner = _owned_behind(node)
     node.receive(owner, StoreReplica(1, 1000, 1, 0, first, record(b"an old one, too")))
@@ -858,7 +856,7 @@ def test_an_old_copy_goes_away_also_when_it_was_moved_in_the_same_turn() -> None
 
 
 def _owned_behind(node: NodeOfFive) -> tuple[bytes, bytes, str]:
-    """Two keys of a partition that it owns, behind the one that it does not, and another owner of that."""
+    """Return two keys of an owned partition that follows the hinted one, and another owner of it."""
     keys: dict[int, bytes] = {}
     for number in range(100_000):
         key = node.key_of(b"owned-%d" % number)
@@ -871,8 +869,8 @@ def _owned_behind(node: NodeOfFive) -> tuple[bytes, bytes, str]:
     raise AssertionError("there is none")
 
 
-def test_an_old_copy_is_noticed_also_where_it_was_only_just_taken() -> None:
-    """Both in one turn: nothing is committed yet."""
+def test_staleness_is_detected_for_a_record_that_was_just_stored() -> None:
+    """Both happen in one turn, before any commit."""
     node = NodeOfFive(owning=False)
     old = StoreHint(2, 1000, 1, 0, node.key, record(b"removed since"), (node.others[0],))
 
@@ -882,8 +880,8 @@ def test_an_old_copy_is_noticed_also_where_it_was_only_just_taken() -> None:
     assert node.store.get(node.key) is None
 
 
-def test_what_a_fallback_has_minted_itself_stays_when_it_hears_the_round() -> None:
-    """It has seen nothing else, so it cannot be what was removed."""
+def test_a_fallback_keeps_its_own_writes_when_it_learns_the_round() -> None:
+    """Such a write has no earlier history, so it cannot have been reaped."""
     node = NodeOfFive(owning=False, down=3)
     begun = node.submit(put(1, node.name, b"mine"))
     ((fallback, held),) = sent(begun, StoreHint)
@@ -899,7 +897,7 @@ def test_what_a_fallback_has_minted_itself_stays_when_it_hears_the_round() -> No
     assert node.node.replica.hints.targets_of(node.key)
 
 
-def test_an_owner_that_refuses_what_is_handed_over_under_an_old_round_ends_it() -> None:
+def test_a_hint_rejected_for_an_old_round_is_dropped() -> None:
     node = stand_in()
     ((owner, over),) = sent(node.advance(0), ReplayHint)
 
@@ -911,7 +909,7 @@ def test_an_owner_that_refuses_what_is_handed_over_under_an_old_round_ends_it() 
     assert (node.store.get(node.key), node.hint_backlog) == (None, {})
 
 
-def test_one_round_behind_what_is_held_is_no_old_copy() -> None:
+def test_a_hint_one_round_behind_is_not_stale() -> None:
     node = stand_in()
 
     node.receive(node.others[1], _held_elsewhere(node, round=1))
@@ -920,7 +918,7 @@ def test_one_round_behind_what_is_held_is_no_old_copy() -> None:
     assert node.store.get(node.key) is not None
 
 
-def test_a_fallback_that_holds_nothing_takes_the_round_as_it_is() -> None:
+def test_an_empty_fallback_adopts_the_round() -> None:
     """Its disk may have been lost."""
     node = NodeOfFive(owning=False)
 
@@ -931,7 +929,7 @@ def test_a_fallback_that_holds_nothing_takes_the_round_as_it_is() -> None:
     assert node.store.get(later.key) is not None
 
 
-def test_a_node_outside_the_layout_is_not_believed_to_be_ahead_of_a_fallback() -> None:
+def test_a_fallback_ignores_a_higher_round_from_outside_the_layout() -> None:
     node = LoneNode(view(others="bcdef", layout="abcde"))
     key = next(
         key
@@ -947,15 +945,15 @@ def test_a_node_outside_the_layout_is_not_believed_to_be_ahead_of_a_fallback() -
     assert node.node.replica.partitions.recovering == []
 
 
-# Partitions that change hands
+# Rebalancing
 
 
 def newcomer() -> RecoveringNode:
-    """Node `d`, which takes partitions over from `a`, `b` and `c` under the second layout."""
+    """Return node `d`, which takes over partitions from `a`, `b` and `c` under the second layout."""
     return RecoveringNode(view("d", "abc", layout=layout_changing("abc", "abcd")))
 
 
-def test_who_takes_a_partition_over_has_all_when_the_owner_that_leaves_it_has_given_all() -> None:
+def test_a_transfer_from_the_outgoing_owner_is_sufficient() -> None:
     node = newcomer()
     taken = node.recovering
     placement = node.node.placement
@@ -971,7 +969,7 @@ def test_who_takes_a_partition_over_has_all_when_the_owner_that_leaves_it_has_gi
     assert node.recovering == []
 
 
-def test_an_owner_that_leaves_and_is_not_sure_of_its_copy_is_not_enough() -> None:
+def test_a_transfer_from_a_recovering_outgoing_owner_is_not_sufficient() -> None:
     node = newcomer()
     first = node.recovering[0]
 
@@ -981,7 +979,7 @@ def test_an_owner_that_leaves_and_is_not_sure_of_its_copy_is_not_enough() -> Non
     assert first in node.recovering
 
 
-def test_nothing_is_given_to_who_has_adopted_another_layout() -> None:
+def test_no_page_is_served_to_a_node_with_another_layout() -> None:
     node = LoneNode()
     node.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record()))
 
@@ -990,7 +988,7 @@ def test_nothing_is_given_to_who_has_adopted_another_layout() -> None:
     assert page == PartitionPage(9, 0, False, 0, (), last=False, layout=1)
 
 
-def test_what_is_given_under_another_layout_counts_for_nothing() -> None:
+def test_a_page_from_another_layout_is_ignored() -> None:
     node = newcomer()
     assert node.asked_for is not None
     peer, asked = node.asked_for
@@ -1002,7 +1000,7 @@ def test_what_is_given_under_another_layout_counts_for_nothing() -> None:
     assert node.node.replica.partitions[asked.partition].transfers == {}
 
 
-def test_no_more_is_asked_for_before_a_giver_has_served_its_clients() -> None:
+def test_the_next_request_waits_for_the_delay_set_by_the_source() -> None:
     node = RecoveringNode()
     assert node.asked_for is not None
     (peer, asked), node.asked_for = node.asked_for, None
@@ -1017,8 +1015,8 @@ def test_no_more_is_asked_for_before_a_giver_has_served_its_clients() -> None:
     assert node.asked_for is not None
 
 
-def test_a_giver_whose_clients_wait_lets_others_wait_longer() -> None:
-    """It gives as fast as it can when nobody asks anything of it."""
+def test_a_source_with_waiting_clients_sets_a_longer_delay() -> None:
+    """An idle source sends at full speed."""
     rests = []
     for slow in (False, True):
         node = LoneNode(store=MemoryStore())

@@ -1,4 +1,4 @@
-"""Requests for keys that change hands: W of the owners until now have a write, and W of those to be."""
+"""Requests during rebalancing: a write needs W of the current owners and W of the incoming owners."""
 
 import pytest
 from support.nodes import LoneNode, get, layout_changing, put, request_id, responses, sent, view
@@ -16,7 +16,7 @@ REST = at_rest(LEAVING)
 
 
 class Coordinator(LoneNode):
-    """Node `a`, under the first layout, and a key that it leaves to `d`: `name` for clients."""
+    """Node `a` under the first layout, and a key that moves to `d`. `name` is the client key."""
 
     def __init__(self) -> None:
         super().__init__(view(others="bcd"))
@@ -30,7 +30,7 @@ class Coordinator(LoneNode):
         return self.step(ViewChanged(view(others="bcd", layout=layout, number=layout.number, down=down)))
 
     def stored(self, effects: list[Effect], *peers: str) -> list[Effect]:
-        """What follows when these say that they have what they are sent there."""
+        """Acknowledge the writes sent to these nodes, and return the effects."""
         numbers = {to: message.request for to, message in sent(effects, StoreReplica)}  # type: ignore[attr-defined]
         return [effect for peer in peers for effect in self.receive(peer, ReplicaStored(numbers[peer]))]
 
@@ -38,10 +38,8 @@ class Coordinator(LoneNode):
 @pytest.mark.parametrize(
     ("w", "not_enough", "enough"), [(1, "", "d"), (1, "", "b"), (2, "d", "b"), (2, "b", "c"), (3, "bc", "d")]
 )
-def test_a_put_is_done_when_w_owners_until_now_have_it_and_w_of_those_to_be(
-    w: int, not_enough: str, enough: str
-) -> None:
-    """The coordinator is one of the former."""
+def test_a_put_needs_w_current_owners_and_w_incoming_owners(w: int, not_enough: str, enough: str) -> None:
+    """The coordinator is a current owner."""
     node = Coordinator()
     node.adopts(TAKING)
 
@@ -54,7 +52,7 @@ def test_a_put_is_done_when_w_owners_until_now_have_it_and_w_of_those_to_be(
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_a_put_under_way_when_its_key_begins_to_change_hands_goes_to_all_owners_of_both_kinds() -> None:
+def test_a_put_in_flight_when_its_key_starts_to_move_goes_to_both_owner_sets() -> None:
     node = Coordinator()
     before = node.submit(put(1, node.name, w=3))
     node.stored(before, "b")
@@ -68,7 +66,7 @@ def test_a_put_under_way_when_its_key_begins_to_change_hands_goes_to_all_owners_
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_a_get_under_way_when_others_begin_to_answer_reads_asks_those() -> None:
+def test_a_get_in_flight_when_reads_move_queries_the_new_owners() -> None:
     node = Coordinator()
     node.adopts(TAKING)
 
@@ -79,7 +77,7 @@ def test_a_get_under_way_when_others_begin_to_answer_reads_asks_those() -> None:
     assert sorted(to for to, _ in sent(again, FetchReplica)) == ["b", "c", "d"]
 
 
-def test_a_listing_under_way_when_others_begin_to_answer_reads_asks_those() -> None:
+def test_a_listing_in_flight_when_reads_move_queries_the_new_owners() -> None:
     node = Coordinator()
     node.adopts(TAKING)
 
@@ -91,7 +89,7 @@ def test_a_listing_under_way_when_others_begin_to_answer_reads_asks_those() -> N
     assert node.busy == {"requests without an answer": 1, "operations": 1}
 
 
-def test_requests_for_keys_whose_owners_stay_go_on_as_they_were() -> None:
+def test_requests_for_keys_that_do_not_move_are_unaffected() -> None:
     node = Coordinator()
     stays = next(
         name for name in (b"%d" % number for number in range(99)) if not TAKING.others[node.partition_of(name)]
@@ -105,8 +103,8 @@ def test_requests_for_keys_whose_owners_stay_go_on_as_they_were() -> None:
 
 
 @pytest.mark.parametrize("w", [1, 2])
-def test_a_coordinator_that_owns_the_key_no_more_is_none_of_the_w_that_have_a_put(w: int) -> None:
-    """All owners are there: who reads R of them, with R+W > N, has to see it."""
+def test_a_coordinator_that_no_longer_owns_the_key_does_not_count_toward_w(w: int) -> None:
+    """All owners are up, so a read with R+W > N must see the write."""
     node = Coordinator()
     node.adopts(TAKING)
     node.submit(put(1, node.name, w=w))
@@ -118,8 +116,8 @@ def test_a_coordinator_that_owns_the_key_no_more_is_none_of_the_w_that_have_a_pu
     assert (responses(again), responses(early)) == ([], [])
 
 
-def test_a_put_that_a_replica_has_refused_under_a_later_layout_goes_to_it_again_when_that_is_adopted() -> None:
-    """It has just been started, and refuses all that is older: also where the owners stay."""
+def test_a_put_rejected_under_a_later_layout_is_resent_after_adopting_it() -> None:
+    """A newly started replica rejects all older layouts, even for partitions that do not move."""
     node = Coordinator()
     names = (b"%d" % number for number in range(99))
     stays = next(name for name in names if not TAKING.others[node.partition_of(name)])

@@ -21,7 +21,7 @@ def cluster() -> Iterator[Local]:
         yield started
 
 
-def test_every_node_compares_all_that_it_owns_with_the_others(cluster: Local) -> None:
+def test_every_node_compares_all_its_partitions(cluster: Local) -> None:
     repaired = cluster.json("repair")
 
     assert [(each["name"], each["compared"], each["total"], each["failed"]) for each in repaired] == [
@@ -29,7 +29,7 @@ def test_every_node_compares_all_that_it_owns_with_the_others(cluster: Local) ->
     ]
 
 
-def test_for_people_there_is_a_table_and_nothing_else(cluster: Local) -> None:
+def test_human_readable_output_is_only_a_table(cluster: Local) -> None:
     done = cluster.run("repair", "b")
 
     assert (done.returncode, done.stderr) == (0, b"")
@@ -60,14 +60,14 @@ def test_one_partition_is_compared_by_its_owners(cluster: Local) -> None:
         ("7" * 5_000, "there is no partition 777777777: use 0 to 255"),
     ],
 )
-def test_what_does_not_exist_is_one_line_and_exit_2(cluster: Local, target: str, says: str) -> None:
+def test_an_unknown_target_is_a_one_line_error_with_exit_code_2(cluster: Local, target: str, says: str) -> None:
     done = cluster.run("repair", target)
 
     assert (done.returncode, done.stdout, done.stderr.count(b"\n")) == (2, b"", 1)
     assert says in done.stderr.decode()
 
 
-def test_who_is_down_is_named_and_exit_1() -> None:
+def test_a_down_node_is_named_and_the_exit_code_is_1() -> None:
     with local("--memory", f"--port={free_ports(3)}") as cluster:
         cluster.run("put", "greeting", "hello")
         os.kill(cluster.nodes[2]["pid"], signal.SIGKILL)

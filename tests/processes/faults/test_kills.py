@@ -1,4 +1,4 @@
-"""Real nodes are killed and stopped under load: service goes on, and what was acknowledged is there."""
+"""Killing and stopping real nodes under load preserves availability and acknowledged writes."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,11 +18,11 @@ from zdynamo.devtools.local_cluster import Child
 
 STOPPED_WITHIN_SECONDS = 2.0
 WITHOUT_SERVICE_SECONDS_MAX = 1.0
-ENOUGH = 100  # writes, to mean something
+ENOUGH = 100  # Minimum number of writes for a meaningful check.
 
 
 class Load:
-    """Four writers that record what they are told."""
+    """Four writers that record their results."""
 
     def __init__(self, trio: list[Child]) -> None:
         self._client = LoadClient("client", [node.address for node in trio], 2000)
@@ -30,7 +30,7 @@ class Load:
 
     @contextmanager
     def going_on(self) -> Iterator[None]:
-        """It runs for the length of the block, and has written enough before and in it."""
+        """Run the load during the block, with at least `ENOUGH` writes both before and within it."""
         from_ms = int(self._recorder.now_ms())
         plan = LoadPlan(workers=4, rate=2_000, deadline_ms=2000, strict=0)
         with working(plan, [self._client], self._recorder, seed=1):
@@ -43,21 +43,21 @@ class Load:
         wait_until(lambda: self._recorder.acknowledged() >= had + ENOUGH)
 
     def verdict(self) -> Verdict:
-        """Every key is read from all its replicas."""
+        """Read every key from all its replicas, and check the result."""
         converge(self._client.client, written_keys(self._recorder.lines), self._recorder)
         self._client.close()
         return judge(self._recorder.lines)
 
 
 @pytest.mark.slow
-def test_puts_and_gets_go_on_through_every_remaining_node_when_one_is_killed(nodes: Nodes) -> None:
+def test_every_surviving_node_serves_requests_after_a_kill(nodes: Nodes) -> None:
     trio = nodes.trio()
     with Client(trio[0].address) as client:
         client.put("before", "kept")
 
     kill(trio[2])
 
-    for node in trio[:2]:  # at once: nobody has noticed yet
+    for node in trio[:2]:  # Before the failure is detected.
         with Client(node.address, deadline_ms=2000) as client:
             for number in range(20):
                 client.put(f"{node.name}-{number}", number)
@@ -82,7 +82,7 @@ def test_a_killed_node_stops_service_for_less_than_a_second(nodes: Nodes) -> Non
     assert verdict.longest_without_service_of_one_worker_s < WITHOUT_SERVICE_SECONDS_MAX
 
 
-def test_a_killed_node_has_its_data_when_it_is_back(nodes: Nodes) -> None:
+def test_a_killed_node_keeps_its_data(nodes: Nodes) -> None:
     trio = nodes.trio()
     with Client(trio[0].address) as client:
         for number in range(ENOUGH):
@@ -94,12 +94,12 @@ def test_a_killed_node_has_its_data_when_it_is_back(nodes: Nodes) -> None:
     kill(trio[0])
     kill(trio[1])
 
-    with Client(trio[2].address) as client:  # its own copies: nobody else is there
+    with Client(trio[2].address) as client:  # The other nodes are down, so this reads the local replicas.
         assert [client.get(f"key-{number}", r=1).value for number in range(ENOUGH)] == list(range(ENOUGH))
 
 
 @pytest.mark.slow
-def test_sigterm_under_load_ends_a_node_in_time_and_loses_nothing(nodes: Nodes) -> None:
+def test_sigterm_under_load_stops_a_node_in_time_and_loses_nothing(nodes: Nodes) -> None:
     trio = nodes.trio()
     load = Load(trio)
 

@@ -1,4 +1,4 @@
-"""Requests that a cut link holds up: when it heals, long after their deadline, they are not carried out any more."""
+"""Requests delayed past their deadline by a cut link are not executed when the link heals."""
 
 import time
 from collections.abc import Iterator
@@ -15,17 +15,17 @@ from zdynamo.protocol.client import Done, Put
 
 pytestmark = pytest.mark.slow
 
-HELD_SECONDS = 6.0  # the cut lasts longer than a node waits for a silent client
+HELD_SECONDS = 6.0  # Longer than a node's timeout for an unresponsive client.
 DEADLINE_MS = 2_000
 KEYS = 60
-SOME = 20  # few enough to be put before the silent node is called down
-HANDED_SECONDS = 0.1  # a put that took longer was handed to another owner as well
+SOME = 20  # Few enough to complete before the unresponsive node is marked down.
+HANDED_SECONDS = 0.1  # A slower put was also forwarded to a second owner.
 
 
 @pytest.fixture
 def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ChaosCluster]:
-    """`param`: how many nodes."""
-    soon = {"storage": {"reap_interval_ms": 100}}  # what is deleted, and who deleted it, is soon forgotten
+    """Yield a cluster with `request.param` nodes."""
+    soon = {"storage": {"reap_interval_ms": 100}}  # Reap tombstones, and their request IDs, quickly.
     with ChaosCluster(
         nodes=request.param, clients=2, folder=tmp_path, seed=1, settings=soon, memory=True, needs={"relay"}
     ) as started:
@@ -34,14 +34,14 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ChaosClu
 
 
 def is_remembered(client: LoadClient, key: str) -> bool:
-    """Whether any owner still has a record of it."""
+    """Return True if any owner still has a record of the key."""
     return any(replica.digest for replica in client.client.explain(key).replicas)
 
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)
-def test_a_delete_that_its_client_has_repeated_elsewhere_takes_no_later_write_with_it(cluster: ChaosCluster) -> None:
+def test_a_delayed_delete_that_was_retried_elsewhere_erases_no_later_write(cluster: ChaosCluster) -> None:
     cut_off, other = clients_of(cluster, DEADLINE_MS)
-    for number in range(KEYS):  # over connections to all nodes
+    for number in range(KEYS):  # Open connections to all nodes.
         cut_off.client.put(f"key-{number}", b"old")
     cluster.impair([ImpairedLink(cut_off.name, "a", Impairment(cut="silent"))])
     began = time.monotonic()
@@ -54,7 +54,7 @@ def test_a_delete_that_its_client_has_repeated_elsewhere_takes_no_later_write_wi
         other.client.put(key, b"new")
     wait_until(lambda: time.monotonic() - began > HELD_SECONDS)
     cluster.impair([])
-    wait_until(lambda: time.monotonic() - began > HELD_SECONDS + 1)  # what was held up is there by now
+    wait_until(lambda: time.monotonic() - began > HELD_SECONDS + 1)  # The delayed requests have now arrived.
     found = [other.client.get(key, r=3).siblings for key in repeated]
     cut_off.close()
     other.close()
@@ -64,7 +64,7 @@ def test_a_delete_that_its_client_has_repeated_elsewhere_takes_no_later_write_wi
 
 
 @pytest.mark.parametrize("cluster", [5], indirect=True)
-def test_a_put_that_a_node_has_handed_to_another_owner_instead_does_not_come_back(cluster: ChaosCluster) -> None:
+def test_a_delayed_forwarded_put_does_not_resurrect_a_key(cluster: ChaosCluster) -> None:
     one, other = clients_of(cluster, DEADLINE_MS)
     owners = {f"key-{number}": owners_of(one, f"key-{number}") for number in range(KEYS)}
     foreign = [key for key, names in owners.items() if "a" not in names and "b" in names]
@@ -86,13 +86,13 @@ def test_a_put_that_a_node_has_handed_to_another_owner_instead_does_not_come_bac
 
 
 def owners_of(client: LoadClient, key: str) -> list[str]:
-    """By name."""
+    """Return the names of the key's owners."""
     names = {member.record.id: member.record.name for member in client.client.members()}
     return [names[owner] for owner in client.client.explain(key).owners]
 
 
 def put_at(address: str, key: str) -> float:
-    """Through exactly that node; the seconds that it took."""
+    """Put through a specific node, and return the latency in seconds."""
     began = time.monotonic()
     ask(address, lambda request: Put(request, "", DEADLINE_MS, "default", key.encode(), b"late", ""), Done, DEADLINE_MS)
     return time.monotonic() - began

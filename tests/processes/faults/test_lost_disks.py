@@ -1,4 +1,4 @@
-"""Real nodes lose their disk, or are given an old copy of it: they get all back, and answer as before."""
+"""Real nodes recover all their data after starting with an empty or stale data directory."""
 
 import shutil
 
@@ -21,13 +21,13 @@ def fill(node: Child) -> None:
 
 
 def has_all_alone(node: Child) -> bool:
-    """Read from nobody else."""
+    """Return True if the node serves all keys without its peers."""
     with Client(node.address) as client:
         return [client.get(f"key-{number}", r=1).value for number in range(KEYS)] == list(range(KEYS))
 
 
 @pytest.mark.parametrize("lost", ["store", "whole folder"])
-def test_a_node_with_a_lost_disk_gets_all_back_and_answers_for_absent_keys(nodes: Nodes, lost: str) -> None:
+def test_a_wiped_node_recovers_its_data_and_serves_absent_keys(nodes: Nodes, lost: str) -> None:
     trio = nodes.trio()
     fill(trio[0])
     kill(trio[2])
@@ -44,7 +44,7 @@ def test_a_node_with_a_lost_disk_gets_all_back_and_answers_for_absent_keys(nodes
     assert has_all_alone(trio[2])
 
 
-def test_another_machine_takes_the_place_of_a_dead_one_and_gets_its_data(nodes: Nodes) -> None:
+def test_a_replacement_node_receives_the_data_of_a_dead_one(nodes: Nodes) -> None:
     first, second, third = nodes.trio()
     fill(first)
     kill(third)
@@ -57,7 +57,7 @@ def test_another_machine_takes_the_place_of_a_dead_one_and_gets_its_data(nodes: 
     assert has_all_alone(fourth)
 
 
-def test_an_old_copy_of_a_data_folder_gets_what_was_written_since(nodes: Nodes) -> None:
+def test_a_stale_data_directory_receives_later_writes(nodes: Nodes) -> None:
     trio = nodes.trio()
     wait_until(lambda: all(sees_all_alive(node, trio) for node in trio))
     terminate(trio[2])
@@ -78,7 +78,7 @@ def test_an_old_copy_of_a_data_folder_gets_what_was_written_since(nodes: Nodes) 
     assert has_all_alone(trio[2])
 
 
-def test_a_copy_taken_while_the_node_ran_and_restored_without_a_start_in_between_gets_what_was_written_since(
+def test_a_directory_copied_during_the_latest_run_receives_later_writes(
     nodes: Nodes,
 ) -> None:
     trio = nodes.trio()
@@ -99,7 +99,7 @@ def test_a_copy_taken_while_the_node_ran_and_restored_without_a_start_in_between
 
 
 @pytest.mark.parametrize("end", ["kill -9", "SIGTERM"])
-def test_a_node_that_was_only_stopped_compares_nothing(trio: Trio, end: str) -> None:
+def test_a_cleanly_stopped_node_skips_recovery(trio: Trio, end: str) -> None:
     fill(trio.first)
     kill(trio.third) if end == "kill -9" else terminate(trio.third)
 
