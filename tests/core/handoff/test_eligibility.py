@@ -187,7 +187,7 @@ def test_a_restart_does_not_make_up_for_what_was_lost() -> None:
 def test_what_is_held_from_two_rounds_before_goes_when_an_owner_tells_the_round() -> None:
     """It was there before the disk was set back: all owners would refuse it."""
     held = NodeOfFive(owning=False)
-    held.holds(held.others[0])
+    held.store_hint(held.others[0])
     node = fallback(store=held.store)
     node.node.replica.partitions.mark_rounds(lost=True)
 

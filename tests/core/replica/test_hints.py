@@ -121,11 +121,7 @@ def test_hints_are_recounted_after_a_restart() -> None:
             hints.add(target, key(number), 100 + number)
     store.commit()
 
-    assert (
-        index(store).hint_backlog
-        == hints.held
-        == {"b": HintBacklog(3, 303), "long-name-of-a-node": HintBacklog(2, 201)}
-    )
+    assert index(store).held == hints.held == {"b": HintBacklog(3, 303), "long-name-of-a-node": HintBacklog(2, 201)}
 
 
 def test_new_hints_are_counted_by_partition() -> None:
