@@ -39,7 +39,7 @@ ALLOWED = name_sets({
     "__init__": "client merge",
     "simulation": "client core errors keyspace protocol storage system",
     "backup": "admin client compat console core errors keyspace parsing protocol server storage system",
-    "devtools": "admin compat errors keyspace protocol server system",
+    "devtools": "admin client compat errors keyspace protocol server system",
     "http": "admin client compat config errors keyspace parsing protocol security server system tracing",
     "compat": "admin client config core errors keyspace protocol simulation system",
     "testing": "compat simulation",

@@ -7,18 +7,25 @@ values. Compare configurations with the same durability:
     in memory at two nodes                             zdynamo, memory    Redis, WAIT 1
     on disk (fsync) at two nodes                       zdynamo, fsync     etcd, fsync
 
-The systems run sequentially, and the median of the rounds is reported. The client shares the CPUs with them, so the
-table includes its CPU time per operation. Data is stored under TMPDIR, which must be on a disk for fsync to have a
-realistic cost.
+A row is OP[-DRIVER]:IN_FLIGHT. OP is put, get or mixed (half of each). By default, one minimal client pipelines the
+requests. The driver "connections" uses one independent client per request in flight. The driver "async" uses zdynamo's
+AsyncClient with one task per request, and is compared with the other systems' minimal client.
+
+Each round starts every system in turn, in alternating order. All figures are medians over the rounds. A ratio divides
+zdynamo's throughput by a baseline's in the same round. The client shares the CPUs with the nodes, so the table includes
+its CPU time. Data is stored under TMPDIR, which must be on a disk for fsync to have a realistic cost.
 
     tools/peers.py
-    tools/peers.py --etcd ~/etcd/bin/etcd --in-flight 64 --rounds 5 --json
+    tools/peers.py --etcd etcd ~/etcd/bin/etcd --systems fsync etcd --rows get:1 put-connections:64 --json
 """
 
 import argparse
+import platform
+import re
 import sys
-import time
-from collections.abc import Callable, Iterator
+import sysconfig
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from itertools import product
@@ -26,19 +33,21 @@ from pathlib import Path
 from shutil import which
 from statistics import median
 
+from benchmarks.systems.etcd import etcd
+from benchmarks.systems.ours import zdynamo
+from benchmarks.systems.redis import redis
+from benchmarks.systems.system import NAMES, VALUE_BYTES, Sample, System, SystemFailed, Workload, version_of
 from harness.progress import ProgressBar
 from harness.verdict import conclude
 from msgspec import Struct
-from rivals.etcd import etcd
-from rivals.ours import zdynamo
-from rivals.redis import redis
-from rivals.system import NAMES, VALUE_BYTES, System, SystemFailed
 
+from zdynamo import __version__
 from zdynamo.console import note, show_table
 
 IN_FLIGHT_MAX = 256  # More would require several connections to etcd.
-
-Start = Callable[[], AbstractContextManager[System]]
+LEVELS = (1, 64, 256)
+EXTRA_ROWS = ("mixed:64", "put-connections:64", "get-connections:64", "put-async:64", "get-async:64")
+SYSTEMS = ("memory", "redis", "fsync", "etcd")
 
 
 class Peer(Struct):
@@ -47,12 +56,21 @@ class Peer(Struct):
     title: str
     programs: tuple[str, ...]  # Alternative executable names.
     start: Callable[[str], AbstractContextManager[System]]
+    counterpart: str  # The title of the zdynamo configuration with the same durability.
 
 
 PEERS = {
-    "redis": Peer("Redis, WAIT 1", ("redis-server", "valkey-server"), redis),
-    "etcd": Peer("etcd, fsync", ("etcd",), etcd),
+    "redis": Peer("Redis, WAIT 1", ("redis-server", "valkey-server"), redis, "zdynamo, memory"),
+    "etcd": Peer("etcd, fsync", ("etcd",), etcd, "zdynamo, fsync"),
 }
+
+
+class Installation(Struct):
+    """A system that is available for measurement."""
+
+    version: str
+    start: Callable[[], AbstractContextManager[System]]
+    counterpart: str = ""  # Empty for zdynamo.
 
 
 class Row(Struct):
@@ -64,83 +82,137 @@ class Row(Struct):
     ops_s: float
     client_us: float  # Client CPU time per operation.
     errors: int
+    p99_ms: float
+    ratios: dict[str, float]  # Throughput relative to each baseline with the same durability.
 
 
 class Comparison(Struct):
     """The results of a run."""
 
     results: list[Row]
+    versions: dict[str, str]
+    rounds: int
+    seconds: float
 
     @property
     def holds(self) -> bool:
-        return all(row.ops_s and not row.errors for row in self.results)
+        return bool(self.results) and all(row.ops_s and not row.errors for row in self.results)
 
 
-def present(paths: dict[str, str | None]) -> Iterator[tuple[str, Start]]:
-    """Yield each available system's title and start function, and report missing systems. `paths` overrides PATH."""
-    yield "zdynamo, memory", partial(zdynamo, fsync=False)
-    yield "zdynamo, fsync", partial(zdynamo, fsync=True)
-    for name, peer in PEERS.items():
-        programs = [path] if (path := paths[name]) else peer.programs
-        found = next(filter(None, map(which, programs)), None)
-        if found:
-            yield peer.title, partial(peer.start, str(Path(found).absolute()))
-        else:
-            note(f"{name}: not found; install it, or --{name} PATH")
+def present(
+    paths: Mapping[str, Sequence[str] | None], systems: Sequence[str] = SYSTEMS
+) -> Iterator[tuple[str, Installation]]:
+    """Yield each available system with its title, and report missing systems. `paths` overrides PATH."""
+    for name in systems:
+        if name not in PEERS:
+            yield f"zdynamo, {name}", Installation(__version__, partial(zdynamo, fsync=name == "fsync"))
+            continue
+        peer = PEERS[name]
+        programs = paths.get(name) or [next(filter(which, peer.programs), name)]
+        for program in programs:
+            if found := which(program):
+                version = version_of(found)
+                title = peer.title.replace(",", f" {version},") if len(programs) > 1 else peer.title
+                yield title, Installation(version, partial(peer.start, str(Path(found).absolute())), peer.counterpart)
+            else:
+                note(f"{program} was not found: install it, or pass --{name} PATH")
 
 
-def measure(starts: dict[str, Start], levels: list[int], seconds: float, rounds: int) -> Comparison:
-    """Measure every system at each concurrency level. Raises: ClusterFailed, WarmUpFailed, SystemFailed."""
-    turns: dict[tuple[str, int, str], list[tuple[float, float, int]]] = {
-        each: [] for each in product(("put", "get"), levels, starts)
-    }
-    with ProgressBar(rounds * len(starts)) as bar:
-        for title, start in list(starts.items()) * rounds:
-            bar.say(title)
-            with start() as system:
-                if len(system.read_back(NAMES[-1])) != VALUE_BYTES:
-                    raise SystemFailed(f"{title}: what was put is not there")
-                for op, level in product(("put", "get"), levels):
-                    turns[op, level, title].append(turn(system, op, level, seconds))
-            bar.step()
-    return Comparison([row_of(*each, found) for each, found in turns.items()])
+def parse_row(text: str) -> Workload:
+    """Parse a row such as `put:64` or `get-async:1`. Raises: ArgumentTypeError."""
+    match = re.fullmatch(r"(put|get|mixed)(?:-(connections|async))?:(\d+)", text)
+    if not match or not 0 < int(match[3]) <= IN_FLIGHT_MAX:
+        raise argparse.ArgumentTypeError(f"invalid row {text!r}: use OP[-DRIVER]:N with N from 1 to {IN_FLIGHT_MAX}")
+    return Workload(match[1], int(match[3]), match[2] or "")
 
 
-def turn(system: System, op: str, in_flight: int, seconds: float) -> tuple[float, float, int]:
-    """Measure operations per second, client CPU microseconds per operation, and the number of errors."""
-    began = time.process_time()
-    measured = system.measure(op, in_flight, seconds)
-    return measured.ops_s, 1e6 * (time.process_time() - began) / measured.requests, measured.errors
+def workloads_at(levels: Sequence[int] | None = None) -> list[Workload]:
+    """Return puts and gets at the given concurrency levels, or by default the complete set of rows."""
+    plain = [Workload(op, level) for op, level in product(("put", "get"), levels or LEVELS)]
+    return plain if levels else [*plain, *map(parse_row, EXTRA_ROWS)]
 
 
-def row_of(op: str, in_flight: int, system: str, turns: list[tuple[float, float, int]]) -> Row:
-    ops_s, client_us, errors = zip(*turns, strict=True)
-    return Row(op, in_flight, system, round(median(ops_s)), round(median(client_us), 1), sum(errors))
+def measure(systems: dict[str, Installation], workloads: list[Workload], seconds: float, rounds: int) -> Comparison:
+    """Measure every workload on every system. Raises: ClusterFailed, SystemFailed."""
+    samples: defaultdict[tuple[Workload, str], list[Sample]] = defaultdict(list)
+    for_baselines = [_for_baseline(workload) for workload in workloads]
+    with ProgressBar(rounds * len(systems)) as bar:
+        for number in range(rounds):
+            for title in reversed(systems) if number % 2 else systems:
+                bar.say(title)
+                with systems[title].start() as system:
+                    if len(system.read_back(NAMES[-1])) != VALUE_BYTES:
+                        raise SystemFailed(f"{title} did not return a value that it had stored")
+                    for workload in dict.fromkeys(for_baselines if systems[title].counterpart else workloads):
+                        samples[workload, title].append(system.measure(workload, seconds))
+                bar.step()
+    rows = []
+    for workload, title in product(dict.fromkeys(workloads + for_baselines), systems):
+        baselines = [name for name, other in systems.items() if other.counterpart == title]
+        if own := samples[workload, title]:
+            others = {name: samples[_for_baseline(workload), name] for name in baselines}
+            rows.append(summarize(workload, title, own, others))
+    versions = {title: installation.version for title, installation in systems.items()}
+    return Comparison(rows, versions | {"Python": _python_version()}, rounds, seconds)
+
+
+def _for_baseline(workload: Workload) -> Workload:
+    return Workload(workload.op, workload.in_flight) if workload.driver == "async" else workload
+
+
+def _python_version() -> str:
+    is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return platform.python_version() + (" (--enable-optimizations)" if is_optimized else "")
+
+
+def summarize(workload: Workload, title: str, samples: list[Sample], baselines: dict[str, list[Sample]]) -> Row:
+    """Reduce one sample per round to medians. A baseline that failed a whole round has no ratio."""
+    return Row(
+        workload.name,
+        workload.in_flight,
+        title,
+        ops_s=round(median(sample.ops_s for sample in samples)),
+        client_us=round(median(sample.client_us for sample in samples), 1),
+        errors=sum(sample.errors for sample in samples),
+        p99_ms=round(median(sample.p99_ms for sample in samples), 2),
+        ratios={
+            name: round(median(own.ops_s / other.ops_s for own, other in zip(samples, others, strict=True)), 3)
+            for name, others in baselines.items()
+            if all(other.ops_s for other in others)
+        },
+    )
 
 
 def show(comparison: Comparison) -> None:
-    columns = ("OP", "IN FLIGHT", "SYSTEM", "OPS/S", "CLIENT US/OP", "ERRORS")
-    cells = [
-        (row.op, row.in_flight, row.system, f"{row.ops_s:,}", row.client_us, row.errors) for row in comparison.results
-    ]
+    columns = ("OP", "IN FLIGHT", "SYSTEM", "OPS/S", "P99 MS", "CLIENT US/OP", "ERRORS", "RATIO")
+    cells = []
+    for row in comparison.results:
+        ratios = " ".join(f"{ratio:.2f}" for ratio in row.ratios.values())
+        cells.append(
+            (row.op, row.in_flight, row.system, f"{row.ops_s:,}", row.p99_ms, row.client_us, row.errors, ratios)
+        )
     show_table(columns, cells, right=("IN FLIGHT", *columns[3:]))
+    note("; ".join(f"{title}: {version}" for title, version in comparison.versions.items()))
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument(
-        "--in-flight", type=int, nargs="+", default=[1, 16, 64], metavar="N", help="concurrent requests"
-    )
-    parser.add_argument("--seconds", type=float, default=3.0, metavar="N", help="per measurement; default %(default)s")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="number of rounds; the median is reported")
-    for name, peer in PEERS.items():
-        parser.add_argument(f"--{name}", metavar="PATH", help=f"{' or '.join(peer.programs)}, if not on PATH")
+    rows = parser.add_mutually_exclusive_group()
+    rows.add_argument("--in-flight", type=int, nargs="+", metavar="N", help="measure only put:N and get:N")
+    rows.add_argument("--rows", type=parse_row, nargs="+", metavar="ROW", help="measure only these rows")
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="memory and fsync are zdynamo")
+    parser.add_argument("--seconds", type=float, default=0.8, metavar="N", help="per measurement; default %(default)s")
+    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="number of rounds; default %(default)s")
+    for name in PEERS:
+        parser.add_argument(f"--{name}", nargs="+", action="extend", metavar="PATH", help="one executable per version")
     parser.add_argument("--json", action="store_true", help="print JSON")
-    given = parser.parse_args()
-    if not all(0 < level <= IN_FLIGHT_MAX for level in given.in_flight):
-        parser.error(f"--in-flight takes 1 to {IN_FLIGHT_MAX}")
-    starts = dict(present(vars(given)))
-    return conclude(lambda: measure(starts, given.in_flight, given.seconds, given.rounds), show, as_json=given.json)
+    options = parser.parse_args()
+    if not all(0 < level <= IN_FLIGHT_MAX for level in options.in_flight or ()):
+        parser.error(f"--in-flight must be from 1 to {IN_FLIGHT_MAX}")
+    if options.rounds < 1 or not options.seconds > 0:
+        parser.error("--rounds and --seconds must be positive")
+    systems, workloads = dict(present(vars(options), options.systems)), options.rows or workloads_at(options.in_flight)
+    return conclude(lambda: measure(systems, workloads, options.seconds, options.rounds), show, as_json=options.json)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,6 @@ from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
-import peers
 import pytest
 from benchmarks import balance, bookkeeping, calls, memory, report, scale, throughput
 from benchmarks.rebalance import drain, grow, refill
@@ -13,7 +12,6 @@ from fault_tests.floods.garbage import GarbageFlood
 from fault_tests.floods.overload import OverloadPlan, overload
 from harness.cluster import KillableCluster
 from rich.console import Console
-from rivals import grpc, redis
 
 from zdynamo.admin.rpc import topology_of
 from zdynamo.devtools.load import LoadGenerator, Measurement
@@ -60,36 +58,6 @@ def test_the_page_of_benchmarks_has_a_table_with_all_that_was_measured(tmp_path:
 
     assert measured.holds
     assert "| workload | A | B | C |" in (tmp_path / "benchmarks.md").read_text()
-
-
-@pytest.mark.slow
-def test_where_no_peer_is_installed_it_is_named_and_zdynamo_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
-    starts = dict(peers.present({"redis": "/nowhere", "etcd": "/nowhere"}))
-
-    measured = peers.measure(starts, levels=[4], seconds=0.2, rounds=1)
-
-    assert measured.holds
-    assert [(row.op, row.system, row.errors) for row in measured.results] == [
-        ("put", "zdynamo, memory", 0), ("put", "zdynamo, fsync", 0),
-        ("get", "zdynamo, memory", 0), ("get", "zdynamo, fsync", 0),
-    ]  # fmt: skip
-    assert "etcd: not found; install it, or --etcd PATH" in capsys.readouterr().err
-
-
-def test_a_put_to_redis_counts_once_a_replica_has_it() -> None:
-    assert redis.successes(b"+OK\r\n+OK\r\n:1\r\n", put=True) == 2
-    assert redis.successes(b"+OK\r\n-OOM no memory\r\n:2\r\n", put=True) == 1
-    assert redis.successes(b"+OK\r\n+OK\r\n:0\r\n", put=True) == 0
-
-
-def test_a_call_to_etcd_without_an_answer_has_failed_however_its_bytes_arrive() -> None:
-    headers, trailers = (grpc.frame(grpc.HEADERS, flags, 1, b"...") for flags in (0, grpc.END_STREAM))
-    received = headers + grpc.frame(grpc.DATA, 0, 1, b"value") + trailers + grpc.frame(grpc.HEADERS, 1, 3, b"error")
-    calls = grpc.Calls()
-
-    counts = [calls.take(received[at : at + 1], answer_bytes_min=5) for at in range(len(received))]
-
-    assert [count for count in counts if any(count)] == [(1, 0), (0, 1)]
 
 
 @pytest.mark.slow

@@ -186,7 +186,7 @@ def beside_peers(seconds: float) -> Table:
         "and which of them this machine has. Compare only figures of one table: the machine changes its speed."
     )
     levels = [1, 16, 64]
-    compared = peers.measure(dict(peers.present(dict.fromkeys(peers.PEERS))), levels, seconds, ROUNDS)
+    compared = peers.measure(dict(peers.present({})), peers.workloads_at(levels), seconds, ROUNDS)
     rows: dict[str, list[float]] = {}
     for row in compared.results:
         rows.setdefault(f"{row.op}s, {row.system}", []).append(row.ops_s)

@@ -1,4 +1,4 @@
-"""A single-threaded, closed-loop load generator that sends requests directly to the owners.
+"""A single-threaded, closed-loop load generator that routes requests with the client's code, but never retries them.
 
 Each iteration batches its requests into one frame per node, unless the values are large. Unsuccessful responses are
 counted as errors by kind. A request without a response counts as an error after its deadline.
@@ -6,15 +6,16 @@ counted as errors by kind. A request without a response counts as an error after
 
 import os
 import random
+import selectors
 import time
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, suppress
+from collections import Counter, defaultdict
+from contextlib import AbstractContextManager
 
 import zmq
 from msgspec import Struct, field
 
 from zdynamo.admin.rpc import connect, credential_for, tell
+from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Absent, ClientAnswer, Done, Found, Get, Put, Topology
@@ -24,8 +25,8 @@ BUCKET = "bench"
 CONTENT_TYPE = ""  # Raw bytes.
 DEADLINE_MS = 5000
 LATE_SECONDS = 1.0  # Grace period after the deadline before a request is abandoned.
-POLL_MS = 100
-FRAMES_A_DRAIN = 256
+POLL_SECONDS = 0.1
+READABLE = int(zmq.POLLIN)  # Testing a plain integer is faster than testing an enum flag.
 FILL_IN_FLIGHT = 64
 FRAME_BYTES = 2**20  # Value bytes per frame. A node closes the connection if a frame exceeds its size limit.
 SUCCESS = (Done, Found, Absent)
@@ -50,30 +51,36 @@ class Measurement(Struct):
 class LoadGenerator(AbstractContextManager["LoadGenerator"]):
     """Measures puts and gets at a fixed concurrency, one measurement at a time."""
 
-    def __init__(self, topology: Topology, *, keys: int, value_bytes: int, named: str = "key") -> None:
-        """Connect to the owners and generate `keys` key names with the prefix `named`."""
+    def __init__(
+        self, topology: Topology, *, keys: int, value_bytes: int, named: str = "key", clients: int = 1
+    ) -> None:
+        """Connect to the nodes and generate `keys` key names with the prefix `named`.
+
+        Each of the `clients` has separate connections and routing state, and an equal share of the requests in flight.
+        """
         self._cluster = topology.cluster
         self._value = os.urandom(value_bytes)
-        self._a_frame = max(1, FRAME_BYTES // (value_bytes + 1))  # Requests per frame.
-        self._context = zmq.Context()
-        addresses = {member.record.id: member.record.addresses.client for member in topology.members}
+        self._requests_per_frame = max(1, FRAME_BYTES // (value_bytes + 1))
         self.names = [f"{named}-{number:07}".encode() for number in range(keys)]
         random.Random(0).shuffle(self.names)
-        up = {member.record.id for member in topology.members if member.state == "alive"}
-        firsts = [next((owner for owner in owners if owner in up), owners[0]) for owners in topology.owners]
-        self._credential = credential_for(addresses[firsts[0]], DEADLINE_MS)
-        self._dealers = {node: self._dealer(addresses[node]) for node in set(firsts)}
-        self._poller = zmq.Poller()
-        for dealer in self._dealers.values():
-            self._poller.register(dealer, zmq.POLLIN)
-        self._keys = [(key, firsts[partition_of(BUCKET.encode(), key, len(firsts))]) for key in self.names]
+        partitions = len(topology.owners)
+        self._keys = [(key, partition_of(BUCKET.encode(), key, partitions)) for key in self.names]
+        address = next(member.record.addresses.client for member in topology.members if member.state == "alive")
+        self._credential = credential_for(address, DEADLINE_MS)
+        self._context = zmq.Context()
+        self._selector = selectors.DefaultSelector()  # Unlike zmq.Poller, it does not visit idle sockets.
+        self._dealers: dict[Link, zmq.Socket[bytes]] = {}
+        self._clients = [self._connect(topology) for _ in range(clients)]
+        self._idle: list[Routes] = []  # A client appears once for each request that it may start.
+        self._outbox: defaultdict[Link, list[Get | Put]] = defaultdict(list)
         self._run = os.urandom(8)
         self._sequence = 0
-        self._pending: dict[bytes, float] = {}  # Start times by request ID, oldest first.
+        self._pending: dict[bytes, tuple[float, Routes, Link]] = {}  # Start time, client and node, oldest first.
         self.latencies: list[float] = []  # Seconds, for the last measurement, in order of completion.
         self._errors: Counter[str] = Counter()
 
     def __exit__(self, *_: object) -> None:
+        self._selector.close()
         self._context.destroy(linger=0)
 
     def fill(self) -> Counter[str]:
@@ -93,21 +100,20 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
 
     def measure(self, op: str, in_flight: int, *, seconds: float = 0.0, requests: int = 0) -> Measurement:
         """Keep `in_flight` requests outstanding for `seconds`, or until `requests` requests have completed."""
-        self._pending.clear()
+        self._idle = [self._clients[slot % len(self._clients)] for slot in range(in_flight)]
         self.latencies, self._errors = [], Counter()
         issued = 0
-        began = now = time.perf_counter()
-        end = began + seconds
+        started = now = time.perf_counter()
+        end = started + seconds
         while now < end if seconds else issued < requests:
-            room = in_flight - len(self._pending)
-            count = min(room, requests - issued) if requests else room
+            count = min(len(self._idle), requests - issued) if requests else len(self._idle)
             self._issue(op, count, now)
             issued += count
-            now = self._collect()
+            now = self._exchange()
         in_time = len(self.latencies)
         while self._pending:
-            now = self._collect()
-        elapsed, succeeded = (seconds, in_time) if seconds else (now - began, len(self.latencies))
+            now = self._exchange()
+        elapsed, succeeded = (seconds, in_time) if seconds else (now - started, len(self.latencies))
         latencies = sorted(self.latencies) or [0.0]
         return Measurement(
             op=op,
@@ -120,67 +126,85 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         )
 
     def next_operation(self, op: str) -> tuple[str, int]:
-        """Return the next operation ("put" or "get") and the index of its key."""
+        """Return the next operation ("put" or "get") and the index of its key. "mixed" alternates between both."""
+        if op == "mixed":
+            op = "get" if self._sequence % 2 else "put"
         return op, self._sequence % len(self._keys)
 
     def _issue(self, op: str, count: int, now: float) -> None:
-        batches: dict[str, list[Get | Put]] = {}
         token = self._credential.token
         for _ in range(count):
             self._sequence += 1
             request = self._run + self._sequence.to_bytes(8, "big")
-            kind, place = self.next_operation(op)
-            key, owner = self._keys[place]
+            kind, index = self.next_operation(op)
+            key, partition = self._keys[index]
             message: Get | Put = (
                 Put(request, self._cluster, DEADLINE_MS, BUCKET, key, self._value, CONTENT_TYPE, token=token)
                 if kind == "put"
                 else Get(request, self._cluster, DEADLINE_MS, BUCKET, key, token=token)
             )
-            batches.setdefault(owner, []).append(message)
-            self._pending[request] = now
-        for owner, batch in batches.items():
-            for at in range(0, len(batch), self._a_frame):
-                tell(self._dealers[owner], batch[at : at + self._a_frame])
+            routes = self._idle.pop()
+            link = routes.pick(message, (), routes.partitions[partition])
+            assert link, "a live member is always connected"
+            link.outstanding[request] = 0
+            self._outbox[link].append(message)
+            self._pending[request] = now, routes, link
 
-    def _collect(self) -> float:
-        """Wait for responses and process them. Return the time at which the wait ended."""
-        ready = self._poller.poll(POLL_MS)
+    def _exchange(self) -> float:
+        """Send the queued requests, then wait for responses and process them. Return the time after processing."""
+        for link, batch in self._outbox.items():
+            for start in range(0, len(batch), self._requests_per_frame):
+                tell(self._dealers[link], batch[start : start + self._requests_per_frame])
+        # Sending can consume the signal on a socket's descriptor, so check those sockets before waiting.
+        ready = [link for link in self._outbox if _is_readable(self._dealers[link])]
+        self._outbox.clear()
+        ready += [key.data for key, _ in self._selector.select(0 if ready else POLL_SECONDS)]
+        for link in ready:
+            dealer = self._dealers[link]
+            while _is_readable(dealer):
+                now = time.perf_counter()
+                for response in decode_answers(dealer.recv()):
+                    self._on_response(response, now)
         now = time.perf_counter()
-        for dealer, _ in ready:
-            for frame in _drain(dealer):
-                for answer in decode_answers(frame):
-                    self._take(answer, now)
         if not ready:
-            self._give_up_late(now)
+            self._expire(now)
         return now
 
-    def _take(self, answer: ClientAnswer, now: float) -> None:
-        began = self._pending.pop(answer.request, None)
-        if began is None:  # The request is no longer tracked.
+    def _on_response(self, response: ClientAnswer, now: float) -> None:
+        if response.request not in self._pending:
             return
-        if isinstance(answer, SUCCESS):
-            self.latencies.append(now - began)
+        started = self._finish(response.request)
+        if isinstance(response, SUCCESS):
+            self.latencies.append(now - started)
         else:
-            reason = getattr(answer, "reason", "")
-            self._errors[type(answer).__name__ + (f": {reason}" if reason else "")] += 1
+            reason = getattr(response, "reason", "")
+            self._errors[type(response).__name__ + (f": {reason}" if reason else "")] += 1
 
-    def _give_up_late(self, now: float) -> None:
-        while self._pending:
-            request, began = next(iter(self._pending.items()))
-            if now - began < DEADLINE_MS / 1000 + LATE_SECONDS:
-                return
-            del self._pending[request]
-            self._errors["no answer"] += 1
+    def _expire(self, now: float) -> None:
+        for request, (started, *_) in list(self._pending.items()):
+            if now - started >= DEADLINE_MS / 1000 + LATE_SECONDS:
+                self._finish(request)
+                self._errors["no answer"] += 1
 
-    def _dealer(self, address: str) -> "zmq.Socket[bytes]":
-        dealer = self._context.socket(zmq.DEALER)
-        dealer.sndhwm = dealer.rcvhwm = 0  # The number of requests in flight bounds the queues.
-        connect(dealer, address, DEADLINE_MS, self._credential)
-        return dealer
+    def _finish(self, request: bytes) -> float:
+        """Stop tracking a request and return its start time."""
+        started, routes, link = self._pending.pop(request)
+        del link.outstanding[request]
+        self._idle.append(routes)
+        return started
+
+    def _connect(self, topology: Topology) -> Routes:
+        """Connect one client to every member that is not down."""
+        routes = Routes(())
+        routes.learn(topology)
+        for link in routes.unopened():
+            dealer = self._dealers[link] = self._context.socket(zmq.DEALER)
+            dealer.sndhwm = dealer.rcvhwm = 0  # The number of requests in flight bounds the queues.
+            connect(dealer, link.address, DEADLINE_MS, self._credential)
+            self._selector.register(dealer, selectors.EVENT_READ, link)
+            link.up = True
+        return routes
 
 
-def _drain(source: "zmq.Socket[bytes]") -> Iterator[bytes]:
-    """Yield up to `FRAMES_A_DRAIN` queued frames without blocking."""
-    with suppress(zmq.Again):
-        for _ in range(FRAMES_A_DRAIN):
-            yield source.recv(zmq.NOBLOCK)
+def _is_readable(dealer: "zmq.Socket[bytes]") -> bool:
+    return bool(int(dealer.get(zmq.EVENTS)) & READABLE)

@@ -32,7 +32,7 @@ class RandomRoutes(Routes):
         self._random = random
         self._anywhere = anywhere
 
-    def pick(self, request: ClientRequest, tried: Collection[Link]) -> Link | None:
+    def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
         chance = self._random.random()
         if chance >= 1 - PRODUCTION_RATIO:
             return super().pick(request, tried)

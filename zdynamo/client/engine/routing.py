@@ -40,7 +40,7 @@ class Routes:
 
     def __init__(self, bootstrap: Iterable[str]) -> None:
         self.links = {address: Link(address, bootstrap=True) for address in map(endpoint, bootstrap)}
-        self._owners: tuple[tuple[Link, ...], ...] = ()
+        self.partitions: tuple[tuple[Link, ...], ...] = ()  # The owners of each partition.
         self._informants = 0  # Round-robin counter for topology requests.
         self.topology: Topology | None = None
 
@@ -68,12 +68,13 @@ class Routes:
             if not link.opened and (link.bootstrap or link.member in ("alive", "suspect", "unreachable"))
         ]
 
-    def pick(self, request: ClientRequest, tried: Collection[Link]) -> Link | None:
+    def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
         """Return the least busy healthy owner not yet tried, else the best other node, or None if none is connected.
 
-        Every client sends conditional puts to the first healthy owner, so that one node serializes them.
+        Every client sends conditional puts to the first healthy owner, so that one node serializes them. A caller
+        that has already looked up the `owners` can pass them.
         """
-        owners, best = self.owners(request), None
+        owners, best = owners or self.owners(request), None
         for link in owners:
             is_less_busy = best is None or len(link.outstanding) < len(best.outstanding)
             if is_less_busy and link not in tried and link.good:
@@ -84,10 +85,10 @@ class Routes:
 
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:
         """Return the owners of the request's key or partition, or an empty tuple if they are unknown."""
-        if self._owners and isinstance(request, DataRequest):
-            return self._owners[partition_of(request.bucket.encode(), request.key, len(self._owners))]
-        if isinstance(request, ListKeys) and request.partition < len(self._owners):
-            return self._owners[request.partition]
+        if self.partitions and isinstance(request, DataRequest):
+            return self.partitions[partition_of(request.bucket.encode(), request.key, len(self.partitions))]
+        if isinstance(request, ListKeys) and request.partition < len(self.partitions):
+            return self.partitions[request.partition]
         return ()
 
     def up(self) -> list[Link]:
@@ -121,7 +122,7 @@ class Routes:
         # A live member may have reused the address of a member that is down.
         for member in sorted(topology.members, key=lambda member: member.state != "down"):
             by_id[member.record.id].member = member.state
-        self._owners = tuple(tuple(by_id[id] for id in owners if id in by_id) for owners in topology.owners)
+        self.partitions = tuple(tuple(by_id[id] for id in owners if id in by_id) for owners in topology.owners)
         self.topology = topology
         links = self.links.values()
         gone = [link for link in links if not (link.member or link.bootstrap or link.outstanding)]

@@ -4,7 +4,7 @@ The Python gRPC library would use more CPU than the measured store. This client 
 once and parses only the frame headers of responses.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from struct import Struct
 
 HEAD = Struct(">IBI")  # Frame header: length and type, flags, stream ID. Each call uses one stream.
@@ -19,45 +19,47 @@ class Calls:
     """The gRPC calls of one connection."""
 
     def __init__(self) -> None:
-        self.due = PREFACE + frame(SETTINGS, 0, 0, b"")  # to be sent
+        self.outgoing = [PREFACE, frame(SETTINGS, 0, 0, b"")]
         self._stream = 1
         self._received = bytearray()
         self._window_used = 0
+        self._open: dict[int, tuple[float, int]] = {}  # Each stream's start time and minimum response size.
         self._answered: set[int] = set()  # Open streams that have received a long enough response.
 
-    def begin(self, head: tuple[bytes, bytes], messages: Sequence[bytes]) -> None:
-        """Queue one call per message in `due`. `head` comes from `head_of` and must match the message length."""
-        headers, data = head
-        parts = [self.due]
-        for message in messages:
-            stream = self._stream.to_bytes(4, "big")
-            parts += (headers, stream, data, stream, message)
-            self._stream += 2
-        self.due = b"".join(parts)
+    def begin(self, head: tuple[bytes, bytes], response_bytes_min: int, message: bytes, now: float) -> None:
+        """Queue a call in `outgoing`. `head` comes from `head_of` and must match the message length.
 
-    def take(self, received: bytes, answer_bytes_min: int) -> tuple[int, int]:
-        """Process received bytes and return the numbers of calls that succeeded and failed.
-
-        A call succeeds if its response has at least `answer_bytes_min` bytes. A gRPC failure has only headers.
+        The call succeeds if its response has at least `response_bytes_min` bytes. A gRPC failure has only headers.
         """
+        stream = self._stream.to_bytes(4, "big")
+        self.outgoing += (head[0], stream, head[1], stream, message)
+        self._open[self._stream] = now, response_bytes_min
+        self._stream += 2
+
+    def parse(self, received: bytes) -> tuple[list[float], int]:
+        """Return the start times of the calls that have now succeeded, and the number that have failed."""
         self._received += received
-        done = failed = end = 0
+        succeeded: list[float] = []
+        failed = end = 0
         for kind, flags, stream, begin, end in frames_in(self._received):
             if kind == DATA:
                 self._window_used += end - begin
-                if end - begin >= answer_bytes_min:
+                if end - begin >= self._open[stream][1]:
                     self._answered.add(stream)
-            elif kind == RESET or (kind == HEADERS and flags & END_STREAM):
-                done += stream in self._answered
-                failed += stream not in self._answered
-                self._answered.discard(stream)
+            elif (kind == RESET or (kind == HEADERS and flags & END_STREAM)) and stream in self._open:
+                started, _ = self._open.pop(stream)
+                if stream in self._answered:
+                    self._answered.remove(stream)
+                    succeeded.append(started)
+                else:
+                    failed += 1
             elif kind in (SETTINGS, PING) and not flags & ACK:
-                self.due += frame(kind, ACK, 0, bytes(self._received[begin:end]) if kind == PING else b"")
+                self.outgoing.append(frame(kind, ACK, 0, bytes(self._received[begin:end]) if kind == PING else b""))
         del self._received[:end]
         if self._window_used >= WINDOW_BYTES:
-            self.due += frame(WINDOW_UPDATE, 0, 0, self._window_used.to_bytes(4, "big"))
+            self.outgoing.append(frame(WINDOW_UPDATE, 0, 0, self._window_used.to_bytes(4, "big")))
             self._window_used = 0
-        return done, failed
+        return succeeded, failed
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:

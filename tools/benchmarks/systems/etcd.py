@@ -1,0 +1,76 @@
+"""etcd, three members: a put is done when two have it on disk, a get is linearizable. All requests go to the leader."""
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from urllib.request import urlopen
+
+from benchmarks.systems.grpc import Calls, head_of, message_of
+from benchmarks.systems.system import NAMES, VALUE, Baseline, Connection, free_node_ports, running
+from zdynamo.devtools.local_cluster import HOST
+
+PUTS = [message_of(name.encode(), VALUE) for name in NAMES]
+GETS = [message_of(name.encode()) for name in NAMES]
+# The call header and the minimum size of a successful response, by request length.
+METHODS = {
+    len(PUTS[0]): (head_of(HOST, "/etcdserverpb.KV/Put", len(PUTS[0])), 1),
+    len(GETS[0]): (head_of(HOST, "/etcdserverpb.KV/Range", len(GETS[0])), len(VALUE)),
+}
+
+
+class Etcd(Connection):
+    """A gRPC connection to the etcd leader."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
+        self._calls = Calls()
+
+    def send(self, requests: Sequence[bytes], now: float) -> None:
+        for request in requests:
+            head, response_bytes_min = METHODS[len(request)]
+            self._calls.begin(head, response_bytes_min, request, now)
+        self._flush()
+
+    def parse(self, received: bytes) -> tuple[list[float], int]:
+        completed = self._calls.parse(received)
+        self._flush()
+        return completed
+
+    def _flush(self) -> None:
+        if self._calls.outgoing:
+            self.socket.sendall(b"".join(self._calls.outgoing))
+            self._calls.outgoing.clear()
+
+
+def _read_back(port: int, name: str) -> bytes:
+    request = json.dumps({"key": b64encode(name.encode()).decode()}).encode()
+    return b64decode(json.loads(_fetch(port, "v3/kv/range", request))["kvs"][0]["value"])
+
+
+def _fetch(port: int, path: str, body: bytes | None = None) -> str:
+    """Return the body of a member's HTTP response, or an empty string if the request fails."""
+    try:
+        with urlopen(f"http://{HOST}:{port}/{path}", body, timeout=5) as response:
+            return str(response.read(), "utf-8")
+    except OSError:
+        return ""
+
+
+@contextmanager
+def etcd(program: str) -> Iterator[Baseline]:
+    """Start and fill an etcd cluster. Raises: ClusterFailed, SystemFailed."""
+    ports = free_node_ports()
+    cluster = ",".join(f"{port}=http://{HOST}:{port + 1}" for port in ports)
+    commands = [
+        [
+            program, f"--name={port}", "--data-dir=data", f"--initial-cluster={cluster}",
+            f"--listen-client-urls=http://{HOST}:{port}", f"--advertise-client-urls=http://{HOST}:{port}",
+            f"--listen-peer-urls=http://{HOST}:{port + 1}", f"--initial-advertise-peer-urls=http://{HOST}:{port + 1}",
+        ]
+        for port in ports
+    ]  # fmt: skip
+    with running(commands, lambda: all('"true"' in _fetch(port, "health") for port in ports)):
+        other, _, leader = sorted(ports, key=lambda port: "etcd_server_is_leader 1" in _fetch(port, "metrics"))
+        yield Baseline(partial(Etcd, leader), partial(_read_back, other), PUTS, GETS)
