@@ -1,4 +1,4 @@
-"""Partitions and storage keys: the same for ever, since they are on disks and in clients."""
+"""Partition numbers and storage keys are frozen, because disks and clients depend on them."""
 
 from itertools import pairwise
 
@@ -29,7 +29,7 @@ buckets, keys = st.binary(max_size=255), st.binary(min_size=1, max_size=40)
         (b"b\x00", b"\xff\x00", 1024, 646, "0286026200ff00"),
     ],
 )
-def test_partition_and_storage_key_are_the_same_for_ever(
+def test_partitions_and_storage_keys_are_frozen(
     bucket: bytes, key: bytes, partitions: int, partition: int, stored: str
 ) -> None:
     assert partition_of(bucket, key, partitions) == partition
@@ -37,7 +37,7 @@ def test_partition_and_storage_key_are_the_same_for_ever(
 
 
 @given(buckets, keys, partition_counts)
-def test_a_storage_key_tells_its_partition_bucket_and_key(bucket: bytes, key: bytes, partitions: int) -> None:
+def test_a_storage_key_encodes_its_partition_bucket_and_key(bucket: bytes, key: bytes, partitions: int) -> None:
     stored = storage_key(bucket, key, partitions)
 
     assert split_storage_key(stored) == (partition_of(bucket, key, partitions), bucket, key)
@@ -46,7 +46,7 @@ def test_a_storage_key_tells_its_partition_bucket_and_key(bucket: bytes, key: by
 
 
 @given(buckets, keys)
-def test_half_the_partitions_are_pairs_of_the_others(bucket: bytes, key: bytes) -> None:
+def test_halving_the_partition_count_merges_pairs_of_partitions(bucket: bytes, key: bytes) -> None:
     assert partition_of(bucket, key, 512) // 2 == partition_of(bucket, key, 256)
 
 
@@ -74,11 +74,11 @@ def test_keys_spread_evenly_over_partitions() -> None:
 
 
 @pytest.mark.parametrize("garbage", [b"", b"\0", b"\0\0", b"\0\0\5abc", b"\xff\xffcounter"])
-def test_what_is_no_storage_key_is_refused(garbage: bytes) -> None:
+def test_an_invalid_storage_key_is_rejected(garbage: bytes) -> None:
     assert not is_storage_key(garbage, 256)
 
 
-def test_a_key_in_a_partition_that_is_not_its_own_is_no_storage_key() -> None:
+def test_a_storage_key_with_the_wrong_partition_is_invalid() -> None:
     stored = storage_key(b"", b"cart", 256)
     elsewhere = (partition_of_storage_key(stored) ^ 1).to_bytes(2, "big") + stored[2:]
 
@@ -86,12 +86,12 @@ def test_a_key_in_a_partition_that_is_not_its_own_is_no_storage_key() -> None:
 
 
 @pytest.mark.parametrize("garbage", [b"", b"\0\0", b"\0\0\5abc"])
-def test_splitting_what_is_no_storage_key_is_an_error(garbage: bytes) -> None:
+def test_splitting_an_invalid_storage_key_is_an_error(garbage: bytes) -> None:
     with pytest.raises(ValueError, match="not a storage key"):
         split_storage_key(garbage)
 
 
-def test_only_what_begins_with_a_partition_lies_in_it() -> None:
+def test_a_partition_range_contains_only_keys_with_its_prefix() -> None:
     stored = storage_key(b"", b"cart", 256)
     partition = partition_of_storage_key(stored)
 

@@ -1,4 +1,4 @@
-"""What the page and scripts are told, made from two looks at the cluster."""
+"""The JSON documents for the dashboard and scripts, computed from two snapshots."""
 
 from msgspec.structs import replace
 from support.snapshots import description, snapshot
@@ -9,7 +9,7 @@ from zdynamo.protocol.cluster import Layout, LayoutMember
 from zdynamo.protocol.statistics import Digests, HintsHeld
 
 
-def test_a_node_has_a_load_as_soon_as_there_are_two_looks_at_it() -> None:
+def test_a_node_has_a_load_after_two_snapshots() -> None:
     before = snapshot(description("a", uptime_ms=1_000), "silent", "down", down="c")
     after = snapshot(
         description("a", uptime_ms=2_000, puts_us=(700,) * 40, busy_us=250_000, transfers__records=3),
@@ -29,7 +29,7 @@ def test_a_node_has_a_load_as_soon_as_there_are_two_looks_at_it() -> None:
     assert a.keys() == b.keys() == c.keys()
 
 
-def test_together_they_have_the_sum_of_rates_and_the_percentiles_of_all_requests() -> None:
+def test_the_cluster_load_sums_rates_and_combines_percentiles() -> None:
     before = snapshot(description("a", uptime_ms=1_000), description("b", uptime_ms=1_000))
     after = snapshot(
         description("a", uptime_ms=2_000, puts_us=(700,) * 99, repairs__sent=1),
@@ -45,19 +45,19 @@ def test_together_they_have_the_sum_of_rates_and_the_percentiles_of_all_requests
     assert 64.0 <= shown["total"]["latency_ms"]["put"]["p99"] <= 125.0
 
 
-def test_without_an_earlier_look_nothing_is_said_of_rates() -> None:
+def test_the_first_snapshot_has_no_rates() -> None:
     shown = cluster_document(None, snapshot(description("a", puts_us=(700,))), 5)
 
     assert (shown["total"], shown["nodes"][0]["load"]) == (None, None)
 
 
-def test_a_node_that_was_started_again_has_no_rates_until_the_next_look() -> None:
+def test_a_restarted_node_has_no_rates_until_the_next_snapshot() -> None:
     before, after = snapshot(description("a", uptime_ms=9_000)), snapshot(description("a", uptime_ms=100))
 
     assert cluster_document(before, after, 5)["nodes"][0]["load"] is None
 
 
-def test_rates_bridge_a_look_that_a_node_has_missed() -> None:
+def test_rates_span_a_missed_snapshot() -> None:
     first = snapshot(description("a", uptime_ms=1_000))
     known = keep_descriptions(keep_descriptions(None, first), snapshot("silent"))
 
@@ -66,7 +66,7 @@ def test_rates_bridge_a_look_that_a_node_has_missed() -> None:
     assert shown["nodes"][0]["load"]["requests_per_s"]["put"] == 5.0
 
 
-def test_owners_are_told_as_places_among_the_ids() -> None:
+def test_owners_are_indexes_into_the_id_list() -> None:
     topology = snapshot(description("a")).topology
     layout = Layout(3, 0, "rest", tuple(LayoutMember(id, "", 1) for id in "xy"), ((1, 0), (0, 1), (0,)))
 

@@ -1,4 +1,4 @@
-"""What nodes did between two looks."""
+"""Request rates and latencies between two snapshots."""
 
 import math
 from bisect import bisect_left
@@ -14,7 +14,7 @@ from zdynamo.admin.rates import Latency, load_between, percentile, total_load
 BOUNDS = (1_000, 2_000, 4_000, math.inf)
 
 
-def test_rates_are_of_the_time_between_two_looks() -> None:
+def test_rates_cover_the_time_between_two_snapshots() -> None:
     before = description(uptime_ms=10_000, puts_us=(700,) * 10, busy_us=5_000_000, repairs__sent=5)
     after = description(
         uptime_ms=12_000, puts_us=(700,) * 30, missed=4, busy_us=5_500_000, repairs__sent=9, compare__stored_here=2
@@ -28,13 +28,13 @@ def test_rates_are_of_the_time_between_two_looks() -> None:
     assert load.busy == 0.25
 
 
-def test_without_an_earlier_look_they_are_of_all_the_time_since_the_start() -> None:
+def test_the_first_snapshot_gives_rates_since_startup() -> None:
     load = load_between(None, description(uptime_ms=10_000, gets_us=(3_000,) * 20))
 
     assert load.requests["get"] == 2.0
 
 
-def test_latencies_are_of_the_requests_between_two_looks() -> None:
+def test_latencies_cover_the_requests_between_two_snapshots() -> None:
     before = description(uptime_ms=10_000, puts_us=(2_000_000,) * 50)
     after = description(uptime_ms=11_000, puts_us=(2_000_000,) * 50 + (1_100,) * 99 + (60_000,))
 
@@ -47,7 +47,7 @@ def test_latencies_are_of_the_requests_between_two_looks() -> None:
     assert load.latency("get") == Latency(None, None)
 
 
-def test_nodes_that_measure_by_other_bounds_are_counted_together() -> None:
+def test_histograms_with_different_bounds_are_combined() -> None:
     one = description("a", uptime_ms=1_000, puts_us=(700,) * 10)
     coarse = replace(
         one,
@@ -78,14 +78,14 @@ def test_nodes_that_measure_by_other_bounds_are_counted_together() -> None:
         (0.5, (0, 0, 0, 0), None),
     ],
 )
-def test_a_percentile_is_where_it_would_be_if_times_were_evenly_spread_in_their_bucket(
+def test_a_percentile_is_interpolated_within_its_bucket(
     share: float, counts: tuple[int, ...], expected: float | None
 ) -> None:
     assert percentile(share, dict(zip(BOUNDS, counts, strict=True))) == expected
 
 
 @given(st.lists(st.integers(1, 3_999), min_size=1), st.sampled_from([0.5, 0.9, 0.99]))
-def test_a_percentile_is_in_the_bucket_of_the_time_that_it_stands_for(each_us: list[int], share: float) -> None:
+def test_a_percentile_lies_in_the_bucket_of_its_exact_value(each_us: list[int], share: float) -> None:
     counts = dict.fromkeys(BOUNDS, 0)
     for us in each_us:
         counts[BOUNDS[bisect_left(BOUNDS, us)]] += 1

@@ -1,4 +1,4 @@
-"""Questions to one node."""
+"""Administrative requests to a single node."""
 
 from typing import Any
 
@@ -8,9 +8,9 @@ from zdynamo.admin.rpc import tell
 from zdynamo.protocol.client import DescribeNode
 
 
-def test_nobody_waits_for_ever_to_speak_over_a_connection_that_has_been_given_up() -> None:
+def test_a_send_on_an_abandoned_connection_times_out() -> None:
     context: zmq.Context[Any] = zmq.Context()
-    with context, context.socket(zmq.DEALER) as dealer:  # as it is then: without any connection
+    with context, context.socket(zmq.DEALER) as dealer:  # Like an abandoned socket, it has no connection.
         tell(dealer, [DescribeNode(b"", "")])
 
         assert not dealer.getsockopt(zmq.EVENTS) & zmq.POLLOUT

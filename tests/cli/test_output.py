@@ -1,4 +1,4 @@
-"""Values as JSON and contexts as words."""
+"""Formatting of values, contexts, errors and tables."""
 
 import re
 import sys
@@ -28,12 +28,12 @@ from zdynamo.console import counted, format_table, one_line, show_table
         (datetime(2026, 1, 2, tzinfo=UTC), "2026-01-02T00:00:00+00:00"),
     ],
 )
-def test_every_value_has_a_form_in_json(value: object, shown: object) -> None:
+def test_every_value_has_a_json_form(value: object, shown: object) -> None:
     assert json_value(value) == shown
 
 
 @pytest.mark.parametrize("context", [b"", b"\x00", b"\xfb\xff\xfe", bytes(range(256))])
-def test_a_context_survives_being_a_word(context: bytes) -> None:
+def test_a_context_round_trips_through_text(context: bytes) -> None:
     word = encode_context(context)
 
     assert decode_context(word) == context
@@ -41,7 +41,7 @@ def test_a_context_survives_being_a_word(context: bytes) -> None:
 
 
 @pytest.mark.parametrize("word", ["!", "a b", "ü", "a"])
-def test_what_is_no_context_is_refused(word: str) -> None:
+def test_an_invalid_context_is_rejected(word: str) -> None:
     with pytest.raises(ValueError):
         decode_context(word)
 
@@ -50,7 +50,7 @@ def test_an_error_is_always_one_line() -> None:
     assert one_line("a\n  b\tc\n") == "a b c"
 
 
-def test_a_table_that_is_not_for_a_terminal_has_no_blanks_at_the_ends_of_its_lines(
+def test_a_piped_table_has_no_trailing_spaces(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     show_table(("NAME", "SIZE", "ZONE"), [("a", 1, ""), ("long name", 1000, "x")], right=("SIZE",))
@@ -89,5 +89,5 @@ def test_help_groups_the_commands():
     assert re.search(rb"\nSecurity:\n  keygen .*\n  token ", zdynamo("--help").stdout)
 
 
-def test_one_is_not_many() -> None:
+def test_a_count_of_one_uses_the_singular() -> None:
     assert [counted(count, "error") for count in (0, 1, 2)] == ["0 errors", "1 error", "2 errors"]

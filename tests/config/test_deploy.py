@@ -1,4 +1,4 @@
-"""What is in configs/deploy starts nodes: its settings, command lines, ports, paths and files are those of the code."""
+"""The files in configs/deploy use valid settings, commands, ports and paths."""
 
 import configparser
 import json
@@ -27,7 +27,7 @@ NAMESPACE = "storage"
 
 
 def settings_of(variables: dict[str, str], arguments: list[str]) -> Config:
-    """Of a node that is started with these. Raises what the program would."""
+    """Return the configuration of a node started with these inputs, or raise the program's error."""
     verb = typer.main.get_command(app).get_command(None, arguments[0])  # type: ignore[attr-defined]
     verb.make_context("zdynamo start", arguments[1:])
     return load(None, variables, {})
@@ -48,7 +48,7 @@ def unit() -> configparser.ConfigParser:
     return parser
 
 
-def test_the_unit_starts_a_node_that_keeps_its_data_where_it_may_write(unit: configparser.ConfigParser) -> None:
+def test_the_unit_stores_data_in_a_writable_directory(unit: configparser.ConfigParser) -> None:
     program, verb, option, path = shlex.split(unit["Service"]["ExecStart"])
     example = load(ROOT / "configs" / "three" / "a.toml", {}, {})
 
@@ -57,13 +57,13 @@ def test_the_unit_starts_a_node_that_keeps_its_data_where_it_may_write(unit: con
     assert example.node.data == f"/var/lib/{unit['Service']['StateDirectory']}"
 
 
-def test_the_unit_lets_a_node_end_by_itself(unit: configparser.ConfigParser) -> None:
+def test_the_unit_allows_a_graceful_shutdown(unit: configparser.ConfigParser) -> None:
     assert float(unit["Service"]["TimeoutStopSec"]) > 2 * STOP_S
     assert unit["Service"]["KillMode"] == "mixed"
     assert "ProcSubset" not in unit["Service"]  # else the boot id cannot be read
 
 
-def test_the_unit_for_backups_makes_one_where_it_may_write() -> None:
+def test_the_backup_unit_writes_to_a_writable_directory() -> None:
     parser = configparser.ConfigParser(strict=True, interpolation=None)
     parser.read_string((DEPLOY / "zdynamo-backup.service").read_text())
     _, verb, *arguments = shlex.split(parser["Service"]["ExecStart"])
@@ -83,7 +83,7 @@ def test_the_unit_does_not_restart_a_node_with_invalid_settings(unit):
 
 @pytest.fixture(scope="module")
 def dockerfile() -> list[tuple[str, str]]:
-    """Instructions with their arguments."""
+    """Return the Dockerfile's instructions and their arguments."""
     text = re.sub(r"^\s*#.*\n", "", (DEPLOY / "Dockerfile").read_text(), flags=re.MULTILINE)
     lines = text.replace("\\\n", " ").splitlines()
     return [(line.split()[0], line.split(maxsplit=1)[1].strip()) for line in lines if line.strip()]
@@ -93,7 +93,7 @@ def variables_of(dockerfile: list[tuple[str, str]]) -> dict[str, str]:
     return dict(argument.split("=", 1) for kind, argument in dockerfile if kind == "ENV")
 
 
-def test_the_image_copies_what_exists_and_is_not_ignored(dockerfile: list[tuple[str, str]]) -> None:
+def test_the_image_copies_only_existing_unignored_files(dockerfile: list[tuple[str, str]]) -> None:
     copied = [name for kind, said in dockerfile if kind == "COPY" for name in said.split()[:-1]]
     kept = re.findall(r"^!(.+)$", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
 
@@ -101,7 +101,7 @@ def test_the_image_copies_what_exists_and_is_not_ignored(dockerfile: list[tuple[
     assert [name for name in copied if not (ROOT / name).exists()] == []
 
 
-def test_the_image_starts_a_node_as_a_user_of_its_own(dockerfile: list[tuple[str, str]]) -> None:
+def test_the_image_runs_a_node_as_a_dedicated_user(dockerfile: list[tuple[str, str]]) -> None:
     said = dict(dockerfile)
 
     assert json.loads(said["ENTRYPOINT"]) == ["zdynamo"]
@@ -111,7 +111,7 @@ def test_the_image_starts_a_node_as_a_user_of_its_own(dockerfile: list[tuple[str
     assert list(map(int, said["EXPOSE"].split())) == PORTS
 
 
-def test_the_image_asks_for_health_where_http_is(dockerfile: list[tuple[str, str]]) -> None:
+def test_the_image_health_check_uses_the_http_port(dockerfile: list[tuple[str, str]]) -> None:
     _, program = dict(dockerfile)["HEALTHCHECK"].split("CMD ", 1)
 
     assert json.loads(program) == ["zdynamo", "health"]
@@ -142,14 +142,14 @@ def test_compose_makes_one_cluster_of_three(compose: dict[str, Any], dockerfile:
         assert f"data-{name}" in compose["volumes"]
 
 
-def test_compose_opens_ports_to_this_machine_alone(compose: dict[str, Any]) -> None:
+def test_compose_publishes_ports_only_on_loopback(compose: dict[str, Any]) -> None:
     ports = [port for service in compose["services"].values() for port in service["ports"]]
 
     assert all(port.startswith("127.0.0.1:") for port in ports)
     assert len({port.rpartition(":")[0] for port in ports}) == len(ports) == 5
 
 
-def test_compose_mounts_and_builds_what_exists(compose: dict[str, Any]) -> None:
+def test_compose_mounts_and_builds_existing_paths(compose: dict[str, Any]) -> None:
     sources = [source.split(":")[0] for each in compose["services"].values() for source in each["volumes"]]
     build = compose["services"]["a"]["build"]
 
@@ -176,7 +176,7 @@ def test_prometheus_scrapes_the_nodes_of_compose_and_grafana_reads_from_it(compo
 
 @pytest.fixture(scope="module")
 def cluster() -> dict[str, Any]:
-    """By kind and name."""
+    """Return the Kubernetes objects by kind and name."""
     documents = yaml.safe_load_all((DEPLOY / "kubernetes" / "zdynamo.yaml").read_text())
     return {f"{each['kind']}/{each['metadata']['name']}": each["spec"] for each in documents}
 
@@ -188,7 +188,7 @@ def pod(cluster: dict[str, Any]) -> dict[str, Any]:
 
 
 def variables_in_pod(container: dict[str, Any], number: int) -> dict[str, str]:
-    """As Kubernetes makes them: `$(NAME)` stands for a variable before it."""
+    """Return a pod's environment, expanding `$(NAME)` as Kubernetes does."""
     fields = {"metadata.name": f"zdynamo-{number}", "metadata.namespace": NAMESPACE}
     found: dict[str, str] = {}
     for variable in container["env"]:
@@ -199,7 +199,7 @@ def variables_in_pod(container: dict[str, Any], number: int) -> dict[str, str]:
     return found
 
 
-def test_the_job_for_backups_makes_one_in_its_volume() -> None:
+def test_the_backup_job_writes_to_its_volume() -> None:
     _, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())
     (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
     verb, *arguments = container["args"]
@@ -250,7 +250,7 @@ def test_pods_find_each_other_before_they_are_ready_and_get_no_variables_that_no
     assert pod["enableServiceLinks"] is False
 
 
-def test_pods_are_asked_where_http_is_and_at_paths_that_exist(pod: dict[str, Any]) -> None:
+def test_probes_use_the_http_port_and_existing_paths(pod: dict[str, Any]) -> None:
     (container,) = pod["containers"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     paths = {operation.path for operation in OPERATIONS}
@@ -262,7 +262,7 @@ def test_pods_are_asked_where_http_is_and_at_paths_that_exist(pod: dict[str, Any
         assert path in paths
 
 
-def test_everything_selects_the_pods(cluster: dict[str, Any]) -> None:
+def test_all_selectors_match_the_pods(cluster: dict[str, Any]) -> None:
     labels = cluster["StatefulSet/zdynamo"]["template"]["metadata"]["labels"]
 
     assert cluster["Service/zdynamo"]["selector"] == labels

@@ -1,4 +1,4 @@
-"""What a node still takes when its disk is nearly full, and when it is full."""
+"""The operations that a node accepts when its disk is nearly full or full."""
 
 import pytest
 from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
@@ -40,7 +40,7 @@ NEWER = record_of(sibling(3))
 
 
 def node_with(room: DiskSpace, held: bytes = VALUE) -> LoneNode:
-    """An owner that holds a record under KEY. Its store fails the test if a record is staged where there is no room."""
+    """Return an owner with a record under `KEY`. Its store fails the test on a write without free space."""
     node = LoneNode(store=SimulatedStore())
     node.receive("b", StoreReplica(0, 1000, 1, 0, KEY, held))
     node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), held))
@@ -58,7 +58,7 @@ def context_of(node: LoneNode) -> bytes:
 
 
 @pytest.mark.parametrize("room", ["little", "none"])
-def test_a_put_is_refused_and_another_node_may_take_it(room: DiskSpace) -> None:
+def test_a_put_is_rejected_as_retryable_on_another_node(room: DiskSpace) -> None:
     refused = Refused(request_id(1), NEARLY_FULL, retry=True)
 
     assert node_with(room).submit(put(1)) == [Reply(b"client", refused)]
@@ -67,7 +67,7 @@ def test_a_put_is_refused_and_another_node_may_take_it(room: DiskSpace) -> None:
 
 @pytest.mark.parametrize(("room", "answer"), [("little", Done), ("none", Refused)])
 def test_deletes_use_the_reserve_while_there_is_any(room: DiskSpace, answer: type[ClientAnswer]) -> None:
-    """Or nothing could ever be removed from a full disk."""
+    """Otherwise a full disk could never be emptied."""
     node = node_with(room)
 
     effects = node.submit(delete(1, w=1, context=context_of(node)))
@@ -81,7 +81,7 @@ def test_reads_are_answered(room: DiskSpace) -> None:
     assert context_of(node_with(room))
 
 
-def test_a_delete_that_comes_to_write_when_the_disk_has_become_full_is_refused() -> None:
+def test_a_delete_is_rejected_if_the_disk_fills_before_its_write_phase() -> None:
     node = node_with("enough")
     asked = node.submit(delete(1))
     ((to, fetch), *_) = sent(asked, FetchReplica)
@@ -92,7 +92,7 @@ def test_a_delete_that_comes_to_write_when_the_disk_has_become_full_is_refused()
     assert effects == [Reply(b"client", Refused(request_id(1), FULL, retry=True))]
 
 
-def test_a_put_that_would_be_written_once_more_when_the_disk_has_become_full_has_an_unknown_outcome() -> None:
+def test_a_put_has_an_unknown_outcome_if_the_disk_fills_before_its_rewrite() -> None:
     node = node_with("enough")
     ((to, store), *_) = sent(node.submit(put(1)), StoreReplica)
 
@@ -102,7 +102,7 @@ def test_a_put_that_would_be_written_once_more_when_the_disk_has_become_full_has
     assert effects == [Reply(b"client", OutcomeUnknown(request_id(1), 2, 2))]
 
 
-def test_when_there_is_room_again_puts_are_taken() -> None:
+def test_puts_are_accepted_when_space_returns() -> None:
     node = node_with("none")
     node.submit(put(1))
 
@@ -125,7 +125,7 @@ def test_when_there_is_room_again_puts_are_taken() -> None:
         ("none", TOMBSTONE, False),
     ],
 )
-def test_of_what_peers_bring_only_tombstones_use_the_reserve(
+def test_only_tombstones_from_peers_use_the_reserve(
     kind: type[StoreReplica | ReplayHint | StoreHint], room: DiskSpace, encoded: bytes, taken: bool
 ) -> None:
     node = node_with(room)
@@ -139,7 +139,7 @@ def test_of_what_peers_bring_only_tombstones_use_the_reserve(
     assert node.record(KEY) == (encoded if taken else VALUE)
 
 
-def test_what_a_read_finds_is_not_stored_here_on_a_full_disk_also_if_it_is_a_tombstone() -> None:
+def test_read_repair_stores_nothing_on_a_full_disk_not_even_tombstones() -> None:
     node = node_with("none")
     asked = sent(node.submit(get(1)), FetchReplica)
 
@@ -149,7 +149,7 @@ def test_what_a_read_finds_is_not_stored_here_on_a_full_disk_also_if_it_is_a_tom
     assert node.record(node.key(b"k")) == VALUE
 
 
-def test_in_an_exchange_values_are_refused_and_deletes_taken_while_there_is_little_room() -> None:
+def test_with_low_space_an_exchange_accepts_tombstones_but_not_values() -> None:
     node = node_with("little")
     another = node.key(b"k")
 
@@ -173,12 +173,12 @@ ITEM = (KEY, digest(TOMBSTONE))
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_on_a_full_disk_nothing_is_begun_for_which_something_would_have_to_be_written(message: PeerMessage) -> None:
+def test_a_full_disk_starts_no_work_that_needs_a_write(message: PeerMessage) -> None:
     assert node_with("little").receive("b", message) != []
     assert node_with("none").receive("b", message) == []
 
 
-def test_a_full_disk_still_gives_what_is_on_it() -> None:
+def test_a_full_disk_still_serves_its_records() -> None:
     node = node_with("none")
 
     ((_, fetched),) = sent(node.receive("b", FetchReplica(7, 1000, 1, KEY)), ReplicaFetched)
@@ -194,7 +194,7 @@ def test_a_full_disk_still_gives_what_is_on_it() -> None:
 
 
 def recovering() -> tuple[LoneNode, str, FetchPartition, bytes]:
-    """An owner that may have lost something, whom it has asked for a page, and a key of that partition."""
+    """Return a recovering owner, the source of its page request, and a key of that partition."""
     node = LoneNode(view(took_over=True), store=SimulatedStore())
     ((peer, asked),) = sent(node.step(Tick()), FetchPartition)
     assert isinstance(asked, FetchPartition)
@@ -218,8 +218,8 @@ def test_no_partition_is_fetched_while_the_disk_is_full() -> None:
     assert sent(effects, FetchPartition) == []
 
 
-def test_a_partition_that_lacks_nothing_settles_though_there_is_little_room() -> None:
-    """Else an owner that restarts with a nearly full disk would block all reaping, which alone can free it."""
+def test_a_complete_partition_settles_despite_low_space() -> None:
+    """Otherwise an owner restarted with a nearly full disk would block reaping, the only way to free space."""
     node = LoneNode(view(took_over=True), store=SimulatedStore())
     node.store.room = "little"
 
@@ -232,8 +232,8 @@ def test_a_partition_that_lacks_nothing_settles_though_there_is_little_room() ->
 
 
 @pytest.mark.parametrize("room", ["little", "none"])
-def test_of_a_partition_nothing_is_passed_over_for_want_of_room_and_others_go_on(room: DiskSpace) -> None:
-    """Or it would be settled without what came while there was none."""
+def test_a_transfer_without_space_skips_no_record_and_other_partitions_continue(room: DiskSpace) -> None:
+    """Otherwise the partition would settle without the skipped records."""
     node, peer, first, key = recovering()
 
     node.store.room = room
@@ -254,8 +254,8 @@ def test_of_a_partition_nothing_is_passed_over_for_want_of_room_and_others_go_on
     assert node.record(key) == VALUE
 
 
-def test_what_has_expired_is_passed_over_for_want_of_room() -> None:
-    """Else no owner could settle where values with an expiry have filled all disks, and nothing would be reaped."""
+def test_a_transfer_without_space_skips_expired_records() -> None:
+    """Otherwise, with all disks full of expired values, no owner could settle and reaping would never start."""
     node, peer, asked, key = recovering()
     node.store.room = "little"
     node.confirm_clock()
@@ -263,11 +263,12 @@ def test_what_has_expired_is_passed_over_for_want_of_room() -> None:
 
     effects = node.receive(peer, page_of(asked, (key, expired)))
 
-    assert [fetch.partition for _, fetch in sent(effects, FetchPartition)] == [asked.partition]  # now of the other
+    # From the other source.
+    assert [fetch.partition for _, fetch in sent(effects, FetchPartition)] == [asked.partition]
     assert node.record(key) == b""
 
 
-def test_an_old_copy_is_neither_shown_nor_written_over_while_there_is_no_room_to_move_it() -> None:
+def test_a_stale_replica_is_neither_served_nor_overwritten_without_space_to_quarantine_it() -> None:
     node = node_with("none")
 
     node.receive("b", FetchPartition(7, PARTITION, b"", 10_000, 5, 1))

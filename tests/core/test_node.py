@@ -1,4 +1,4 @@
-"""What a node does with what arrives, beside coordinating requests; and that nothing that arrives can hurt it."""
+"""Message dispatch in a node, and robustness against malformed input."""
 
 from random import Random
 from typing import get_args
@@ -65,7 +65,7 @@ from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.storage.memory import MemoryStore
 
 
-def test_a_ping_is_answered_at_once() -> None:
+def test_a_ping_is_answered_immediately() -> None:
     assert LoneNode().receive("b", Ping(7)) == [Send("b", Pong(7))]
 
 
@@ -80,30 +80,30 @@ def test_membership_messages_go_to_the_router_with_their_sender() -> None:
     assert effects == [ToRouter(CLUSTER, "b", message) for message in messages]
 
 
-def test_a_lost_connection_is_told_to_the_router() -> None:
+def test_a_lost_connection_is_reported_to_the_router() -> None:
     effects = LoneNode().step(PeerUnreachable("b"))
 
     assert effects == [ToRouter(CLUSTER, "a", PathLost("b", "lost"))]
 
 
-def test_a_full_queue_accuses_nobody() -> None:
+def test_a_full_queue_raises_no_suspicion() -> None:
     assert LoneNode().step(PeerUnreachable("b", full=True)) == []
 
 
-def test_a_connection_of_nobody_that_is_known_is_no_news() -> None:
+def test_a_lost_connection_to_an_unknown_peer_is_ignored() -> None:
     early = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=Now(0, 0))
 
     assert early.step(PeerUnreachable("b"), Now(0, 0)) == []
     assert LoneNode().step(PeerUnreachable("x")) == []
 
 
-def test_a_refusal_is_noted_with_its_reason() -> None:
+def test_a_rejection_is_logged_with_its_reason() -> None:
     effects = LoneNode().receive("b", Refusal("n differs"))
 
     assert effects == [LogEvent("peer.refused_us", {"sender": "b", "reason": "n differs"}, "warning")]
 
 
-def test_before_the_first_view_clients_are_told_to_try_another_and_only_hellos_are_heard() -> None:
+def test_before_the_first_view_clients_are_redirected_and_only_hellos_are_accepted() -> None:
     node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=Now(0, 0))
     hello = LoneNode().hello("b")
 
@@ -116,7 +116,7 @@ def test_before_the_first_view_clients_are_told_to_try_another_and_only_hellos_a
     assert heard == [ToRouter(CLUSTER, "b", hello)]
 
 
-def test_a_node_that_is_stopping_takes_nothing_new_and_finishes_what_it_has() -> None:
+def test_a_stopping_node_rejects_new_requests_and_completes_pending_ones() -> None:
     node = LoneNode()
     begun = node.submit(put())
     ((_, message), *_) = sent(begun, StoreReplica)
@@ -131,7 +131,7 @@ def test_a_node_that_is_stopping_takes_nothing_new_and_finishes_what_it_has() ->
     assert (idle_before, node.node.idle) == (False, True)
 
 
-def test_a_node_that_is_stopping_takes_nothing_new_from_peers_but_stays_a_replica() -> None:
+def test_a_stopping_node_rejects_forwarded_requests_but_remains_a_replica() -> None:
     node = LoneNode()
     copy = sent(LoneNode(view(me="b", others="ac")).submit(put(5)), StoreReplica)[0][1]
     node.node.stopping = True
@@ -145,7 +145,7 @@ def test_a_node_that_is_stopping_takes_nothing_new_from_peers_but_stays_a_replic
     assert sent(stored, ReplicaStored)
 
 
-def test_the_topology_says_what_this_node_sees() -> None:
+def test_the_topology_reflects_the_current_view() -> None:
     node = LoneNode()
 
     (topology,) = responses(node.submit(DescribeCluster(request_id(1), CLUSTER)))
@@ -160,7 +160,7 @@ def test_the_topology_says_what_this_node_sees() -> None:
     assert len(topology.owners) == 16
 
 
-def test_a_client_of_another_cluster_is_refused_and_noted() -> None:
+def test_a_client_of_another_cluster_is_rejected_and_logged() -> None:
     effects = LoneNode().submit(DescribeCluster(request_id(1), "another"))
 
     reason = f"this node is of cluster {CLUSTER}, the other of another: check the address"
@@ -179,7 +179,7 @@ def test_a_client_of_another_cluster_is_refused_and_noted() -> None:
         (view(layout="a", min_members=5), ("the cluster is forming: 3 of 5 members have joined",)),
     ],
 )
-def test_a_node_says_what_an_operator_should_know(seen: object, notices: tuple[str, ...]) -> None:
+def test_the_node_description_includes_operator_notices(seen: object, notices: tuple[str, ...]) -> None:
     node = LoneNode(seen)  # type: ignore[arg-type]
     node.monotonic_ms += 250
 
@@ -192,7 +192,7 @@ def test_a_node_says_what_an_operator_should_know(seen: object, notices: tuple[s
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_mutated_frames_of_a_known_peer_never_raise_and_what_follows_can_be_sent(seed: int) -> None:
+def test_mutated_peer_frames_never_raise_and_their_effects_can_be_encoded(seed: int) -> None:
     random = Random(seed)
     node = LoneNode(view(others="bcde", layout="abcde"))
     copy = sent(LoneNode(view(me="b", others="ac")).submit(put(5)), StoreReplica)[0][1]
@@ -258,7 +258,7 @@ def test_mutated_requests_never_raise_and_get_an_answer_that_can_be_sent(seed: i
                     msgspec.msgpack.encode(effect)
 
 
-def test_a_new_view_in_which_a_replica_is_down_ends_the_waiting_for_it() -> None:
+def test_a_request_stops_waiting_for_a_replica_that_is_marked_down() -> None:
     node = LoneNode()
     node.submit(put(w=3))
 

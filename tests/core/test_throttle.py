@@ -1,4 +1,4 @@
-"""The throttle of background work: as fast as clients do not notice, and never slower than its floor."""
+"""Background work runs at the highest rate that does not slow clients, and never below the minimum."""
 
 from itertools import takewhile
 from random import Random
@@ -12,13 +12,13 @@ MOST = 32 * MIB
 
 
 class Loop:
-    """Clients in a closed loop with a node, and background work that never ends."""
+    """Closed-loop clients and unlimited background work on one node."""
 
     def __init__(self, *, clients: int = 10, usual_ms: int = 4, slowed_from: float = MOST / 4, works: bool = True):
         self.throttle = Throttle(MOST)
         self.clients = clients
         self.usual_ms = usual_ms
-        self.slowed_from = slowed_from  # bytes a second; at twice that, answers take twice as long, and so on
+        self.slowed_from = slowed_from  # Bytes per second above which latency grows in proportion to the rate.
         self.works = works
         self.now_ms = 0
         self.moved = 0
@@ -35,7 +35,7 @@ class Loop:
                 self._work()
 
     def rate(self, over_ms: int) -> float:
-        """Bytes a second that were moved in the last so many milliseconds."""
+        """Return the average bytes per second over the most recent period."""
         lately = takewhile(lambda moved: moved[0] > self.now_ms - over_ms, reversed(self._moved_at))
         return sum(size for _, size in lately) * 1000 / over_ms
 
@@ -57,7 +57,7 @@ class Loop:
         self._moved_at = [*self._moved_at[-600:], (self.now_ms, 64 * 1024)]
 
 
-def test_without_clients_it_is_the_maximum() -> None:
+def test_without_clients_the_rate_is_the_maximum() -> None:
     loop = Loop(clients=0)
 
     loop.run(3_000)
@@ -65,7 +65,7 @@ def test_without_clients_it_is_the_maximum() -> None:
     assert loop.rate(1_000) == pytest.approx(MOST, rel=0.05)
 
 
-def test_clients_that_are_not_slowed_down_do_not_slow_it_down() -> None:
+def test_unaffected_clients_do_not_reduce_the_rate() -> None:
     loop = Loop(slowed_from=0)
     loop.works = False
     loop.run(2_000)
@@ -77,7 +77,7 @@ def test_clients_that_are_not_slowed_down_do_not_slow_it_down() -> None:
 
 
 @pytest.mark.parametrize("slowed_from", [MOST / 4, MOST / 16, MOST / 32])
-def test_it_settles_where_clients_begin_to_wait_longer(slowed_from: float) -> None:
+def test_the_rate_settles_where_client_latency_starts_to_rise(slowed_from: float) -> None:
     loop = Loop(usual_ms=10, slowed_from=slowed_from)
     loop.works = False
     loop.run(2_000)
@@ -95,7 +95,7 @@ def test_it_settles_where_clients_begin_to_wait_longer(slowed_from: float) -> No
 
 
 @pytest.mark.parametrize("clients", [1, 2, 4])
-def test_clients_that_get_few_answers_because_of_it_are_not_taken_for_nobody(clients: int) -> None:
+def test_starved_clients_are_not_mistaken_for_an_idle_node(clients: int) -> None:
     loop = Loop(clients=clients, usual_ms=10, slowed_from=MOST / 32)
     loop.works = False
     loop.run(3_000)
@@ -111,7 +111,7 @@ def test_clients_that_get_few_answers_because_of_it_are_not_taken_for_nobody(cli
     assert loop.answers / 4 > 0.6 * before
 
 
-def test_few_quick_answers_are_nobody_to_be_slowed_down() -> None:
+def test_a_few_fast_requests_do_not_reduce_the_rate() -> None:
     throttle = Throttle(MOST)
 
     for now_ms in range(0, 5_000, 100):
@@ -121,8 +121,8 @@ def test_few_quick_answers_are_nobody_to_be_slowed_down() -> None:
     assert throttle.bytes_per_s == MOST
 
 
-def test_it_begins_at_the_floor_where_nobody_knows_what_is_usual() -> None:
-    """A node that has lost its disk has work from its first moment on."""
+def test_the_rate_starts_at_the_floor_without_a_latency_baseline() -> None:
+    """A wiped node has background work from its start."""
     loop = Loop(usual_ms=10, slowed_from=MOST / 8)
 
     loop.run(6_000)
@@ -131,7 +131,7 @@ def test_it_begins_at_the_floor_where_nobody_knows_what_is_usual() -> None:
     assert loop.rate(2_000) > MOST / 16
 
 
-def test_slow_answers_at_the_floor_have_another_reason_and_become_the_usual() -> None:
+def test_high_latency_at_the_floor_becomes_the_new_baseline() -> None:
     loop = Loop(slowed_from=0)
     loop.run(2_000)
 
@@ -144,15 +144,15 @@ def test_slow_answers_at_the_floor_have_another_reason_and_become_the_usual() ->
     assert loop.rate(1_000) == pytest.approx(MOST, rel=0.05)
 
 
-def test_it_never_goes_slower_than_its_floor() -> None:
-    loop = Loop(slowed_from=1)  # any work at all is felt
+def test_the_rate_never_falls_below_the_floor() -> None:
+    loop = Loop(slowed_from=1)  # Any background work slows the clients.
 
     loop.run(20_000)
 
     assert loop.moved >= 0.9 * MOST / FLOOR * 20
 
 
-def test_it_is_fast_again_soon_after_the_clients_have_left() -> None:
+def test_the_rate_recovers_soon_after_clients_leave() -> None:
     loop = Loop(slowed_from=MOST / 32)
     loop.run(3_000)
 
@@ -162,7 +162,7 @@ def test_it_is_fast_again_soon_after_the_clients_have_left() -> None:
     assert loop.throttle.bytes_per_s == MOST
 
 
-def test_a_millisecond_more_is_not_slower() -> None:
+def test_one_extra_millisecond_is_not_a_slowdown() -> None:
     throttle = Throttle(MOST)
     for now_ms in range(0, 10 * INTERVAL_MS):
         throttle.answered(1, now_ms)
@@ -174,7 +174,7 @@ def test_a_millisecond_more_is_not_slower() -> None:
     assert throttle.bytes_per_s == MOST
 
 
-def test_what_is_spent_by_one_is_waited_for_by_all() -> None:
+def test_all_background_work_shares_one_budget() -> None:
     throttle = Throttle(1_000_000)
 
     throttle.spend(50_000)
@@ -183,7 +183,7 @@ def test_what_is_spent_by_one_is_waited_for_by_all() -> None:
     assert [throttle.pause_ms(now_ms) for now_ms in (0, 60, 100)] == [100, 40, 0]
 
 
-def test_however_much_others_want_of_a_node_its_own_work_goes_on_after_a_while() -> None:
+def test_serving_peers_does_not_starve_local_background_work() -> None:
     throttle = Throttle(MIB)
 
     throttle.spend(300 * MIB)
@@ -194,7 +194,7 @@ def test_however_much_others_want_of_a_node_its_own_work_goes_on_after_a_while()
     assert rested_ms == DEBT_MS_MAX
 
 
-def test_no_rest_is_longer_than_its_bound() -> None:
+def test_the_delay_is_bounded() -> None:
     throttle = Throttle(1_000)
 
     throttle.spend(MIB)
@@ -202,7 +202,7 @@ def test_no_rest_is_longer_than_its_bound() -> None:
     assert throttle.pause_ms(0) == REST_MS_MAX
 
 
-def test_what_took_very_long_counts_as_long() -> None:
+def test_a_very_high_latency_counts_as_slow() -> None:
     throttle = Throttle(MOST)
 
     for now_ms in range(INTERVAL_MS + 1):

@@ -1,11 +1,11 @@
-"""Timers: the first that is due is known without asking, and each rings once for each time that it is set."""
+"""Timers track the earliest deadline, and fire once each time they are set."""
 
 from random import Random
 
 from zdynamo.core.timers import NEVER, Timers
 
 
-def test_the_next_due_is_that_of_the_first_timer_whatever_is_set() -> None:
+def test_the_next_due_time_is_that_of_the_earliest_timer() -> None:
     random, timers = Random(1), Timers()
     all_of_them = [timers.add() for _ in range(5)]
     dues: list[int] = [NEVER] * 5
@@ -21,7 +21,7 @@ def test_the_next_due_is_that_of_the_first_timer_whatever_is_set() -> None:
         assert timers.next_due_ms == min(dues)
 
 
-def test_a_timer_rings_once_when_it_is_due() -> None:
+def test_a_timer_fires_once_when_due() -> None:
     timers = Timers()
     early, late = timers.add(), timers.add()
     early.set(100)

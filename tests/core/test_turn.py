@@ -1,4 +1,4 @@
-"""A turn: all that has arrived is stepped in order, committed once, and only then told."""
+"""A turn processes all queued events in order, commits once, and only then releases its effects."""
 
 from random import Random
 
@@ -19,7 +19,7 @@ def frame(*messages: object, sender: str = "b", generation: int = 1) -> Frame:
     return Frame(CLUSTER, sender, generation, "a", 1, messages)  # type: ignore[arg-type]
 
 
-def test_what_follows_is_grouped_by_who_is_to_get_it() -> None:
+def test_effects_are_grouped_by_recipient() -> None:
     node = LoneNode()
     turn = Turn(node.node)
 
@@ -35,7 +35,7 @@ def test_what_follows_is_grouped_by_who_is_to_get_it() -> None:
     }
 
 
-def test_letters_go_to_members_that_the_view_of_the_same_turn_brings() -> None:
+def test_messages_reach_members_added_by_a_view_in_the_same_turn() -> None:
     node = LoneNode(view(others="b"))
     turn = Turn(node.node)
 
@@ -44,8 +44,8 @@ def test_letters_go_to_members_that_the_view_of_the_same_turn_brings() -> None:
     assert Ping(1, node.monotonic_ms) in turn.end().to_peers["c"]
 
 
-def test_a_handshake_is_taken_before_the_data_that_came_first() -> None:
-    """It says which process has sent the data."""
+def test_a_handshake_is_processed_before_earlier_data() -> None:
+    """The handshake identifies the process that sent the data."""
     node = LoneNode()
     data = frame(FetchReplica(7, 100, 1, node.key(b"k")), generation=2)
     turn = Turn(node.node)
@@ -55,7 +55,7 @@ def test_a_handshake_is_taken_before_the_data_that_came_first() -> None:
     assert ReplicaFetched(7, True, 0, b"") in turn.end().to_peers["b"]
 
 
-def test_the_node_is_told_the_time_when_something_is_due() -> None:
+def test_the_node_ticks_when_a_timer_is_due() -> None:
     node = LoneNode()
     turn = Turn(node.node)
     turn.begin(Incoming(requests=[(b"client", [put(1, w=3, deadline_ms=1000)])]), node.now)
@@ -70,7 +70,7 @@ def test_the_node_is_told_the_time_when_something_is_due() -> None:
     assert told == [[], [b"client"]]
 
 
-def test_what_has_waited_counts_for_the_deadline_of_requests() -> None:
+def test_queueing_time_counts_against_the_deadline() -> None:
     node = LoneNode()
     turn = Turn(node.node)
 
@@ -80,7 +80,7 @@ def test_what_has_waited_counts_for_the_deadline_of_requests() -> None:
     assert refused.request == request_id(1) and "waited too long" in refused.reason  # type: ignore[union-attr]
 
 
-def test_all_of_a_turn_is_committed_at_once_before_anything_is_told() -> None:
+def test_a_turn_commits_once_before_sending() -> None:
     store = SimulatedStore()
     node = LoneNode(store=store)
     turn, before = Turn(node.node), store.commits
@@ -94,7 +94,7 @@ def test_all_of_a_turn_is_committed_at_once_before_anything_is_told() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_nothing_of_a_turn_is_told_when_its_commit_fails(seed: int) -> None:
+def test_a_failed_commit_sends_nothing(seed: int) -> None:
     store = SimulatedStore()
     turn = Turn(LoneNode(store=store).node)
     turn.begin(Incoming(requests=[(b"client", [delete(1, r=1, w=1), put(2, w=1)])]), LoneNode().now)
@@ -105,7 +105,7 @@ def test_nothing_of_a_turn_is_told_when_its_commit_fails(seed: int) -> None:
         turn.end()
 
 
-def test_the_log_says_when_a_disk_becomes_full_and_when_it_has_room_again() -> None:
+def test_the_log_reports_when_the_disk_fills_and_recovers() -> None:
     node = LoneNode()
     turn, noted = Turn(node.node), []
 

@@ -1,4 +1,4 @@
-"""Ports for clusters on this machine: nobody is given those of a cluster that is about to start."""
+"""Port allocation for local clusters."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 DRAWS = "from zdynamo.devtools.local_cluster import free_ports; print([free_ports(3) for _ in range(40)]); input()"
 
 
-def test_clusters_that_start_at_the_same_moment_have_ports_of_their_own() -> None:
+def test_concurrently_starting_clusters_get_distinct_ports() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", DRAWS], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as another:

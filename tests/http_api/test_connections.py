@@ -1,4 +1,4 @@
-"""Connections: nonsense, floods and slow clients do no harm, over real sockets."""
+"""HTTP connections over real sockets: invalid input, floods and slow clients."""
 
 import json
 import re
@@ -35,7 +35,7 @@ def until_closed(connection: socket.socket) -> bytes:
 
 
 def exchange(place: RunningServer, *pieces: bytes) -> bytes:
-    """All that is answered until the connection is closed."""
+    """Send bytes, and return everything received until the connection closes."""
     with place.connect() as connection:
         for piece in pieces:
             connection.sendall(piece)
@@ -43,7 +43,7 @@ def exchange(place: RunningServer, *pieces: bytes) -> bytes:
 
 
 def answers(place: RunningServer, *pieces: bytes, ending: bytes = PONG) -> bytes:
-    """What is answered up to these bytes."""
+    """Read responses until these bytes arrive."""
     with place.connect() as connection:
         for piece in pieces:
             connection.sendall(piece)
@@ -72,7 +72,7 @@ def answers(place: RunningServer, *pieces: bytes, ending: bytes = PONG) -> bytes
         b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
     ],
 )
-def test_what_is_no_http_is_400_in_the_one_shape_and_closed(place: RunningServer, nonsense: bytes) -> None:
+def test_invalid_http_gets_a_standard_400_and_is_closed(place: RunningServer, nonsense: bytes) -> None:
     answer = exchange(place, nonsense)
 
     assert answer.startswith(b"HTTP/1.1 400 ")
@@ -80,7 +80,7 @@ def test_what_is_no_http_is_400_in_the_one_shape_and_closed(place: RunningServer
     assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
 
 
-def test_a_head_without_end_is_refused(place: RunningServer) -> None:
+def test_oversized_headers_are_rejected(place: RunningServer) -> None:
     line = b"GET /ping HTTP/1.1\r\nX: "
 
     answer = exchange(place, line, b"x" * (HEAD_BYTES_MAX + 1 - len(line)))
@@ -89,7 +89,7 @@ def test_a_head_without_end_is_refused(place: RunningServer) -> None:
     assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
 
 
-def test_requests_that_come_together_are_answered_in_their_order(place: RunningServer) -> None:
+def test_pipelined_requests_are_answered_in_order(place: RunningServer) -> None:
     put = b"PUT /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\none"
     get = b"GET /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
@@ -99,7 +99,7 @@ def test_requests_that_come_together_are_answered_in_their_order(place: RunningS
     assert answer.find(b"204 No Content") < answer.find(b"\r\n\r\none") < answer.find(PONG)
 
 
-def test_a_request_in_single_bytes_is_a_request(place: RunningServer) -> None:
+def test_a_request_sent_byte_by_byte_is_served(place: RunningServer) -> None:
     body = b'{"Key":"slow","Value":1}'
     request = b"POST /kvstore HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(body) + body
 
@@ -108,7 +108,7 @@ def test_a_request_in_single_bytes_is_a_request(place: RunningServer) -> None:
     )
 
 
-def test_a_chunked_body_is_taken_and_a_too_large_one_ends_the_connection(place: RunningServer) -> None:
+def test_a_chunked_body_is_accepted_and_an_oversized_one_closes_the_connection(place: RunningServer) -> None:
     head = b"PUT /v1/buckets/b/keys/chunked HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
 
     assert b"204 No Content" in answers(place, head, b"3\r\none\r\n", b"0\r\n\r\n", ending=b"\r\n\r\n")
@@ -128,14 +128,14 @@ def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: Running
     assert answer.startswith(b"HTTP/1.1 408 ")
 
 
-def test_a_connection_that_says_nothing_is_closed_soon(place: RunningServer) -> None:
+def test_a_connection_without_a_request_is_closed_soon(place: RunningServer) -> None:
     with place.connect() as connection:
         look_later(place, SILENT_S + 1)
 
         assert until_closed(connection) == b""
 
 
-def test_a_client_between_two_requests_is_not_slow(place: RunningServer) -> None:
+def test_the_request_timeout_does_not_apply_between_requests(place: RunningServer) -> None:
     with place.connect() as connection:
         ping(connection)
 
@@ -144,7 +144,7 @@ def test_a_client_between_two_requests_is_not_slow(place: RunningServer) -> None
         ping(connection)
 
 
-def test_a_client_that_does_not_read_its_answers_is_cut_off(place: RunningServer) -> None:
+def test_a_client_that_does_not_read_responses_is_disconnected(place: RunningServer) -> None:
     large = b"x" * 99_000
     put = b"PUT /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(large)
     answers(place, put + large, ending=b"204")
@@ -159,7 +159,7 @@ def test_a_client_that_does_not_read_its_answers_is_cut_off(place: RunningServer
 
 
 @pytest.mark.parametrize(("said", "status"), [(b"GET /ping HT", b"429"), (b"", b"200"), (PING, b"200")])
-def test_one_connection_too_many_takes_the_place_of_an_idle_one_or_comes_again(
+def test_a_connection_over_the_limit_evicts_an_idle_one_or_is_asked_to_retry(
     place: RunningServer, said: bytes, status: bytes
 ) -> None:
     raise_file_limit()
@@ -174,7 +174,7 @@ def test_one_connection_too_many_takes_the_place_of_an_idle_one_or_comes_again(
     assert (b"retry-after: 1" in answer) == (status == b"429")
 
 
-def test_a_server_that_ends_finishes_what_it_has_begun(cluster: InProcessCluster) -> None:
+def test_shutdown_completes_requests_in_progress(cluster: InProcessCluster) -> None:
     with http_server(cluster) as place, place.connect() as connection:
         ping(connection)
 
@@ -312,7 +312,7 @@ def test_without_memory_for_responses_large_reads_are_refused_and_small_ones_are
 
 
 def read_to_the_end(connection: socket.socket) -> bytes:
-    """Up to a reset, too."""
+    """Read until the connection is closed or reset."""
     received = bytearray()
     try:
         while chunk := connection.recv(65536):
@@ -334,7 +334,7 @@ def connections_of(place: RunningServer) -> list[Any]:
 
 
 def look_later(place: RunningServer, seconds: float) -> None:
-    """As if so much time had passed, once the server has all that was sent."""
+    """Wait until the server has read all input, then check its timeouts as if this much time had passed."""
     assert answers(place, PING)
     for connection in connections_of(place):
         place.loop.call_soon_threadsafe(connection.close_if_slow, place.loop.time() + seconds)

@@ -1,4 +1,4 @@
-"""The HTTP process ends: requests that it cuts off are told what is known of them."""
+"""Responses to requests that are interrupted by shutdown."""
 
 import json
 from contextlib import ExitStack
@@ -17,7 +17,7 @@ REQUESTS = {
 }
 
 
-def test_of_a_write_that_is_cut_off_the_outcome_is_unknown_and_a_read_may_be_asked_elsewhere() -> None:
+def test_an_interrupted_write_has_an_unknown_outcome_and_a_read_is_retryable() -> None:
     with InProcessCluster() as cluster, http_server(cluster) as place, ExitStack() as connections:
         cluster.wait_until_ready()
         for name in cluster.names:

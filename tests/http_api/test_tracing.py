@@ -1,4 +1,4 @@
-"""A request over HTTP is part of the trace that its header names, down to the replicas."""
+"""An HTTP request continues the trace in its traceparent header, down to the replicas."""
 
 import asyncio
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ PATH = "/v1/buckets/default/keys/secret"
 
 @contextmanager
 def traced(recorder: Recorder, *, sample_ratio: float = 1.0) -> Iterator[Http]:
-    # nodes would trace whatever comes without a word about it
+    # The nodes would sample every request that has no trace context.
     with running(spans=recorder.provider, sample_ratio=1.0) as cluster, asyncio.Runner() as runner:
         client = LoopClient(*cluster.addresses, deadline_ms=3_000, context=cluster.context, tracing=recorder.provider)
         try:
@@ -54,14 +54,14 @@ def test_the_header_traceparent_is_honoured(recorder: Recorder) -> None:
         assert not any("secret" in str(dict(span.attributes or {})) for span in recorder.spans)
 
 
-def test_a_trace_that_is_not_sampled_stays_so(recorder: Recorder) -> None:
+def test_an_unsampled_trace_stays_unsampled(recorder: Recorder) -> None:
     with traced(recorder) as http:
         assert http.put(PATH, b"value", traceparent=UNSAMPLED).status == 204
 
         assert recorder.spans == []
 
 
-def test_a_header_that_is_none_begins_a_trace(recorder: Recorder) -> None:
+def test_an_invalid_header_starts_a_new_trace(recorder: Recorder) -> None:
     none = ["", "garbage", "00-0-0-01", "00-" + "0" * 32 + "-b7ad6b7169203331-01", "ÿ" * 55]
     with traced(recorder) as http:
         for header in none:
@@ -72,7 +72,7 @@ def test_a_header_that_is_none_begins_a_trace(recorder: Recorder) -> None:
         assert len({top.context.trace_id for top in tops}) == len(none)
 
 
-def test_what_is_not_drawn_here_is_not_traced_further_on(recorder: Recorder) -> None:
+def test_a_request_not_sampled_here_is_not_sampled_by_nodes(recorder: Recorder) -> None:
     with traced(recorder, sample_ratio=0.4) as http:
         assert http.put(PATH, b"value").status == 204
         operations = [{"op": "put", "key": "a", "value": 1}, {"op": "get", "key": "b"}]
@@ -91,7 +91,7 @@ def test_requests_for_many_keys_are_one_trace(recorder: Recorder) -> None:
         eventually(lambda: recorder.trees() == [whole])
 
 
-def test_an_answer_that_is_an_error_is_told(recorder: Recorder) -> None:
+def test_an_error_response_is_recorded(recorder: Recorder) -> None:
     with traced(recorder) as http:
         assert http.get("/kvstore/nothing").status == 404
 
@@ -100,7 +100,7 @@ def test_an_answer_that_is_an_error_is_told(recorder: Recorder) -> None:
     assert span_attribute(recorder.named("zdynamo.client.get")[0], "outcome") == "absent"
 
 
-def test_what_is_no_data_is_not_traced(recorder: Recorder) -> None:
+def test_only_data_routes_are_traced(recorder: Recorder) -> None:
     with traced(recorder) as http:
         for path in (
             "/ping",

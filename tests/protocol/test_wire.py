@@ -1,4 +1,4 @@
-"""The wire is frozen: what a node of today writes, nodes and clients of every later version read."""
+"""The wire format is frozen, so that later releases can read every message."""
 
 import contextlib
 from collections.abc import Callable
@@ -407,49 +407,49 @@ def named(examples: dict[object, str]) -> list[object]:
 
 
 @pytest.mark.parametrize(("request_", "frozen"), named(REQUESTS))  # type: ignore[arg-type]
-def test_a_request_has_the_bytes_it_always_had(request_: ClientRequest, frozen: str) -> None:
+def test_the_request_encoding_is_frozen(request_: ClientRequest, frozen: str) -> None:
     assert codec.encode(request_).hex() == frozen
     assert codec.decode_requests(b"\x91" + bytes.fromhex(frozen)) == [request_]
 
 
 @pytest.mark.parametrize(("traced", "frozen"), named(REQUESTS_WITHOUT_TRACE))  # type: ignore[arg-type]
-def test_a_request_of_a_client_that_knows_nothing_of_traces_is_read(traced: Get | Put | Delete, frozen: str) -> None:
+def test_a_request_without_a_trace_field_is_decoded(traced: Get | Put | Delete, frozen: str) -> None:
     assert codec.decode_requests(b"\x91" + bytes.fromhex(frozen)) == [replace(traced, trace=b"")]
 
 
 @pytest.mark.parametrize(("answer", "frozen"), [*named(ANSWERS), (DESCRIPTION, DESCRIPTION_HEX)])  # type: ignore[arg-type]
-def test_an_answer_has_the_bytes_it_always_had(answer: ClientAnswer, frozen: str) -> None:
+def test_the_response_encoding_is_frozen(answer: ClientAnswer, frozen: str) -> None:
     assert codec.encode(answer).hex() == frozen
     assert codec.decode_answers(b"\x91" + bytes.fromhex(frozen)) == [answer]
 
 
 @pytest.mark.parametrize(("message", "frozen"), named(PEER))  # type: ignore[arg-type]
-def test_a_peer_message_has_the_bytes_it_always_had(message: PeerMessage, frozen: str) -> None:
+def test_the_peer_message_encoding_is_frozen(message: PeerMessage, frozen: str) -> None:
     assert codec.encode(message).hex() == frozen
     assert msgspec.msgpack.decode(bytes.fromhex(frozen), type=PeerMessage) == message
 
 
 @pytest.mark.parametrize(("message", "frozen"), named(GOSSIP))  # type: ignore[arg-type]
-def test_a_gossip_message_has_the_bytes_it_always_had(message: Gossip, frozen: str) -> None:
+def test_the_gossip_encoding_is_frozen(message: Gossip, frozen: str) -> None:
     assert codec.encode(message).hex() == frozen
     assert codec.decode_gossip(bytes.fromhex(frozen)) == message
 
 
-def test_a_frame_has_the_bytes_it_always_had() -> None:
+def test_the_frame_encoding_is_frozen() -> None:
     assert codec.encode(FRAME).hex() == FRAME_HEX
     assert codec.decode_frame(bytes.fromhex(FRAME_HEX)) == FRAME
 
 
-def test_a_frame_of_a_node_that_knows_nothing_of_traces_is_read() -> None:
+def test_a_frame_without_a_trace_field_is_decoded() -> None:
     assert codec.decode_frame(bytes.fromhex(FRAME_WITHOUT_TRACES_HEX)) == replace(FRAME, traces=())
 
 
-def test_a_record_has_the_bytes_it_always_had() -> None:
+def test_the_record_encoding_is_frozen() -> None:
     assert encode_record(RECORD).hex() == RECORD_HEX
     assert decode_record(bytes.fromhex(RECORD_HEX)) == RECORD
 
 
-def test_a_context_has_the_bytes_it_always_had() -> None:
+def test_the_context_encoding_is_frozen() -> None:
     assert encode_context(CLOCK, KEY).hex() == CONTEXT_HEX
     assert decode_context(bytes.fromhex(CONTEXT_HEX), KEY) == CLOCK
 
@@ -509,7 +509,7 @@ def test_fields_that_a_later_version_adds_at_the_end_are_accepted(message: msgsp
     assert msgspec.msgpack.decode(grown, type=type(message)) == message
 
 
-def test_fields_of_a_later_version_are_accepted_in_what_messages_are_made_of() -> None:
+def test_appended_fields_are_accepted_in_nested_structures() -> None:
     frame = msgspec.msgpack.decode(codec.encode(Frame("cl", "a", 3, "b", 4, (Table((MEMBER,), LAYOUT, True),))))
 
     frame[5][0][1][0] += ["later"]  # the member record
@@ -559,19 +559,19 @@ def test_a_request_id_has_sixteen_bytes() -> None:
 
 @pytest.mark.parametrize("number", [2**64 - 1, -1])
 @pytest.mark.parametrize("kind", [StoreReplicas, FetchReplicas])
-def test_a_group_has_a_number_to_which_its_places_can_be_added(kind: Callable[..., PeerMessage], number: int) -> None:
-    """Or the answer to one of them could not be sent."""
+def test_a_batch_number_cannot_overflow_when_an_index_is_added(kind: Callable[..., PeerMessage], number: int) -> None:
+    """Otherwise the response to an item could not be encoded."""
     with pytest.raises(Malformed):
         codec.decode_frame(codec.encode(replace(FRAME, messages=(kind(number, 1_000, 1, ()),))))
 
 
 @given(st.binary(max_size=200), st.sampled_from(FRAMES))
-def test_random_bytes_are_malformed_and_nothing_worse(garbage: bytes, known: tuple) -> None:  # type: ignore[type-arg]
+def test_random_bytes_raise_only_malformed(garbage: bytes, known: tuple) -> None:  # type: ignore[type-arg]
     only_malformed(known[0], garbage)
 
 
 @given(st.data(), st.sampled_from(FRAMES))
-def test_a_mutated_frame_is_malformed_and_nothing_worse(data: st.DataObject, known: tuple) -> None:  # type: ignore[type-arg]
+def test_a_mutated_frame_raises_only_malformed(data: st.DataObject, known: tuple) -> None:  # type: ignore[type-arg]
     decode, frame = known
     mutated = bytearray(frame)
     for _ in range(data.draw(st.integers(1, 4))):
@@ -590,7 +590,7 @@ def test_a_mutated_frame_is_malformed_and_nothing_worse(data: st.DataObject, kno
 
 
 @pytest.mark.parametrize(("decode", "frame"), FRAMES, ids=lambda part: getattr(part, "__name__", ""))
-def test_a_frame_cut_short_anywhere_is_malformed(decode: Callable[[bytes], object], frame: bytes) -> None:
+def test_a_truncated_frame_is_malformed(decode: Callable[[bytes], object], frame: bytes) -> None:
     for length in range(len(frame)):
         with pytest.raises(Malformed):
             decode(frame[:length])
@@ -609,14 +609,14 @@ def test_every_flipped_bit_is_malformed_or_another_message(decode: Callable[[byt
     [
         b"\xdd\xff\xff\xff\xff",  # an array of 4 billion
         b"\x91\xdd\xff\xff\xff\xff",
-        b"\xdf\xff\xff\xff\xff",  # a map of as many
-        b"\xc6\xff\xff\xff\xff",  # so many bytes
+        b"\xdf\xff\xff\xff\xff",  # A map of 4 billion entries.
+        b"\xc6\xff\xff\xff\xff",  # 4 billion bytes.
         b"\x91" * 100_000,  # nested
         b"\x91\x95\x00\xc4\x10" + bytes(16) + b"\xa2\xff\xfe\x01\xa1b\xc4\x01k",  # text that is not UTF-8
     ],
 )
 @pytest.mark.parametrize("decode", [decode for decode, _ in FRAMES], ids=lambda part: getattr(part, "__name__", ""))
-def test_a_frame_made_to_hurt_is_malformed(decode: Callable[[bytes], object], bomb: bytes) -> None:
+def test_a_hostile_frame_is_malformed(decode: Callable[[bytes], object], bomb: bytes) -> None:
     with pytest.raises(Malformed):
         decode(bomb)
 
@@ -637,7 +637,7 @@ def test_a_client_frame_with_too_many_requests_is_malformed() -> None:
 @pytest.mark.parametrize(
     "message", [PathLost("b", "lost"), LayoutOutdated("b"), PrepareLevel(2)], ids=lambda message: type(message).__name__
 )
-def test_what_the_threads_of_a_node_tell_each_other_no_peer_can_send(message: PathLost | LayoutOutdated) -> None:
+def test_peers_cannot_send_internal_messages(message: PathLost | LayoutOutdated) -> None:
     frame = msgspec.msgpack.encode(("cluster", "b", 1, "a", 1, (message,), ()))
 
     assert codec.decode_frame(frame).messages == ()

@@ -1,4 +1,4 @@
-"""Contexts as they travel, where spans go, and what is said when they cannot."""
+"""Trace context encoding and exporter configuration."""
 
 import sys
 
@@ -20,7 +20,7 @@ def unsaid(reason: str) -> None:
 
 
 @given(st.integers(1, 2**128 - 1), st.integers(1, 2**64 - 1), st.integers(0, 255))
-def test_a_context_is_read_as_it_was_written(trace_id: int, span_id: int, flags: int) -> None:
+def test_a_context_round_trips(trace_id: int, span_id: int, flags: int) -> None:
     context = packed(trace_id, span_id, flags)
 
     assert is_context(context)
@@ -29,11 +29,11 @@ def test_a_context_is_read_as_it_was_written(trace_id: int, span_id: int, flags:
 
 
 @pytest.mark.parametrize("trace", [b"", b"\1", bytes(25), b"\1" * 24, b"\1" * 26, bytes(16) + b"\1" * 9])
-def test_other_bytes_are_no_context(trace: bytes) -> None:
+def test_invalid_bytes_are_not_a_context(trace: bytes) -> None:
     assert not is_context(trace)
 
 
-def test_nothing_is_opened_when_it_is_off() -> None:
+def test_disabled_tracing_creates_no_provider() -> None:
     assert open_export(TracingSettings(), instance="a", say=unsaid) is None
 
 
@@ -52,7 +52,7 @@ def test_nothing_is_opened_when_it_is_off() -> None:
         ),
     ],
 )
-def test_where_spans_are_posted(
+def test_the_export_url_follows_the_settings(
     endpoint: str, variables: dict[str, str], posted_to: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in variables.items():
@@ -77,7 +77,7 @@ def test_variables_name_the_service(monkeypatch: pytest.MonkeyPatch) -> None:
     assert renamed.provider.resource.attributes["service.name"] == "shop"
 
 
-def test_without_the_extra_it_is_said_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_extra_is_reported_with_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
 
     with pytest.raises(ConfigError, match=r"pip install 'zdynamo\[otel\]'"):

@@ -1,4 +1,4 @@
-"""Keys as lines of JSON: exactly what is there comes back, and what is wrong is told line by line."""
+"""Dumping and loading keys as JSON Lines."""
 
 import asyncio
 import json
@@ -54,7 +54,7 @@ def put(cluster: InProcessCluster, lines: bytes, bucket: str = "") -> int:
 
 
 @given(st.binary(min_size=1), PLAIN | st.sampled_from([{"base64": "AA=="}, "\ud7ff", b"text"]), st.integers(0, 2**40))
-def test_any_key_and_value_come_back_as_they_were(key: bytes, value: object, expires_ms: int) -> None:
+def test_any_key_and_value_round_trip(key: bytes, value: object, expires_ms: int) -> None:
     content_type, stored = encode_value(value)
 
     read = parse_line(
@@ -64,7 +64,7 @@ def test_any_key_and_value_come_back_as_they_were(key: bytes, value: object, exp
     assert (read.bucket, read.key, read.siblings) == ("carts", key, [(content_type, stored, expires_ms)])
 
 
-def test_what_json_can_hold_can_be_read_in_the_line() -> None:
+def test_json_compatible_values_are_dumped_readably() -> None:
     found = Found(
         bytes(16), b"", tuple(SiblingValue(*encode_value(each), 5) for each in ({"milk": 1}, "text", b"\xff"))
     )
@@ -74,7 +74,7 @@ def test_what_json_can_hold_can_be_read_in_the_line() -> None:
     assert [each["value"] for each in line["siblings"]] == [{"milk": 1}, "text", {"base64": "/w=="}]
 
 
-def test_a_bucket_is_written_and_put_again_with_siblings_and_expiry(
+def test_dump_and_load_preserve_siblings_and_expiry(
     cluster: InProcessCluster, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     with cluster.client() as db:

@@ -1,4 +1,4 @@
-"""The verb `repair`: whom it tells, and how it counts."""
+"""The `repair` command: target selection and progress."""
 
 import pytest
 import typer
@@ -21,36 +21,36 @@ def told(target: str, seen: View | None = None) -> tuple[list[str], int]:
     return [member.record.name for member in members], partition
 
 
-def test_without_a_target_every_owner_is_told() -> None:
+def test_without_a_target_every_owner_is_selected() -> None:
     assert told("") == (["a", "b", "c"], ALL)
     assert told("", view(others="bcd")) == (["a", "b", "c"], ALL)
 
 
 @pytest.mark.parametrize("target", ["b", "b:client"])
-def test_a_node_is_named_by_its_name_or_its_address(target: str) -> None:
+def test_a_node_is_selected_by_name_or_address(target: str) -> None:
     assert told(target) == (["b"], ALL)
 
 
-def test_a_number_is_a_partition_and_its_owners_are_told() -> None:
+def test_a_number_selects_the_owners_of_that_partition() -> None:
     assert told("3", view(n=2)) == (sorted(topology(view(n=2)).owners[3]), 3)
 
 
-def test_a_node_that_is_called_like_a_number_is_a_node() -> None:
+def test_a_numeric_node_name_takes_precedence_over_a_partition() -> None:
     assert told("3", view(others="bc3", layout="abc3")) == (["3"], ALL)
 
 
 @pytest.mark.parametrize("target", ["nobody", str(PARTITIONS), "-1", "3.5"])
-def test_what_is_neither_is_wrong_usage(target: str) -> None:
+def test_an_unknown_target_is_a_usage_error(target: str) -> None:
     with pytest.raises(typer.BadParameter):
         told(target)
 
 
-def test_a_node_that_is_down_cannot_be_told() -> None:
+def test_a_down_node_cannot_be_the_target() -> None:
     with pytest.raises(Refused, match="b is down: start it"):
         told("b", view(down="b"))
 
 
-def test_what_was_compared_and_what_failed_is_through() -> None:
+def test_compared_and_failed_partitions_count_as_finished() -> None:
     members = topology().members
     progress = RepairProgress(request_id(1), 1, False, 10, 4, 1, 0, 0, (("c is down", 3),))
     waiting = RepairProgress(request_id(2), 1, False, 10, 0, 0, 0, 0, (), "the trees")

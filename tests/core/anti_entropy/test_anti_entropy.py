@@ -591,8 +591,8 @@ def test_a_dead_lww_record_with_a_hidden_value_is_not_sent() -> None:
     [
         (((OTHER, 1), (KEY, 1)), OTHER, True),  # not in order
         (((KEY, 1), (KEY, 1)), OTHER, True),
-        (((OTHER, 1),), KEY, True),  # beyond what was looked at
-        ((), b"", False),  # no step forward
+        (((OTHER, 1),), KEY, True),  # Beyond the scanned range.
+        ((), b"", False),  # No progress.
         ((), b"\x00\x04of another", False),
         (((b"\x00\x02of another", 1),), OTHER, True),
         (((b"\x00", 1),), OTHER, True),

@@ -1,4 +1,4 @@
-"""Does a node find out that it goes on from an old copy of its data folder? The members remember its later starts."""
+"""A node detects a stale data directory, because its peers remember its later starts."""
 
 import pytest
 from support.memberships import WALL_MS, LoneMembership, logged_events
@@ -15,12 +15,12 @@ def saved(generation: int = 4, old_copy: int = 0) -> SavedMembership:
 
 
 def remembered(generation: int, *, version: int = 50, **fields: object) -> MemberRecord:
-    """Node `a`, as another process of it has told."""
+    """Return a record of node `a` as published by another process."""
     return member("a", generation, version, **{"process_id": "another", "started_ms": WALL_MS - 1, **fields})
 
 
 @pytest.mark.parametrize("started_ms", [WALL_MS - 1, WALL_MS + 3_600_000], ids=["clock-right", "clock-behind"])
-def test_a_later_start_that_others_remember_makes_the_folder_an_old_copy_and_that_is_saved_first(
+def test_a_later_start_known_to_peers_marks_the_directory_stale_which_is_saved_first(
     started_ms: int,
 ) -> None:
     a = LoneMembership(saved(generation=4))
@@ -34,13 +34,13 @@ def test_a_later_start_that_others_remember_makes_the_folder_an_old_copy_and_tha
     assert logged_events(effects) == ["member.old_copy"]
 
 
-def test_an_old_copy_that_was_found_is_told_again_after_a_restart() -> None:
+def test_a_stale_directory_is_reported_again_after_a_restart() -> None:
     assert LoneMembership(saved(generation=8, old_copy=8)).view.old_copy == 8
 
 
-def test_an_old_copy_that_has_said_more_than_the_later_start_hears_of_it_all_the_same() -> None:
+def test_a_stale_directory_is_detected_even_if_its_record_version_is_higher() -> None:
     a = LoneMembership(saved(generation=4))
-    for version in (60, 70):  # nobody's: it says what is true above them
+    for version in (60, 70):  # Forged records, which the node overrides with higher versions.
         a.rumor(remembered(generation=4, version=version))
 
     a.rumor(remembered(generation=7, process_id="a third"))
@@ -48,7 +48,7 @@ def test_an_old_copy_that_has_said_more_than_the_later_start_hears_of_it_all_the
     assert a.view.old_copy == 8
 
 
-def test_the_start_before_this_one_makes_no_old_copy() -> None:
+def test_the_previous_start_does_not_make_the_directory_stale() -> None:
     a = LoneMembership(saved(generation=4))
 
     effects = a.rumor(remembered(generation=4))

@@ -1,4 +1,4 @@
-"""How a node without a cluster comes to one: asking, founding, joining, taking over, or giving up with one line."""
+"""Discovery: querying seeds, then bootstrapping, joining, replacing a member or failing."""
 
 import pytest
 from msgspec.structs import replace
@@ -48,7 +48,7 @@ def asked_at(node: Discovery, until_ms: int, every_ms: int = 50) -> list[int]:
     ]
 
 
-def test_seeds_are_asked_at_once_and_then_ever_more_seldom_up_to_a_limit() -> None:
+def test_seeds_are_queried_immediately_and_then_with_capped_backoff() -> None:
     times = asked_at(discovery("s:1"), 10_000)
 
     assert times == [0, 100, 300, 700, 1500, 3100, 4700, 6300, 7900, 9500]
@@ -60,7 +60,7 @@ def test_all_seeds_are_asked_but_not_this_node_itself() -> None:
     assert effects == [QuerySeed("s:1"), QuerySeed("t:1")]
 
 
-def test_seeds_that_do_not_answer_are_said_with_how_long_and_again_now_and_then() -> None:
+def test_unresponsive_seeds_are_logged_periodically_with_the_duration() -> None:
     node = discovery("s:1", "t:1")
 
     said = [effect for ms in range(0, 10_000, 50) for effect in node.query_seeds(ms) if isinstance(effect, LogEvent)]
@@ -70,7 +70,7 @@ def test_seeds_that_do_not_answer_are_said_with_how_long_and_again_now_and_then(
     assert 5 <= len(said) <= 6
 
 
-def test_a_node_without_seeds_has_nobody_to_ask() -> None:
+def test_a_node_without_seeds_sends_no_queries() -> None:
     assert [effect for ms in range(0, 5_000, 50) for effect in discovery().query_seeds(ms)] == []
 
 
@@ -87,7 +87,7 @@ def test_a_node_without_seeds_has_nobody_to_ask() -> None:
         (("s:1",), True, None),
     ],
 )
-def test_only_who_has_no_seeds_or_is_the_first_of_them_founds_and_listens_before(
+def test_only_the_first_seed_or_a_seedless_node_bootstraps_after_listening(
     seeds: tuple[str, ...], found: bool, founds_at_ms: int | None
 ) -> None:
     node = discovery(*seeds, found=found)
@@ -97,7 +97,7 @@ def test_only_who_has_no_seeds_or_is_the_first_of_them_founds_and_listens_before
     assert allowed[:1] == ([] if founds_at_ms is None else [founds_at_ms])
 
 
-def test_who_gave_up_its_cluster_asks_the_node_for_which_it_did_and_founds_no_more() -> None:
+def test_a_node_that_abandoned_its_cluster_queries_the_other_and_never_bootstraps_again() -> None:
     node = discovery()
 
     node.restart("b:1")
@@ -114,28 +114,28 @@ FORMED = replace(ALONE, layout=first_layout(LAYOUT.members, CONSTANTS, 2))
 @pytest.mark.parametrize(
     ("seeds", "members", "theirs", "expected"),
     [
-        ((), 1, FORMED, True),  # data counts before all else
+        ((), 1, FORMED, True),  # A cluster with data always wins.
         ((), 3, FORMED, True),
-        ((), 3, topology(("b", "alive"), min_members=1), True),  # it takes data from the first moment on
-        ((), 3, TWO, False),  # neither has any: only who is alone goes
+        ((), 3, topology(("b", "alive"), min_members=1), True),  # Accepts data from the start.
+        ((), 3, TWO, False),  # Neither has data, so only a single node would yield.
         ((), 1, TWO, True),
-        ((), 1, ALONE, False),  # of two founders the one with the smaller cluster id
-        (("b:1",), 1, ALONE, True),  # whoever names the other as its seed wants to be there
+        ((), 1, ALONE, False),  # The cluster IDs break the tie.
+        (("b:1",), 1, ALONE, True),  # A node yields to its seed.
     ],
 )
-def test_a_cluster_without_data_is_left_for_another_in_one_direction_only(
+def test_only_one_of_two_empty_clusters_yields(
     seeds: tuple[str, ...], members: int, theirs: Topology, expected: bool
 ) -> None:
     assert discovery(*seeds).should_yield("cluster of mine", members, theirs) == expected
 
 
-def test_a_cluster_with_other_settings_is_not_one_to_give_way_to() -> None:
+def test_a_node_does_not_yield_to_a_cluster_with_other_settings() -> None:
     told = replace(FORMED, constants=replace(CONSTANTS, partitions=64))
 
     assert not discovery().should_yield("cluster of mine", 1, told)
 
 
-def test_a_cluster_without_a_member_at_this_address_takes_the_node_in() -> None:
+def test_a_node_joins_if_no_member_has_its_address() -> None:
     seen = topology(("b", "alive"), ("c", "down"))
 
     assert discovery("b:1").decide(seen, 100) == Join(seen, None)
@@ -148,7 +148,7 @@ def test_a_dead_member_that_is_named_is_replaced_at_another_address(name: str) -
     assert discovery("b:1", replaces=name).decide(seen, 100) == Join(seen, seen.members[1].record)
 
 
-def test_only_a_member_that_is_there_and_down_can_be_replaced() -> None:
+def test_only_an_existing_down_member_can_be_replaced() -> None:
     alive = discovery("b:1", replaces="c")
     seen = topology(("b", "alive"), ("c", "alive"))
 
@@ -160,7 +160,7 @@ def test_only_a_member_that_is_there_and_down_can_be_replaced() -> None:
     ]
 
 
-def test_a_member_whom_the_first_to_answer_do_not_know_is_replaced_as_soon_as_another_names_it() -> None:
+def test_a_member_unknown_to_the_first_seeds_is_replaced_once_another_reports_it() -> None:
     node = discovery("b:1", "d:1", replaces="c")
     fresh, seen = topology(("b", "alive")), topology(("b", "alive"), ("c", "down"))
 
@@ -168,7 +168,7 @@ def test_a_member_whom_the_first_to_answer_do_not_know_is_replaced_as_soon_as_an
     assert node.decide(seen, 200) == Join(seen, seen.members[1].record)
 
 
-def test_a_member_whom_nobody_knows_cannot_be_replaced() -> None:
+def test_an_unknown_member_cannot_be_replaced() -> None:
     node = discovery("b:1", replaces="x")
     seen = topology(("b", "alive"))
 
@@ -180,7 +180,7 @@ def test_a_member_whom_nobody_knows_cannot_be_replaced() -> None:
     ]
 
 
-def test_who_is_to_replace_a_member_never_founds_a_cluster() -> None:
+def test_a_replacement_node_never_bootstraps() -> None:
     assert not discovery(replaces="c", found=True).may_bootstrap(60_000)
 
 
@@ -195,7 +195,7 @@ def test_of_two_members_that_were_at_this_address_the_one_that_owns_data_is_repl
     assert discovery("b:1").decide(seen, 100) == Join(seen, both[1].record)
 
 
-def test_who_has_replaced_a_member_and_lost_its_disk_is_there_in_its_place() -> None:
+def test_a_wiped_replacement_takes_over_its_own_place() -> None:
     seen = topology(("a", "down"), ("b", "alive"))
 
     assert discovery("b:1", replaces="c").decide(seen, 100) == Join(seen, seen.members[0].record)
@@ -221,14 +221,14 @@ def test_a_member_at_this_address_that_is_not_down_is_waited_for_and_then_the_no
     assert refused == [StopNode("a:1 is the address of member a, which is running: use another address")]
 
 
-def test_the_time_in_which_nobody_answers_speaks_for_no_member_at_this_address() -> None:
+def test_time_without_seed_responses_is_no_evidence_of_a_live_member_at_this_address() -> None:
     node = discovery("b:1")
     seen = topology(("a", "alive"), ("b", "alive"))
 
     assert [node.decide(seen, ms) for ms in (1_000, 1_100, 1_100 + 2 * OCCUPIED_MS)] == [[], [], []]
 
 
-def test_a_member_at_this_address_that_is_called_down_while_waiting_is_replaced() -> None:
+def test_a_member_at_this_address_is_replaced_once_marked_down() -> None:
     node = discovery("b:1")
     node.decide(topology(("a", "alive"), ("b", "alive")), 1_000)
     seen = topology(("a", "down"), ("b", "alive"))
@@ -236,7 +236,7 @@ def test_a_member_at_this_address_that_is_called_down_while_waiting_is_replaced(
     assert node.decide(seen, 3_000) == Join(seen, seen.members[0].record)
 
 
-def test_while_it_waits_for_the_member_at_its_address_a_node_asks_often_and_does_not_found() -> None:
+def test_a_node_waiting_for_the_member_at_its_address_polls_and_does_not_bootstrap() -> None:
     node = discovery("a:1", "b:1")
     for ms in range(0, 8_000, 50):
         node.query_seeds(ms)
@@ -259,9 +259,7 @@ def test_while_it_waits_for_the_member_at_its_address_a_node_asks_often_and_does
         ),
     ],
 )
-def test_a_setting_that_differs_from_the_clusters_stops_the_node_with_one_line_that_names_it(
-    constants: dict[str, int], line: str
-) -> None:
+def test_a_mismatched_setting_stops_the_node_and_is_named(constants: dict[str, int], line: str) -> None:
     assert discovery("b:1").decide(topology(("b", "alive"), **constants), 100) == [StopNode(line)]
 
 
@@ -272,23 +270,23 @@ def test_a_setting_that_differs_from_the_clusters_stops_the_node_with_one_line_t
         ({"n": 5}, "cluster.n is 3 here and 5 in the cluster: set it to 5"),
     ],
 )
-def test_a_node_that_was_a_member_does_not_go_on_with_other_settings(constants: dict[str, int], line: str) -> None:
+def test_a_former_member_refuses_to_start_with_other_settings(constants: dict[str, int], line: str) -> None:
     kept = topology(("a", "alive"), **constants).constants
 
     assert discovery("b:1").mismatch(kept) == line
 
 
-def test_a_node_that_was_a_member_goes_on_whatever_number_of_members_it_would_wait_for() -> None:
+def test_a_former_member_ignores_a_changed_min_members() -> None:
     assert not discovery("b:1").mismatch(topology(("a", "alive"), min_members=7).constants)
 
 
-def test_a_cluster_with_another_number_of_members_to_wait_for_is_joined() -> None:
+def test_a_cluster_with_a_different_min_members_is_joined() -> None:
     seen = topology(("b", "alive"), min_members=7)
 
     assert discovery("b:1").decide(seen, 100) == Join(seen, None)
 
 
-def test_who_takes_a_place_asks_all_who_are_there_and_goes_by_the_newest_layout() -> None:
+def test_a_replacement_queries_all_live_members_and_uses_the_newest_layout() -> None:
     node = discovery("b:1", replaces="c")
     old = topology(("b", "alive"), ("c", "down"), ("d", "alive"))
     new = replace(old, answered_by="d", layout=replace(LAYOUT, number=LAYOUT.number + 1))
@@ -299,7 +297,7 @@ def test_who_takes_a_place_asks_all_who_are_there_and_goes_by_the_newest_layout(
     assert node.decide(new, 101) == Join(new, old.members[1].record)
 
 
-def test_nobody_ends_for_a_member_at_its_address_that_is_only_suspected() -> None:
+def test_a_suspect_at_its_address_does_not_stop_a_node() -> None:
     node = discovery("b:1")
     seen = topology(("b", "alive"), ("a", "suspect"))
 

@@ -1,4 +1,4 @@
-"""Members that have another table of buckets, or for long another view, are told loudly until they agree."""
+"""Mismatched bucket tables and persistently divergent views are reported until they converge."""
 
 import pytest
 from msgspec.structs import replace
@@ -27,14 +27,14 @@ VIEWS_DIFFER = LogEvent("views.differ", {**FIELDS, "remedy": VIEWS_REMEDY}, "war
 
 
 class WithB(LoneMembership):
-    """Member `b` is there, too."""
+    """A membership that includes member `b`."""
 
     def __init__(self, buckets_digest: int = MINE) -> None:
         super().__init__(buckets_digest=buckets_digest)
         self.joins(1)
 
     def joins(self, generation: int) -> None:
-        """Node `b` starts, for the so-many-eth time."""
+        """Announce node `b` in this generation."""
         self.rumor(member("b", generation, generation))
 
     def hears_of_buckets(self, digest: int, generation: int = 1) -> list[MembershipEffect]:
@@ -45,7 +45,7 @@ def lasting() -> Divergence:
     return Divergence("views", VIEWS_REMEDY, VIEWS_GRACE_MS)
 
 
-def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> None:
+def test_a_persistent_difference_is_logged_every_minute() -> None:
     views = lasting()
 
     told = {
@@ -60,7 +60,7 @@ def test_a_difference_is_told_when_it_has_lasted_and_again_once_a_minute() -> No
     assert views.members == {"b"}
 
 
-def test_differences_that_end_in_between_do_not_add_up() -> None:
+def test_transient_differences_do_not_accumulate() -> None:
     views = lasting()
     views.on_heartbeat(member("b"), differs=True, now_ms=0)
     views.on_heartbeat(member("b"), differs=False, now_ms=VIEWS_GRACE_MS - 1)
@@ -69,7 +69,7 @@ def test_differences_that_end_in_between_do_not_add_up() -> None:
     assert views.members == set()
 
 
-def test_the_end_of_a_lasting_difference_is_told() -> None:
+def test_the_end_of_a_persistent_difference_is_logged() -> None:
     views = lasting()
     for now_ms in (0, VIEWS_GRACE_MS):
         views.on_heartbeat(member("b"), differs=True, now_ms=now_ms)
@@ -80,7 +80,7 @@ def test_the_end_of_a_lasting_difference_is_told() -> None:
     assert views.members == set()
 
 
-def test_heartbeats_with_another_table_of_members_for_long_make_a_new_view_that_says_so() -> None:
+def test_a_persistently_different_member_table_is_flagged_in_the_view() -> None:
     a = WithB()
 
     told: list[MembershipEffect] = []
@@ -96,7 +96,7 @@ def test_heartbeats_with_another_table_of_members_for_long_make_a_new_view_that_
     assert a.view.views_differ == ()
 
 
-def test_an_operator_is_told_who_sees_another_cluster_for_long() -> None:
+def test_a_notice_names_members_with_a_divergent_view() -> None:
     node = LoneNode(replace(view(), views_differ=("c",)))
 
     (described,) = responses(node.submit(DescribeNode(request_id(1), "")))
@@ -106,7 +106,7 @@ def test_an_operator_is_told_who_sees_another_cluster_for_long() -> None:
     assert described.notices == ("other members or another layout are seen by c, for long (check the links)",)
 
 
-def test_a_heartbeat_carries_the_digest_of_the_own_table_of_buckets() -> None:
+def test_a_heartbeat_carries_the_bucket_table_digest() -> None:
     a = WithB()
     a.ms += 1_000
 
@@ -115,7 +115,7 @@ def test_a_heartbeat_carries_the_digest_of_the_own_table_of_buckets() -> None:
     assert [message.buckets_digest for message in told if isinstance(message, Heartbeat)] == [MINE]
 
 
-def test_a_member_with_other_buckets_is_told_once_and_shown_in_the_view() -> None:
+def test_a_member_with_other_buckets_is_logged_once_and_flagged_in_the_view() -> None:
     a = WithB()
 
     first, second = a.hears_of_buckets(OTHER), a.hears_of_buckets(OTHER)
@@ -125,7 +125,7 @@ def test_a_member_with_other_buckets_is_told_once_and_shown_in_the_view() -> Non
     assert a.view.buckets_differ == ("b",)
 
 
-def test_a_member_that_is_started_again_with_the_right_buckets_is_no_longer_shown() -> None:
+def test_a_restart_with_matching_buckets_clears_the_flag() -> None:
     a = WithB()
     a.hears_of_buckets(OTHER)
 
@@ -137,13 +137,13 @@ def test_a_member_that_is_started_again_with_the_right_buckets_is_no_longer_show
 
 
 @pytest.mark.parametrize(("mine", "theirs"), [(MINE, MINE), (MINE, UNKNOWN), (UNKNOWN, OTHER)])
-def test_the_same_buckets_and_those_that_are_not_known_are_no_difference(mine: int, theirs: int) -> None:
+def test_equal_or_unknown_bucket_digests_are_not_a_difference(mine: int, theirs: int) -> None:
     a = WithB(mine)
 
     assert a.hears_of_buckets(theirs) == []
 
 
-def test_a_late_heartbeat_of_an_earlier_process_says_nothing_of_the_buckets_now() -> None:
+def test_the_bucket_digest_of_an_earlier_process_is_ignored() -> None:
     a = WithB()
     a.joins(2)
     a.hears_of_buckets(MINE, generation=2)
@@ -151,14 +151,14 @@ def test_a_late_heartbeat_of_an_earlier_process_says_nothing_of_the_buckets_now(
     assert a.hears_of_buckets(OTHER, generation=1) == []
 
 
-def test_the_order_of_the_buckets_makes_no_difference_but_every_rule_does() -> None:
+def test_the_digest_depends_on_every_bucket_setting_but_not_on_order() -> None:
     carts, sessions = Bucket("carts", r=1), Bucket("sessions", conflict="lww")
 
     assert table_digest([carts, sessions]) == table_digest([sessions, carts])
     assert len({table_digest(table) for table in ([], [carts], [Bucket("carts", w=1)], [Bucket("cart", r=1)])}) == 4
 
 
-def test_a_cluster_sees_who_was_started_with_another_table_until_it_is_started_with_theirs() -> None:
+def test_a_cluster_flags_a_mismatched_bucket_table_until_it_is_corrected() -> None:
     simulation = Simulation(1)
     simulation.buckets = (Bucket("carts", conflict="lww"),)
     simulation.other_buckets["c"] = (Bucket("carts"),)

@@ -1,4 +1,4 @@
-"""Two processes with one id: the later asks the other, and stops if that is alive; nobody stops for what others say."""
+"""When two processes share an ID, the later one stops, but only after confirming that the other is alive."""
 
 from msgspec.structs import replace
 from support.memberships import WALL_MS, LoneMembership
@@ -11,14 +11,14 @@ from zdynamo.protocol.cluster import MemberView
 
 
 def conflict_seen(a: LoneMembership, process_id: str = "another") -> Topology:
-    """What a process says of itself that others have twice told to use this node's id."""
+    """Report twice that another process uses this node's ID, and return that process's own description."""
     told = [a.rumor(member(a.id, version=version, process_id=process_id)) for version in (2, 4)]
     assert [QuerySeed(f"{a.id}:client") in effects for effects in told] == [False, True]
     itself = MemberView(member(a.id, version=5, process_id=process_id), "alive", 0.0)
     return Topology(bytes(16), a.cluster, a.id, a.view.constants, (itself,), None, 1, 1)
 
 
-def test_of_two_processes_with_one_id_the_later_asks_the_other_and_stops_and_names_it() -> None:
+def test_the_later_of_two_processes_with_one_id_stops_and_names_the_other() -> None:
     a = LoneMembership()
     answer = conflict_seen(a)
 
@@ -31,7 +31,7 @@ def test_of_two_processes_with_one_id_the_later_asks_the_other_and_stops_and_nam
     ]
 
 
-def test_a_conflict_that_only_others_tell_of_stops_nobody() -> None:
+def test_an_unconfirmed_conflict_stops_no_process() -> None:
     a = LoneMembership()
     answer = conflict_seen(a)
     refused = Refused(bytes(16), "this node is of another cluster")
@@ -47,7 +47,7 @@ def test_a_conflict_that_only_others_tell_of_stops_nobody() -> None:
 
 
 def test_records_of_several_earlier_processes_are_no_conflict() -> None:
-    """After a restore from a backup the others may know of many."""
+    """After a restore, peers may know of many earlier processes."""
     a = LoneMembership()
 
     for version in range(2, 40, 2):

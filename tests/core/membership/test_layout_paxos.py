@@ -1,4 +1,4 @@
-"""The owners agree on one next layout, whatever messages are lost, and though some forget what they have said."""
+"""Owners agree on a single next layout despite lost messages and lost votes."""
 
 from collections.abc import Callable
 from random import Random
@@ -25,7 +25,7 @@ Message = PaxosMessage | Table
 
 
 class Voters:
-    """Owners over a network that delays, reorders, repeats and loses. `decided`: all layouts of each number."""
+    """Owners on a network that delays, reorders, duplicates and drops. `decided` has the layouts by number."""
 
     def __init__(self, names: str, seed: int) -> None:
         self.random = Random(seed)
@@ -37,18 +37,18 @@ class Voters:
         self.kept = {name: [SavedMembership(name, "cluster", 1, CONSTANTS, records, first)] for name in names}
         self.clusters: dict[NodeId, ClusterState] = {}
         self.agreements: dict[NodeId, LayoutPaxos] = {}
-        self.told: dict[NodeId, set[NodeId]] = {}  # who has told each process what it knows
+        self.told: dict[NodeId, set[NodeId]] = {}  # The peers that have sent their state to each process.
         self.decided: dict[int, set[Layout]] = {1: {first}}
         for name in names:
             self.start(name)
 
     def start(self, name: NodeId, kept: SavedMembership | None = None) -> None:
-        """From what it has kept last, or from an older copy of that."""
+        """Start a voter from its saved state, or from an older copy."""
         kept = kept or self.kept[name][-1]
         self.begin(name, ClusterState(kept, self.profile(name), self.random, Now(0, WALL_MS)))
 
     def restore(self, name: NodeId) -> None:
-        """An old copy of its folder, from before its last start."""
+        """Restart a voter from state saved before its last start."""
         generation = self.clusters[name].me.generation
         copies = [kept for kept in self.kept[name] if kept.generation < generation]
         self.start(name, self.random.choice(copies[-20:]))
@@ -60,7 +60,7 @@ class Voters:
         self.tell_all(name, answer=True)
 
     def lose_disk(self, name: NodeId) -> None:
-        """It takes its own place again, as another member knows it."""
+        """Wipe a voter, and let it replace itself using a peer's view."""
         other = self.clusters[self.random.choice(self.names.replace(name, ""))]
         cluster = ClusterState(SavedMembership(), self.profile(name), self.random, Now(0, WALL_MS))
         assert other.layout is not None
@@ -71,12 +71,12 @@ class Voters:
 
     @property
     def all_remember(self) -> bool:
-        """Whether nobody has still to hear that it has forgotten something, or to find out what."""
+        """Return True if no voter has undetected or unrecovered state loss."""
         knows = all(len(told) == len(self.names) - 1 for told in self.told.values())
         return knows and all(cluster.votes_forgotten_to <= self.number(name) for name, cluster in self.clusters.items())
 
     def number(self, name: NodeId) -> int:
-        """Of the layout that it knows."""
+        """Return the voter's current layout number."""
         layout = self.clusters[name].layout
         assert layout is not None
         return layout.number
@@ -91,7 +91,7 @@ class Voters:
             self.on_the_way.append((name, other, self.clusters[name].table_for(other, answer=answer)))
 
     def propose(self, name: NodeId) -> None:
-        """A layout that no other proposes."""
+        """Propose a unique layout."""
         layout = self.clusters[name].layout
         assert layout is not None
         places = tuple(tuple(self.random.sample(owners, len(owners))) for owners in layout.places)
@@ -99,12 +99,11 @@ class Voters:
         self.carry_out(name, self.agreements[name].propose(proposed))
 
     def tick(self, name: NodeId) -> None:
-        """Time has passed."""
         self.ms += RECALL_MS
         self.carry_out(name, self.agreements[name].tick(self.ms))
 
     def talk(self, names: str) -> None:
-        """All messages between these arrive, and what follows from them, in any order."""
+        """Deliver all messages between these voters in random order, until none remain."""
         for name in names:
             self.tick(name)
         for _ in range(1_000):
@@ -116,7 +115,7 @@ class Voters:
         raise AssertionError("they do not come to an end")
 
     def deliver(self) -> None:
-        """Any message arrives; some arrive again, and some never."""
+        """Deliver, duplicate or drop a random message."""
         if not self.on_the_way:
             return
         place = self.random.randrange(len(self.on_the_way))
@@ -157,7 +156,7 @@ class Voters:
 
 
 def disturbed(names: str, seed: int, faults: str, steps: int = 3_000) -> Voters:
-    """So long all propose at random, while that happens to them."""
+    """Let all voters propose at random while these faults are injected."""
     voters = Voters(names, seed)
     random = voters.random
     for _ in range(steps):
@@ -179,7 +178,7 @@ def disturbed(names: str, seed: int, faults: str, steps: int = 3_000) -> Voters:
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("faults", ["restarts", "disks", "copies"])
 @pytest.mark.parametrize("names", ["abc", "abcd", "abcde"])
-def test_of_each_number_there_is_one_layout(names: str, faults: str, seed: int) -> None:
+def test_at_most_one_layout_is_decided_per_number(names: str, faults: str, seed: int) -> None:
     voters = disturbed(names, seed, faults)
 
     assert {number: len(layouts) for number, layouts in voters.decided.items()} == dict.fromkeys(voters.decided, 1)
@@ -188,9 +187,7 @@ def test_of_each_number_there_is_one_layout(names: str, faults: str, seed: int) 
 
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("forgets", [Voters.lose_disk, Voters.restore])
-def test_who_has_forgotten_its_vote_helps_nobody_to_another_layout(
-    forgets: Callable[[Voters, NodeId], None], seed: int
-) -> None:
+def test_a_lost_vote_cannot_lead_to_a_second_layout(forgets: Callable[[Voters, NodeId], None], seed: int) -> None:
     voters = Voters("abc", seed)
     voters.talk("abc")
     voters.propose("b")
@@ -206,8 +203,8 @@ def test_who_has_forgotten_its_vote_helps_nobody_to_another_layout(
     assert {voters.number(name) for name in "abc"} == {2}
 
 
-def test_a_vote_that_is_refused_is_not_taken_for_one_about_a_later_proposal() -> None:
-    """Its proposer has made both, and the first arrives late."""
+def test_a_rejection_is_not_applied_to_a_later_proposal() -> None:
+    """Both proposals have the same proposer, and the first is delayed."""
     voters = Voters("abc", 1)
     voters.talk("abc")
     a, process = voters.agreements["a"], voters.clusters["b"].me.process_id

@@ -1,4 +1,4 @@
-"""The member table: everywhere alike, whatever the order in which records arrive."""
+"""The member table converges regardless of the order of records."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -39,14 +39,14 @@ def test_the_order_of_records_does_not_matter(told: list[MemberRecord], random: 
 
 
 @given(st.lists(records))
-def test_the_same_records_again_are_no_news(told: list[MemberRecord]) -> None:
+def test_merging_known_records_reports_no_change(told: list[MemberRecord]) -> None:
     table = MemberTable()
     table.merge(told)
 
     assert table.merge(told) == []
 
 
-def test_the_newer_record_replaces_the_older_and_is_news() -> None:
+def test_a_newer_record_replaces_the_older_and_reports_a_change() -> None:
     table = MemberTable([member("a", version=1)])
 
     news = table.merge([member("a", version=2, name="new"), member("b")])
@@ -55,7 +55,7 @@ def test_the_newer_record_replaces_the_older_and_is_news() -> None:
     assert table.records == (member("a", version=2, name="new"), member("b"))
 
 
-def test_removal_is_for_ever() -> None:
+def test_removal_is_permanent() -> None:
     table = MemberTable([member("a", version=1, status="removed")])
 
     assert table.merge([member("a", version=9)]) == []
@@ -63,7 +63,7 @@ def test_removal_is_for_ever() -> None:
     assert table.records == (member("a", version=1, status="removed"),)
 
 
-def test_who_waits_to_own_data_or_leaves_is_a_member_still() -> None:
+def test_waiting_and_leaving_nodes_are_members() -> None:
     told = member("a", status="waiting"), member("b", status="leaving"), member("c", status="removed")
 
     assert MemberTable(told).members == told[:2]
@@ -80,15 +80,15 @@ def test_tables_that_differ_have_different_digests() -> None:
     assert len({table.digest for table in tables}) == 4
 
 
-def test_a_full_table_takes_no_new_members_but_news_of_those_it_has() -> None:
+def test_a_full_table_accepts_updates_but_no_new_members() -> None:
     table = MemberTable(member(f"{number:05}") for number in range(MEMBERS_MAX))
 
     assert table.merge([member("new")]) == []
     assert table.merge([member("00000", version=2)]) == [member("00000", version=2)]
 
 
-def test_those_who_were_removed_take_nobodys_place_and_are_forgotten_in_the_end_everywhere_alike() -> None:
-    """A cluster whose nodes come and go for years takes new ones all the same."""
+def test_removed_members_use_no_capacity_and_are_pruned_deterministically() -> None:
+    """Years of turnover must not fill the table."""
     gone = [
         member(f"{number:05}", status="removed", started_ms=number * 7_919 % 2_000) for number in range(2 * REMOVED_MAX)
     ]
@@ -105,8 +105,8 @@ def test_those_who_were_removed_take_nobodys_place_and_are_forgotten_in_the_end_
     assert len(some.merge([member(f"new-{number}") for number in range(MEMBERS_MAX)])) == MEMBERS_MAX - 1
 
 
-def test_a_later_start_is_remembered_against_a_record_that_replaced_it_until_a_greater_generation_is_told() -> None:
-    """Whichever of the two records is believed, the old copy has to hear of the other."""
+def test_an_overridden_later_start_is_remembered_until_a_greater_generation_appears() -> None:
+    """Whichever record wins, the stale node must learn of the other."""
     later = member("a", generation=7, version=50, process_id="later")
     table = MemberTable([later])
 
@@ -119,8 +119,8 @@ def test_a_later_start_is_remembered_against_a_record_that_replaced_it_until_a_g
     assert [record.process_id for record in table.records_for("a")] == ["old"]
 
 
-def test_of_two_processes_that_say_the_same_version_the_earlier_is_believed() -> None:
-    """Or a copy from just before the last start would take its place without ever hearing of it."""
+def test_the_earlier_process_wins_a_version_tie() -> None:
+    """Otherwise a copy from just before the last start would win without detecting that it is stale."""
     earlier = member("a", process_id="a", started_ms=1)
     later = member("a", process_id="b", started_ms=2)
 

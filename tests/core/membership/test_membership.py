@@ -1,4 +1,4 @@
-"""The membership of one node: what it takes from others, what it says, and what it never believes."""
+"""Gossip on a single node: accepting, publishing and rejecting records and layouts."""
 
 import pytest
 from msgspec.structs import replace
@@ -36,7 +36,7 @@ def numbered(layout: Layout, number: int) -> Layout:
 CONSTANTS = Constants(16, 3, HASH_VERSION, 1)
 
 
-def test_a_rumor_of_a_new_member_is_kept_told_and_shown_in_this_order() -> None:
+def test_a_new_member_is_saved_gossiped_and_published_in_that_order() -> None:
     a = LoneMembership()
 
     effects = a.rumor(member("b"))
@@ -45,7 +45,7 @@ def test_a_rumor_of_a_new_member_is_kept_told_and_shown_in_this_order() -> None:
     assert a.names == ["b", "a"] or a.names == ["a", "b"]
 
 
-def test_a_rumor_that_is_no_news_has_no_effect() -> None:
+def test_a_known_rumor_has_no_effect() -> None:
     a = LoneMembership()
     a.rumor(member("b", version=3))
 
@@ -61,7 +61,7 @@ def test_gossip_of_another_cluster_has_no_effect() -> None:
     assert heartbeat + rumor == []
 
 
-def test_a_heartbeat_with_another_digest_asks_for_the_table_over_the_stream_but_not_at_every_beat() -> None:
+def test_a_mismatched_heartbeat_digest_triggers_a_rate_limited_table_request() -> None:
     a = LoneMembership()
     a.rumor(member("b"))
     a.ms += 900
@@ -76,8 +76,8 @@ def test_a_heartbeat_with_another_digest_asks_for_the_table_over_the_stream_but_
     assert (first, soon, later) == ([table], [], [table])
 
 
-def test_of_many_members_that_know_something_else_a_few_are_asked_at_a_time() -> None:
-    """Where hundreds join at once, their tables would fill the memory."""
+def test_concurrent_table_requests_are_bounded() -> None:
+    """If hundreds of nodes join together, their tables would exhaust the memory."""
     a, names = LoneMembership(), [f"m{number:02}" for number in range(30)]
     a.rumor(*map(member, names))
     a.ms += 900
@@ -91,7 +91,7 @@ def test_of_many_members_that_know_something_else_a_few_are_asked_at_a_time() ->
     assert [len(beat) for beat in asked] == [CATCH_UPS_MAX, CATCH_UPS_MAX]
 
 
-def test_a_table_that_wants_an_answer_gets_ours() -> None:
+def test_a_table_request_is_answered_with_the_local_table() -> None:
     a = LoneMembership()
     a.rumor(member("b"))
 
@@ -101,7 +101,7 @@ def test_a_table_that_wants_an_answer_gets_ours() -> None:
     assert a.receive("b", Table((member("c"),), a.view.layout, answer=False)) == []
 
 
-def test_who_sees_his_own_record_at_a_higher_version_publishes_it_anew_above_that() -> None:
+def test_a_node_republishes_its_record_above_a_higher_version() -> None:
     a = LoneMembership()
     mine = a.me.process_id
 
@@ -111,8 +111,8 @@ def test_who_sees_his_own_record_at_a_higher_version_publishes_it_anew_above_tha
     assert Publish(Rumor(a.cluster, a.id, (a.me,), None)) in effects
 
 
-def test_his_own_record_at_a_higher_version_and_with_his_own_process_id_is_published_anew_too() -> None:
-    """Or the others would hold what nobody ever said, and ask for tables for ever."""
+def test_a_higher_version_with_the_same_process_id_is_also_overridden() -> None:
+    """Otherwise peers would keep a forged record and request tables indefinitely."""
     a = LoneMembership()
 
     a.rumor(member(a.id, version=7, process_id=a.me.process_id, name="not what I said"))
@@ -120,7 +120,7 @@ def test_his_own_record_at_a_higher_version_and_with_his_own_process_id_is_publi
     assert (a.me.version, a.me.name) == (8, "a")
 
 
-def test_a_record_in_his_name_that_leaps_as_far_as_is_believed_does_not_keep_him_out_of_his_own_table() -> None:
+def test_a_forged_record_with_the_largest_accepted_version_leap_is_overridden() -> None:
     a = LoneMembership()
 
     a.rumor(member(a.id, version=1 + LEAP_MAX))
@@ -129,7 +129,7 @@ def test_a_record_in_his_name_that_leaps_as_far_as_is_believed_does_not_keep_him
     assert a.me in a.records
 
 
-def test_a_member_that_was_removed_is_gone_for_good_whatever_it_says() -> None:
+def test_a_removed_member_cannot_return() -> None:
     a = LoneMembership()
     a.rumor(member("b"))
 
@@ -140,7 +140,7 @@ def test_a_member_that_was_removed_is_gone_for_good_whatever_it_says() -> None:
     assert a.names == ["a"]
 
 
-def test_the_founder_owns_all_data_at_once() -> None:
+def test_the_bootstrap_node_owns_all_data_immediately() -> None:
     a = LoneMembership()
 
     assert a.view.layout == layout_of([a.id])
@@ -159,7 +159,7 @@ def test_as_soon_as_enough_have_joined_all_of_them_own_the_data() -> None:
     assert logged_events(a.effects).count("layout.decided") == 1
 
 
-def test_of_two_layouts_the_one_with_the_higher_number_is_taken() -> None:
+def test_the_layout_with_the_higher_number_wins() -> None:
     a = LoneMembership()
     later, others = numbered(layout_of([a.id, "b"]), 3), layout_of([a.id, "c"])
 
@@ -174,7 +174,7 @@ def test_of_two_layouts_the_one_with_the_higher_number_is_taken() -> None:
     assert a.view.layout == numbered(others, 4)
 
 
-def test_a_layout_is_told_by_who_has_decided_it_and_by_nobody_else() -> None:
+def test_only_the_deciding_node_announces_a_layout() -> None:
     a = LoneMembership(min_members=2)
 
     a.rumor(member("b"))
@@ -193,12 +193,12 @@ def test_a_layout_is_told_by_who_has_decided_it_and_by_nobody_else() -> None:
 
 
 def layouts_told(node: LoneMembership) -> list[Layout]:
-    """To all, in rumors."""
+    """Return the layouts published in rumors."""
     rumors = [effect.message for effect in node.effects if isinstance(effect, Publish)]
     return [rumor.layout for rumor in rumors if isinstance(rumor, Rumor) and rumor.layout]
 
 
-def test_a_layout_whose_digest_is_wrong_is_not_taken() -> None:
+def test_a_layout_with_a_wrong_digest_is_rejected() -> None:
     a = LoneMembership(min_members=3)
     before, real = a.view.layout, numbered(layout_of("bcd"), 2)
 
@@ -225,7 +225,7 @@ def test_a_layout_whose_digest_is_wrong_is_not_taken() -> None:
     ids=str,
 )
 @pytest.mark.parametrize("whose", ["mine", "another's", "a known one's"])
-def test_a_record_with_figures_that_cannot_be_is_not_believed(hostile: dict[str, object], whose: str) -> None:
+def test_a_record_with_out_of_range_values_is_rejected(hostile: dict[str, object], whose: str) -> None:
     a = LoneMembership(min_members=3)
     a.rumor(member("b"))
     node = {"mine": a.id, "another's": "x", "a known one's": "b"}[whose]
@@ -257,7 +257,7 @@ def test_the_table_is_bounded() -> None:
     assert len(a.view.members) == MEMBERS_MAX
 
 
-def test_a_pong_of_nobody_has_no_effect() -> None:
+def test_a_pong_from_an_unknown_node_is_ignored() -> None:
     assert LoneMembership().receive("nobody", Pong(1)) == []
 
 
@@ -276,7 +276,7 @@ def test_a_member_is_suspect_until_its_first_pong_and_then_alive() -> None:
     assert logged_events(effects) == ["member.alive"]
 
 
-def test_a_node_that_was_a_member_goes_on_in_the_next_generation_and_persists_it_first() -> None:
+def test_a_restarted_member_persists_its_next_generation_first() -> None:
     first = LoneMembership()
     kept = [effect.saved for effect in first.effects if isinstance(effect, Persist)][-1]
 
@@ -288,13 +288,13 @@ def test_a_node_that_was_a_member_goes_on_in_the_next_generation_and_persists_it
 
 
 def saved(*members: str) -> SavedMembership:
-    """Of node `a` in a cluster with data."""
+    """Return the saved membership of node `a` in a cluster with data."""
     layout = layout_of("a")
     return SavedMembership("a", "cluster", 3, CONSTANTS, tuple(member(node) for node in members), layout)
 
 
 @pytest.mark.parametrize("members", [("a",), ("a", "b")])
-def test_who_owned_all_when_it_ended_listens_first_whether_others_own_something_by_now(
+def test_a_restarted_sole_owner_first_listens_for_newer_owners(
     members: tuple[str, ...],
 ) -> None:
     a = LoneMembership(saved(*members))
@@ -320,7 +320,7 @@ def test_seeds_and_a_known_member_are_asked_again_when_all_other_members_are_dow
     assert asked == [QuerySeed("s:1", "cluster"), *[QuerySeed("s:1", "cluster"), QuerySeed("b:client", "cluster")] * 2]
 
 
-def test_a_node_that_belongs_to_a_cluster_never_ends_for_what_a_seed_says() -> None:
+def test_a_seed_response_never_stops_an_existing_member() -> None:
     a = LoneMembership(saved("a"), seeds=("s:1",))
     layout = numbered(layout_of("x"), 2)
 
@@ -331,7 +331,7 @@ def test_a_node_that_belongs_to_a_cluster_never_ends_for_what_a_seed_says() -> N
     assert logged_events(refused + told) == ["cluster.refused"] * 2
 
 
-def test_a_node_that_its_seed_has_let_in_outlives_that_another_cluster_takes_the_address() -> None:
+def test_a_joined_node_survives_another_cluster_taking_the_address_of_its_seed() -> None:
     a = LoneMembership(seeds=("s:1",))
     seed = MemberView(member("s"), "alive", 0.0)
     a.step(SeedResponded("s:1", Topology(bytes(16), "ours", "s", CONSTANTS, (seed,), layout_of("s"), 1, 1)))
@@ -348,7 +348,7 @@ def cluster_with_data(*members: str) -> Topology:
     return Topology(bytes(16), "theirs", "s", CONSTANTS, views, layout, 1, 1)
 
 
-def test_who_leaves_his_cluster_for_another_forgets_its_members() -> None:
+def test_a_node_that_switches_clusters_forgets_the_old_members() -> None:
     a = LoneMembership(min_members=3)
     a.rumor(member("b"))
 
@@ -362,7 +362,7 @@ def test_who_leaves_his_cluster_for_another_forgets_its_members() -> None:
     assert {effect.to for effect in later if isinstance(effect, Send)} == {"s", a.id}
 
 
-def test_a_cluster_that_is_full_does_not_end_the_node_that_joins_it() -> None:
+def test_joining_a_full_cluster_does_not_stop_the_node() -> None:
     a = LoneMembership(seeds=("s:1",))
 
     a.step(SeedResponded("s:1", cluster_with_data(*(f"x{number}" for number in range(MEMBERS_MAX)))))

@@ -1,4 +1,4 @@
-"""Who sees to it that the owners follow from the members: when it begins a change, and what it waits for."""
+"""When the rebalancer starts, advances and rolls back a layout change."""
 
 from support.memberships import LoneMembership
 from support.nodes import PARTITIONS, layout_changing, layout_of, member
@@ -16,10 +16,10 @@ STEP_MS = 50
 
 
 class Founder(LoneMembership):
-    """Node `a`, which owns all, and is the only one to vote until others answer reads."""
+    """Node `a`, the sole owner, and the only voter until reads move to other members."""
 
     def run(self, for_ms: int, *alive: str, lacking: int = 0, left: int = 0) -> None:
-        """Time passes. Those who are alive say how far they are when they are asked."""
+        """Advance time. Live members respond to progress requests."""
         for _ in range(for_ms // STEP_MS):
             self.ms += STEP_MS
             for node in alive:
@@ -36,12 +36,12 @@ class Founder(LoneMembership):
 
     @property
     def proposed(self) -> bool:
-        """Whether it has asked for votes on a layout."""
+        """Return True if the node has proposed a layout."""
         return any(isinstance(effect, Send) and isinstance(effect.message, LayoutPrepare) for effect in self.effects)
 
     @property
     def decided(self) -> list[str]:
-        """The steps that layouts have been at since the first."""
+        """Return the step of each layout after the first."""
         return [
             effect.fields["step"]  # type: ignore[misc]
             for effect in self.effects
@@ -49,7 +49,7 @@ class Founder(LoneMembership):
         ]
 
 
-def test_members_that_join_one_after_the_other_are_one_change() -> None:
+def test_consecutive_joins_are_combined_into_one_change() -> None:
     a = Founder()
     a.rumor(member("b"))
     a.run(STABLE_MS // 2, "b")
@@ -63,7 +63,7 @@ def test_members_that_join_one_after_the_other_are_one_change() -> None:
     assert {len(owners) for owners in a.view.layout.other_owners} == {3}
 
 
-def test_who_has_something_left_over_from_another_time_takes_nothing_over_yet() -> None:
+def test_a_member_with_pending_cleanup_receives_no_partitions_yet() -> None:
     a = Founder()
     a.rumor(member("b"))
 
@@ -74,7 +74,7 @@ def test_who_has_something_left_over_from_another_time_takes_nothing_over_yet() 
     assert (early, a.decided[:1]) == ([], ["taking"])
 
 
-def test_the_new_owners_answer_reads_when_they_have_all() -> None:
+def test_reads_move_when_the_new_owners_have_all_records() -> None:
     a = Founder()
     a.rumor(member("b"))
 
@@ -85,7 +85,7 @@ def test_the_new_owners_answer_reads_when_they_have_all() -> None:
     assert (early, a.decided) == (["taking"], ["taking", "leaving"])
 
 
-def test_a_change_is_given_up_when_who_takes_over_is_down_for_long() -> None:
+def test_a_change_is_rolled_back_when_a_receiver_stays_down() -> None:
     a = Founder()
     a.rumor(member("b"))
     a.run(3 * STABLE_MS, "b", lacking=1)
@@ -96,7 +96,7 @@ def test_a_change_is_given_up_when_who_takes_over_is_down_for_long() -> None:
     assert a.view.layout.owners == ((a.id,),) * 16
 
 
-def test_others_go_on_taking_over_when_one_of_them_is_down_for_long() -> None:
+def test_other_receivers_continue_when_one_stays_down() -> None:
     a = Founder(n=1)
     a.rumor(member("b"), member("c"))
     a.run(3 * STABLE_MS, "b", "c", lacking=1)
@@ -108,7 +108,7 @@ def test_others_go_on_taking_over_when_one_of_them_is_down_for_long() -> None:
     assert (a.decided, before, after) == (["taking", "taking"], {"b", "c"}, {"b"})
 
 
-def test_a_member_that_is_down_takes_nothing_over() -> None:
+def test_a_down_member_receives_no_partitions() -> None:
     a = Founder()
     a.rumor(member("b"))
 
@@ -117,7 +117,7 @@ def test_a_member_that_is_down_takes_nothing_over() -> None:
     assert a.decided == []
 
 
-def test_a_change_outlives_that_who_takes_over_is_down_for_a_while() -> None:
+def test_a_change_survives_a_short_outage_of_a_receiver() -> None:
     a = Founder()
     a.rumor(member("b"), member("c"))
     a.run(3 * STABLE_MS, "b", "c", lacking=1)
@@ -127,7 +127,7 @@ def test_a_change_outlives_that_who_takes_over_is_down_for_a_while() -> None:
     assert a.decided == ["taking"]
 
 
-def test_a_change_is_given_up_at_once_if_nothing_could_be_written_without_who_is_down() -> None:
+def test_a_change_is_rolled_back_immediately_if_a_down_receiver_blocks_writes() -> None:
     a = Founder()
     a.rumor(member("b"))
     a.run(3 * STABLE_MS, "b", lacking=1)
@@ -137,8 +137,8 @@ def test_a_change_is_given_up_at_once_if_nothing_could_be_written_without_who_is
     assert a.decided == ["taking", "rest"]
 
 
-def test_a_member_that_is_due_nothing_is_no_reason_for_another_layout() -> None:
-    """With weights of 1000, 1000, 1000 and 1 it would be the last one."""
+def test_a_member_with_a_zero_share_triggers_no_layout_change() -> None:
+    """For example, the last member with weights of 1000, 1000, 1000 and 1."""
     a = Founder(partitions=1, n=1)
     a.rumor(member("b"))
 
@@ -147,8 +147,8 @@ def test_a_member_that_is_due_nothing_is_no_reason_for_another_layout() -> None:
     assert a.decided in ([], ["rest"])
 
 
-def test_old_owners_take_writes_until_too_few_are_unaware_for_a_read_to_find_only_them() -> None:
-    """With R=2 a read may ask just the two that have not said yet that they know who answers reads."""
+def test_old_owners_receive_writes_until_those_with_the_old_layout_cannot_form_a_read_quorum() -> None:
+    """With R=2, a read could query just the two owners that have not confirmed the new layout."""
     leaving = with_reads_moved(layout_changing("abc", "abcd"))
     constants = Constants(PARTITIONS, 3, HASH_VERSION, 1)
     records = tuple(member(node) for node in "bcd")
@@ -161,8 +161,8 @@ def test_old_owners_take_writes_until_too_few_are_unaware_for_a_read_to_find_onl
     assert (early, a.proposed) == (False, True)
 
 
-def test_who_has_left_the_layout_says_so_to_all_before_it_ends() -> None:
-    """Else the others would wait for it for ever."""
+def test_a_member_announces_that_it_has_left_before_it_exits() -> None:
+    """Otherwise its peers would wait for it indefinitely."""
     constants = Constants(PARTITIONS, 3, HASH_VERSION, 1)
     records = (member("a", status="leaving"), *(member(node) for node in "bcd"))
     a = Founder(SavedMembership("a", "cluster", 1, constants, records, layout_of("bcd")), seeds=("s:1",))
@@ -179,8 +179,8 @@ def test_who_has_left_the_layout_says_so_to_all_before_it_ends() -> None:
     assert (told, a.effects[ends]) == ({"b", "c", "d"}, StopNode("this node has left the cluster", has_left=True))
 
 
-def test_while_others_see_to_a_change_a_node_is_woken_no_more_than_often() -> None:
-    """Node `z` is the last whose turn it would be."""
+def test_a_node_does_not_busy_loop_while_others_drive_a_change() -> None:
+    """Node `z` is last in the order of proposers."""
     records = tuple(member(node) for node in "bcdz")
     saved = SavedMembership(
         "z", "cluster", 1, Constants(16, 3, HASH_VERSION, 1), records, layout_changing("bcz", "bcdz")
@@ -197,8 +197,8 @@ def test_while_others_see_to_a_change_a_node_is_woken_no_more_than_often() -> No
     assert wakings < 100
 
 
-def test_a_ballot_that_nobody_can_have_come_to_is_not_heard() -> None:
-    """A greater one could not be sent."""
+def test_an_implausibly_high_ballot_is_ignored() -> None:
+    """A higher ballot could not be encoded."""
     a = Founder()
     a.rumor(member("b"))
 

@@ -1,4 +1,4 @@
-"""Sends the requests described in test_http_clients.py with httpx."""
+"""Send the requests described in test_clients.py with httpx."""
 
 import sys
 from pathlib import Path

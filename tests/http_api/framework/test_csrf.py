@@ -1,4 +1,4 @@
-"""A page on the web cannot get at a node of its reader's machine by having its own name resolve there."""
+"""Host header checks prevent DNS rebinding."""
 
 from collections.abc import Iterator
 
@@ -25,7 +25,7 @@ def status(place: RunningServer, host: str, method: str = "GET", path: str = "/p
 
 
 @pytest.mark.parametrize("path", ["/ping", "/", "/kvstore/k", "/v1/events", "/metrics", "/docs"])
-def test_on_loopback_nothing_is_served_under_a_name_of_somebody_else(place: RunningServer, path: str) -> None:
+def test_on_loopback_a_foreign_host_name_is_rejected(place: RunningServer, path: str) -> None:
     assert status(place, "evil.example:7403", path=path) == 403
     assert status(place, "evil.example", "DELETE", "/kvstore/k") == 403
 
@@ -33,13 +33,13 @@ def test_on_loopback_nothing_is_served_under_a_name_of_somebody_else(place: Runn
 @pytest.mark.parametrize(
     "host", ["127.0.0.1:7403", "localhost", "LOCALHOST:80", "[::1]:7403", "node-1:7403", "proxy.example"]
 )
-def test_on_loopback_it_is_served_under_its_own_names(place: RunningServer, host: str) -> None:
+def test_on_loopback_own_host_names_are_accepted(place: RunningServer, host: str) -> None:
     assert status(place, host) == 200
 
 
 @pytest.mark.parametrize(
     "host", [b"evil.example", b"127.0.0.1.evil.example", b"node-1.evil:80", b"localhost.evil", b"node-1:x"]
 )
-def test_a_name_that_only_looks_like_ours_is_none(host: bytes) -> None:
+def test_a_lookalike_host_name_is_rejected(host: bytes) -> None:
     with pytest.raises(Problem, match=r"node\.http_names"):
         check_host([(b"host", host)], NAMES)

@@ -1,4 +1,4 @@
-"""The OpenAPI document, held against the application by schemathesis; and the page that shows it."""
+"""The OpenAPI document, checked against the application with schemathesis, and its viewer."""
 
 import json
 import re
@@ -17,10 +17,10 @@ from zdynamo.testkit.cluster import InProcessCluster
 if TYPE_CHECKING:
     import schemathesis
 
-EXAMPLES = 12  # of each operation, and the same each time
+EXAMPLES = 12  # Per operation, generated deterministically.
 API = json.loads(document(DESCRIBED))
 OPERATIONS = [(method, path) for path, item in API["paths"].items() for method in item if method != "parameters"]
-ENDLESS = "/v1/events"  # unless it is told when to end
+ENDLESS = "/v1/events"  # Streams indefinitely by default.
 
 
 def has_wrong_requests(method: str, path: str) -> bool:
@@ -36,7 +36,7 @@ def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
 
 @pytest.fixture(scope="module")
 def api() -> "schemathesis.BaseSchema":
-    import schemathesis  # takes longer than all other imports of all tests together
+    import schemathesis  # Slow to import.
 
     return schemathesis.openapi.from_dict(API)
 
@@ -46,14 +46,14 @@ def api() -> "schemathesis.BaseSchema":
     [("positive", *operation) for operation in OPERATIONS]
     + [("negative", *operation) for operation in OPERATIONS if has_wrong_requests(*operation)],
 )
-def test_the_application_keeps_to_the_document(
+def test_the_application_conforms_to_the_document(
     mode: str, method: str, path: str, api: "schemathesis.BaseSchema", place: RunningServer
 ) -> None:
     from schemathesis import GenerationMode
     from schemathesis.checks import not_a_server_error
     from schemathesis.specs.openapi.checks import positive_data_acceptance
 
-    # a document cannot say which R, W and contexts a cluster takes; 503 and 504 are answers
+    # The document cannot express which quorums and contexts are valid. 503 and 504 are expected responses.
     not_asked = [positive_data_acceptance, not_a_server_error]
 
     @given(case=api[path][method].as_strategy(generation_mode=GenerationMode(mode)))
@@ -74,7 +74,7 @@ def test_the_application_keeps_to_the_document(
     holds()
 
 
-def test_each_operation_is_described_once_with_a_name_of_its_own() -> None:
+def test_each_operation_has_a_unique_id() -> None:
     names = [operation.name for operation in DESCRIBED]
 
     assert len(OPERATIONS) == len(set(names)) == len(names)
@@ -87,7 +87,7 @@ def test_the_document_is_served(http: Http) -> None:
     assert served.json["openapi"] == "3.1.0"
 
 
-def test_the_page_needs_nothing_from_elsewhere(http: Http) -> None:
+def test_the_viewer_loads_no_external_resources(http: Http) -> None:
     page = http.get("/docs")
 
     assert (page.status, page.headers["content-type"]) == (200, "text/html; charset=utf-8")

@@ -1,4 +1,4 @@
-"""Errors as answers: the status says what is known of a write, and all have one shape."""
+"""Error responses have one format, and their status indicates the outcome of a write."""
 
 import re
 from pathlib import Path
@@ -35,20 +35,20 @@ def test_each_error_has_its_status(error: errors.ZdynamoError, status: int, code
 
 
 @pytest.mark.parametrize(("retry_after_ms", "seconds"), [(0, "1"), (1, "1"), (1000, "1"), (1001, "2")])
-def test_who_is_overloaded_says_in_whole_seconds_when_to_come_again(retry_after_ms: int, seconds: str) -> None:
+def test_overloaded_sets_retry_after_in_whole_seconds(retry_after_ms: int, seconds: str) -> None:
     assert problem_of(errors.Overloaded(retry_after_ms)).headers == {"retry-after": seconds}
 
 
-def test_what_passes_by_itself_says_when_to_come_again_and_what_does_not_says_nothing() -> None:
+def test_only_transient_errors_set_retry_after() -> None:
     assert problem_of(errors.Refused("the cluster is forming", retry=True)).headers == {"retry-after": "1"}
     assert problem_of(errors.Refused("the key is too long")).headers == {}
 
 
-def test_a_message_is_one_line_whatever_it_is_made_of() -> None:
+def test_a_message_is_always_one_line() -> None:
     assert Problem(400, "code", "two\nlines").error["message"] == "two lines"
 
 
-def test_large_requests_beyond_what_there_is_room_for_are_told_to_come_again(http: Http) -> None:
+def test_large_requests_over_the_memory_budget_are_rejected_as_retryable(http: Http) -> None:
     http.state.hold(BODIES_BYTES_MAX)
 
     refused = http.put("/v1/buckets/b/keys/room", b"1")
@@ -58,7 +58,7 @@ def test_large_requests_beyond_what_there_is_room_for_are_told_to_come_again(htt
     assert http.put("/v1/buckets/b/keys/room", b"1").status == 204
 
 
-def test_the_room_of_a_request_is_given_back_however_it_ends(http: Http) -> None:
+def test_a_request_always_releases_its_memory_budget(http: Http) -> None:
     state: AppState = http.state
 
     http.put("/v1/buckets/b/keys/k", b"x" * 1000)
@@ -68,7 +68,7 @@ def test_the_room_of_a_request_is_given_back_however_it_ends(http: Http) -> None
     assert state.bodies_bytes == 0
 
 
-def test_a_fault_of_our_own_is_500_and_the_next_request_is_served(
+def test_an_internal_error_is_500_and_the_next_request_is_served(
     http: Http, capsys: pytest.CaptureFixture[str]
 ) -> None:
     http.state.client = None  # type: ignore[assignment]

@@ -1,4 +1,4 @@
-"""The files of the page, as they are served."""
+"""Serving the dashboard's static files."""
 
 import re
 
@@ -19,7 +19,7 @@ PARSES = r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|DOMParser|Cont
 
 
 @pytest.mark.parametrize("path", ["/", "/docs"])
-def test_a_page_may_load_nothing_from_elsewhere_and_run_nothing_that_stands_in_it(http: Http, path: str) -> None:
+def test_the_content_security_policy_forbids_external_and_inline_code(http: Http, path: str) -> None:
     page = http.get(path)
 
     policy = dict(part.strip().split(" ", 1) for part in page.headers["content-security-policy"].split(";"))
@@ -30,7 +30,7 @@ def test_a_page_may_load_nothing_from_elsewhere_and_run_nothing_that_stands_in_i
 
 
 @pytest.mark.parametrize("name", page_files())
-def test_each_file_has_its_type_and_is_sent_again_only_when_it_is_another(http: Http, name: str) -> None:
+def test_each_file_has_a_content_type_and_supports_conditional_requests(http: Http, name: str) -> None:
     first = http.get(f"/page/{name}")
     again = http.get(f"/page/{name}", If_None_Match=f'"other", W/{first.headers["etag"]}')
     other = http.get(f"/page/{name}", If_None_Match='"other"')
@@ -41,7 +41,7 @@ def test_each_file_has_its_type_and_is_sent_again_only_when_it_is_another(http: 
     assert (other.status, other.body) == (200, first.body)
 
 
-def test_all_that_the_files_refer_to_is_there() -> None:
+def test_all_referenced_files_exist() -> None:
     texts = {name: file.content.decode() for name, file in page_files().items()}
     pages = {name for name in texts if name.endswith(".html")}
     wanted = {name for page in pages for name in re.findall(r'(?:src|href)="page/([^"]+)"', texts[page])}
@@ -51,18 +51,18 @@ def test_all_that_the_files_refer_to_is_there() -> None:
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_no_script_ever_takes_text_for_markup(name: str) -> None:
+def test_no_script_inserts_text_as_markup(name: str) -> None:
     assert not re.search(PARSES, page_files()[name].content.decode())
 
 
 @pytest.mark.parametrize("name", [name for name in page_files() if name.endswith((".js", ".css"))])
-def test_lines_are_not_too_long_to_be_read(name: str) -> None:
+def test_line_length_is_limited(name: str) -> None:
     lines = page_files()[name].content.decode().splitlines()
 
     assert [line for line in lines if len(line) > LINE_MAX] == []
 
 
-def test_nothing_in_the_files_is_from_elsewhere() -> None:
+def test_the_files_reference_no_external_resources() -> None:
     for file in page_files().values():
         assert not re.search(r"(?:https?:)?//[a-z]", file.content.decode().replace("http://www.w3.org/2000/svg", ""))
 

@@ -1,4 +1,4 @@
-"""Many keys: in one POST with an answer for each, and listed line by line."""
+"""Bulk operations and key listing."""
 
 import json
 from typing import Any
@@ -20,7 +20,7 @@ def lines(answer: HttpResponse) -> list[dict[str, Any]]:
     return [json.loads(line) for line in answer.body.splitlines()]
 
 
-def test_each_operation_has_the_answer_that_it_would_have_by_itself(http: Http) -> None:
+def test_each_operation_has_the_same_result_as_a_single_request(http: Http) -> None:
     many(http, {"op": "put", "key": "there", "value": {"a": 1}}, {"op": "put", "key": "goes", "value": 1})
 
     done = many(
@@ -55,7 +55,7 @@ def test_a_context_leaves_siblings_as_with_single_puts(http: Http) -> None:
     assert (found["status"], sorted(sibling["value"] for sibling in found["siblings"])) == (300, [1, 2])
 
 
-def test_of_what_is_refused_for_its_size_the_others_know_nothing(http: Http) -> None:
+def test_an_oversized_item_does_not_affect_the_others(http: Http) -> None:
     done = many(
         http, {"op": "put", "key": "large", "value": "x" * 150_000}, {"op": "put", "key": "small", "value": "x"}
     )
@@ -77,17 +77,17 @@ def test_of_what_is_refused_for_its_size_the_others_know_nothing(http: Http) -> 
         [{"op": "put", "key": "form", "value": 1}, *({"op": "get", "key": str(key)} for key in range(1000))],
     ],
 )
-def test_what_is_wrong_in_its_form_is_refused_as_a_whole(http: Http, operations: list[dict[str, Any]]) -> None:
+def test_a_malformed_request_is_rejected_entirely(http: Http, operations: list[dict[str, Any]]) -> None:
     assert many(http, *operations).status == 400
     assert http.get(f"{MANY}/form").status == 404
 
 
-def test_nothing_is_asked_of_a_bucket_that_cannot_be(http: Http) -> None:
+def test_an_invalid_bucket_is_rejected(http: Http) -> None:
     assert http.ask("POST", f"/v1/buckets/{'b' * 256}/keys", {"operations": []}).status_and_code == (400, "refused")
     assert many(http).json == {"answers": []}
 
 
-def test_keys_are_listed_a_line_each_and_then_a_cursor(http: Http) -> None:
+def test_a_listing_has_one_line_per_key_and_then_a_cursor(http: Http) -> None:
     many(http, *({"op": "put", "key": f"user/{number}", "value": number} for number in range(5)))
 
     *keys, end = lines(http.get(f"{MANY}?prefix=user/"))
@@ -96,7 +96,7 @@ def test_keys_are_listed_a_line_each_and_then_a_cursor(http: Http) -> None:
     assert (set(end), end["done"]) == ({"cursor", "done"}, True)
 
 
-def test_a_listing_goes_on_behind_its_cursor(http: Http) -> None:
+def test_a_listing_resumes_from_its_cursor(http: Http) -> None:
     many(http, *({"op": "put", "key": f"page/{number}", "value": number} for number in range(7)))
     found: list[str] = []
     after = ""
@@ -114,14 +114,14 @@ def test_a_listing_goes_on_behind_its_cursor(http: Http) -> None:
     assert sorted(found) == [f"page/{number}" for number in range(7)]
 
 
-def test_a_key_that_is_no_text_is_listed_as_base64(http: Http) -> None:
+def test_a_binary_key_is_listed_as_base64(http: Http) -> None:
     http.put("/v1/buckets/odd/keys/%FF", b"1")
 
     assert lines(http.get("/v1/buckets/odd/keys"))[0] == {"key": {"base64": "/w=="}}
 
 
 @pytest.mark.parametrize("query", ["after=nonsense", "limit=0", "limit=x", "prefix=%z", "r=9"])
-def test_a_listing_that_cannot_begin_is_400(http: Http, query: str) -> None:
+def test_an_invalid_listing_request_is_400(http: Http, query: str) -> None:
     assert http.get(f"{MANY}?{query}").status == 400
 
 

@@ -1,4 +1,4 @@
-"""When a node is to be restarted, and when it is to be sent no requests."""
+"""Liveness and readiness rules."""
 
 import pytest
 from msgspec.structs import replace
@@ -22,7 +22,7 @@ def test_a_node_that_has_joined_and_has_its_data_and_a_quorum_is_ready() -> None
     assert readiness_problems(*described(view())) == []
 
 
-def test_a_node_alone_in_its_cluster_is_ready_as_it_serves() -> None:
+def test_a_single_node_cluster_is_ready() -> None:
     assert readiness_problems(*described(view(others="", layout="a"))) == []
 
 
@@ -32,7 +32,7 @@ def test_a_node_of_a_cluster_that_waits_for_members_is_not_ready() -> None:
     assert health == ["the cluster is forming: 3 of 4 members have joined"]
 
 
-def test_once_enough_have_joined_a_member_that_is_removed_takes_no_other_out_of_service() -> None:
+def test_removing_a_member_from_a_formed_cluster_leaves_the_others_ready() -> None:
     later = view(min_members=4, layout=layout_owned_by(*["abc"] * PARTITIONS, number=2))
 
     assert readiness_problems(*described(later)) == []
@@ -57,7 +57,7 @@ def test_a_node_that_may_lack_records_is_not_ready() -> None:
     assert health == ["5 partitions are recovering: their records are being copied from other nodes"]
 
 
-def test_who_takes_partitions_over_is_ready_as_others_answer_their_reads() -> None:
+def test_a_node_that_receives_partitions_is_ready() -> None:
     taking = view("d", "abc", layout=layout_changing("abc", "abd"))
 
     topology, description = described(taking)
@@ -79,5 +79,5 @@ def test_a_suspect_counts_as_reached_and_an_unreachable_member_does_not(state: M
     assert (readiness_problems(replace(topology, members=seen), description) == []) == well
 
 
-def test_two_dead_of_five_take_no_other_out_of_service() -> None:
+def test_two_down_members_of_five_leave_the_others_ready() -> None:
     assert readiness_problems(*described(view(others="bcde", layout="abcde", down="bc"))) == []

@@ -1,4 +1,4 @@
-"""What Prometheus is told: all that a node counts, under names and units as Prometheus has them."""
+"""Every node counter is exported, following Prometheus conventions for names and units."""
 
 import ast
 import re
@@ -58,7 +58,7 @@ def value(found: list[Sample], name: str, **labels: str) -> float:
 
 
 def busy() -> LoneNode:
-    """A node that has served a few requests and knows trouble."""
+    """Return a description of a node with some requests and failures."""
     node = LoneNode(view(down="c"))
     node.node.request_statistics.taken([put(1), get(2)], 0)
     two = (SiblingValue("", b"", 0), SiblingValue("", b"", 0))
@@ -68,7 +68,7 @@ def busy() -> LoneNode:
     return node
 
 
-def test_requests_are_told_by_kind_and_outcome_and_their_times_in_seconds() -> None:
+def test_requests_are_exported_by_kind_and_outcome_with_latency_in_seconds() -> None:
     found = samples(*described(busy()))
 
     assert value(found, "zdynamo_requests_total", kind="put", outcome="done") == 1
@@ -81,7 +81,7 @@ def test_requests_are_told_by_kind_and_outcome_and_their_times_in_seconds() -> N
     assert value(found, "zdynamo_read_repairs_total", outcome="sent") == 3
 
 
-def test_members_partitions_hints_and_digests_are_told_as_the_node_sees_them() -> None:
+def test_members_partitions_hints_and_digests_are_exported() -> None:
     topology, description = described(busy())
 
     held = replace(description, hints=(HintsHeld("c", 7, 4096, 2_500),), notices=("c is down",))
@@ -108,7 +108,7 @@ def test_partitions_of_which_too_few_owners_are_reached_are_counted() -> None:
     assert value(found, "zdynamo_partitions_short_of_quorum") == 16
 
 
-def test_free_space_is_told_only_where_there_is_a_disk() -> None:
+def test_free_space_is_exported_only_with_a_disk() -> None:
     topology, description = described(LoneNode())
 
     on_disk = replace(description, statistics=replace(description.statistics, store=StoreSizes(5, 4096, 8192)))
@@ -119,7 +119,7 @@ def test_free_space_is_told_only_where_there_is_a_disk() -> None:
     assert value(samples(topology, on_disk), "zdynamo_store_free_bytes") == 8192
 
 
-def test_what_was_never_measured_is_left_out() -> None:
+def test_unmeasured_values_are_omitted() -> None:
     topology, description = described(LoneNode())
     never = replace(description, counters={"compare.alike_ms": -1, "compare.known_ms": 1_500})
 
@@ -129,14 +129,14 @@ def test_what_was_never_measured_is_left_out() -> None:
     assert value(found, "zdynamo_partitions_differing_seconds") == 1.5
 
 
-def test_what_has_not_happened_yet_is_told_as_0_so_that_its_first_time_is_seen() -> None:
+def test_unused_counters_are_exported_as_zero() -> None:
     found = samples(*described(LoneNode()))
 
     assert value(found, "zdynamo_hints_refused_total") == 0
     assert value(found, "zdynamo_requests_total", kind="put", outcome="outcome_unknown") == 0
 
 
-def test_what_a_later_version_counts_is_told_by_its_own_name() -> None:
+def test_an_unknown_counter_is_exported_under_its_own_name() -> None:
     topology, description = described(LoneNode())
 
     found = samples(topology, replace(description, counters={"stars.fallen": 3}))
@@ -165,7 +165,7 @@ def test_counters_end_in_total_and_units_are_seconds_and_bytes() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from(ANSWERS), st.integers(0, 20_000_000)), max_size=30))
-def test_a_histogram_grows_with_its_bounds_up_to_its_count(each: list[tuple[ClientAnswer, int]]) -> None:
+def test_histogram_buckets_are_cumulative(each: list[tuple[ClientAnswer, int]]) -> None:
     served = RequestStatistics()
     for answer, took_us in each:
         served.taken([get(1)], 0)
@@ -189,7 +189,7 @@ def test_a_histogram_grows_with_its_bounds_up_to_its_count(each: list[tuple[Clie
 
 
 def counted_in(path: Path) -> set[str]:
-    """Names under which a module counts something: what stands in brackets after `counters`, and in statistics."""
+    """Return the counter names that a module uses, as subscripts of `counters` or in statistics."""
     names: set[str] = set()
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Subscript) and "counters" in ast.unparse(node.value):

@@ -1,4 +1,4 @@
-"""What those are told who watch a node."""
+"""The metrics, liveness and readiness routes."""
 
 import threading
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from zdynamo.testkit.shape import Shape
 
 @contextmanager
 def refusing(context: zmq.Context[Any], address: str) -> Iterator[None]:
-    """A node that refuses everything for now, as one does that has not joined."""
+    """Run a node that rejects all requests as retryable, like a node that has not joined."""
     ended = threading.Event()
 
     def serve() -> None:
@@ -39,7 +39,7 @@ def refusing(context: zmq.Context[Any], address: str) -> Iterator[None]:
         thread.join()
 
 
-def test_metrics_are_those_of_the_node_and_count_what_clients_ask(http: Http, cluster: InProcessCluster) -> None:
+def test_metrics_come_from_the_node_and_count_client_requests(http: Http, cluster: InProcessCluster) -> None:
     http.ask("POST", "/kvstore", {"Key": "counted", "Value": 1})
 
     answer = http.get("/metrics")
@@ -51,7 +51,7 @@ def test_metrics_are_those_of_the_node_and_count_what_clients_ask(http: Http, cl
     assert sum(sample.value for sample in families["zdynamo_members"].samples) == len(cluster.addresses)
 
 
-def test_a_node_whose_cluster_is_well_is_alive_and_ready(http: Http) -> None:
+def test_a_node_of_a_healthy_cluster_is_alive_and_ready(http: Http) -> None:
     assert (http.get("/healthz").status, http.get("/healthz").json) == (200, {"healthy": True, "well": True})
     assert (http.get("/readyz").status, http.get("/readyz").json) == (200, {"healthy": True, "well": True})
 
@@ -98,7 +98,7 @@ def test_a_node_that_has_not_joined_is_alive_and_not_ready(cluster: InProcessClu
         assert http.get("/readyz").status_and_code == (503, "not_ready")
 
 
-def test_a_gateway_is_alive_by_itself_ready_with_any_node_and_has_no_statistics(cluster: InProcessCluster) -> None:
+def test_a_gateway_is_always_alive_ready_with_any_node_and_has_no_statistics(cluster: InProcessCluster) -> None:
     with http_app(cluster, gateway=True) as gateway:
         assert gateway.get("/healthz").status == 200
         assert gateway.get("/readyz").json == {"healthy": True, "well": True}

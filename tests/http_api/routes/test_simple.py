@@ -18,7 +18,7 @@ def test_any_json_that_is_posted_comes_back(http: Http, value: object) -> None:
     assert http.get("/kvstore/any").json == {"key": "any", "value": value, "node": SERVED_BY}
 
 
-def test_what_curl_sends_by_itself_is_taken_as_json(http: Http) -> None:
+def test_the_default_content_type_of_curl_is_treated_as_json(http: Http) -> None:
     form = {"content_type": "application/x-www-form-urlencoded"}
 
     posted = http.ask("POST", "/kvstore", b'{"Key":"curl","Value":1}', form)
@@ -43,7 +43,7 @@ def test_a_key_may_have_slashes_and_any_letters(http: Http) -> None:
     assert http.get("/kvstore/a%2F%C3%BC%20%3F%26").json["value"] == 1
 
 
-def test_what_is_absent_is_404(http: Http) -> None:
+def test_an_absent_key_is_404(http: Http) -> None:
     assert http.get("/kvstore/never").status_and_code == (404, "absent")
 
 
@@ -58,7 +58,7 @@ def test_a_deleted_key_is_gone(http: Http) -> None:
     assert http.get("/kvstore/gone").status == 404
 
 
-def test_siblings_are_300_with_all_of_them_until_a_post_settles_it(http: Http, cluster: InProcessCluster) -> None:
+def test_siblings_return_300_until_a_post_resolves_them(http: Http, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         seen = client.put("both", "old")
         client.put("both", "milk", context=seen)
@@ -107,7 +107,7 @@ def test_ping_is_answered_with_pong(http: Http) -> None:
         (b'{"Key":"bad","Value":' + b"[" * 5000 + b"]" * 5000 + b"}", "recursion"),
     ],
 )
-def test_what_is_no_pair_is_400_and_nothing_is_stored(http: Http, body: bytes, why: str) -> None:
+def test_an_invalid_key_value_pair_is_400_and_not_stored(http: Http, body: bytes, why: str) -> None:
     refused = http.ask("POST", "/kvstore", body)
 
     assert refused.status == 400
@@ -115,7 +115,7 @@ def test_what_is_no_pair_is_400_and_nothing_is_stored(http: Http, body: bytes, w
     assert http.get("/kvstore/bad").status == 404
 
 
-def test_a_body_that_says_it_is_something_else_is_415(http: Http) -> None:
+def test_an_unsupported_content_type_is_415(http: Http) -> None:
     refused = http.ask("POST", "/kvstore", b'{"Key":"bad","Value":1}', {"content_type": "application/xml"})
 
     assert refused.status_and_code == (415, "content_type")
@@ -127,7 +127,7 @@ def test_a_key_that_is_too_long_is_400(http: Http) -> None:
 
 
 @pytest.mark.parametrize("path", ["/kvstore/%ff", "/kvstore/%zz", "/kvstore/%", "/kvstore/"])
-def test_a_key_that_is_none_is_400(http: Http, path: str) -> None:
+def test_an_invalid_key_is_400(http: Http, path: str) -> None:
     assert http.get(path).status == 400
 
 
@@ -139,14 +139,14 @@ def test_an_unknown_path_is_404(http: Http, path: str) -> None:
 
 
 @pytest.mark.parametrize("method", ["PUT", "PATCH", "OPTIONS", "TRACE", "BREW"])
-def test_an_unknown_method_is_405_and_told_what_there_is(http: Http, method: str) -> None:
+def test_an_unknown_method_is_405_with_the_allowed_methods(http: Http, method: str) -> None:
     refused = http.ask(method, "/kvstore")
 
     assert refused.status_and_code == (405, "method")
     assert refused.headers["allow"] == "POST"
 
 
-def test_a_page_of_another_site_cannot_write(http: Http) -> None:
+def test_a_cross_site_write_is_rejected(http: Http) -> None:
     body = {"Key": "foreign", "Value": 1}
 
     here = {"host": "127.0.0.1:7403"}
@@ -154,7 +154,7 @@ def test_a_page_of_another_site_cannot_write(http: Http) -> None:
         for method, path in (("POST", "/kvstore"), ("PUT", FOREIGN), ("DELETE", FOREIGN)):
             assert http.ask(method, path, body, here | foreign).status_and_code == (403, "cross_origin")
     own = http.ask("POST", "/kvstore", body, here | {"origin": "http://127.0.0.1:7403"})
-    by_proxy = {"host": "store.example", "origin": "https://store.example"}  # which passes the name on
+    by_proxy = {"host": "store.example", "origin": "https://store.example"}  # The proxy forwards the Host header.
 
     assert own.status == 200
     assert http.ask("POST", "/kvstore", body, by_proxy).status == 200

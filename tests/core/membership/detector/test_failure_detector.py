@@ -1,4 +1,4 @@
-"""What a node says and asks when it suspects others, and when others suspect it."""
+"""Raising, probing and refuting suspicions."""
 
 import pytest
 from support.memberships import LoneMembership, logged_events
@@ -17,7 +17,7 @@ from zdynamo.protocol.peer import IndirectPing, IndirectPong, PeerMessage, Ping,
 
 
 class Cluster(LoneMembership):
-    """Node `a`, and others who do what the test says; all are alive."""
+    """Node `a` with scripted peers, all initially alive."""
 
     process_runs = True
 
@@ -32,7 +32,7 @@ class Cluster(LoneMembership):
         self.effects.clear()
 
     def tick(self) -> list[MembershipEffect]:
-        """Wait until there is something to do, and do it. The process thread answers if it runs."""
+        """Advance to the next timer and tick. The process thread responds unless it is stalled."""
         self.ms = max(self.ms + 1, self.membership.next_due_ms)
         effects = self.step(Tick())
         for message in sent(effects, self.id) if self.process_runs else ():
@@ -41,7 +41,7 @@ class Cluster(LoneMembership):
         return effects
 
     def run(self, for_ms: int, *, answering: tuple[NodeId, ...] = ()) -> list[MembershipEffect]:
-        """Let time pass. Who answers does so at once, and has a heartbeat."""
+        """Advance time. Responsive peers send heartbeats and reply immediately."""
         effects: list[MembershipEffect] = []
         end_ms = self.ms + for_ms
         while self.membership.next_due_ms <= end_ms:
@@ -82,7 +82,7 @@ def answered(a: Cluster, asked: list[tuple[NodeId, IndirectPing]], *, reached: b
         a.receive(relay, IndirectPong(probe.number, probe.target, reached, stalled))
 
 
-def test_a_lost_path_makes_the_member_suspect_at_once_and_it_is_pinged_and_three_others_are_asked() -> None:
+def test_a_lost_path_raises_a_suspicion_with_a_ping_and_three_indirect_pings() -> None:
     a = Cluster("b", "c", "d", "e", "f")
 
     lost = a.loses("b")
@@ -98,7 +98,7 @@ def test_a_lost_path_makes_the_member_suspect_at_once_and_it_is_pinged_and_three
     assert {relay for relay, _ in probes(effects)} < set("cdef")
 
 
-def test_only_this_node_itself_knows_that_its_path_is_lost() -> None:
+def test_only_the_local_node_can_report_a_lost_path() -> None:
     a = Cluster("b", "c")
 
     assert a.receive("c", PathLost("b", "lost")) == []
@@ -106,7 +106,7 @@ def test_only_this_node_itself_knows_that_its_path_is_lost() -> None:
     assert a.loses(a.id) == []
 
 
-def test_the_view_shows_a_suspect_before_mail_goes_to_it() -> None:
+def test_the_view_shows_a_suspect_before_messages_are_sent_to_it() -> None:
     a = Cluster("b", "c")
 
     effects = a.run(1_000, answering=("c",))
@@ -117,7 +117,7 @@ def test_the_view_shows_a_suspect_before_mail_goes_to_it() -> None:
     assert NewView in kinds[:ask]
 
 
-def test_a_member_that_nobody_reaches_is_down() -> None:
+def test_a_member_that_no_relay_reaches_is_down() -> None:
     a = Cluster("b", "c", "d", "e")
     a.loses("b")
     asked = probes(a.tick())
@@ -128,7 +128,7 @@ def test_a_member_that_nobody_reaches_is_down() -> None:
     assert (logged_events(effects), a.state("b")) == (["member.down"], "down")
 
 
-def test_a_member_that_another_reaches_is_unreachable() -> None:
+def test_a_member_that_only_a_relay_reaches_is_unreachable() -> None:
     a = Cluster("b", "c", "d", "e")
     a.loses("b")
     asked = probes(a.tick())
@@ -141,7 +141,7 @@ def test_a_member_that_another_reaches_is_unreachable() -> None:
 
 
 @pytest.mark.parametrize(("stalled", "states"), [(False, ["suspect", "down"]), (True, ["suspect", "suspect"])])
-def test_who_has_just_stood_still_confirms_nothing(stalled: bool, states: list[MemberState]) -> None:
+def test_a_recently_stalled_relay_confirms_nothing(stalled: bool, states: list[MemberState]) -> None:
     a = Cluster("b", "c", "d", "e")
     a.loses("b")
     asked = probes(a.tick())
@@ -155,7 +155,7 @@ def test_who_has_just_stood_still_confirms_nothing(stalled: bool, states: list[M
     assert seen == states
 
 
-def test_a_node_that_is_cut_off_from_all_blames_them_later() -> None:
+def test_an_isolated_node_delays_its_accusations() -> None:
     a = Cluster("b", "c", "d", "e")
 
     effects = a.run(5_000)
@@ -170,7 +170,7 @@ def test_a_node_that_is_cut_off_from_all_blames_them_later() -> None:
     assert (set(early), late) == ({"member.suspected"}, ["member.down"] * 4)
 
 
-def test_a_node_whose_process_thread_hangs_gives_up_nobody_and_asks_it_until_it_answers() -> None:
+def test_a_node_with_a_stalled_process_thread_marks_no_peer_down_and_keeps_pinging_the_thread() -> None:
     a = Cluster("b", "c", "d", "e")
     a.process_runs = False
 
@@ -183,7 +183,7 @@ def test_a_node_whose_process_thread_hangs_gives_up_nobody_and_asks_it_until_it_
     assert sent(a.tick(), a.id) == []
 
 
-def test_those_that_run_well_are_asked_first() -> None:
+def test_healthy_relays_are_preferred() -> None:
     a = Cluster("b", "c", "d", "e", "f", "g")
     for node in ("c", "d", "g"):
         a.heartbeat(node, stalled_ms=300)
@@ -193,7 +193,7 @@ def test_those_that_run_well_are_asked_first() -> None:
     assert {relay for relay, _ in probes(a.tick())} > {"e", "f"}
 
 
-def test_whom_to_ask_is_drawn_by_lot() -> None:
+def test_relays_are_chosen_at_random() -> None:
     asked = set()
     for random_seed in range(20):
         a = Cluster("b", "c", "d", "e", "f", random_seed=random_seed)
@@ -227,7 +227,7 @@ def test_probes_in_flight_are_bounded_and_a_suspect_waits_for_its_turn() -> None
     assert {a.state(victim) for victim in victims} == {"down"}
 
 
-def test_a_probe_is_carried_out_and_its_answer_told() -> None:
+def test_a_relay_pings_the_target_and_reports_the_response() -> None:
     a = Cluster("b", "c")
 
     (ping,) = a.receive("c", IndirectPing(7, "b", 300))
@@ -238,7 +238,7 @@ def test_a_probe_is_carried_out_and_its_answer_told() -> None:
     assert answer == [Send("c", IndirectPong(7, "b", reached=True, stalled=False))]
 
 
-def test_a_probe_without_an_answer_is_told_too() -> None:
+def test_a_relay_reports_an_unanswered_probe() -> None:
     a = Cluster("b", "c")
     a.receive("c", IndirectPing(7, "b", 300))
 
@@ -251,7 +251,7 @@ def test_a_probe_without_an_answer_is_told_too() -> None:
     ]
 
 
-def test_a_relay_that_stood_still_says_so() -> None:
+def test_a_relay_reports_its_own_stall() -> None:
     a = Cluster("b", "c")
     a.receive("c", IndirectPing(7, "b", 300))
 
@@ -263,7 +263,7 @@ def test_a_relay_that_stood_still_says_so() -> None:
     assert IndirectPong(7, "b", False, True) in sent(later, "c")
 
 
-def test_a_probe_of_a_stranger_or_about_one_is_not_carried_out() -> None:
+def test_a_probe_from_or_about_a_non_member_is_ignored() -> None:
     a = Cluster("b")
 
     assert a.receive("nobody", IndirectPing(7, "b", 300)) == []
@@ -272,7 +272,7 @@ def test_a_probe_of_a_stranger_or_about_one_is_not_carried_out() -> None:
     assert a.receive("b", IndirectPong(7, "b", True, False)) == []
 
 
-def test_a_suspicion_is_told_at_once_with_the_incarnation_that_is_known() -> None:
+def test_a_suspicion_is_announced_immediately_with_the_known_incarnation() -> None:
     a = Cluster("b", "c", "d")
     a.heartbeat("b", incarnation=4)
     a.ms += HEARTBEAT_GAP_MIN_MS
@@ -283,7 +283,7 @@ def test_a_suspicion_is_told_at_once_with_the_incarnation_that_is_known() -> Non
     assert [each.suspects for each in told] == [(("b", 4),)]
 
 
-def test_suspicions_told_are_bounded() -> None:
+def test_announced_suspicions_are_bounded() -> None:
     names = [f"m{number:02}" for number in range(40)]
     a = Cluster(*names)
     for name in names:
@@ -294,7 +294,7 @@ def test_suspicions_told_are_bounded() -> None:
     assert {len(each.suspects) for each in told} == {REPORTED_SUSPECTS_MAX}
 
 
-def test_a_member_that_has_not_answered_yet_is_no_suspicion_to_tell_of() -> None:
+def test_a_member_that_has_never_responded_is_not_announced_as_a_suspect() -> None:
     a = LoneMembership()
     a.rumor(member("b"))
     a.ms = a.membership.next_due_ms
@@ -306,7 +306,7 @@ def test_a_member_that_has_not_answered_yet_is_no_suspicion_to_tell_of() -> None
     assert [each.suspects for each in told] == [()]
 
 
-def test_who_hears_that_it_is_suspected_raises_its_incarnation_says_so_at_once_and_pings_the_accuser() -> None:
+def test_a_suspected_node_announces_a_new_incarnation_and_pings_the_accuser() -> None:
     a = Cluster("b", "c")
     a.ms += HEARTBEAT_GAP_MIN_MS
 
@@ -328,7 +328,7 @@ def test_an_accusation_of_an_earlier_incarnation_raises_it_no_further() -> None:
     assert a.membership.detector.incarnation == 1
 
 
-def test_however_many_accuse_there_is_a_pause_between_two_heartbeats() -> None:
+def test_refuting_heartbeats_are_rate_limited() -> None:
     a = Cluster("b", "c")
     a.ms += HEARTBEAT_GAP_MIN_MS
 
@@ -339,7 +339,7 @@ def test_however_many_accuse_there_is_a_pause_between_two_heartbeats() -> None:
     assert [each.incarnation for each in soon] == [5]
 
 
-def test_what_an_earlier_process_said_of_suspicions_does_not_count() -> None:
+def test_suspicions_from_an_earlier_process_are_ignored() -> None:
     a = Cluster("b", "c")
     a.ms += HEARTBEAT_GAP_MIN_MS
 
@@ -350,7 +350,7 @@ def test_what_an_earlier_process_said_of_suspicions_does_not_count() -> None:
     assert a.membership.detector.suspects == (("b", 0),)
 
 
-def test_a_refuted_suspicion_of_silence_has_its_whole_time_again() -> None:
+def test_a_refutation_restarts_the_silence_timeout() -> None:
     a = Cluster("b", "c", "d")
     a.run(1_000, answering=("c", "d"))
     suspected = a.state("b")
@@ -368,7 +368,7 @@ def test_a_refuted_suspicion_of_silence_has_its_whole_time_again() -> None:
     assert [type(message) for message in sent(effects, "b")] == [Ping]
 
 
-def test_a_node_that_stood_still_says_so_for_a_while_and_blames_nobody() -> None:
+def test_a_stalled_node_announces_the_stall_and_suspects_no_peer() -> None:
     a = Cluster("b", "c")
 
     a.ms += 700
@@ -381,8 +381,8 @@ def test_a_node_that_stood_still_says_so_for_a_while_and_blames_nobody() -> None
     assert heartbeats(later)[-1].stalled_ms == 0
 
 
-def test_what_waited_while_a_node_stood_still_is_not_taken_for_late() -> None:
-    """The first thing that it steps may be a heartbeat, or the word of a lost path, and not a tick."""
+def test_events_queued_during_a_stall_are_not_treated_as_late() -> None:
+    """The first event after a stall may be a heartbeat or a lost path instead of a tick."""
     a = Cluster("b", "c")
 
     a.ms += 5_000
@@ -403,7 +403,7 @@ def test_a_stall_is_counted_once() -> None:
     assert a.membership.detector.health.stalled_ms(a.ms) <= 700
 
 
-def test_an_idle_node_is_woken_for_its_heartbeats_and_for_little_else() -> None:
+def test_an_idle_node_wakes_mostly_for_heartbeats() -> None:
     a = Cluster("b", "c", "d", "e", min_members=5)  # all own data as soon as they have joined
     a.run(2_000, answering=a.others)
 
@@ -419,7 +419,7 @@ def test_an_idle_node_is_woken_for_its_heartbeats_and_for_little_else() -> None:
     assert wakings <= 55
 
 
-def test_a_flapping_member_is_noted_and_kept_down_until_it_has_been_steady() -> None:
+def test_a_flapping_member_is_logged_and_kept_down_until_stable() -> None:
     a = Cluster("b", "c", "d")
     for _ in range(3):
         a.run(4_000, answering=("c", "d"))
@@ -432,7 +432,7 @@ def test_a_flapping_member_is_noted_and_kept_down_until_it_has_been_steady() -> 
     assert [note.fields["steady_ms"] for note in notes] == [1_000, 2_000]
 
 
-def test_a_crash_loop_is_noted_and_called_down() -> None:
+def test_a_crash_looping_member_is_logged_and_marked_down() -> None:
     a = Cluster("b", "c")
 
     for generation in range(2, 7):

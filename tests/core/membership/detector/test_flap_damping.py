@@ -1,4 +1,4 @@
-"""How long a member that falls again and again has to be steady."""
+"""How long a flapping member must be stable before it is considered alive."""
 
 import pytest
 
@@ -9,11 +9,11 @@ from zdynamo.core.membership.detector.flap_damping import FAILURE_WINDOW_MS, RES
     ("beyond_free", "expected_ms"),
     [(-1, 0), (0, 0), (1, 1_000), (2, 2_000), (3, 4_000), (4, 8_000), (5, 8_000), (1_000, 8_000)],
 )
-def test_the_time_doubles_and_is_bounded(beyond_free: int, expected_ms: int) -> None:
+def test_the_penalty_doubles_up_to_a_limit(beyond_free: int, expected_ms: int) -> None:
     assert steady_ms(beyond_free) == expected_ms
 
 
-def test_the_first_fall_costs_nothing_and_each_further_one_more() -> None:
+def test_the_first_failure_has_no_penalty_and_later_ones_increase_it() -> None:
     flaps = FlapDamping()
 
     times = []
@@ -24,7 +24,7 @@ def test_the_first_fall_costs_nothing_and_each_further_one_more() -> None:
     assert times == [0, 1_000, 2_000, 4_000, 8_000]
 
 
-def test_a_fall_is_forgiven_after_a_quiet_while() -> None:
+def test_a_failure_expires_after_a_stable_period() -> None:
     flaps = FlapDamping()
     for _ in range(3):
         flaps.on_failure(1_000)
@@ -32,7 +32,7 @@ def test_a_fall_is_forgiven_after_a_quiet_while() -> None:
     assert [flaps.steady_ms(1_000 + ms) for ms in (FAILURE_WINDOW_MS - 1, FAILURE_WINDOW_MS)] == [2_000, 0]
 
 
-def test_another_process_does_not_answer_for_the_falls_of_the_one_before() -> None:
+def test_a_new_process_does_not_inherit_the_penalty() -> None:
     flaps = FlapDamping()
     for _ in range(5):
         flaps.on_failure(1_000)
@@ -42,7 +42,7 @@ def test_another_process_does_not_answer_for_the_falls_of_the_one_before() -> No
     assert flaps.steady_ms(1_000) == 0
 
 
-def test_restarts_cost_nothing_unless_they_are_a_crash_loop() -> None:
+def test_restarts_have_no_penalty_unless_they_form_a_crash_loop() -> None:
     slow, fast = FlapDamping(), FlapDamping()
 
     slowly, quickly = [], []
@@ -56,7 +56,7 @@ def test_restarts_cost_nothing_unless_they_are_a_crash_loop() -> None:
     assert quickly == [0, 0, 0, 1_000, 2_000, 4_000]
 
 
-def test_a_crash_loop_is_forgiven_when_it_has_ended() -> None:
+def test_the_penalty_of_a_crash_loop_expires() -> None:
     flaps = FlapDamping()
     for number in range(6):
         flaps.on_restart(number)

@@ -1,4 +1,4 @@
-"""Pings on behalf of others."""
+"""Relaying pings for other members."""
 
 from zdynamo.core.events import Send
 from zdynamo.core.membership.detector.indirect_pings import RELAYED_MAX, WAIT_MAX_MS, RelayedPings
@@ -6,13 +6,13 @@ from zdynamo.protocol.peer import IndirectPing, IndirectPong
 
 
 def relayed(wait_ms: int = 300) -> RelayedPings:
-    """One for `a` about `x`, by ping 5."""
+    """Return a relay that has sent ping 5 to `x` for `a`."""
     made = RelayedPings()
     assert made.begin("a", IndirectPing(1, "x", wait_ms), number=5, now_ms=1_000)
     return made
 
 
-def test_an_answered_ping_is_told_to_whoever_asked() -> None:
+def test_a_pong_is_reported_to_the_requester() -> None:
     made = relayed()
     made.begin("b", IndirectPing(9, "x", 300), number=6, now_ms=1_000)
     made.begin("b", IndirectPing(10, "y", 300), number=7, now_ms=1_000)
@@ -23,11 +23,11 @@ def test_an_answered_ping_is_told_to_whoever_asked() -> None:
     assert made.on_pong("x", 6) == []
 
 
-def test_an_answer_to_an_earlier_ping_proves_nothing() -> None:
+def test_a_pong_for_an_earlier_ping_is_ignored() -> None:
     assert relayed().on_pong("x", 4) == []
 
 
-def test_a_ping_without_an_answer_is_told_when_the_time_is_over() -> None:
+def test_an_unanswered_ping_is_reported_at_the_timeout() -> None:
     made = relayed()
 
     early, late, again = (made.expire(now_ms, stalled=False) for now_ms in (1_299, 1_300, 1_301))
@@ -35,7 +35,7 @@ def test_a_ping_without_an_answer_is_told_when_the_time_is_over() -> None:
     assert (early, late, again) == ([], [Send("a", IndirectPong(1, "x", False, False))], [])
 
 
-def test_who_stood_still_says_so_and_gives_the_target_that_time_too() -> None:
+def test_a_stalled_relay_reports_the_stall_and_extends_the_timeout() -> None:
     made = relayed()
 
     made.shift(500)
@@ -44,7 +44,7 @@ def test_who_stood_still_says_so_and_gives_the_target_that_time_too() -> None:
     assert (early, late) == ([], [Send("a", IndirectPong(1, "x", False, True))])
 
 
-def test_they_are_bounded() -> None:
+def test_relayed_pings_are_bounded() -> None:
     made = relayed()
 
     taken = [made.begin("a", IndirectPing(number, "x", 300), 5, 1_000) for number in range(RELAYED_MAX + 10)]
@@ -52,6 +52,6 @@ def test_they_are_bounded() -> None:
     assert sum(taken) == RELAYED_MAX - 1
 
 
-def test_nobody_makes_us_wait_for_ever_or_backwards() -> None:
+def test_the_requested_timeout_is_clamped() -> None:
     assert relayed(wait_ms=2**60).deadlines_ms == [1_000 + WAIT_MAX_MS]
     assert relayed(wait_ms=-(2**60)).deadlines_ms == [1_000]

@@ -1,4 +1,4 @@
-"""Who is suspected, given up and alive again, and when, as one node sees one member."""
+"""The liveness states of one member, as seen by one node."""
 
 import pytest
 from support.nodes import member
@@ -15,7 +15,7 @@ NOBODY, ONE = Relays(0, 0), Relays(1, 1)
 
 
 class Watched:
-    """One member, looked at whenever it wants to be; its pings are answered while `answers`."""
+    """A monitored member, checked whenever its timer is due. It responds to pings while `answers` is True."""
 
     def __init__(self, *, relays: Relays = NOBODY, answers: bool = True, multiplier: float = 1.0) -> None:
         self.liveness = Liveness(TIMING, member("b"), 0)
@@ -24,8 +24,8 @@ class Watched:
         self.beats = True
         self.multiplier = multiplier
         self.ms = 0
-        self.heard_ms: int | None = None  # when the process thread was last heard; None: just now
-        self.pings: list[int] = []  # when they were sent
+        self.heard_ms: int | None = None  # Last response of the process thread. None means now.
+        self.pings: list[int] = []  # Send times.
         self.probes: list[int] = []
         self.states: list[tuple[int, MemberState]] = []
         self._beat_ms = 0
@@ -83,7 +83,7 @@ class Watched:
         return self
 
     def fall_and_rise(self) -> int:
-        """Until it is alive again. Returns how long it had to answer pings for that."""
+        """Fail and recover the member, and return how long it had to respond before it was alive."""
         self.falls_silent().run(2_000)
         assert self.state == "down"
         began_ms = self.ms
@@ -99,7 +99,7 @@ class Watched:
 
 
 def alive(**options: object) -> Watched:
-    """One that has been alive for ten seconds."""
+    """Return a member that has been alive for ten seconds."""
     watched = Watched(**options).run(10_000)  # type: ignore[arg-type]
     assert watched.states == [(0, "alive")]
     watched.states.clear()
@@ -117,7 +117,7 @@ def test_a_member_is_suspect_until_it_answers_its_first_ping() -> None:
     assert (watched.pings, before, watched.state) == ([0], "suspect", "alive")
 
 
-def test_a_member_that_never_answers_has_some_time_and_the_others_are_asked_meanwhile() -> None:
+def test_a_member_that_never_responds_has_a_grace_period_with_indirect_pings() -> None:
     watched = Watched(answers=False, relays=ONE)
 
     watched.run(FIRST_CONTACT_MS // 2)
@@ -128,7 +128,7 @@ def test_a_member_that_never_answers_has_some_time_and_the_others_are_asked_mean
     assert watched.states == [(FIRST_CONTACT_MS, "down")]
 
 
-def test_an_alive_member_is_pinged_twice_a_second_when_there_is_a_heartbeat_anyway() -> None:
+def test_a_live_member_is_pinged_twice_per_second_along_with_heartbeats() -> None:
     watched = alive()
 
     watched.run(20_000)
@@ -137,7 +137,7 @@ def test_an_alive_member_is_pinged_twice_a_second_when_there_is_a_heartbeat_anyw
     assert {ping % TIMING.heartbeat_ms for ping in watched.pings} == {0}
 
 
-def test_silence_makes_a_member_suspect_and_pings_it_at_once_and_often() -> None:
+def test_silence_raises_a_suspicion_and_triggers_frequent_pings() -> None:
     watched = alive().falls_silent()
 
     watched.run(1_200)
@@ -167,7 +167,7 @@ def test_heartbeats_do_not_save_a_member_whose_data_path_is_dead() -> None:
     assert watched.states[0][0] - 10_000 >= 1_500
 
 
-def test_a_member_whose_connection_is_lost_is_suspect_and_pinged_at_once_and_soon_down() -> None:
+def test_a_lost_connection_raises_a_suspicion_pings_immediately_and_soon_marks_down() -> None:
     watched = alive().falls_silent()
 
     watched.liveness.on_path_lost("lost", 1, watched.ms)
@@ -189,7 +189,7 @@ def test_a_lost_connection_weighs_more_than_silence_but_counts_once() -> None:
     assert [(ms, state) for ms, state in watched.states if state == "down"] == [(11_100, "down")]
 
 
-def test_timeouts_make_a_member_suspect_that_clears_it_with_a_pong_and_is_left_alone_for_a_while() -> None:
+def test_a_pong_clears_a_timeout_suspicion_and_starts_a_cooldown() -> None:
     watched = alive()
 
     for _ in range(70):
@@ -199,7 +199,7 @@ def test_timeouts_make_a_member_suspect_that_clears_it_with_a_pong_and_is_left_a
     assert watched.states == [(10_000, "alive"), (15_000, "alive")]
 
 
-def test_nobody_is_given_up_before_the_own_process_thread_has_said_anything() -> None:
+def test_no_member_is_marked_down_before_the_process_thread_has_responded() -> None:
     watched = alive()
     watched.answers = False
     watched.heard_ms = watched.ms
@@ -211,7 +211,7 @@ def test_nobody_is_given_up_before_the_own_process_thread_has_said_anything() ->
     assert (standing_still, watched.state) == ("suspect", "down")
 
 
-def test_who_is_down_already_is_not_suspected_again() -> None:
+def test_a_down_member_is_not_suspected_again() -> None:
     watched = alive().falls_silent().run(2_000)
 
     watched.liveness.on_path_lost("lost", 1, watched.ms)
@@ -220,7 +220,7 @@ def test_who_is_down_already_is_not_suspected_again() -> None:
 
 
 def test_a_pong_from_before_the_suspicion_proves_nothing() -> None:
-    """It was on its way when the member died."""
+    """The pong was in flight when the member crashed."""
     watched = alive()
     watched.run(600)
     earlier = len(watched.pings)
@@ -234,7 +234,7 @@ def test_a_pong_from_before_the_suspicion_proves_nothing() -> None:
     assert (before, watched.state) == ("suspect", "alive")
 
 
-def test_a_pong_from_before_the_suspicion_does_not_raise_the_dead_either() -> None:
+def test_a_pong_from_before_the_suspicion_does_not_revive_a_down_member() -> None:
     watched = alive()
     watched.run(600)
     earlier = len(watched.pings)
@@ -256,7 +256,7 @@ def test_only_an_answered_ping_brings_a_member_back() -> None:
     assert (after_heartbeat, watched.state) == ("down", "alive")
 
 
-def test_a_node_that_stood_still_itself_blames_nobody() -> None:
+def test_a_stalled_node_suspects_no_member() -> None:
     watched = alive()
 
     watched.ms += 60_000
@@ -266,7 +266,7 @@ def test_a_node_that_stood_still_itself_blames_nobody() -> None:
     assert watched.states == []
 
 
-def test_a_node_that_stood_still_while_it_suspected_somebody_waits_as_long_as_before() -> None:
+def test_a_local_stall_does_not_count_toward_the_suspicion_timeout() -> None:
     watched = alive().falls_silent()
     watched.liveness.on_path_lost("lost", 1, watched.ms)
     watched.run(200)
@@ -279,7 +279,7 @@ def test_a_node_that_stood_still_while_it_suspected_somebody_waits_as_long_as_be
 
 
 @pytest.mark.parametrize(("multiplier", "expected_ms"), [(1.0, 1_323), (2.0, 2_646)])
-def test_a_node_that_is_not_well_is_more_patient(multiplier: float, expected_ms: int) -> None:
+def test_an_unhealthy_node_uses_longer_timeouts(multiplier: float, expected_ms: int) -> None:
     watched = alive(multiplier=multiplier).falls_silent()
 
     watched.run(4_000)
@@ -288,7 +288,7 @@ def test_a_node_that_is_not_well_is_more_patient(multiplier: float, expected_ms:
     assert watched.states[-1][0] - 10_000 == pytest.approx(expected_ms, abs=150)
 
 
-def test_a_member_that_says_that_it_stood_still_is_given_that_time() -> None:
+def test_a_stall_reported_by_a_member_extends_its_timeout() -> None:
     watched = alive()
     watched.liveness.on_heartbeat(0, 500, watched.ms)
 
@@ -299,7 +299,7 @@ def test_a_member_that_says_that_it_stood_still_is_given_that_time() -> None:
     ]  # fmt: skip
 
 
-def test_no_member_can_say_that_it_stands_still_for_ever() -> None:
+def test_the_extension_for_reported_stalls_is_bounded() -> None:
     watched = alive()
     watched.liveness.on_heartbeat(0, 2**60, watched.ms)
 
@@ -331,7 +331,7 @@ def test_the_same_incarnation_clears_nothing() -> None:
     assert watched.state == "down"
 
 
-def test_no_incarnation_explains_a_lost_connection() -> None:
+def test_a_new_incarnation_does_not_refute_a_lost_connection() -> None:
     watched = alive().falls_silent()
     watched.liveness.on_path_lost("lost", 1, watched.ms)
 
@@ -353,7 +353,7 @@ def test_a_member_that_others_reach_is_unreachable_and_alive_when_it_answers() -
     assert (cut, watched.state) == ("unreachable", "alive")
 
 
-def test_the_others_are_asked_again_about_who_was_given_up() -> None:
+def test_indirect_pings_continue_for_a_failed_member() -> None:
     watched = alive(relays=ONE).falls_silent().run(800)
     watched.relays_say("reached")
     watched.run(1_500)
@@ -369,7 +369,7 @@ def test_the_others_are_asked_again_about_who_was_given_up() -> None:
     assert len(watched.probes) == asked + 2
 
 
-def test_a_member_that_falls_again_and_again_has_to_be_steady_for_longer_each_time() -> None:
+def test_a_flapping_member_must_be_stable_for_longer_each_time() -> None:
     watched = alive()
 
     waits_ms = [watched.fall_and_rise() for _ in range(5)]
@@ -377,7 +377,7 @@ def test_a_member_that_falls_again_and_again_has_to_be_steady_for_longer_each_ti
     assert waits_ms == [500, 1_500, 2_500, 4_500, 8_500]
 
 
-def test_a_flapping_member_that_stops_answering_begins_anew() -> None:
+def test_a_missed_ping_restarts_the_stability_period() -> None:
     watched = alive()
     for _ in range(3):
         watched.fall_and_rise()
@@ -433,7 +433,7 @@ def test_a_crash_loop_is_down_until_it_has_been_steady() -> None:
     assert (early, watched.state) == ("down", "alive")
 
 
-def test_restarts_one_after_the_other_are_no_crash_loop() -> None:
+def test_sequential_restarts_are_not_a_crash_loop() -> None:
     watched = alive()
 
     for number in range(10):

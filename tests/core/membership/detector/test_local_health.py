@@ -1,4 +1,4 @@
-"""How a node notices that it stood still itself, and what it makes of it."""
+"""A node detects its own stalls and extends its timeouts."""
 
 import pytest
 
@@ -15,11 +15,11 @@ from zdynamo.core.membership.detector.local_health import (
 @pytest.mark.parametrize(
     ("late_ms", "stalled_ms"), [(0, 0), (20, 0), (STALL_MS, 0), (STALL_MS + 1, 101), (9_000, 9_000)]
 )
-def test_a_little_late_is_nothing_unusual(late_ms: int, stalled_ms: int) -> None:
+def test_a_short_delay_is_not_a_stall(late_ms: int, stalled_ms: int) -> None:
     assert LocalHealth().on_wakeup(late_ms, 10_000) == stalled_ms
 
 
-def test_each_stall_makes_it_more_patient_up_to_a_bound() -> None:
+def test_each_stall_extends_timeouts_up_to_a_limit() -> None:
     health = LocalHealth()
 
     multipliers = []
@@ -30,7 +30,7 @@ def test_each_stall_makes_it_more_patient_up_to_a_bound() -> None:
     assert multipliers == [1.5, 2.0, 2.5, 3.0, 3.0, 3.0]
 
 
-def test_patience_returns_to_what_it_was_step_by_step() -> None:
+def test_extended_timeouts_decay_gradually() -> None:
     health = LocalHealth()
     for _ in range(3):
         health.on_wakeup(200, 10_000)
@@ -40,7 +40,7 @@ def test_patience_returns_to_what_it_was_step_by_step() -> None:
     assert multipliers == [2.5, 2.0, 1.5, 1.0, 1.0]
 
 
-def test_a_stall_is_told_for_a_while() -> None:
+def test_a_stall_is_reported_for_a_limited_time() -> None:
     health = LocalHealth()
     health.on_wakeup(300, 10_000)
     health.on_wakeup(500, 10_400)
@@ -50,7 +50,7 @@ def test_a_stall_is_told_for_a_while() -> None:
     assert told == [800, 500, 0]
 
 
-def test_of_very_many_stalls_only_some_are_remembered() -> None:
+def test_the_stall_history_is_bounded() -> None:
     health = LocalHealth()
 
     for number in range(10 * STALLS_MAX):

@@ -1,4 +1,4 @@
-"""How long a member may be silent, by the intervals between its heartbeats."""
+"""The phi accrual estimate, computed from heartbeat intervals."""
 
 import pytest
 from hypothesis import given
@@ -8,7 +8,7 @@ from zdynamo.core.membership.detector.phi_accrual import WINDOW, ArrivalWindow, 
 
 
 def beating(*intervals_ms: int) -> ArrivalWindow:
-    """Heartbeats so far apart."""
+    """Return an estimator that has observed these heartbeat intervals."""
     window, now_ms = ArrivalWindow(200), 0
     window.add(now_ms, learn=True)
     for interval_ms in intervals_ms:
@@ -30,7 +30,7 @@ def test_phi_of_an_endless_silence_is_finite() -> None:
 
 
 @given(st.floats(0.1, 290))
-def test_the_silence_for_a_suspicion_has_that_phi(suspicion: float) -> None:
+def test_the_suspicion_timeout_corresponds_to_the_phi_threshold(suspicion: float) -> None:
     silence_ms = 200 + deviations_at(suspicion) * 100
 
     assert phi(silence_ms, 200, 100) == pytest.approx(suspicion, rel=1e-6)
@@ -47,11 +47,11 @@ def test_mean_and_deviation_are_those_of_the_last_intervals(intervals_ms: list[i
     assert window.deviation_ms == pytest.approx(max(spread_ms, 100.0, mean_ms / 4), abs=0.01)
 
 
-def test_before_the_second_heartbeat_the_interval_is_the_one_that_is_configured() -> None:
+def test_the_configured_interval_applies_until_the_second_heartbeat() -> None:
     assert (beating().mean_ms, beating().deviation_ms) == (200.0, 100.0)
 
 
-def test_the_time_in_which_a_member_was_away_is_no_interval() -> None:
+def test_downtime_is_not_counted_as_an_interval() -> None:
     window = beating(*[200] * 10)
 
     window.add(60_000, learn=False)
@@ -60,7 +60,7 @@ def test_the_time_in_which_a_member_was_away_is_no_interval() -> None:
     assert (window.mean_ms, window.deviation_ms) == (200.0, 100.0)
 
 
-def test_the_time_in_which_this_node_stood_still_is_no_interval() -> None:
+def test_a_local_stall_is_not_counted_as_an_interval() -> None:
     window = beating(*[200] * 10)
 
     window.shift(700)

@@ -1,4 +1,4 @@
-"""What a suspect is, by what others say of it, and when."""
+"""The state of a suspect, given the elapsed time and the results of indirect pings."""
 
 import pytest
 
@@ -17,7 +17,7 @@ CUT_OFF = Relays(0, 3)  # all others are suspects themselves
 
 
 def probe(*outcomes: Outcome, asked: int = 3, until_ms: int = 600) -> IndirectProbe:
-    """By so many relays, of which the first have answered like this."""
+    """Probe through several relays, the first of which have reported these results."""
     relays = [str(number) for number in range(asked)]
     made = IndirectProbe(7, frozenset(relays), until_ms)
     for relay, outcome in zip(relays, outcomes, strict=False):
@@ -28,7 +28,7 @@ def probe(*outcomes: Outcome, asked: int = 3, until_ms: int = 600) -> IndirectPr
 @pytest.mark.parametrize(
     ("asked", "confirmed", "expected_ms"),
     [
-        (0, 0, 600),  # there is nobody to ask: our own evidence has to do
+        (0, 0, 600),  # Without relays, local evidence is enough.
         (3, 0, 1800),
         (3, 1, 1200),
         (3, 2, 849),
@@ -57,7 +57,7 @@ def test_each_confirmation_shortens_the_wait(asked: int, confirmed: int, expecte
         ("lost", 1.0, 500, 300),  # no stall explains a closed connection
     ],
 )
-def test_the_least_wait_depends_on_the_cause_and_on_who_has_stood_still(
+def test_the_minimum_wait_depends_on_the_cause_and_on_stalls(
     cause: str, multiplier: float, stalled_ms: int, expected_ms: int
 ) -> None:
     assert timeout_min_ms(cause, 600, multiplier=multiplier, stalled_ms=stalled_ms) == expected_ms  # type: ignore[arg-type]
@@ -70,21 +70,23 @@ def test_the_least_wait_depends_on_the_cause_and_on_who_has_stood_still(
         (("missed", "missed", "missed"), 600, "down"),
         (("missed", "missed"), 848, "suspect"),
         (("missed", "missed"), 849, "down"),
-        (("missed", "missed", "stalled"), 848, "suspect"),  # who stood still confirms nothing
+        (("missed", "missed", "stalled"), 848, "suspect"),  # A stalled relay does not confirm.
         (("stalled", "stalled", "stalled"), 1799, "suspect"),
         (("stalled", "stalled", "stalled"), 1800, "down"),
-        ((), 1799, "suspect"),  # nobody answers: it may be us
+        ((), 1799, "suspect"),  # No relay responds, so this node may be isolated.
         ((), 1800, "down"),
-        (("missed", "missed", "reached"), 1199, "suspect"),  # it is alive: no hurry
+        (("missed", "missed", "reached"), 1199, "suspect"),  # The member is alive, so the wait is longer.
         (("missed", "missed", "reached"), 1200, "unreachable"),
         (("reached",), 60_000, "unreachable"),
     ],
 )
-def test_the_state_of_a_suspect(outcomes: tuple[Outcome, ...], waited_ms: int, expected: MemberState) -> None:
+def test_the_state_follows_from_relay_reports_and_elapsed_time(
+    outcomes: tuple[Outcome, ...], waited_ms: int, expected: MemberState
+) -> None:
     assert state_of_suspect(waited_ms, 600, THREE, probe(*outcomes), now_ms=waited_ms) == expected
 
 
-def test_nobody_is_called_down_while_answers_are_waited_for() -> None:
+def test_no_member_is_marked_down_while_relay_reports_are_pending() -> None:
     asked_late = probe("missed", "missed", until_ms=3_000)
 
     states = [state_of_suspect(2_000, 600, THREE, asked_late, now_ms) for now_ms in (2_999, 3_000)]
@@ -99,10 +101,12 @@ def test_nobody_is_called_down_while_answers_are_waited_for() -> None:
         (NOBODY, 600, "down"),
         (CUT_OFF, 1799, "suspect"),
         (CUT_OFF, 1800, "down"),
-        (THREE, 60_000, "suspect"),  # they have to be asked first
+        (THREE, 60_000, "suspect"),  # The relays must be queried first.
     ],
 )
-def test_the_state_when_nobody_was_asked(relays: Relays, waited_ms: int, expected: MemberState) -> None:
+def test_the_state_without_a_probe_depends_on_the_available_relays(
+    relays: Relays, waited_ms: int, expected: MemberState
+) -> None:
     assert state_of_suspect(waited_ms, 600, relays, None, now_ms=waited_ms) == expected
 
 
@@ -118,7 +122,7 @@ def test_the_state_when_nobody_was_asked(relays: Relays, waited_ms: int, expecte
         ("unreachable", (), "unreachable"),
     ],
 )
-def test_who_was_given_up_is_judged_again(
+def test_a_failed_member_is_reevaluated(
     before: MemberState, outcomes: tuple[Outcome, ...], expected: MemberState
 ) -> None:
     assert state_after_reprobe(before, THREE, probe(*outcomes)) == expected
@@ -130,7 +134,7 @@ def test_a_member_that_only_others_reached_is_down_when_there_are_no_others_left
     ]  # fmt: skip
 
 
-def test_only_who_was_asked_is_heard_and_only_once_and_only_about_that() -> None:
+def test_unsolicited_duplicate_and_unrelated_reports_are_ignored() -> None:
     made = probe("missed")
 
     made.on_response("a stranger", 7, "reached")
