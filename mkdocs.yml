@@ -1,4 +1,4 @@
-# The documentation as a site: `make docs`. It loads nothing from elsewhere, so that it can be read without internet.
+# The documentation as a site: `make docs`. It loads no external resources, so it works offline.
 site_name: zdynamo
 site_description: A leaderless, highly available key-value store
 use_directory_urls: false # pages can be opened as files
@@ -24,6 +24,22 @@ theme:
 
 plugins:
   - search
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            extensions: [tools/generate/python_reference.py]
+            docstring_section_style: list
+            filters: ["!^_", "!^[A-Z_]+$"]
+            heading_level: 3
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_labels: false
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
 
 hooks:
   - tools/generate/site.py
@@ -53,15 +69,18 @@ nav:
       - guide/python.md
       - guide/http.md
       - guide/cli.md
+      - guide/buckets.md
       - guide/testing.md
   - Operations:
       - operations/deploy.md
       - operations/scale-and-replace.md
       - operations/upgrade.md
+      - operations/backup.md
       - operations/security.md
       - operations/monitoring.md
       - operations/troubleshooting.md
   - Reference:
+      - reference/python.md
       - reference/configuration.md
       - reference/metrics.md
       - reference/logs.md

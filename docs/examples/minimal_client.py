@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A whole client in little: hello, put, get, delete. It needs pyzmq, msgpack and xxhash, and nothing of zdynamo."""
+"""A minimal client with put, get and delete. It requires pyzmq, msgpack and xxhash, but not zdynamo."""
 
 import os
 import sys
@@ -21,7 +21,7 @@ class MinimalClient:
         self.hello()
 
     def hello(self) -> None:
-        """Learn the cluster's id, and the addresses of the owners of each partition that are alive."""
+        """Fetch the cluster ID and the addresses of each partition's live owners."""
         topology = self.ask([DESCRIBE_CLUSTER], [], at=self.address)
         alive = {record[0]: record[6][0] for record, state, *_ in topology[5] if state == "alive"}
         self.cluster = topology[2]
@@ -40,7 +40,7 @@ class MinimalClient:
         return self.ask([DELETE], [bucket, key, 1, context], key=key, bucket=bucket)[3]
 
     def ask(self, tag: list[int], rest: list[object], *, at: str = "", key: bytes = b"", bucket: str = "") -> list:
-        """One request, sent to a node and, while that says *not now*, again. A retry keeps its request id."""
+        """Send a request, and retry it with the same ID while it is temporarily refused."""
         request, due = os.urandom(16), time.monotonic() + self.timeout_ms / 1000
         for attempt in range(1, 100):
             left_ms = int((due - time.monotonic()) * 1000)
@@ -50,12 +50,12 @@ class MinimalClient:
             address = at or self.owner_of(bucket.encode(), key, attempt)
             answer = self.exchange(address, message, left_ms)
             if answer and answer[0] in (OVERLOADED, REFUSED) and (answer[0] == OVERLOADED or answer[3]):
-                time.sleep(0.02)  # nothing was done, and another node or a later try may do it
+                time.sleep(0.02)  # the request was not executed, so a retry is safe
             elif answer and answer[0] in (QUORUM_NOT_MET, OUTCOME_UNKNOWN, REFUSED):
                 raise RuntimeError(f"answer {answer}")
             elif answer:
                 return answer
-        raise TimeoutError("no answer: a write may or may not have been kept")
+        raise TimeoutError("no response: a write may or may not have been stored")
 
     def owner_of(self, bucket: bytes, key: bytes, attempt: int) -> str:
         hashed = xxhash.xxh3_64_intdigest(bytes([len(bucket)]) + bucket + key)
@@ -69,7 +69,7 @@ class MinimalClient:
         socket = self.sockets[address]
         socket.send(msgpack.packb([message]))  # a frame is an array of requests
         while socket.poll(timeout_ms):
-            for answer in msgpack.unpackb(socket.recv()):  # and one of answers, in any order
+            for answer in msgpack.unpackb(socket.recv()):  # responses arrive in any order
                 if answer[1] == message[1]:
                     return answer
         return None

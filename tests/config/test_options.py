@@ -41,11 +41,11 @@ def test_the_commented_bucket_is_one_with_the_defaults(tmp_path: Path) -> None:
 
 
 def test_the_buckets_that_the_reference_shows_are_taken(tmp_path: Path) -> None:
-    example = re.search("```toml\n(.*?)```", (ROOT / "docs" / "reference" / "configuration.md").read_text(), re.DOTALL)
+    example = re.search("```toml\n(.*?)```", (ROOT / "docs" / "guide" / "buckets.md").read_text(), re.DOTALL)
     path = tmp_path / "node.toml"
     path.write_text(example[1] if example else "")
 
-    assert sorted(load(path, {}, {}).buckets) == ["carts", "sessions", "single copies"]
+    assert sorted(load(path, {}, {}).buckets) == ["carts", "sessions"]
 
 
 def test_the_three_files_make_one_cluster_of_three() -> None:

@@ -1,4 +1,4 @@
-"""Every link in the docs leads somewhere, every page is in the site, and every tool is told of."""
+"""Check the links, navigation and word budgets of the documentation."""
 
 import re
 import runpy
@@ -9,12 +9,13 @@ import pytest
 import yaml
 
 ROOT = Path(__file__).parents[2]
-BESIDE = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")
-PAGES = [*(ROOT / name for name in BESIDE), *sorted((ROOT / "docs").rglob("*.md"))]
+ROOT_PAGES = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")
+PAGES = [*(ROOT / name for name in ROOT_PAGES), *sorted((ROOT / "docs").rglob("*.md"))]
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[(?:`[^`]*`|[^\]`])*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-ELSEWHERE = ("https://", "http://")
+WORD_BUDGETS = {"README.md": 800, "docs/**/*.md": 27_000}  # As counted by `wc -w`.
+EXTERNAL = ("https://", "http://")
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +42,7 @@ def nav_of(part: object) -> list[str]:
 def test_every_link_leads_to_a_file_and_a_heading_that_exist(page: Path, site: dict[str, Any]) -> None:
     broken = []
     for link in LINK.findall(prose_of(page)):
-        if link.startswith(ELSEWHERE):
+        if link.startswith(EXTERNAL):
             continue
         path, _, anchor = link.partition("#")
         target = (page.parent / path).resolve() if path else page
@@ -74,6 +75,13 @@ def test_every_page_is_in_the_navigation_once() -> None:
     assert missing == set(), "add it to nav in mkdocs.yml"
     assert len(nav) == len(set(nav))
     assert [name for name in nav if not any((folder / name).exists() for folder in (ROOT / "docs", ROOT))] == []
+
+
+@pytest.mark.parametrize(("pattern", "budget"), WORD_BUDGETS.items())
+def test_pages_stay_within_their_word_budget(pattern: str, budget: int) -> None:
+    words = sum(len(page.read_text().split()) for page in ROOT.glob(pattern))
+
+    assert 0 < words <= budget, "remove duplicates, or move details to a docstring or --help"
 
 
 def test_links_are_the_same_in_the_site(site: dict[str, Any]) -> None:

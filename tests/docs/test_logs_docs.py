@@ -10,7 +10,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).parents[2]
 FOLDERS = ("core", "server", "cli", "http")
 SOURCES = [path for folder in FOLDERS for path in sorted((ROOT / "zdynamo" / folder).rglob("*.py"))]
-ROW = re.compile(r"^\| `([a-z.\d_]+)` \| (\w+) \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)
+ROW = re.compile(r"^\| `([a-z.\d_]+)` \| (\w+) \| [^|]+ \|$", re.MULTILINE)
 NAME = re.compile(r"[a-z\d*]+\.[a-z\d_]+")
 
 
@@ -58,7 +58,7 @@ def catalogue() -> dict[str, str]:
     """Name to level."""
     rows = ROW.findall((ROOT / "docs" / "reference" / "logs.md").read_text())
     assert len(rows) == len({name for name, *_ in rows}), "an event stands there twice"
-    return {name: level for name, level, _, _ in rows}
+    return dict(rows)
 
 
 @cache

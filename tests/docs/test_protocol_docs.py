@@ -106,10 +106,16 @@ def test_the_number_of_requests_in_a_frame_stands_on_the_page() -> None:
 
 
 def test_fields_with_a_default_come_last(generator: dict[str, Any]) -> None:
-    for kind in [*typing.get_args(ClientRequest), *typing.get_args(ClientAnswer), *generator["parts"]()]:
+    messages = [*typing.get_args(ClientRequest), *typing.get_args(ClientAnswer)]
+    for kind in [*messages, *generator["parts"](messages)]:
         required = [field.required for field in msgspec.structs.fields(kind)]
 
         assert required == sorted(required, reverse=True)
+
+
+@pytest.mark.parametrize(("union", "common"), [(ClientRequest, ("request", "cluster")), (ClientAnswer, ("request",))])
+def test_messages_start_with_the_fields_that_the_tables_omit(union: Any, common: tuple[str, ...]) -> None:
+    assert {kind.__struct_fields__[: len(common)] for kind in typing.get_args(union)} == {common}
 
 
 def test_the_minimal_client_uses_nothing_of_zdynamo() -> None:

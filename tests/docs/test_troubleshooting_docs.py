@@ -44,7 +44,7 @@ def test_there_are_enough_of_them() -> None:
     assert len([heading for heading in HEADINGS if not OWN_WORDS.match(heading)]) > 20
 
 
-@pytest.mark.parametrize("page", ["troubleshooting.md", "scale-and-replace.md", "deploy.md"])
+@pytest.mark.parametrize("page", sorted(page.name for page in (ROOT / "docs" / "operations").glob("*.md")))
 def test_every_event_and_setting_that_is_named_exists(page: str) -> None:
     text = (ROOT / "docs" / "operations" / page).read_text()
     events = set(
@@ -58,6 +58,6 @@ def test_every_event_and_setting_that_is_named_exists(page: str) -> None:
         section = named or section
         known.add(f"{section}.{key}")
 
-    named = set(re.findall(r"`([a-z]+\.[a-z_]+)`", text))
+    named = set(re.findall(r"`(?!zdynamo\.)([a-z]+\.[a-z_]+)`", text))
     files = {name for name in named if name.endswith((".json", ".yml", ".toml", ".md", ".py"))}
     assert named - files - known == set()

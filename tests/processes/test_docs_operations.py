@@ -1,4 +1,4 @@
-"""What docs/operations/scale-and-replace.md says of backups and replacements, done on real nodes."""
+"""Run the backup and replacement procedures of docs/operations/ on real nodes."""
 
 import shutil
 from pathlib import Path

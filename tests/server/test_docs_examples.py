@@ -14,7 +14,14 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
 
 
 @pytest.mark.parametrize(
-    "page", ["README.md", "docs/consistency.md", "docs/guide/python.md", "docs/design/verification.md"]
+    "page",
+    [
+        "README.md",
+        "docs/consistency.md",
+        "docs/guide/python.md",
+        "docs/guide/buckets.md",
+        "docs/design/verification.md",
+    ],
 )
 def test_the_examples_do_what_they_say(page: str, zdynamo_cluster: InProcessCluster) -> None:
     blocks = BLOCK.findall((ROOT / page).read_text())

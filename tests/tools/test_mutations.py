@@ -11,7 +11,7 @@ from mutate import Mutation, Result
 
 ROOT = Path(__file__).parents[2]
 MUTATIONS = mutate.load()
-PROMISES = (ROOT / "docs" / "design" / "internals.md").read_text()
+PROMISES = (ROOT / "docs" / "design" / "verification.md").read_text()
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)

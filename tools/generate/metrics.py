@@ -158,13 +158,15 @@ def main() -> None:
 
 
 def table() -> str:
-    """Render the Markdown table of all metrics."""
-    lines = ["| metric | type | labels | what it is |", "|---|---|---|---|"]
+    """Render the Markdown table of all metrics except the aliases for release 0.1."""
+    lines = ["| Metric | Type | Labels | Description |", "|---|---|---|---|"]
     for family in sorted(text_string_to_metric_families(exposition(*example()).decode()), key=lambda each: each.name):
+        if family.documentation.startswith("Alias of"):
+            continue
         labels = sorted({label for sample in family.samples for label in sample.labels} - {"le"})
         name = family.name + "_total" * (family.type == "counter")
-        told = ", ".join(f"`{label}`" for label in labels)
-        lines.append(f"| `{name}` | {family.type} | {told} | {family.documentation.replace('|', '/')} |")
+        quoted = ", ".join(f"`{label}`" for label in labels)
+        lines.append(f"| `{name}` | {family.type} | {quoted} | {family.documentation.replace('|', '/')} |")
     return "\n".join(lines) + "\n"
 
 

@@ -4,13 +4,13 @@
 import ast
 import itertools
 import json
+import re
 import textwrap
 import typing
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from zdynamo.config.loading import ENVIRONMENT_PREFIX
 from zdynamo.config.options import BUCKETS, BucketSettings, Config, kinds
 
 ROOT = Path(__file__).parents[2]
@@ -25,16 +25,13 @@ TOML_HEAD = """\
 # Generated from zdynamo/config/options.py by `make options`.
 """
 MARKDOWN_HEAD = """\
-# Options
+# Configuration
 
-This page lists every node option with its default. Set options in a TOML file (`zdynamo start --config FILE`, see
-[configs/zdynamo.toml](../../configs/zdynamo.toml)) or, except for buckets, in the environment; `zdynamo start --help`
-lists the options that are also flags. The order of precedence is flags, environment, file, defaults.
+This generated page summarizes every option. [configs/zdynamo.toml](../../configs/zdynamo.toml) has the full
+descriptions and the allowed ranges.
 
-Commands such as `get` and `members` read comma-separated member addresses from `ZDYNAMO_NODES` unless `--node`
-is passed. One reachable member is enough. `Client()` without an address reads the same variable.
-
-`make options` generates this page from `zdynamo/config/options.py`.
+Flags override environment variables, which override the TOML file (`zdynamo start --config FILE`). The variable for
+`node.port` is `ZDYNAMO_NODE_PORT`, and so on. [Buckets](../guide/buckets.md) can be configured only in the file.
 
 ## Value syntax
 
@@ -59,33 +56,6 @@ TOML_BUCKETS = """\
 # A bucket without a table uses [quorum], keeps siblings and has no default TTL.
 #
 """
-MARKDOWN_BUCKETS = """\
-## [buckets.NAME]
-
-Each table overrides the cluster defaults for one bucket. Buckets can be configured only in the file. A bucket without a
-table uses `[quorum]`, keeps siblings and has no default TTL.
-
-Every node needs the same tables. Update one node at a time. Until the tables match, each node applies its own settings,
-logs `buckets.differ` and reports the difference in `zdynamo status`.
-
-"""
-MARKDOWN_EXAMPLE = """\
-
-For example:
-
-```toml
-[buckets.sessions]
-expiry_ms = 3_600_000 # Sessions expire one hour after their last write.
-conflict = "lww"
-
-[buckets.carts]
-conflict = "merge:zdynamo.merge:union" # Concurrently added items are all kept.
-
-[buckets."single copies"]
-r = 1
-w = 1
-```
-"""
 
 
 class Option(NamedTuple):
@@ -95,7 +65,6 @@ class Option(NamedTuple):
     default: str  # A TOML literal.
     description: str
     bounds: str
-    variable: str
 
 
 def toml() -> str:
@@ -123,18 +92,21 @@ def bucket_example() -> str:
 def markdown() -> str:
     """Render the reference page."""
     lines = [MARKDOWN_HEAD]
-    for section, about in sections():
-        lines.append(f"## [{section}]\n\n{about}\n")
-        lines.append("| option | default | meaning | variable |\n|---|---|---|---|")
+    for section in [*dict(sections()), BUCKETS]:
+        title = f"{section}.NAME" if section == BUCKETS else section
+        lines.append(f"## [{title}]\n\n| Option | Default | Description |\n|---|---|---|")
         for option in options(section):
-            explained = f"{option.description} {option.bounds}".strip()
-            lines.append(f"| `{option.key}` | `{option.default}` | {explained} | `{option.variable}` |")
+            lines.append(f"| `{option.key}` | `{option.default}` | {summary(option)} |")
         lines.append("")
-    lines.append(MARKDOWN_BUCKETS + "| option | default | meaning |\n|---|---|---|")
-    for option in options(BUCKETS):
-        explained = f"{option.description} {option.bounds}".strip()
-        lines.append(f"| `{option.key}` | `{option.default}` | {explained} |")
-    return "\n".join(lines) + "\n" + MARKDOWN_EXAMPLE
+    return "\n".join(lines)
+
+
+def summary(option: Option) -> str:
+    """Return the sentences that define an option and its special values, without the tuning advice."""
+    first, *rest = re.split(r"(?<=\.) ", option.description)
+    values = [sentence for sentence in rest if sentence.startswith(("If zero", "If empty", "`"))]
+    choices = [option.bounds] if option.bounds.startswith("One of") else []
+    return " ".join([first, *values, *choices])
 
 
 def sections() -> Iterator[tuple[str, str]]:
@@ -149,8 +121,7 @@ def options(section: str) -> Iterator[Option]:
     defaults = BucketSettings() if section == BUCKETS else getattr(Config(), section)
     described = descriptions(type(defaults).__name__)
     for key, kind in kinds(section).items():
-        variable = f"{ENVIRONMENT_PREFIX}{section}_{key}".upper()
-        yield Option(key, literal(getattr(defaults, key)), described[key], bounds(kind), variable)
+        yield Option(key, literal(getattr(defaults, key)), described[key], bounds(kind))
 
 
 def descriptions(settings: str) -> dict[str, str]:

@@ -40,6 +40,7 @@ spec:
     matchLabels: {app: zdynamo}
 ---
 # Only pods with this label may connect. The network plugin must enforce policies.
+# Add rules for Prometheus and ingress controllers.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -104,6 +105,7 @@ spec:
         - name: zdynamo
           image: zdynamo:latest
           imagePullPolicy: IfNotPresent
+          # To configure buckets, mount a file from a ConfigMap and use [start, --config, /etc/zdynamo/node.toml].
           args: [start]
           env:
             - name: POD_NAMESPACE
@@ -112,15 +114,18 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: ZDYNAMO_NODE_HOST
               value: $(ZDYNAMO_NODE_NAME).zdynamo.$(POD_NAMESPACE).svc
+            # Supports IPv4, IPv6 and dual-stack pods.
             - name: ZDYNAMO_NODE_BIND
               value: "*"
             # From the secret zdynamo-key: kubectl create secret generic zdynamo-key --from-file=cluster.key
             - name: ZDYNAMO_SECURITY_KEYS
               value: /etc/zdynamo/key/cluster.key
-            # Allows plain HTTP for probes and other pods. All other traffic is encrypted.
+            # Allows plain HTTP for probes and other pods. All other traffic is encrypted. For HTTPS, mount a
+            # certificate, set ZDYNAMO_SECURITY_HTTP_CERTIFICATE, and add scheme: HTTPS to the probes.
             - name: ZDYNAMO_NODE_INSECURE
               value: "true"
-            # The pod's zone label, if Kubernetes sets one. An empty zone is valid.
+            # The pod's zone label, if Kubernetes sets one. Without it, replica placement ignores zones, which is
+            # harmless for three nodes.
             - name: ZDYNAMO_NODE_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             # All nodes share this list. The first seed bootstraps the cluster if no other responds.

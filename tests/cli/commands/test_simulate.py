@@ -75,7 +75,7 @@ def test_the_help_names_every_fault(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_the_documentation_says_what_each_fault_does() -> None:
-    text = (Path(__file__).parents[3] / "docs" / "design" / "verification.md").read_text().partition("# Chaos")[0]
+    text = (Path(__file__).parents[3] / "docs" / "design" / "verification.md").read_text()
     cells = re.findall(r"^\| ((?:`[a-z-]+` ?)+)\| [^|]+ \|$", text, re.MULTILINE)
 
     assert sorted(re.findall(r"`([a-z-]+)`", " ".join(cells))) == sorted(KINDS)
