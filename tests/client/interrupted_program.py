@@ -1,7 +1,7 @@
-"""Ends calls at each of their steps, as signal handlers do that raise exceptions, and looks whether clients go on.
+"""Raise an exception at every step of a call, as a signal handler could, and check that the client still works.
 
-Run by `test_interrupted_calls.py` in a process of its own: what is interrupted in Python's own threads and futures may
-leave threads that hang for ever.
+`test_interrupted_calls.py` runs this in a subprocess, because interrupting the standard library's threads and futures
+can leave threads blocked forever.
 """
 
 import os
@@ -15,20 +15,24 @@ from zdynamo import Client
 
 
 class TimeLimitExceeded(Exception):
-    """What a task queue raises from its handler."""
+    """The exception that a task queue raises from its signal handler."""
 
 
 def is_interrupted(call: Callable[[], object], at: int) -> bool:
-    """False: the call has fewer steps. A step is where Python runs signal handlers: functions begin and have ended."""
+    """Interrupt the call at this step, or return False if it has fewer steps.
+
+    Steps are function entries and exits, where Python runs signal handlers.
+    """
     steps = 0
 
     def step(_frame: object, event: str, _argument: object) -> None:
         nonlocal steps
-        steps += event != "c_call"  # a function in C has only an end
+        steps += event != "c_call"  # A C function is interruptible only on exit.
         if steps == at:
             raise TimeLimitExceeded
 
-    with suppress(TimeLimitExceeded, RuntimeError):  # RuntimeError: a `with` of Python's own has lost its lock
+    # RuntimeError occurs when the standard library's lock handling is interrupted.
+    with suppress(TimeLimitExceeded, RuntimeError):
         sys.setprofile(step)
         call()
         sys.setprofile(None)

@@ -1,4 +1,4 @@
-"""The asyncio client over real sockets, against nodes that do what a script says."""
+"""The asyncio client over real sockets, against scripted nodes."""
 
 import asyncio
 import gc
@@ -47,7 +47,7 @@ def test_both_clients_have_the_same_calls_with_the_same_parameters():
         assert list(inspect.signature(awaited[name]).parameters.values()) == list(parameters.values()), name
 
 
-def test_help_says_of_each_call_what_it_takes_and_gives():
+def test_every_method_has_a_signature_and_docstring():
     gives = {name: inspect.signature(method).return_annotation for name, method in public(Client).items()}
 
     assert (gives["get"], gives["put"], gives["delete_many"]) == (Value, bytes, dict[K, bool | errors.ZdynamoError])
@@ -55,7 +55,7 @@ def test_help_says_of_each_call_what_it_takes_and_gives():
     assert all(method.__name__ == name and method.__doc__ for name, method in public(AsyncClient).items())
 
 
-def test_what_is_put_is_got_and_deleted(cluster):
+def test_put_get_and_delete(cluster):
     async def main(address):
         async with AsyncClient(address) as client:
             assert not await client.get("k")
@@ -105,7 +105,7 @@ def test_many_keys_updates_and_listings_work_as_in_the_blocking_client(cluster):
         asyncio.run(main(node.address))
 
 
-def test_an_update_pauses_without_holding_up_the_loop(cluster):
+def test_update_backs_off_without_blocking_the_loop(cluster):
     missed = [2]
 
     def script(request):
@@ -122,7 +122,7 @@ def test_an_update_pauses_without_holding_up_the_loop(cluster):
         asyncio.run(main(node.address))
 
 
-def test_what_a_call_raises_is_raised_where_it_is_awaited(cluster):
+def test_an_error_is_raised_where_the_call_is_awaited(cluster):
     def script(request):
         if isinstance(request, Get | ListKeys):
             return Refused(request.request, "no")
@@ -162,7 +162,7 @@ def test_futures_are_answered_without_a_task_each(cluster):
         asyncio.run(main(node.address))
 
 
-def test_a_cancelled_call_is_forgotten_and_the_others_go_on(cluster):
+def test_cancelling_a_call_does_not_affect_others(cluster):
     async def main(node):
         async with AsyncClient(node.address) as client:
             await client.members()
@@ -195,7 +195,7 @@ def test_a_timeout_around_a_call_ends_it(cluster):
         asyncio.run(main(node.address))
 
 
-def test_one_client_serves_several_loops_one_after_the_other_and_at_a_time(cluster):
+def test_one_client_serves_several_loops_sequentially_and_concurrently(cluster):
     async def work(client, name):
         for number in range(20):
             await client.put(f"{name}-{number}", number)
@@ -214,7 +214,7 @@ def test_one_client_serves_several_loops_one_after_the_other_and_at_a_time(clust
     assert len(cluster.values) == 80
 
 
-def test_a_loop_that_is_closed_with_calls_in_flight_hinders_nobody(cluster):
+def test_closing_a_loop_with_calls_in_flight_does_not_affect_other_loops(cluster):
     async def leave(client):
         client.submit_get("held")
 
@@ -258,7 +258,7 @@ def test_a_client_that_is_dropped_leaves_no_thread(cluster):
     with ScriptedNode(cluster) as node:
         asyncio.run(main(node.address))
         gc.collect()
-        for thread in client_threads():  # told to end, by a finalizer that waits for nothing
+        for thread in client_threads():  # The finalizer stops the thread without joining it.
             thread.join(5.0)
 
     assert client_threads() == []

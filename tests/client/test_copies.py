@@ -1,4 +1,4 @@
-"""Copies of clients, pickled ones too: each is a client like a new one."""
+"""A copied or unpickled client behaves like a new client."""
 
 import asyncio
 import copy
@@ -22,7 +22,7 @@ def pickled(client):
 
 
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, pickled])
-def test_a_copy_of_a_client_that_is_open_or_closed_is_open_and_closed_by_itself(cluster, copied):
+def test_a_copy_starts_open_and_closes_independently(cluster, copied):
     with ScriptedNode(cluster) as node:
         client = Client(node.address, deadline_ms=2_000, tracing=TracerProvider())
         client.put("k", 1)

@@ -1,4 +1,4 @@
-"""The config files and the option reference say what the code says."""
+"""The example configurations and the option reference match the code."""
 
 import re
 import runpy
@@ -18,11 +18,11 @@ def generator() -> dict[str, Any]:
     return runpy.run_path(str(ROOT / "tools" / "generate" / "options.py"))
 
 
-def test_the_commented_file_is_what_the_code_makes_it(generator: dict[str, Any]) -> None:
+def test_the_commented_file_is_up_to_date(generator: dict[str, Any]) -> None:
     assert (ROOT / "configs" / "zdynamo.toml").read_text() == generator["toml"](), "run `make options`"
 
 
-def test_the_reference_is_what_the_code_makes_it(generator: dict[str, Any]) -> None:
+def test_the_reference_is_up_to_date(generator: dict[str, Any]) -> None:
     assert (ROOT / "docs" / "reference" / "configuration.md").read_text() == generator["markdown"](), (
         "run `make options`"
     )
@@ -32,7 +32,7 @@ def test_the_commented_file_holds_exactly_the_defaults() -> None:
     assert load(ROOT / "configs" / "zdynamo.toml", {}, {}) == Config()
 
 
-def test_the_commented_bucket_is_one_with_the_defaults(tmp_path: Path) -> None:
+def test_the_commented_bucket_has_the_defaults(tmp_path: Path) -> None:
     commented = (ROOT / "configs" / "zdynamo.toml").read_text().partition("# [buckets.")
     path = tmp_path / "node.toml"
     path.write_text(re.sub("^# ?", "", commented[1] + commented[2], flags=re.MULTILINE))
@@ -40,7 +40,7 @@ def test_the_commented_bucket_is_one_with_the_defaults(tmp_path: Path) -> None:
     assert load(path, {}, {}).buckets == {"carts": BucketSettings()}
 
 
-def test_the_buckets_that_the_reference_shows_are_taken(tmp_path: Path) -> None:
+def test_the_example_buckets_in_the_reference_are_valid(tmp_path: Path) -> None:
     example = re.search("```toml\n(.*?)```", (ROOT / "docs" / "guide" / "buckets.md").read_text(), re.DOTALL)
     path = tmp_path / "node.toml"
     path.write_text(example[1] if example else "")

@@ -1,11 +1,11 @@
-"""Time to live, as users see it: when a value expires, and what a touch does to it."""
+"""Expiry and touch through the client API."""
 
 from datetime import timedelta
 
 from zdynamo.testkit.simulated import SimulatedCluster
 
 
-def test_a_touched_value_lives_on_and_says_until_when(zdynamo_simulation: SimulatedCluster) -> None:
+def test_touch_extends_a_value_and_reports_its_expiry(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     db.put("session", "ann", ttl_ms=10_000)
     before = db.get("session").expires_at
@@ -23,7 +23,7 @@ def test_a_touched_value_lives_on_and_says_until_when(zdynamo_simulation: Simula
     assert not db.touch("session", ttl_ms=10_000)
 
 
-def test_what_lives_for_ever_has_no_end_and_siblings_have_that_of_the_last(
+def test_expiry_is_unset_without_a_ttl_and_is_the_latest_among_siblings(
     zdynamo_simulation: SimulatedCluster,
 ) -> None:
     db = zdynamo_simulation.client()
@@ -41,7 +41,7 @@ def test_what_lives_for_ever_has_no_end_and_siblings_have_that_of_the_last(
     assert db.get("k").expires_at == both.expires_at
 
 
-def test_a_write_on_the_other_side_of_a_split_stays_alone(zdynamo_simulation: SimulatedCluster) -> None:
+def test_a_touch_creates_no_sibling_for_a_write_across_a_partition(zdynamo_simulation: SimulatedCluster) -> None:
     here, there = zdynamo_simulation.client(beside="a"), zdynamo_simulation.client(beside="c")
     here.put("session", "ann", ttl_ms=60_000, w=3)
     zdynamo_simulation.split("a", "bc")

@@ -1,4 +1,4 @@
-"""The client core alone: what happened goes in, what is to be done comes out, time is an argument."""
+"""The client state machine without I/O: routing, retries, hedging and deadlines."""
 
 import pytest
 from msgspec.structs import replace
@@ -46,17 +46,17 @@ STATUS = DescribeNode(bytes(16), "")
 
 
 def question(number: int) -> bytes:
-    """The id of the core's own question of that number."""
+    """Return the ID of the core's internal request with this number."""
     return CLIENT + (2**63 + number).to_bytes(8, "big")
 
 
 def call(request: ClientRequest, deadline_ms: int, *, at_ms: int = 0, only_at: str = "") -> Call:
-    """`at_ms`: when it was made."""
+    """Return a call created at `at_ms`."""
     return Call(request, only_at=only_at, read=raw_outcome, deadline_ms=deadline_ms, due_ms=at_ms + deadline_ms)
 
 
 def submitted(core: ClientCore, request: ClientRequest, deadline_ms: int, *, at_ms: int = 0, only_at: str = "") -> Call:
-    """A call that the core has been told of."""
+    """Submit a call to the core, and return it."""
     made = call(request, deadline_ms, at_ms=at_ms, only_at=only_at)
     core.step(made, at_ms)
     return made
@@ -69,7 +69,7 @@ def member(address: str, state: str = "alive") -> MemberView:
 
 
 def topology(request: bytes, *addresses: str, owners: tuple[str, ...] = (), cluster: str = "one", **states: str):
-    """Every partition belongs to `owners`, or to all."""
+    """Return a topology in which `owners`, or else all members, own every partition."""
     members = tuple(member(address, states.get(address[6:7], "alive")) for address in addresses)
     owned_by = tuple(address[6:7] * 16 for address in owners or addresses)
     constants = Constants(4, 3, 1, 3)
@@ -83,7 +83,7 @@ def core_that_knows(
     hedge_after_ms: int = 0,
     **states: str,
 ) -> ClientCore:
-    """Connected to all of them, with one call of no interest done, at 0 ms."""
+    """Return a core that is connected to these nodes and has completed one call at 0 ms."""
     core = ClientCore(
         [addresses[0]], client=CLIENT, in_flight_bytes_max=in_flight_bytes_max, hedge_after_ms=hedge_after_ms
     )
@@ -106,7 +106,7 @@ def asked(address: str, number: int) -> Send:
     return Send(address, DescribeCluster(question(number), "one"))
 
 
-def test_the_first_call_connects_to_every_node_given_and_goes_to_the_first_that_is_up():
+def test_the_first_call_connects_to_every_seed_and_uses_the_first_that_is_up():
     core = ClientCore(["a:7400", B], client=CLIENT)
 
     at_first = core.step(put := call(PUT, 1_000, at_ms=100), 100)
@@ -119,7 +119,7 @@ def test_the_first_call_connects_to_every_node_given_and_goes_to_the_first_that_
     ]
 
 
-def test_a_topology_connects_to_all_members_that_are_not_down_and_gives_up_those_that_left():
+def test_a_topology_connects_live_members_and_disconnects_departed_ones():
     core = core_that_knows(A, B)
 
     effects = core.step(Answered(A, topology(question(2), A, C, D, d="down")), 10)
@@ -127,7 +127,7 @@ def test_a_topology_connects_to_all_members_that_are_not_down_and_gives_up_those
     assert effects == [Disconnect(B), Connect(C)]
 
 
-def test_a_topology_of_another_cluster_is_not_believed():
+def test_a_topology_of_another_cluster_is_ignored():
     core = core_that_knows(A)
 
     effects = core.step(Answered(A, topology(question(2), B, cluster="other")), 10)
@@ -143,7 +143,7 @@ def test_a_put_and_a_get_go_to_an_owner():
     assert core.step(get := call(GET, 100), 0) == [sent(B, get, left_ms=90)]
 
 
-def test_calls_spread_over_the_owners_by_what_is_outstanding():
+def test_calls_are_balanced_over_owners_by_outstanding_requests():
     core = core_that_knows(A, B, C)
 
     puts = [call(PUT, 1_000) for _ in range(4)]
@@ -154,7 +154,7 @@ def test_calls_spread_over_the_owners_by_what_is_outstanding():
     assert core.step(put := call(PUT, 1_000, at_ms=1), 1) == [sent(B, put, left_ms=950)]
 
 
-def test_conditional_puts_go_to_the_first_good_owner_so_that_those_of_all_clients_meet_at_one_node():
+def test_conditional_puts_go_to_the_first_healthy_owner():
     core = core_that_knows(A, B, C, D, owners=(B, C, D), b="suspect")
     conditional = replace(PUT, condition="absent")
 
@@ -183,7 +183,7 @@ def test_an_answer_completes_the_call_and_a_second_one_is_ignored():
     assert core.in_flight == 0
 
 
-def test_when_a_node_is_lost_its_calls_go_to_another_at_once_with_the_same_id():
+def test_calls_to_a_lost_node_fail_over_immediately_with_the_same_id():
     core = core_that_knows(A, B, owners=(A,))
     put = submitted(core, PUT, 1_000)
     get = submitted(core, GET, 1_000)
@@ -193,13 +193,13 @@ def test_when_a_node_is_lost_its_calls_go_to_another_at_once_with_the_same_id():
     assert effects == [asked(B, 2), sent(B, put, left_ms=850, attempt=2), sent(B, get, left_ms=850)]
 
 
-def test_a_client_without_calls_learns_who_is_there_now_when_a_node_is_gone():
+def test_an_idle_client_refreshes_the_topology_when_a_node_is_lost():
     core = core_that_knows(A, B)
 
     assert core.step(Disconnected(A), 100) == [asked(B, 2)]
 
 
-def test_calls_wait_while_nobody_is_up_and_go_out_with_the_time_then_left():
+def test_calls_wait_for_a_connection_and_are_sent_with_the_remaining_time():
     core = core_that_knows(A)
     put = submitted(core, PUT, 1_000)
 
@@ -230,7 +230,7 @@ def test_a_lost_node_is_used_again_as_soon_as_it_is_connected():
     assert [away, back] == [[sent(B, first, left_ms=950)], [sent(A, second, left_ms=950)]]
 
 
-def test_when_every_node_given_turns_the_connection_down_the_call_ends_after_a_second():
+def test_a_call_fails_after_a_second_if_every_seed_refuses_the_connection():
     core = ClientCore(["a:7400"], client=CLIENT)
     put = submitted(core, PUT, 5_000)
     core.step(Disconnected(A), 1)
@@ -239,7 +239,7 @@ def test_when_every_node_given_turns_the_connection_down_the_call_ends_after_a_s
     assert core.step(Tick(), 1_000) == [Complete(put, NoNodeReached((A,)))]
 
 
-def test_when_a_node_may_still_answer_the_connection_the_call_waits_until_its_deadline():
+def test_a_call_waits_until_its_deadline_while_a_connection_is_pending():
     core = ClientCore(["a:7400"], client=CLIENT)
     put = submitted(core, PUT, 1_500)
 
@@ -248,7 +248,7 @@ def test_when_a_node_may_still_answer_the_connection_the_call_waits_until_its_de
     assert core.step(Tick(), 1_500) == [Complete(put, DeadlinePassed(1_500, 0, ""))]
 
 
-def test_a_call_that_could_not_be_sent_in_time_is_unreachable_only_if_every_node_turned_the_connection_down():
+def test_an_unsent_call_is_unreachable_only_if_every_node_refused_the_connection():
     core = ClientCore(["a:7400", "b:7400"], client=CLIENT)
     first = submitted(core, PUT, 500)
     core.step(Disconnected(A), 1)
@@ -260,7 +260,7 @@ def test_a_call_that_could_not_be_sent_in_time_is_unreachable_only_if_every_node
     assert core.step(Tick(), 1_000) == [Complete(second, NoNodeReached((A, B)))]
 
 
-def test_of_a_long_deadline_a_node_gets_what_it_takes_and_the_rest_stays_with_the_client():
+def test_a_long_deadline_is_capped_per_attempt():
     core = core_that_knows(A, B)
     page = ListKeys(bytes(16), "", 0, "default", 2)
 
@@ -273,23 +273,24 @@ def test_of_a_long_deadline_a_node_gets_what_it_takes_and_the_rest_stays_with_th
     assert Complete(put, DeadlinePassed(600_000, 2, "")) in core.step(Tick(), 600_000)
 
 
-def test_with_a_long_deadline_another_node_is_asked_as_soon_as_with_the_longest_one_of_a_node():
+def test_a_long_deadline_fails_over_as_soon_as_the_maximum_node_deadline_does():
     core = core_that_knows(A, B)
     submitted(core, PUT, 600_000)
 
     assert core.timers.next_due_ms == 6_000
 
 
-def test_an_overloaded_node_is_left_alone_and_another_asked_after_the_time_it_named():
+def test_an_overloaded_call_is_retried_on_another_node_after_the_suggested_delay():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 1_000)
 
     assert core.step(Answered(A, Overloaded(put.id, 30)), 10) == []
     assert core.timers.next_due_ms == 40
-    assert core.step(Tick(), 40) == [sent(B, put, left_ms=910)]  # nothing was done: still a first attempt
+    # Nothing was written, so this is still a first attempt.
+    assert core.step(Tick(), 40) == [sent(B, put, left_ms=910)]
 
 
-def test_overloaded_is_told_when_no_time_is_left_for_another_try():
+def test_overloaded_is_returned_when_no_time_remains_for_a_retry():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 100)
     overloaded = Overloaded(put.id, 200)
@@ -297,7 +298,7 @@ def test_overloaded_is_told_when_no_time_is_left_for_another_try():
     assert core.step(Answered(A, overloaded), 10) == [Complete(put, overloaded)]
 
 
-def test_refused_for_now_is_tried_elsewhere_after_pauses_that_double():
+def test_a_retryable_refusal_is_retried_elsewhere_with_exponential_backoff():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 10_000, at_ms=1_000)
     refused = Refused(put.id, "forming", retry=True)
@@ -315,7 +316,7 @@ def test_refused_for_now_is_tried_elsewhere_after_pauses_that_double():
     assert places == [B, A, B, A, B, A, B]
 
 
-def test_refused_for_now_until_the_deadline_ends_as_refused():
+def test_retryable_refusals_until_the_deadline_return_refused():
     core = core_that_knows(A)
     put = submitted(core, PUT, 10)
     refused = Refused(put.id, "forming", retry=True)
@@ -323,7 +324,7 @@ def test_refused_for_now_until_the_deadline_ends_as_refused():
     assert core.step(Answered(A, refused), 1) == [Complete(put, refused)]
 
 
-def test_refused_for_good_is_told_at_once():
+def test_a_permanent_refusal_is_returned_immediately():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 1_000)
     refused = Refused(put.id, "w is 9: use 1 to 3")
@@ -331,7 +332,7 @@ def test_refused_for_good_is_told_at_once():
     assert core.step(Answered(A, refused), 10) == [Complete(put, refused)]
 
 
-def test_a_node_that_says_nothing_is_asked_how_it_is_and_the_call_goes_to_another_as_well():
+def test_an_unresponsive_node_is_probed_and_the_call_also_sent_to_another():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 5_000)
 
@@ -351,7 +352,7 @@ def test_the_first_answer_of_two_attempts_counts():
     assert core.step(Answered(B, Done(put.id, b"b")), 520) == []
 
 
-def test_a_silent_node_is_avoided_until_it_says_anything():
+def test_an_unresponsive_node_is_avoided_until_it_responds():
     core = core_that_knows(A, B, owners=(A,))
     submitted(core, PUT, 5_000)
     core.step(Tick(), 500)
@@ -376,7 +377,7 @@ def test_a_node_that_answers_others_may_take_longer_for_one_call():
     assert effects == [(2_000, sent(B, put, left_ms=2_950, attempt=2))]
 
 
-def test_a_get_that_takes_longer_than_usual_is_sent_to_another_node_as_well_and_the_first_answer_counts():
+def test_a_slow_get_is_hedged_and_the_first_response_wins():
     core = core_that_knows(A, B, C, owners=(A, B), hedge_after_ms=10)
     get = submitted(core, GET, 1_000)
     submitted(core, PUT, 1_000)
@@ -391,7 +392,7 @@ def test_a_get_that_takes_longer_than_usual_is_sent_to_another_node_as_well_and_
     assert core.in_flight == 1, "the put waits for the one node that has it"
 
 
-def test_the_no_of_the_second_node_does_not_end_a_get_that_the_first_still_works_on():
+def test_a_failed_hedge_does_not_end_a_get_that_is_still_pending():
     core = core_that_knows(A, B, owners=(A, B), hedge_after_ms=10)
     get = submitted(core, GET, 60)
 
@@ -402,7 +403,7 @@ def test_the_no_of_the_second_node_does_not_end_a_get_that_the_first_still_works
     assert [overloaded, answered] == [[], [Complete(get, Absent(get.id, b""))]]
 
 
-def test_a_silent_node_is_given_up_as_soon_as_usual_however_late_gets_are_hedged():
+def test_the_hedge_delay_does_not_postpone_failover():
     core = core_that_knows(A, B, owners=(A, B), hedge_after_ms=3_000)
     get = submitted(core, GET, 5_000)
 
@@ -421,7 +422,7 @@ def test_a_tenth_of_the_gets_is_hedged_at_most():
     assert 100 <= hedged <= 110
 
 
-def test_without_another_node_a_silent_one_is_waited_for_until_the_deadline():
+def test_the_only_node_is_awaited_until_the_deadline():
     core = core_that_knows(A)
     put = submitted(core, PUT, 1_000)
 
@@ -435,16 +436,17 @@ def test_without_another_node_a_silent_one_is_waited_for_until_the_deadline():
     ]
 
 
-def test_a_missed_quorum_is_tried_at_one_other_node_and_then_told():
+def test_a_missed_quorum_is_retried_on_one_other_node():
     core = core_that_knows(A, B, C)
     put = submitted(core, PUT, 1_000)
     missed = QuorumNotMet(put.id, needed=3, got=2)
 
-    assert core.step(Answered(A, missed), 10) == [sent(B, put, left_ms=940)]  # nothing was done: still a first attempt
+    # Nothing was written, so this is still a first attempt.
+    assert core.step(Answered(A, missed), 10) == [sent(B, put, left_ms=940)]
     assert core.step(Answered(B, missed), 20) == [Complete(put, missed)]
 
 
-def test_a_missed_quorum_is_told_at_once_when_no_other_node_is_alive():
+def test_a_missed_quorum_is_returned_immediately_without_another_live_node():
     core = core_that_knows(A, B, b="down")
     put = submitted(core, PUT, 1_000)
     missed = QuorumNotMet(put.id, needed=2, got=1)
@@ -452,7 +454,7 @@ def test_a_missed_quorum_is_told_at_once_when_no_other_node_is_alive():
     assert core.step(Answered(A, missed), 10) == [Complete(put, missed)]
 
 
-def test_an_unknown_outcome_is_tried_once_more_with_the_same_id_and_can_end_well():
+def test_an_unknown_outcome_is_retried_once_with_the_same_id_and_can_succeed():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 1_000)
 
@@ -463,7 +465,7 @@ def test_an_unknown_outcome_is_tried_once_more_with_the_same_id_and_can_end_well
     assert ended == [Complete(put, Done(put.id, b""))]
 
 
-def test_an_unknown_outcome_stays_unknown_whatever_the_second_try_says():
+def test_an_unknown_outcome_stays_unknown_if_the_retry_fails():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 1_000)
     core.step(Answered(A, OutcomeUnknown(put.id, 2, 1)), 10)
@@ -473,7 +475,7 @@ def test_an_unknown_outcome_stays_unknown_whatever_the_second_try_says():
     assert effects == [Complete(put, OutcomeUnknown(put.id, 2, 0))]
 
 
-def test_a_write_that_a_lost_node_may_have_kept_never_ends_as_nothing_was_done():
+def test_a_write_sent_to_a_lost_node_never_ends_as_a_definite_failure():
     core = core_that_knows(A, B)
     first = submitted(core, PUT, 1_000)
     get = submitted(core, GET, 1_000)
@@ -493,7 +495,7 @@ def test_a_write_that_a_lost_node_may_have_kept_never_ends_as_nothing_was_done()
     ]
 
 
-def test_the_no_of_an_earlier_attempt_does_not_end_a_call_that_waits_for_another_node():
+def test_the_failure_of_an_earlier_attempt_does_not_end_a_pending_call():
     core = core_that_knows(A, B)
     put = submitted(core, PUT, 5_000)
     core.step(Tick(), 500)
@@ -502,7 +504,7 @@ def test_the_no_of_an_earlier_attempt_does_not_end_a_call_that_waits_for_another
     assert core.step(Answered(B, Done(put.id, b"")), 520) == [Complete(put, Done(put.id, b""))]
 
 
-def test_the_topology_is_looked_at_every_five_seconds_while_calls_are_made():
+def test_an_active_client_refreshes_the_topology_every_five_seconds():
     core = core_that_knows(A, B)
 
     looks = []
@@ -529,7 +531,7 @@ def test_calls_and_bytes_in_flight_are_bounded():
     assert too_many == [Complete(fourth, FULL)]
 
 
-def test_a_question_for_one_node_goes_nowhere_else():
+def test_a_pinned_request_goes_only_to_its_node():
     core = core_that_knows(A, B)
 
     at_once = core.step(first := call(STATUS, 1_000, only_at="b:7400"), 0)
@@ -541,7 +543,7 @@ def test_a_question_for_one_node_goes_nowhere_else():
 
 
 @pytest.mark.parametrize("is_withdrawn", [False, True])
-def test_a_question_that_is_over_before_its_node_could_be_connected_waits_there_no_longer(is_withdrawn):
+def test_a_pinned_request_that_ends_before_connecting_is_dequeued(is_withdrawn):
     core = core_that_knows(A)
     status = submitted(core, STATUS, 300, only_at="d:7400")
 
@@ -552,7 +554,7 @@ def test_a_question_that_is_over_before_its_node_could_be_connected_waits_there_
     assert core.step(Answered(A, topology(question(2), A)), 1_000) == [Disconnect(D)]
 
 
-def test_what_a_stranger_says_is_ignored():
+def test_a_response_from_an_unknown_node_is_ignored():
     core = core_that_knows(A)
 
     assert core.step(Answered(D, Done(bytes(16), b"")), 0) == []
@@ -560,7 +562,7 @@ def test_what_a_stranger_says_is_ignored():
     assert core.step(Disconnected(D), 0) == []
 
 
-def test_the_connection_to_a_stranger_stays_while_a_call_waits_to_ask_it_again():
+def test_a_connection_to_a_non_member_stays_open_while_a_retry_is_pending():
     core = core_that_knows(A)
     status = submitted(core, STATUS, 5_000, only_at="d:7400", at_ms=2_000)
     core.step(Connected(D), 2_000)

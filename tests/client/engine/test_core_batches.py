@@ -1,4 +1,4 @@
-"""The client core on many requests at once, on limits that the cluster tells, and on calls that nobody waits for."""
+"""The client state machine: batches, cluster limits and cancellation."""
 
 import weakref
 
@@ -55,12 +55,12 @@ def gets(count: int) -> list[ClientRequest]:
 
 
 def batch(requests: list[ClientRequest], deadline_ms: int, *, at_ms: int = 0) -> Batch:
-    """`at_ms`: when it was made."""
+    """Return a batch created at `at_ms`."""
     return Batch(requests, read=list, deadline_ms=deadline_ms, due_ms=at_ms + deadline_ms)
 
 
 def requests_in(effects: list[Effect]) -> list[ClientRequest]:
-    """What is sent to nodes, as the core was given it."""
+    """Return the requests sent to nodes, in their submitted form."""
     messages = [effect.message for effect in effects if isinstance(effect, Send)]
     return [replace(message, request=bytes(16), cluster="", deadline_ms=0) for message in messages]
 
@@ -69,7 +69,7 @@ def ids_in(effects: list[Effect]) -> list[bytes]:
     return [effect.message.request for effect in effects if isinstance(effect, Send)]
 
 
-def test_the_requests_of_a_batch_go_out_at_once_and_it_is_complete_with_the_last_outcome():
+def test_a_batch_is_sent_together_and_completes_with_its_last_outcome():
     core = core_that_knows(A, B, owners=(A,))
 
     effects = core.step(many := batch([GET, PUT, GET], 1_000), 0)
@@ -84,7 +84,7 @@ def test_the_requests_of_a_batch_go_out_at_once_and_it_is_complete_with_the_last
     assert complete == [Complete(many, [Absent(first, b""), Refused(second, "no"), Absent(third, b"")])]
 
 
-def test_nothing_is_kept_of_a_batch_that_has_ended_however_far_away_its_deadline_is():
+def test_a_completed_batch_is_released_before_its_deadline():
     def read(outcomes: list[Outcome]) -> list[Outcome]:
         return outcomes
 
@@ -97,13 +97,13 @@ def test_nothing_is_kept_of_a_batch_that_has_ended_however_far_away_its_deadline
     assert kept() is None
 
 
-def test_a_batch_of_nothing_is_complete_at_once():
+def test_an_empty_batch_completes_immediately():
     core = ClientCore(["a:7400"], client=CLIENT)
 
     assert core.step(nothing := batch([], 1_000), 0) == [Complete(nothing, [])]
 
 
-def test_more_requests_than_the_window_holds_go_out_as_others_are_answered():
+def test_requests_beyond_the_window_are_sent_as_others_complete():
     core = core_that_knows(A)
     requests = gets(WINDOW + 2)
 
@@ -130,7 +130,7 @@ def test_single_calls_do_not_wait_for_batches():
     assert core.step(get := call(GET, 1_000), 0) == [sent(A, get, left_ms=950)]
 
 
-def test_many_values_go_out_as_the_bytes_in_flight_allow():
+def test_a_batch_respects_the_limit_on_bytes_in_flight():
     core = core_that_knows(A, in_flight_bytes_max=10)
     large = replace(PUT, value=b"123456")
 
@@ -140,7 +140,7 @@ def test_many_values_go_out_as_the_bytes_in_flight_allow():
     assert (requests_in(first), requests_in(second)) == ([large], [large])
 
 
-def test_a_value_that_never_fits_is_refused_at_once_and_keeps_nothing_waiting():
+def test_an_oversized_value_is_rejected_immediately_without_blocking_others():
     core = core_that_knows(A, in_flight_bytes_max=10)
     huge = replace(PUT, value=bytes(11))
 
@@ -155,7 +155,7 @@ def test_a_value_that_never_fits_is_refused_at_once_and_keeps_nothing_waiting():
     assert [type(outcome) for outcome in ended[0].outcome] == [Done, Refused, Done]
 
 
-def test_a_value_that_never_fits_is_refused_before_the_cluster_has_told_its_limits():
+def test_a_value_that_can_never_fit_is_rejected_before_the_limits_are_known():
     core = ClientCore(["a:7400"], client=CLIENT, in_flight_bytes_max=2**24)
 
     effects = core.step(put := call(replace(PUT, value=bytes(2**24 + 1)), 1_000), 0)
@@ -163,7 +163,7 @@ def test_a_value_that_never_fits_is_refused_before_the_cluster_has_told_its_limi
     assert effects == [Connect(A), Complete(put, Refused(put.id, "the value has 16777217 bytes: use at most 16777216"))]
 
 
-def test_what_has_not_begun_when_the_time_is_over_ends_as_overloaded_because_nothing_was_done():
+def test_requests_unsent_at_the_deadline_end_as_overloaded():
     core = core_that_knows(A)
     core.step(many := batch(gets(WINDOW + 2), 1_000), 0)
 
@@ -182,7 +182,7 @@ def test_requests_that_waited_have_only_the_time_that_is_left():
     assert effect.message.deadline_ms == 750
 
 
-def test_what_is_withdrawn_has_no_end_and_leaves_nothing_behind():
+def test_a_cancelled_call_has_no_outcome_and_leaves_no_state():
     core = core_that_knows(A, in_flight_bytes_max=100)
     put = submitted(core, replace(PUT, value=b"v" * 100), 1_000)
     core.step(many := batch(gets(WINDOW + 5), 1_000), 0)
@@ -193,10 +193,11 @@ def test_what_is_withdrawn_has_no_end_and_leaves_nothing_behind():
     assert core.step(Answered(A, Done(put.id, b"")), 2) == []
     assert core.step(Tick(), 2_000) == []
     assert core.in_flight == 0
-    assert requests_in(core.step(call(put.request, 1_000, at_ms=2_000), 2_000)) == [put.request]  # there is room
+    # The window has capacity again.
+    assert requests_in(core.step(call(put.request, 1_000, at_ms=2_000), 2_000)) == [put.request]
 
 
-def test_a_withdrawn_batch_makes_room_for_those_that_wait():
+def test_a_cancelled_batch_frees_the_window():
     core = core_that_knows(A)
     core.step(many := batch(gets(WINDOW), 1_000), 0)
     core.step(batch([PUT, GET], 1_000), 0)
@@ -225,7 +226,7 @@ def test_keys_and_values_over_the_clusters_limits_are_refused_and_never_sent():
     assert requests_in(core.step(call(fits, 1_000), 0)) == [fits]
 
 
-def test_a_cluster_that_allows_more_gets_more():
+def test_higher_cluster_limits_are_honoured():
     core = core_that_knows(A)
     core.step(Answered(A, told(ClientLimits(key_bytes_max=5_000, value_bytes_max=2**24), A)), 0)
 
@@ -234,7 +235,7 @@ def test_a_cluster_that_allows_more_gets_more():
 
 
 @pytest.mark.parametrize("limits", [ClientLimits(5_000, 1), None])
-def test_what_is_larger_than_usual_waits_until_the_cluster_has_told_its_limits(limits):
+def test_a_large_request_waits_for_the_cluster_limits(limits):
     core = ClientCore(["a:7400"], client=CLIENT)
 
     begun = core.step(get := call(LARGE_KEY, 1_000), 0)
@@ -260,7 +261,7 @@ def test_a_call_that_waits_for_the_limits_asks_for_them_again_and_ends_at_its_de
     assert core.step(Tick(), 2_500) == [Complete(large_key, DeadlinePassed(2_500, 0, ""))]
 
 
-def test_a_failed_condition_is_told_at_once():
+def test_a_failed_condition_is_returned_immediately():
     core = core_that_knows(A, B)
     put = submitted(core, replace(PUT, condition="absent"), 1_000)
     failed = ConditionFailed(put.id, b"there")
@@ -278,7 +279,7 @@ def test_a_failed_condition_does_not_hide_that_an_earlier_attempt_may_have_been_
     assert effects == [Complete(put, OutcomeUnknown(put.id, 1, 0))]
 
 
-def test_a_condition_that_failed_at_every_attempt_is_told_as_failed():
+def test_a_condition_that_fails_on_every_attempt_is_returned_as_failed():
     core = core_that_knows(A, B)
     put = submitted(core, replace(PUT, condition="absent"), 5_000)
     core.step(Tick(), 500)
@@ -289,7 +290,7 @@ def test_a_condition_that_failed_at_every_attempt_is_told_as_failed():
     assert (early, late) == ([], [Complete(put, ConditionFailed(put.id, b"b"))])
 
 
-def test_a_listing_goes_to_an_owner_of_its_partition_and_an_explanation_to_anyone():
+def test_a_listing_goes_to_an_owner_and_an_explain_to_any_node():
     core = core_that_knows(A, B, C)
     layout = layout_owned_by(*[(address[6:7] * 16,) for address in (A, B, C, A)])
     core.step(Answered(A, replace(topology(question(1), A, B, C), layout=layout)), 0)

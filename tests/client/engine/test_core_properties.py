@@ -1,4 +1,4 @@
-"""Whatever nodes and network do, each call of a client ends exactly once, and in time."""
+"""Every call completes exactly once and by its deadline, under arbitrary node and network behaviour."""
 
 from client.engine.test_core import CLIENT, GET, PUT, STATUS, A, B, C, D, call, question, topology
 from client.engine.test_core_batches import batch
@@ -38,9 +38,9 @@ ANSWERS = [
     lambda id: Refused(id, "never"),
     lambda id: ConditionFailed(id, b""),
 ]
-ADDRESSES = [A, B, C, D]  # the last is no member
+ADDRESSES = [A, B, C, D]  # The last is not a member.
 DEADLINE_MS = 1_000
-WINDOW = 4  # calls in flight of many at once; single calls end as overloaded beyond
+WINDOW = 4  # Limit on calls in flight. Single calls beyond it fail as overloaded.
 
 moves = st.one_of(
     st.tuples(st.just("call"), st.sampled_from([PUT, GET, DescribeCluster(bytes(16), "")])),
@@ -55,7 +55,7 @@ moves = st.one_of(
 
 
 class World:
-    """The driver and the nodes, as far as the core can tell."""
+    """A model of the driver and the nodes."""
 
     def __init__(self) -> None:
         self.core = ClientCore([A, B], client=CLIENT, in_flight_max=WINDOW)
@@ -65,7 +65,7 @@ class World:
         self.up: set[str] = set()
         self.submitted: list[Submission] = []
         self.withdrawn: set[Submission] = set()
-        self.ends: dict[Submission, int] = {}  # when
+        self.ends: dict[Submission, int] = {}  # Completion times.
 
     def step(self, event) -> None:
         for effect in self.core.step(event, self.now_ms):
@@ -131,7 +131,7 @@ class World:
 
 @settings(max_examples=100)
 @given(st.lists(moves, max_size=60))
-def test_each_call_ends_exactly_once_and_by_its_deadline_unless_it_is_withdrawn(script):
+def test_each_call_ends_exactly_once_by_its_deadline_unless_cancelled(script):
     world = World()
 
     for move, argument in script:

@@ -1,4 +1,4 @@
-"""What the routes of a client make of a topology."""
+"""Building a client's routes from a topology."""
 
 import pytest
 from client.engine.test_core import A, B, topology
@@ -9,7 +9,7 @@ from zdynamo.protocol.cluster import MemberView
 
 
 @pytest.mark.parametrize("order", [("alive", "down"), ("down", "alive")])
-def test_a_dead_member_that_was_at_an_address_says_nothing_of_who_is_there_now(order: tuple[str, str]) -> None:
+def test_a_dead_member_does_not_affect_a_live_one_at_the_same_address(order: tuple[str, str]) -> None:
     seen = topology(bytes(16), A, B)
     one, other = seen.members
     there = one.record.addresses
@@ -22,7 +22,7 @@ def test_a_dead_member_that_was_at_an_address_says_nothing_of_who_is_there_now(o
     assert [link.member for link in routes.links.values()] == ["alive"]
 
 
-def test_a_layout_that_names_places_which_are_not_there_does_no_harm() -> None:
+def test_a_layout_with_out_of_range_indexes_is_tolerated() -> None:
     seen = topology(bytes(16), A, B)
     routes = Routes([A])
 

@@ -1,4 +1,4 @@
-"""Outcomes on their way to who waits for them, and requests on their way into frames."""
+"""Delivering outcomes to callers, and packing requests into frames."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +13,7 @@ from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.protocol.client import Delete, Get, Put
 
 
-def test_an_answer_that_comes_after_its_call_was_cancelled_does_not_hinder_the_next_one():
+def test_a_response_to_a_cancelled_call_does_not_affect_the_next_call():
     async def main():
         loop = asyncio.get_running_loop()
         delivery = LoopDelivery(loop)
@@ -52,14 +52,14 @@ def test_an_exception_of_a_signal_handler_in_an_event_loop_loses_no_outcome():
         assert (first.result(), second.result()) == ("first", "second")
 
 
-def test_closing_fails_the_keys_of_a_call_in_another_thread_that_are_in_flight():
+def test_closing_fails_the_pending_keys_of_a_batch_in_another_thread():
     cluster = ScriptedCluster()
     with ScriptedNode(cluster) as node, ThreadPoolExecutor(1) as pool:
         client = Client(node.address)
         node.holds = lambda request: isinstance(request, Get) and request.key == b"held"
         getting = pool.submit(client.get_many, ["k", "held"])
         wait_until(lambda: len(node.data_requests()) == 2)
-        client.members()  # whose answer comes behind that for k
+        client.members()  # This response follows the one for k.
 
         client.close()
 

@@ -1,4 +1,4 @@
-"""The client whose event loop does its I/O: the same answers, deadlines and ends, without a thread."""
+"""`LoopClient`, which does its I/O on the event loop instead of a thread."""
 
 import asyncio
 import threading
@@ -33,7 +33,7 @@ def with_client(cluster: InProcessCluster, body: Callable[[LoopClient], Awaitabl
     return asyncio.run(run())
 
 
-def test_it_has_all_the_calls_of_the_other_and_no_thread(cluster: InProcessCluster) -> None:
+def test_the_loop_client_has_the_full_async_api_and_no_thread(cluster: InProcessCluster) -> None:
     async def body(client: LoopClient) -> None:
         before = threading.active_count()
         await asyncio.gather(*(client.put(f"key/{number}", number) for number in range(300)))
@@ -47,7 +47,7 @@ def test_it_has_all_the_calls_of_the_other_and_no_thread(cluster: InProcessClust
     with_client(cluster, body)
 
 
-def test_outcomes_are_given_as_they_are(cluster: InProcessCluster) -> None:
+def test_raw_outcomes_are_returned_unchanged(cluster: InProcessCluster) -> None:
     async def body(client: LoopClient) -> list[type]:
         one = await client.ask(make_put("raw", encode_value(1), "default"), at=cluster.address("b"))
         many = await client.ask_many([make_get("raw", "default"), make_get("never", "default")])
@@ -64,7 +64,7 @@ def test_a_node_is_found_by_its_name(cluster: InProcessCluster) -> None:
         assert not with_client(cluster, body, node.address.replace("127.0.0.1", "localhost"))
 
 
-def test_nobody_there_is_said_in_time_although_nothing_happens(cluster: InProcessCluster) -> None:
+def test_an_unreachable_node_is_reported_in_time_without_socket_events(cluster: InProcessCluster) -> None:
     async def body(client: LoopClient) -> None:
         with pytest.raises((Unreachable, DeadlineExceeded)):
             await client.get("k", deadline_ms=300)
@@ -99,7 +99,7 @@ def test_a_cancelled_call_is_forgotten(cluster: InProcessCluster) -> None:
     with_client(cluster, body, NOBODY)
 
 
-def test_it_goes_on_with_the_others_when_a_node_dies() -> None:
+def test_the_client_fails_over_when_a_node_dies() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
 

@@ -1,4 +1,4 @@
-"""The client connects again where ZeroMQ does not: where it has heard something impossible, or had no socket."""
+"""The client reconnects in cases where ZeroMQ does not: protocol errors and failed socket creation."""
 
 import socket
 
@@ -14,17 +14,17 @@ from zdynamo.client.io.sockets import Sockets
 from zdynamo.protocol.client import DescribeNode
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00NULL".ljust(55, b"\0")  # of ZeroMQ 3.0 and later
-TOO_LARGE = b"\x02" + (ANSWER_BYTES_MAX + 1).to_bytes(8, "big")  # the head of such a frame
+TOO_LARGE = b"\x02" + (ANSWER_BYTES_MAX + 1).to_bytes(8, "big")  # The header of an oversized frame.
 
 
 def ready(kind: bytes) -> bytes:
-    """The end of the handshake, by a socket of this kind."""
+    """Return the READY command of this socket type."""
     command = b"\x05READY\x0bSocket-Type" + len(kind).to_bytes(4, "big") + kind
     return b"\x04" + bytes([len(command)]) + command
 
 
 def say(listener: socket.socket, words: bytes) -> None:
-    """To the next who connects, until he hangs up."""
+    """Send bytes to the next connection, and wait until it closes."""
     connection, _ = listener.accept()
     with connection:
         connection.sendall(words)
@@ -37,7 +37,7 @@ def say(listener: socket.socket, words: bytes) -> None:
     [GREETING + ready(b"ROUTER") + TOO_LARGE, GREETING + ready(b"PUB"), GREETING.replace(b"NULL\0", b"CURVE")],
     ids=["more-than-is-taken", "a-stranger", "encrypted"],
 )
-def test_a_client_uses_a_node_where_something_else_has_answered_before(words: bytes) -> None:
+def test_a_client_reconnects_after_another_service_used_the_address(words: bytes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         client = Client(address)
@@ -45,12 +45,12 @@ def test_a_client_uses_a_node_where_something_else_has_answered_before(words: by
         say(listener, words)
 
     with client, ScriptedNode(ScriptedCluster(), bind=f"tcp://{address}"):
-        asked.exception()  # however it ends
+        asked.exception()  # Wait, ignoring the outcome.
 
         assert not client.get("k").exists
 
 
-def test_a_client_connects_when_there_are_sockets_again() -> None:
+def test_a_client_connects_when_sockets_are_available_again() -> None:
     with (
         zmq.Context() as context,
         ScriptedNode(ScriptedCluster()) as node,
@@ -67,8 +67,8 @@ def test_a_client_connects_when_there_are_sockets_again() -> None:
         wait_until(lambda: answers(client))
 
 
-def test_what_is_to_go_to_a_node_without_a_socket_is_lost_and_that_is_in_the_news() -> None:
-    """The core may have chosen the node in the very turn in which the socket could not be made."""
+def test_a_send_without_a_socket_is_dropped_and_reported() -> None:
+    """The core may choose a node in the same turn in which creating its socket fails."""
     with zmq.Context() as context, Sockets(context) as sockets:
         context.set(zmq.MAX_SOCKETS, 1)
         with context.socket(zmq.PAIR):

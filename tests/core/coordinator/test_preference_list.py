@@ -1,4 +1,4 @@
-"""Who takes what, on every state that a cluster of three to five can be in (paper 4.3, 4.6)."""
+"""The choice of owners and fallbacks in every state of a cluster of three to five nodes (paper 4.3, 4.6)."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -16,19 +16,19 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import Ring
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 
-BYTES_MAX = 1_000  # that a peer may have to work off
+BYTES_MAX = 1_000  # Backlog limit per peer.
 States = dict[str, str]  # of each other member: "up", "down", "lost", or "full"
 
 
 def list_of(lost: Iterable[str] = (), full: Iterable[str] = ()) -> PreferenceList:
-    """As of a node to which these connections are lost, and which has sent those more than they have answered."""
+    """Return the preference list of a node with these lost connections and backlogged peers."""
     peer_timeouts = PeerTimeouts(100)
     peer_timeouts.lost.update(lost)
     return PreferenceList(peer_timeouts, defaultdict(int, dict.fromkeys(full, BYTES_MAX)), BYTES_MAX)
 
 
 def scene(names: str, states: States, partition: int) -> tuple[PreferenceList, Placement, bytes]:
-    """What node `a` knows, and a storage key of the partition."""
+    """Return the state of node `a`, and a storage key of the partition."""
     by_state = {state: [name for name in names[1:] if states[name] == state] for state in ("down", "lost", "full")}
     keys = (storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(10_000))
     key = next(key for key in keys if partition_of_storage_key(key) == partition)
@@ -52,7 +52,7 @@ SCENES = st.sampled_from(("abc", "abcd", "abcde", "abcdefg")).flatmap(
 
 @settings(max_examples=50)
 @given(SCENES)
-def test_paper_4_6_each_owner_is_asked_or_held_for_or_has_too_much_to_work_off(
+def test_each_owner_is_contacted_hinted_or_backlogged(
     drawn: tuple[str, States, int],
 ) -> None:
     names, states, partition = drawn
@@ -71,7 +71,7 @@ def test_paper_4_6_each_owner_is_asked_or_held_for_or_has_too_much_to_work_off(
 
 @settings(max_examples=50)
 @given(SCENES)
-def test_only_members_of_the_layout_that_can_be_reached_and_own_nothing_stand_in(
+def test_only_reachable_non_owners_in_the_layout_are_fallbacks(
     drawn: tuple[str, States, int],
 ) -> None:
     names, states, partition = drawn
@@ -85,8 +85,8 @@ def test_only_members_of_the_layout_that_can_be_reached_and_own_nothing_stand_in
 
 @settings(max_examples=50)
 @given(SCENES)
-def test_a_coordinator_that_does_not_own_the_key_holds_it_for_somebody(drawn: tuple[str, States, int]) -> None:
-    """Or its copy would have no hint, and count to W."""
+def test_a_coordinator_that_is_not_an_owner_stores_a_hint(drawn: tuple[str, States, int]) -> None:
+    """Otherwise its copy would count toward W but never be handed off."""
     names, states, partition = drawn
 
     taken, placement, key = chosen(names, states, partition)
@@ -96,7 +96,7 @@ def test_a_coordinator_that_does_not_own_the_key_holds_it_for_somebody(drawn: tu
 
 @settings(max_examples=50)
 @given(SCENES)
-def test_those_who_stand_in_are_the_next_of_the_preference_list(drawn: tuple[str, States, int]) -> None:
+def test_fallbacks_follow_the_preference_list(drawn: tuple[str, States, int]) -> None:
     names, states, partition = drawn
 
     taken, placement, _ = chosen(names, states, partition)
@@ -108,7 +108,7 @@ def test_those_who_stand_in_are_the_next_of_the_preference_list(drawn: tuple[str
 
 
 def test_fallbacks_differ_from_partition_to_partition() -> None:
-    """Or one member would hold all that another misses."""
+    """Otherwise one member would store all hints for another."""
     layout = view(others="bcdefg", layout="abcdefg").layout
     assert layout is not None
     ring = Ring(layout)
@@ -118,7 +118,7 @@ def test_fallbacks_differ_from_partition_to_partition() -> None:
     assert len(first) > 3
 
 
-def test_who_is_no_member_of_the_layout_never_stands_in() -> None:
+def test_a_member_outside_the_layout_is_never_a_fallback() -> None:
     placement = Placement(view(others="bcdef", layout="abcd", down="b"))
 
     for partition in range(PARTITIONS):
@@ -126,8 +126,8 @@ def test_who_is_no_member_of_the_layout_never_stands_in() -> None:
         assert set(placement.fallbacks_of(key)) <= set("cd")
 
 
-def test_who_leaves_the_cluster_stands_in_for_nobody() -> None:
-    """It would have to hand over before it may end."""
+def test_a_leaving_member_is_never_a_fallback() -> None:
+    """The member would have to deliver the hints before exiting."""
     seen = view(others="bcdef", layout="abcdef")
     leaves = tuple(
         replace(each, record=replace(each.record, status="leaving")) if each.record.id == "d" else each
@@ -151,7 +151,7 @@ def test_an_owner_and_a_coordinator_are_never_their_own_fallback() -> None:
 
 @settings(max_examples=50)
 @given(SCENES)
-def test_a_read_asks_a_fallback_for_each_owner_that_is_missing_while_there_are_any(
+def test_a_read_uses_one_available_fallback_per_missing_owner(
     drawn: tuple[str, States, int],
 ) -> None:
     names, states, partition = drawn
@@ -167,7 +167,7 @@ def test_a_read_asks_a_fallback_for_each_owner_that_is_missing_while_there_are_a
     assert not set(asked) & {owner for owner in owners if states[owner] == "down"}
 
 
-def test_the_next_to_stand_in_is_one_that_was_not_asked_and_can_be_reached() -> None:
+def test_the_next_fallback_is_reachable_and_not_yet_used() -> None:
     node = NodeOfFive()
     first, second = node.fallbacks
 

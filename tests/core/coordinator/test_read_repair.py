@@ -1,4 +1,4 @@
-"""After a read: whoever holds less than the others is sent the rest, when the client has its answer; and healing."""
+"""Read repair updates stale replicas after the client's response. Healing repairs a key without a client."""
 
 import pytest
 from support.nodes import LoneNode, get, responses, sent, view
@@ -28,7 +28,7 @@ DEAD = write(OLD, OLD.clock, sibling(7, 4, tombstone=True))
 
 
 class Reading:
-    """A node that is no owner reads, or an owner does; the test answers for the replicas."""
+    """A read on an owner or a non-owner, with scripted replica responses."""
 
     def __init__(self, node: LoneNode | None = None, **fields: object) -> None:
         self.node = node or LoneNode()
@@ -41,7 +41,7 @@ class Reading:
 
 
 def holding(record: Record, **fields: object) -> LoneNode:
-    """An owner that holds this record."""
+    """Return an owner that stores this record."""
     node = LoneNode(**fields)  # type: ignore[arg-type]
     if record.siblings:
         node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), encode_record(record)))
@@ -56,7 +56,7 @@ def stored(effects: list[Effect]) -> dict[str, Record]:
     return {to: decode_record(message.record) for to, message in sent(effects, StoreReplica)}  # type: ignore[attr-defined]
 
 
-def test_a_replica_that_answers_late_with_less_is_sent_what_the_others_hold() -> None:
+def test_a_stale_replica_that_responds_late_is_repaired() -> None:
     reading = Reading(holding(NEW))
 
     answered = reading.receive("b", NEW)
@@ -100,7 +100,7 @@ def test_a_replica_that_holds_nothing_is_sent_a_value() -> None:
 @pytest.mark.parametrize(
     "gone", [DEAD, write(EMPTY, NOTHING_SEEN, sibling(7, 1, expires_ms=1))], ids=["deleted", "expired"]
 )
-def test_what_is_dead_is_not_sent_to_who_holds_nothing(gone: Record) -> None:
+def test_a_dead_record_is_not_sent_to_an_empty_replica(gone: Record) -> None:
     reading = Reading(holding(gone))
 
     reading.receive("b", gone)
@@ -108,7 +108,7 @@ def test_what_is_dead_is_not_sent_to_who_holds_nothing(gone: Record) -> None:
     assert stored(reading.receive("c", EMPTY)) == {}
 
 
-def test_a_tombstone_is_sent_to_who_holds_the_value_still() -> None:
+def test_a_tombstone_is_sent_to_a_replica_with_the_deleted_value() -> None:
     reading = Reading(holding(DEAD))
 
     reading.receive("b", DEAD)
@@ -125,7 +125,7 @@ def test_the_client_has_its_answer_before_anything_is_repaired() -> None:
     assert stored(answered) == {}
 
 
-def test_after_a_short_while_those_that_have_answered_are_repaired_without_the_rest() -> None:
+def test_after_a_timeout_the_replicas_that_responded_are_repaired() -> None:
     reading = Reading(holding(OLD))
     reading.receive("b", NEW)
     node = reading.node
@@ -148,7 +148,7 @@ def test_a_replica_that_cannot_be_reached_is_not_waited_for() -> None:
     assert held(reading.node) == encode_record(NEW)
 
 
-def test_a_read_that_lingers_keeps_no_client_waiting_and_takes_no_room_of_others() -> None:
+def test_a_lingering_read_delays_no_client_and_uses_no_request_capacity() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
     for number in range(5):
         Reading(node, number=number).receive("b", EMPTY)
@@ -156,7 +156,7 @@ def test_a_read_that_lingers_keeps_no_client_waiting_and_takes_no_room_of_others
     assert node.node.idle
 
 
-def test_who_has_an_old_copy_counts_for_nothing_and_nothing_of_it_is_passed_on() -> None:
+def test_a_replica_that_is_rounds_behind_is_neither_counted_nor_propagated() -> None:
     reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
     first = reading.receive("b", OLD, round=3)
@@ -170,7 +170,7 @@ def test_who_has_an_old_copy_counts_for_nothing_and_nothing_of_it_is_passed_on()
     assert stored(third) == {}
 
 
-def test_a_value_of_an_old_copy_is_not_shown_where_the_others_have_removed_it() -> None:
+def test_a_reaped_value_on_a_stale_replica_is_not_returned() -> None:
     reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
     reading.receive("b", OLD, round=1)
@@ -191,7 +191,7 @@ def test_a_repair_carries_the_least_round_that_it_was_read_under() -> None:
     assert [(to, message.round) for to, message in sent(effects, StoreReplica)] == [("b", 4)]  # type: ignore[attr-defined]
 
 
-def test_nothing_is_repaired_with_what_was_read_before_the_previous_round_of_this_node() -> None:
+def test_records_read_before_the_previous_round_are_not_used_for_repair() -> None:
     node = holding(NEW)
     reading = Reading(node)
     reading.receive("b", BESIDE)
@@ -205,7 +205,7 @@ def test_nothing_is_repaired_with_what_was_read_before_the_previous_round_of_thi
     assert node.node.counters["repairs.skipped"] > 0
 
 
-def test_repairs_in_flight_are_bounded_and_make_room_when_they_are_answered() -> None:
+def test_repairs_in_flight_are_bounded_and_released_when_acknowledged() -> None:
     node = LoneNode(view(me="a", others="bcd", layout="bcd"))
 
     def repair() -> list[tuple[str, object]]:
@@ -226,7 +226,7 @@ def test_repairs_in_flight_are_bounded_and_make_room_when_they_are_answered() ->
     assert node.node.counters["repairs.skipped"] == 2
 
 
-def test_repairs_that_are_never_answered_make_room_after_a_while() -> None:
+def test_unacknowledged_repairs_are_released_after_a_timeout() -> None:
     node = LoneNode(view(me="a", others="bcd", layout="bcd"))
     reading = Reading(node)
     for replica, record in (("b", NEW), ("c", NEW), ("d", OLD)):
@@ -240,7 +240,7 @@ def test_repairs_that_are_never_answered_make_room_after_a_while() -> None:
     assert node.busy == {}
 
 
-def test_reads_that_linger_are_bounded_beyond_they_repair_at_once() -> None:
+def test_reads_over_the_lingering_limit_repair_immediately() -> None:
     node = holding(OLD)
     for number in range(LINGERING_MAX):
         Reading(node, number=number).receive("b", OLD)
@@ -267,7 +267,7 @@ def test_fetched_records_have_a_budget_and_beyond_it_the_node_is_overloaded() ->
 
 
 class Healing:
-    """An owner heals a key; the test answers for the others."""
+    """An owner that heals a key, with scripted replica responses."""
 
     def __init__(self, node: LoneNode) -> None:
         self.node = node
@@ -280,7 +280,7 @@ class Healing:
         return self.node.receive(replica, ReplicaFetched(number, True, round, encoded))
 
 
-def test_healing_brings_what_is_dead_also_to_those_that_hold_nothing() -> None:
+def test_healing_sends_a_dead_record_even_to_empty_replicas() -> None:
     healing = Healing(holding(DEAD))
 
     first = healing.receive("b", OLD)
@@ -292,7 +292,7 @@ def test_healing_brings_what_is_dead_also_to_those_that_hold_nothing() -> None:
     assert responses(second) == []
 
 
-def test_healing_what_nobody_holds_any_more_stores_nothing_though_not_all_are_in_one_round() -> None:
+def test_healing_a_reaped_key_stores_nothing_even_if_rounds_differ() -> None:
     healing = Healing(holding(EMPTY))
 
     effects = [*healing.receive("b", EMPTY, round=1), *healing.receive("c", EMPTY)]
@@ -301,7 +301,7 @@ def test_healing_what_nobody_holds_any_more_stores_nothing_though_not_all_are_in
     assert held(healing.node) == b""
 
 
-def test_healing_takes_what_others_hold() -> None:
+def test_healing_merges_remote_records() -> None:
     healing = Healing(holding(EMPTY))
 
     healing.receive("b", DEAD)
@@ -310,7 +310,7 @@ def test_healing_takes_what_others_hold() -> None:
     assert held(healing.node) == encode_record(DEAD)
 
 
-def test_healing_does_with_those_that_answer() -> None:
+def test_healing_proceeds_with_the_replicas_that_respond() -> None:
     healing = Healing(holding(DEAD))
     healing.receive("b", EMPTY)
 
@@ -319,11 +319,11 @@ def test_healing_does_with_those_that_answer() -> None:
     assert stored(effects) == {"b": DEAD}
 
 
-def test_healing_alone_does_nothing() -> None:
+def test_healing_without_peers_does_nothing() -> None:
     assert Healing(holding(DEAD, seen=view(down="bc"))).begun == []
 
 
-def test_healings_are_bounded_and_make_room_when_they_are_over() -> None:
+def test_healings_are_bounded_and_released_on_completion() -> None:
     node = holding(DEAD)
     begun = [Healing(node) for _ in range(HEALS_MAX)]
 

@@ -1,4 +1,4 @@
-"""Writes where owners are missing: who stands in, what counts, and what is left for later (paper 4.6)."""
+"""Writes with unavailable owners: fallbacks, quorum counting and hints (paper 4.6)."""
 
 import pytest
 from msgspec.structs import replace
@@ -20,10 +20,10 @@ from zdynamo.protocol.peer import Forward, Frame, ReplicaRefused, ReplicaStored,
 TIMEOUT_MS = LIMITS.replica_timeout_ms
 
 
-# Who is asked
+# Choice of replicas
 
 
-def test_paper_4_6_an_owner_that_is_down_is_replaced_at_once_by_the_next_in_the_preference_list() -> None:
+def test_the_next_node_in_the_preference_list_immediately_replaces_a_down_owner() -> None:
     node = NodeOfFive(down=1)
     up, down = node.others
 
@@ -33,7 +33,7 @@ def test_paper_4_6_an_owner_that_is_down_is_replaced_at_once_by_the_next_in_the_
     assert hint_targets(begun) == {node.fallbacks[0]: (down,)}
 
 
-def test_paper_4_6_the_record_held_is_the_one_that_the_owners_get_and_its_hint_names_the_owner() -> None:
+def test_a_fallback_receives_the_same_record_with_a_hint_for_the_owner() -> None:
     node = NodeOfFive(down=1)
 
     begun = node.submit(put(1, node.name))
@@ -54,7 +54,7 @@ def test_two_owners_that_are_down_have_one_fallback_each() -> None:
     assert hint_targets(begun) == {node.fallbacks[0]: (node.others[0],), node.fallbacks[1]: (node.others[1],)}
 
 
-def test_one_fallback_holds_for_two_owners_where_there_is_no_other() -> None:
+def test_a_single_fallback_stores_hints_for_two_owners() -> None:
     node = NodeOfFive()
     node.mark_down(*node.others, node.fallbacks[0])
 
@@ -65,7 +65,7 @@ def test_one_fallback_holds_for_two_owners_where_there_is_no_other() -> None:
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_a_fallback_that_is_asked_for_two_owners_is_one_copy() -> None:
+def test_a_fallback_for_two_owners_counts_once() -> None:
     node = NodeOfFive()
     node.mark_down(*node.others, node.fallbacks[0])
 
@@ -74,7 +74,7 @@ def test_a_fallback_that_is_asked_for_two_owners_is_one_copy() -> None:
     assert responses(begun) == [QuorumNotMet(request_id(1), 3, 2, f"down: {', '.join(node.others)}")]
 
 
-def test_with_all_owners_there_nobody_stands_in() -> None:
+def test_no_fallback_is_used_when_all_owners_are_up() -> None:
     node = NodeOfFive()
 
     begun = node.submit(put(1, node.name))
@@ -82,7 +82,7 @@ def test_with_all_owners_there_nobody_stands_in() -> None:
     assert (replica_recipients(begun), hint_targets(begun), node.hint_backlog) == ([*node.others], {}, {})
 
 
-def test_an_owner_whose_connection_is_lost_is_replaced_until_it_is_heard_again() -> None:
+def test_a_disconnected_owner_is_replaced_until_it_responds() -> None:
     node = NodeOfFive()
     up, lost = node.others
     node.step(PeerUnreachable(lost))
@@ -95,7 +95,7 @@ def test_an_owner_whose_connection_is_lost_is_replaced_until_it_is_heard_again()
     assert (replica_recipients(back), hint_targets(back)) == ([up, lost], {})
 
 
-def test_an_owner_with_too_much_to_work_off_is_left_out_and_nobody_is_loaded_for_it() -> None:
+def test_a_backlogged_owner_is_skipped_without_a_fallback() -> None:
     node = NodeOfFive(limits=NodeLimits(peer_bytes_max=100))
     slow, other = node.others
     begun = node.submit(put(1, node.name))
@@ -107,7 +107,7 @@ def test_an_owner_with_too_much_to_work_off_is_left_out_and_nobody_is_loaded_for
     assert (replica_recipients(behind), hint_targets(behind)) == ([other], {})
 
 
-def test_where_all_are_too_far_behind_the_answer_is_overloaded_and_nothing_is_kept() -> None:
+def test_if_all_peers_are_backlogged_the_write_is_overloaded_and_not_stored() -> None:
     node = NodeOfFive(limits=NodeLimits(peer_bytes_max=100))
     node.submit(put(1, node.name))
 
@@ -117,7 +117,7 @@ def test_where_all_are_too_far_behind_the_answer_is_overloaded_and_nothing_is_ke
     assert (replica_recipients(behind), hint_targets(behind), node.hint_backlog) == ([], {}, {})
 
 
-def test_in_a_cluster_of_three_the_coordinator_keeps_the_hint_beside_its_copy() -> None:
+def test_in_a_cluster_of_three_the_coordinator_stores_the_hint() -> None:
     node = LoneNode(view(down="c"))
 
     begun = node.submit(put(1, b"k"))
@@ -129,7 +129,7 @@ def test_in_a_cluster_of_three_the_coordinator_keeps_the_hint_beside_its_copy() 
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_a_hint_beside_the_own_copy_is_no_second_copy() -> None:
+def test_a_hint_on_the_coordinator_is_not_a_second_replica() -> None:
     node = LoneNode(view(down="bc"))
 
     begun = node.submit(put(1, b"k"))
@@ -138,17 +138,17 @@ def test_a_hint_beside_the_own_copy_is_no_second_copy() -> None:
     assert node.node.replica.hints.held == {}
 
 
-def test_where_nobody_stands_in_an_owner_that_was_lost_just_now_is_asked_all_the_same() -> None:
+def test_without_a_fallback_a_just_disconnected_owner_is_still_contacted() -> None:
     node = LoneNode()
     node.step(PeerUnreachable("c"))
 
     assert sorted(replica_recipients(node.submit(put(1, b"k")))) == ["b", "c"]
 
 
-# Who is silent
+# Unresponsive owners
 
 
-def test_paper_4_6_an_owner_that_is_silent_for_longer_than_its_timeout_is_replaced() -> None:
+def test_an_unresponsive_owner_is_replaced_after_its_timeout() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
 
@@ -161,7 +161,7 @@ def test_paper_4_6_an_owner_that_is_silent_for_longer_than_its_timeout_is_replac
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_a_write_that_has_its_answer_replaces_nobody() -> None:
+def test_a_completed_write_uses_no_fallback() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
     node.receive(node.others[0], ReplicaStored(request_number(begun)))
@@ -170,8 +170,8 @@ def test_a_write_that_has_its_answer_replaces_nobody() -> None:
 
 
 @pytest.mark.parametrize("first", [0, 1])
-def test_an_owner_and_who_stands_in_for_it_are_one_copy(first: int) -> None:
-    """When it is handed over, the copy that was held goes, and the owner was counted already."""
+def test_an_owner_and_its_fallback_count_once(first: int) -> None:
+    """Handoff deletes the fallback's copy, leaving only the owner's."""
     node = NodeOfFive()
     begun = node.submit(put(1, node.name, w=3))
     node.advance(TIMEOUT_MS)
@@ -183,7 +183,7 @@ def test_an_owner_and_who_stands_in_for_it_are_one_copy(first: int) -> None:
     assert [[type(answer) for answer in responses(each)] for each in (*effects, done)] == [[], [], [Done]]
 
 
-def test_who_stands_in_is_counted_once() -> None:
+def test_a_fallback_counts_once() -> None:
     node = NodeOfFive(down=2)
     begun = node.submit(put(1, node.name, w=3))
 
@@ -192,14 +192,14 @@ def test_who_stands_in_is_counted_once() -> None:
     assert [responses(each) for each in effects] == [[], [], []]
 
 
-def test_who_was_not_asked_to_stand_in_does_not_count() -> None:
+def test_an_unsolicited_fallback_does_not_count() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
 
     assert responses(node.receive(node.fallbacks[0], ReplicaStored(request_number(begun)))) == []
 
 
-def test_a_slow_peer_is_waited_for_as_long_as_it_usually_takes() -> None:
+def test_the_timeout_of_a_slow_peer_follows_its_usual_latency() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
     node.advance(2 * TIMEOUT_MS)
@@ -214,8 +214,8 @@ def test_a_slow_peer_is_waited_for_as_long_as_it_usually_takes() -> None:
     assert set(hint_targets(late).values()) == {(owner,) for owner in node.others}
 
 
-def test_who_stands_in_is_not_slow_because_it_was_asked_late() -> None:
-    """Else one silent owner makes this node wait longer for all others, up to ten times as long."""
+def test_fallback_latency_is_measured_from_its_own_request() -> None:
+    """Otherwise one unresponsive owner would raise the other peers' timeouts up to tenfold."""
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
     node.advance(TIMEOUT_MS)
@@ -225,8 +225,8 @@ def test_who_stands_in_is_not_slow_because_it_was_asked_late() -> None:
     assert node.node._peer_timeouts.timeout_ms(node.fallbacks, 0) == TIMEOUT_MS
 
 
-def test_silent_owners_that_nobody_suspects_are_replaced_in_a_tenth_of_the_requests() -> None:
-    """Under overload all are silent, and to load others with it makes it worse."""
+def test_unresponsive_unsuspected_owners_are_replaced_in_a_tenth_of_requests() -> None:
+    """Under overload all owners are slow, and fallbacks would add more load."""
     node = NodeOfFive()
     puts = 200
     for number in range(puts):
@@ -240,7 +240,7 @@ def test_silent_owners_that_nobody_suspects_are_replaced_in_a_tenth_of_the_reque
     assert len(sent(node.advance(TIMEOUT_MS), StoreHint)) == puts // 10
 
 
-def test_silent_owners_that_are_suspected_are_replaced_in_all_requests() -> None:
+def test_unresponsive_suspects_are_replaced_in_all_requests() -> None:
     node = NodeOfFive()
     for number in range(200):
         node.submit(put(number, node.name))
@@ -253,9 +253,7 @@ def test_silent_owners_that_are_suspected_are_replaced_in_all_requests() -> None
     assert len(sent(node.advance(TIMEOUT_MS), StoreHint)) == 400
 
 
-def test_an_owner_that_lets_several_writes_in_a_row_time_out_is_suspected_whether_or_not_they_have_their_answer() -> (
-    None
-):
+def test_consecutive_write_timeouts_raise_a_suspicion_even_if_the_writes_succeed() -> None:
     node = NodeOfFive()
     heard, silent = node.others
 
@@ -268,7 +266,7 @@ def test_an_owner_that_lets_several_writes_in_a_row_time_out_is_suspected_whethe
     assert told == [[]] * (TIMEOUTS - 1) + [[PathLost(silent, "timeouts")]]
 
 
-def test_many_writes_that_time_out_at_once_are_no_reason_to_suspect_an_owner() -> None:
+def test_concurrent_write_timeouts_raise_no_suspicion() -> None:
     node = NodeOfFive()
     for number in range(100):
         node.submit(put(number, node.name))
@@ -289,11 +287,11 @@ def test_an_owner_whose_answers_come_late_is_not_suspected_for_it() -> None:
     assert told == []
 
 
-# Who drops out
+# Failed replicas
 
 
 @pytest.mark.parametrize("reason", ["disk", "limit", "stale layout"])
-def test_an_owner_that_cannot_take_it_is_replaced(reason: str) -> None:
+def test_an_owner_that_rejects_a_write_is_replaced(reason: str) -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
 
@@ -302,7 +300,7 @@ def test_an_owner_that_cannot_take_it_is_replaced(reason: str) -> None:
     assert hint_targets(effects) == {node.fallbacks[0]: (node.others[0],)}
 
 
-def test_a_refusal_that_comes_twice_is_one() -> None:
+def test_a_duplicate_rejection_counts_once() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
     refusal = ReplicaRefused(request_number(begun), "disk")
@@ -313,14 +311,14 @@ def test_a_refusal_that_comes_twice_is_one() -> None:
     assert second == []
 
 
-def test_a_refusal_of_one_that_was_not_asked_is_nothing() -> None:
+def test_an_unsolicited_rejection_is_ignored() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
 
     assert node.receive(node.fallbacks[0], ReplicaRefused(request_number(begun), "disk")) == []
 
 
-def test_a_fallback_that_holds_as_much_as_it_may_is_replaced_by_the_next() -> None:
+def test_a_full_fallback_is_replaced_by_the_next() -> None:
     node = NodeOfFive(down=1)
     begun = node.submit(put(1, node.name, w=3))
 
@@ -332,7 +330,7 @@ def test_a_fallback_that_holds_as_much_as_it_may_is_replaced_by_the_next() -> No
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_where_nobody_is_left_to_stand_in_the_coordinator_keeps_the_hint_and_counts_nothing_for_it() -> None:
+def test_without_fallbacks_the_coordinator_stores_a_hint_that_does_not_count() -> None:
     node = NodeOfFive(down=1)
     begun = node.submit(put(1, node.name, w=3))
 
@@ -343,7 +341,7 @@ def test_where_nobody_is_left_to_stand_in_the_coordinator_keeps_the_hint_and_cou
     assert list(node.hint_backlog) == [node.others[1]]
 
 
-def test_when_a_fallback_goes_down_another_takes_its_part() -> None:
+def test_a_fallback_that_goes_down_is_replaced() -> None:
     node = NodeOfFive(down=1)
     node.submit(put(1, node.name))
 
@@ -352,7 +350,7 @@ def test_when_a_fallback_goes_down_another_takes_its_part() -> None:
     assert hint_targets(effects) == {node.fallbacks[1]: (node.others[1],)}
 
 
-def test_an_owner_that_drops_out_after_the_answer_is_kept_a_hint_for_by_the_coordinator() -> None:
+def test_the_coordinator_stores_a_hint_for_an_owner_that_fails_after_the_response() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name))
     node.receive(node.others[0], ReplicaStored(request_number(begun)))
@@ -363,8 +361,8 @@ def test_an_owner_that_drops_out_after_the_answer_is_kept_a_hint_for_by_the_coor
     assert list(node.hint_backlog) == [node.others[1]]
 
 
-def test_what_was_on_its_way_when_a_connection_broke_is_kept_a_hint_for() -> None:
-    """Nobody hears that it came; by the time that the peer is called down, the write waits for it no more."""
+def test_a_write_in_flight_on_a_broken_connection_is_hinted() -> None:
+    """The write is never acknowledged, and ends before the peer is marked down."""
     node = LoneNode()
     begun = node.submit(put(1, b"k"))
     node.receive("b", ReplicaStored(request_number(begun)))
@@ -374,7 +372,7 @@ def test_what_was_on_its_way_when_a_connection_broke_is_kept_a_hint_for() -> Non
     assert list(node.node.replica.hints.held) == ["c"]
 
 
-def test_an_owner_that_was_lost_and_stays_silent_to_the_deadline_is_kept_a_hint_for() -> None:
+def test_a_lost_owner_that_is_unresponsive_until_the_deadline_is_hinted() -> None:
     node = LoneNode()
     node.step(PeerUnreachable("c"))
     begun = node.submit(put(1, b"k"))
@@ -390,7 +388,7 @@ def test_an_owner_that_was_lost_and_stays_silent_to_the_deadline_is_kept_a_hint_
 # pw
 
 
-def test_paper_6_a_strict_write_counts_owners_only() -> None:
+def test_a_strict_write_counts_only_owners() -> None:
     node = NodeOfFive(down=1)
     begun = node.submit(put(1, node.name, pw=2))
 
@@ -402,7 +400,7 @@ def test_paper_6_a_strict_write_counts_owners_only() -> None:
 
 
 def restarted(node: LoneNode, peer: str) -> list[Effect]:
-    """What follows when the view shows that peer with a later process."""
+    """Deliver a view in which the peer has restarted, and return the effects."""
     members = tuple(
         MemberView(member(peer, generation=2, version=2), "alive", 0.0) if known.record.id == peer else known
         for known in node.view.members
@@ -410,7 +408,7 @@ def restarted(node: LoneNode, peer: str) -> list[Effect]:
     return node.step(ViewChanged(replace(node.view, number=2, members=members)))
 
 
-def test_an_acknowledgement_ends_with_the_process_that_gave_it_and_the_next_is_asked_again() -> None:
+def test_a_restart_voids_an_acknowledgement_and_the_write_is_resent() -> None:
     node = LoneNode(limits=NodeLimits(w=3))
     begun = node.submit(put(1))
     number = request_number(begun)
@@ -427,7 +425,7 @@ def test_an_acknowledgement_ends_with_the_process_that_gave_it_and_the_next_is_a
     assert [type(answer) for answer in responses(by_the_next)] == [Done]
 
 
-def test_a_hello_of_a_later_process_takes_back_what_the_earlier_has_acknowledged() -> None:
+def test_a_hello_from_a_later_process_voids_earlier_acknowledgements() -> None:
     node = LoneNode(limits=NodeLimits(w=3))
     number = request_number(node.submit(put(1)))
 
@@ -451,7 +449,7 @@ def test_an_owner_whose_connection_is_lost_has_to_acknowledge_once_more() -> Non
     assert [type(answer) for answer in responses(again)] == [Done]
 
 
-def test_who_had_acknowledged_and_is_down_is_waited_for_until_the_next_process_is_there() -> None:
+def test_an_owner_that_acknowledged_and_went_down_is_awaited_until_it_restarts() -> None:
     node = LoneNode(limits=NodeLimits(w=3))
     number = request_number(node.submit(put(1)))
     node.receive("b", ReplicaStored(number))
@@ -462,7 +460,7 @@ def test_who_had_acknowledged_and_is_down_is_waited_for_until_the_next_process_i
     assert responses(down) == []
 
 
-def test_a_put_that_is_written_over_once_more_waits_for_nobody_of_the_first_time() -> None:
+def test_a_rewritten_put_does_not_wait_for_responses_to_its_first_write() -> None:
     node = LoneNode(view(others="bcde", layout="abcde", n=5), limits=NodeLimits(w=3))
     number = request_number(node.submit(put(1)))
     node.receive("b", ReplicaStored(number))
@@ -475,7 +473,7 @@ def test_a_put_that_is_written_over_once_more_waits_for_nobody_of_the_first_time
     assert lost == [[], [], [OutcomeUnknown(request_id(1), needed=3, got=1)]]
 
 
-def test_who_stands_in_for_one_owner_does_not_make_up_for_another_whose_process_has_ended() -> None:
+def test_the_fallback_of_one_owner_does_not_compensate_for_the_exit_of_another() -> None:
     node = NodeOfFive(down=1, limits=replace(LIMITS, w=3))
     up, _ = node.others
     begun = node.submit(put(1, node.name))
@@ -505,7 +503,7 @@ def test_with_too_few_owners_up_a_strict_write_leaves_nothing_behind() -> None:
     assert (hint_targets(begun), node.store.get(node.key)) == ({}, None)
 
 
-def test_a_strict_write_is_given_up_as_soon_as_too_few_owners_are_left_however_many_hold_it() -> None:
+def test_a_strict_write_fails_once_too_few_owners_remain_despite_fallbacks() -> None:
     node = NodeOfFive()
     begun = node.submit(put(1, node.name, pw=2))
     number = request_number(begun)
@@ -517,7 +515,7 @@ def test_a_strict_write_is_given_up_as_soon_as_too_few_owners_are_left_however_m
     assert responses(second) == [OutcomeUnknown(request_id(1), 2, 1)]
 
 
-def test_a_fallback_cannot_take_a_strict_write_for_owners() -> None:
+def test_a_fallback_cannot_coordinate_a_strict_write() -> None:
     node = NodeOfFive(owning=False, down=3)
 
     assert [type(answer) for answer in responses(node.submit(put(1, node.name, pw=1)))] == [QuorumNotMet]
@@ -526,7 +524,7 @@ def test_a_fallback_cannot_take_a_strict_write_for_owners() -> None:
 # A fallback coordinates
 
 
-def test_paper_4_6_with_no_owner_in_reach_a_fallback_coordinates_and_keeps_hints_for_some_of_them() -> None:
+def test_without_reachable_owners_a_fallback_coordinates_and_stores_hints() -> None:
     node = NodeOfFive(owning=False, down=3)
 
     begun = node.submit(put(1, node.name))
@@ -538,7 +536,7 @@ def test_paper_4_6_with_no_owner_in_reach_a_fallback_coordinates_and_keeps_hints
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_a_fallback_without_room_for_a_hint_takes_nothing() -> None:
+def test_a_fallback_without_hint_capacity_rejects_a_write() -> None:
     node = NodeOfFive(owning=False, down=3, limits=NodeLimits(hint_count_max=0))
 
     begun = node.submit(put(1, node.name))
@@ -548,7 +546,7 @@ def test_a_fallback_without_room_for_a_hint_takes_nothing() -> None:
     assert (hint_targets(begun), node.store.get(node.key), node.hint_backlog) == ({}, None, {})
 
 
-def test_a_fallback_hands_a_write_on_while_an_owner_is_there() -> None:
+def test_a_fallback_forwards_a_write_while_an_owner_is_up() -> None:
     node = NodeOfFive(owning=False, down=2)
 
     begun = node.submit(put(1, node.name))
@@ -557,7 +555,7 @@ def test_a_fallback_hands_a_write_on_while_an_owner_is_there() -> None:
     assert node.store.get(node.key) is None
 
 
-def test_a_node_outside_the_layout_hands_a_write_on_to_a_fallback_where_no_owner_is_left() -> None:
+def test_a_node_outside_the_layout_forwards_to_a_fallback_if_no_owner_is_up() -> None:
     node = LoneNode(view(others="bcdef", layout="bcdef"))
     owners = node.node.placement.readers_of(node.key(b"k"))  # type: ignore[union-attr]
     node.step(ViewChanged(view(others="bcdef", layout="bcdef", number=2, down="".join(owners))))
@@ -569,14 +567,14 @@ def test_a_node_outside_the_layout_hands_a_write_on_to_a_fallback_where_no_owner
 
 
 def silent_owners(node: NodeOfFive, request: Put | Delete) -> list[Effect]:
-    """Ask this, and let each owner be silent until the node takes it over itself."""
+    """Submit a request, and let each owner time out until the node coordinates it locally."""
     node.submit(request)
     for _ in node.others:
         effects = node.advance(PATIENCE * TIMEOUT_MS)
     return effects
 
 
-def test_a_fallback_takes_over_what_no_owner_answers_as_a_further_attempt() -> None:
+def test_a_fallback_takes_over_an_unanswered_write_as_a_retry() -> None:
     node = NodeOfFive(owning=False)
     node.store_hint(node.others[0])
 
@@ -589,8 +587,8 @@ def test_a_fallback_takes_over_what_no_owner_answers_as_a_further_attempt() -> N
 
 
 @pytest.mark.parametrize("limits", [NodeLimits(hint_count_max=0), NodeLimits(peer_bytes_max=1)])
-def test_what_cannot_be_taken_over_has_an_unknown_outcome(limits: NodeLimits) -> None:
-    """An owner may have done it: *refused* would say that nobody has."""
+def test_a_write_that_cannot_be_taken_over_has_an_unknown_outcome(limits: NodeLimits) -> None:
+    """An owner may have applied the write, which a rejection would deny."""
     node = NodeOfFive(owning=False, limits=limits)
 
     effects = silent_owners(node, put(1, node.name, b"w", deadline_ms=9000))
@@ -608,8 +606,8 @@ def test_a_delete_that_cannot_be_taken_over_has_an_unknown_outcome() -> None:
     assert [type(answer) for answer in responses(effects)] == [OutcomeUnknown]
 
 
-def test_what_owners_have_no_room_for_in_their_queues_is_not_taken_over() -> None:
-    """They have too much to do, which is no reason to write it for them once more."""
+def test_a_write_dropped_by_full_owner_queues_is_not_taken_over() -> None:
+    """The owners are overloaded, and hints would add to their load."""
     node = NodeOfFive(owning=False)
     node.submit(put(1, node.name))
 
@@ -619,7 +617,7 @@ def test_what_owners_have_no_room_for_in_their_queues_is_not_taken_over() -> Non
     assert (replica_recipients(effects), hint_targets(effects), node.hint_backlog) == ([], {}, {})
 
 
-def test_what_was_on_its_way_to_owners_whose_connections_broke_is_taken_over() -> None:
+def test_a_write_in_flight_on_broken_owner_connections_is_taken_over() -> None:
     node = NodeOfFive(owning=False)
     node.submit(put(1, node.name))
 
@@ -629,8 +627,8 @@ def test_what_was_on_its_way_to_owners_whose_connections_broke_is_taken_over() -
     assert responses(effects) == []
 
 
-def test_silent_owners_that_nobody_suspects_have_a_tenth_of_their_writes_taken_over() -> None:
-    """They are slow, not gone: to write once more, and to hold it for all of them, would load them further."""
+def test_a_tenth_of_writes_to_unresponsive_unsuspected_owners_are_taken_over() -> None:
+    """The owners are only slow, and a second write with hints would add to their load."""
     node = NodeOfFive(owning=False)
     puts = 200
     for number in range(puts):
@@ -665,7 +663,7 @@ def test_the_answer_of_an_owner_that_was_replaced_may_come_at_any_time() -> None
     assert node.busy == {}
 
 
-def test_an_answer_forwarded_by_one_that_was_not_asked_is_nothing() -> None:
+def test_an_unsolicited_forwarded_response_is_ignored() -> None:
     node = NodeOfFive(owning=False)
     begun = node.submit(put(1, node.name))
     ((to, forward),) = sent(begun, Forward)
