@@ -62,7 +62,7 @@ class ConditionFailed(RequestError):
     """
 
     def __init__(self, context: bytes) -> None:
-        super().__init__("the condition does not hold: read the key and decide anew; nothing was written")
+        super().__init__("the condition failed, so nothing was written: read the key again before retrying")
         self.context = context
 
 
@@ -71,7 +71,7 @@ class OutcomeUnknown(RequestError):
 
     def __init__(self, needed: int, got: int) -> None:
         known = f"{got} of {needed} replicas confirmed the write in time"
-        lost = "nobody has confirmed the write: the node that had it may have ended, or the key is changing hands"
+        lost = "no replica confirmed the write (its coordinator may have stopped, or the key is being rebalanced)"
         super().__init__(f"outcome unknown: {known if got else lost}; read before retrying")
         self.needed = needed
         self.got = got
@@ -86,11 +86,11 @@ class Overloaded(RequestError):
 
     def __init__(self, retry_after_ms: int, reason: str = "") -> None:
         """Build the message. `reason` replaces the default text, which describes the nodes' request limit."""
-        of_nodes = (
-            f"the nodes work on as much as they may (limits.requests_max): try again in {retry_after_ms} ms, and send "
-            "fewer at a time (put_many and get_many see to that)"
+        default = (
+            f"the nodes are at their request limit (limits.requests_max); retry in {retry_after_ms} ms with fewer "
+            "concurrent requests, or use put_many and get_many, which limit concurrency"
         )
-        super().__init__(f"overloaded, nothing was done: {reason or of_nodes}")
+        super().__init__(f"overloaded, the request had no effect: {reason or default}")
         self.retry_after_ms = retry_after_ms
 
 

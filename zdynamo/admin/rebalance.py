@@ -136,17 +136,17 @@ def in_words(change: Change, *, counted: bool = True) -> str:
     """Summarize a rebalance and its blockers in one line. If `counted`, include the transfer counts."""
     said = []
     if change.stage == "due":
-        said.append("the owners are about to change")
+        said.append("rebalancing is about to start")
     elif change.stage == "clearing":
-        said.append(f"{change.left_over} partitions and {change.hints} hints left to bring home")
+        said.append(f"{change.left_over} partitions and {change.hints} hints left to hand off")
     elif counted:
-        said.append(f"{change.moved} of {change.copies} partitions taken over")
+        said.append(f"{change.moved} of {change.copies} partition replicas transferred")
     if change.takers:
-        said.append(f"{_listed(change.takers)} take{'s' * (len(change.takers) == 1)} over")
+        said.append(f"receiving: {_listed(change.takers)}")
     if change.leavers:
-        said.append(f"{_listed(change.leavers)} leave{'s' * (len(change.leavers) == 1)}")
+        said.append(f"leaving: {_listed(change.leavers)}")
     if change.waits_for:
-        said.append(f"waits for {_listed(map(_absent, change.waits_for))}")
+        said.append(f"waiting for {_listed(map(_absent, change.waits_for))}")
     return "; ".join(said)
 
 
@@ -194,7 +194,8 @@ def _lacking(node: NodeId, copies: int, snapshot: ClusterSnapshot) -> int:
 
 def _absent(absentee: Blocker) -> str:
     minutes = (absentee.for_ms or 0) // 60_000
-    return f"{absentee.name} ({absentee.state}{f' for {minutes} min' if minutes else ''})"
+    state = "not responding" if absentee.state == "silent" else absentee.state
+    return f"{absentee.name} ({state}{f' for {minutes} min' if minutes else ''})"
 
 
 def _listed(names: Iterable[str]) -> str:

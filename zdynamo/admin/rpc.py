@@ -35,7 +35,7 @@ def ask(address: str, question: Callable[[bytes], ClientRequest], kind: type[Ans
     answer = answer_of(address, question, deadline_ms)
     if isinstance(answer, kind):
         return answer
-    raise Refused(f"{address} answers: {getattr(answer, 'reason', answer)}")
+    raise Refused(f"{address} refused the request: {getattr(answer, 'reason', answer)}")
 
 
 def answer_of(address: str, question: Callable[[bytes], ClientRequest], deadline_ms: int) -> ClientAnswer:
@@ -72,7 +72,7 @@ def _answered(
                     if answer.request == request:
                         return answer, used[ready]
     raise Unreachable(
-        f"{address} does not answer within {deadline_ms} ms: check that a node is running, that this is its client "
+        f"{address} did not respond within {deadline_ms} ms: check that a node is running, that this is its client "
         "port and not its HTTP port, and whether it requires a token"
     )
 
@@ -98,7 +98,7 @@ def leads_to(address: str, deadline_ms: int) -> str:
     names = NameResolver()
     while not (endpoints := names.endpoints(address)):
         if not select.select([names.fd], [], [], max(0.0, give_up - time.monotonic()))[0]:
-            raise Unreachable(f"the host of {address} is not known within {deadline_ms} ms: look at the name server")
+            raise Unreachable(f"the host of {address} was not resolved within {deadline_ms} ms: check the DNS server")
         for found in names.news():
             if found.problem:
                 raise Unreachable(found.problem)

@@ -41,9 +41,7 @@ def bars_to_removal(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViola
         found.append(SafetyViolation("no other owner is up and has all its data", last))
     if not layout.may_change(up, snapshot.topology.removed):
         found.append(
-            SafetyViolation(
-                "a majority of the owners has to be up to give its partitions to others", [*range(len(readers))]
-            )
+            SafetyViolation("a majority of the owners must be up to reassign partitions", [*range(len(readers))])
         )
     return found
 
@@ -79,6 +77,6 @@ def _quorums(snapshot: ClusterSnapshot) -> tuple[tuple[int, str], tuple[int, str
     told, buckets = [each.statistics for each in snapshot.descriptions.values()], snapshot.topology.buckets
     reads = [(1, ""), *((each.r, "") for each in told)]
     writes = [(1, ""), *((each.w, "") for each in told)]
-    reads += [(max(each.r, each.pr), f" of bucket {each.name}") for each in buckets]
-    writes += [(max(each.w, each.pw), f" of bucket {each.name}") for each in buckets]
+    reads += [(max(each.r, each.pr), f" in bucket {each.name}") for each in buckets]
+    writes += [(max(each.w, each.pw), f" in bucket {each.name}") for each in buckets]
     return max(reads, key=lambda each: each[0]), max(writes, key=lambda each: each[0])

@@ -93,7 +93,7 @@ async def create_backup(
             _prune(folder, made, keep)
             return made
     except Timeout:
-        raise BackupError(f"another backup is being made in {folder}: wait for it") from None
+        raise BackupError(f"another backup is in progress in {folder}: wait for it to finish") from None
     except OSError as error:
         raise BackupError(
             f"{folder} cannot be written ({error.strerror or error}): fix the cause, and repeat the backup"
@@ -194,8 +194,8 @@ class _BackupWriter:
             whole = {each.id for each in told if not each.counters.get("partitions.recovering", 0)}
             if (missing := needed(topology, whole, w)) and not allow_partial:
                 raise BackupError(
-                    f"without {', '.join(missing)} keys might be missing: "
-                    "wait until they have recovered, or pass --partial"
+                    f"the backup could miss keys stored on {', '.join(missing)}: "
+                    "wait until those nodes are up and have recovered, or pass --partial"
                 )
             try:
                 await asyncio.gather(*(self._step(node, "hold") for node in there))
@@ -212,7 +212,7 @@ class _BackupWriter:
             if all(cluster.is_current(each) and not is_outdated(there, each) for each in topologies):
                 return cluster, there, made, bool(missing)
             reason = "a member, the layout or the feature level changed during every attempt"
-        raise BackupError(f"no checkpoints of all nodes could be made at the same time: {reason}")
+        raise BackupError(f"cannot checkpoint all nodes at the same time: {reason}")
 
     async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> Files:
         """Run one checkpoint step on a node and return the files that it lists, or raise RequestError."""
@@ -230,7 +230,7 @@ class _BackupWriter:
         copied: Copied = {}
         for file in files:
             if not is_name(file.name):
-                raise BackupError(f"{node.name} has a file with the name {file.name!r}: it is not a node to be trusted")
+                raise BackupError(f"{node.name} reported the unsafe file name {file.name!r}: it may be compromised")
             target = draft / node.id / file.name
             copied[file.name] = await self._linked(node, file, target) or await self._fetched(node, file, target)
             (draft / f"{node.id}{PROGRESS}").write_bytes(msgspec.json.encode(copied))
@@ -264,7 +264,7 @@ class _BackupWriter:
                 request = ReadCheckpoint(UNSENT, "", self._id, file.name, read)
                 data = answer_of(await self._client.ask(request, at=node.addresses.client), CheckpointPart).data
                 if not data:
-                    raise BackupError(f"{node.name} has less of {file.name} than it said: look at its disk")
+                    raise BackupError(f"{node.name} sent a truncated copy of {file.name}: check its disk")
                 opened.write(data)
                 digest.update(data)
                 read += len(data)

@@ -68,7 +68,7 @@ def parse_line(line: bytes) -> Stored:
     try:
         given = msgspec.json.decode(line, type=KeyLine)
         if given.value is not UNSET and given.siblings:
-            raise ValueError("it has a value and siblings: leave one of them out")
+            raise ValueError('the line has both "value" and "siblings": remove one')
         siblings = [(each.type, _stored(each.type, each.value), each.expires_ms) for each in given.siblings]
         if not given.context:  # A line from `dump` has a context, and is restored exactly even if it is unreadable.
             for content_type, value, _ in siblings:
@@ -76,7 +76,7 @@ def parse_line(line: bytes) -> Stored:
         if given.value is not UNSET:
             siblings = [(*encode_value(given.value), -1)]
         if not siblings:
-            raise ValueError("it has no value")
+            raise ValueError('the line has no "value"')
         return Stored(check_bucket(given.bucket), check_key(key_of(given.key)), siblings)
     except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
         raise ValueError(str(error)) from None
@@ -139,12 +139,12 @@ def _stored(content_type: str, value: Any) -> bytes:
     if content_type == MSGPACK:
         return bytes(msgpack.packb(value, use_bin_type=True))
     if not isinstance(value, str):
-        raise ValueError(f'a value of the type "{content_type}" is text, or {{"{BYTES}": ...}}')
+        raise ValueError(f'a value of type "{content_type}" must be a string or {{"{BYTES}": ...}}')
     return value.encode()
 
 
 def _bytes(coded: Any) -> bytes:
     """Decode a `{"base64": ...}` object, or raise ValueError."""
     if not isinstance(coded, dict) or coded.keys() != {BYTES} or not isinstance(coded[BYTES], str):
-        raise ValueError(f'a key is text, or {{"{BYTES}": ...}}')
+        raise ValueError(f'a key must be a string or {{"{BYTES}": ...}}')
     return base64.b64decode(coded[BYTES], validate=True)

@@ -59,9 +59,9 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
         """Return the one backed-up member with this name, ID or address, or raise BackupError."""
         named = [each for each in self.there if called in (each.name, each.id, each.addresses.client)]
         if len(named) != 1:
-            problem = "several nodes are called" if named else "it has no node"
+            problem = "the backup has several nodes named" if named else "the backup has no node"
             raise BackupError(
-                f"{problem} {called}: it has {', '.join(f'{each.name} ({each.id})' for each in self.there)}"
+                f"{problem} {called}: use one of {', '.join(f'{each.name} ({each.id})' for each in self.there)}"
             )
         return named[0]
 
@@ -95,13 +95,13 @@ def read_manifest(folder: Path) -> tuple[Path, Manifest]:
             try:
                 return path, _read(path / NAME)  # This succeeds only if the backup was published just now.
             except BackupError as error:
-                hint = f"; to use the newest readable backup, name {newest}" if newest else ""
+                hint = f"; to use the newest readable backup, pass {newest}" if newest else ""
                 raise BackupError(f"{error}{hint}") from None
     if newest:
         return newest, readable[newest]
     if folder.suffix == UNFINISHED or any(folder.glob(f"*{UNFINISHED}")):
-        raise BackupError(f"{folder} was cut off, it has no {NAME}: make it again")
-    raise BackupError(f"{folder} is not a backup, it has no {NAME}: name the folder that zdynamo backup was given")
+        raise BackupError(f"{folder} is an incomplete backup (no {NAME}): run zdynamo backup again")
+    raise BackupError(f"{folder} is not a backup (no {NAME}): pass the directory that zdynamo backup wrote to")
 
 
 def backups_in(folder: Path) -> list[tuple[Path, Manifest]]:

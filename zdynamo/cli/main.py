@@ -73,7 +73,7 @@ class LazyCommands(TyperGroup):
                 alone.command(cmd_name, context_settings={"allow_extra_args": cmd_name in SEVERAL})(function)
             self.commands[cmd_name] = typer.main.get_command(alone)
         if cmd_name in CALLED_ELSEWHERE:
-            raise WrongUsage(f"there is no verb {cmd_name}: use {CALLED_ELSEWHERE[cmd_name]}")
+            raise WrongUsage(f"unknown command {cmd_name}: use {CALLED_ELSEWHERE[cmd_name]}")
         return self.commands.get(cmd_name)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
@@ -114,7 +114,7 @@ def program(
 def run() -> None:
     """Run the command in `sys.argv`, flush the output and exit."""
     if not _has_output():
-        print("zdynamo: standard output is closed: give it a file, or /dev/null", file=sys.stderr)
+        print("zdynamo: standard output is closed: redirect it to a file or to /dev/null", file=sys.stderr)
         sys.exit(FAILED)
     end_as_interrupted()
     code = main(sys.argv[1:])
@@ -185,7 +185,7 @@ def _usage(error: Exception, arguments: list[str]) -> str:
     if unknown and context and KEYED & {param.name for param in context.command.params}:
         place = next((at for at, argument in enumerate(arguments) if argument.startswith(unknown[1])), len(arguments))
         meant = shlex.join(["zdynamo", *arguments[:place], "--", *arguments[place:]])
-        return f"no such option: {unknown[1]}: if it is no option, write {meant}"
+        return f"no such option: {unknown[1]}: to pass it as a key or value, run {meant}"
     return f"{message[:1].lower()}{message[1:]}{see}"
 
 

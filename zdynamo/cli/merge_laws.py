@@ -75,7 +75,7 @@ class Trial:
         try:
             merged, again = self._merge(a, b), self._merge(a, b)
             if not same(merged, again):
-                return f"{self._call(a, b)} gives {shown(merged)}, and when it is called again {shown(again)}"
+                return f"{self._call(a, b)} returns {shown(merged)}, but a second call returns {shown(again)}"
             self._merge(merged, c)
             self._merge(a, self._merge(b, c))
         except InvalidMergeFunction as unfit:
@@ -94,7 +94,7 @@ class Trial:
             return ""
         words = {letter: shown(value) for letter, value in given.items()}
         first, second = (spelled(side, words, self._name) for side in (left, right))
-        return f"{first} gives {shown(one)}, but {second} gives {shown(other)}"
+        return f"{first} returns {shown(one)}, but {second} returns {shown(other)}"
 
     def takes(self, one: Any, other: Any) -> bool:
         try:
@@ -109,7 +109,7 @@ class Trial:
             merged = self._merge(value, value)
         except InvalidMergeFunction:
             return ""
-        return "" if same(merged, value) else f"{self._call(value, value)} gives {shown(merged)}"
+        return "" if same(merged, value) else f"{self._call(value, value)} returns {shown(merged)}"
 
     def _evaluated(self, term: Term, given: dict[str, Any]) -> Any:
         return given[term] if isinstance(term, str) else self._merge(*(self._evaluated(each, given) for each in term))
@@ -125,12 +125,10 @@ class Trial:
         try:
             stored = decode_value(*encode_value(merged))
         except (TypeError, Malformed) as error:
-            raise InvalidMergeFunction(f"{call} gives {shown(merged)}: {one_line(error)}") from None
+            raise InvalidMergeFunction(f"{call} returns {shown(merged)}: {one_line(error)}") from None
         for before, after in zip((one, other), given, strict=True):
             if not same(before, after):
-                raise InvalidMergeFunction(
-                    f"{call} changes its arguments: {shown(before)} is {shown(after)} afterwards"
-                )
+                raise InvalidMergeFunction(f"{call} modifies its arguments: {shown(before)} becomes {shown(after)}")
         return stored
 
     def _call(self, one: Any, other: Any) -> str:
@@ -148,13 +146,13 @@ def check(function: MergeFunction, name: str, samples: list[Any], examples: int)
     values = _values(function, trial, samples)
     each = -(-examples // len(values))
     found, broken = _breaking(trial.misbehaves, 3, values, each)
-    says = "answers with what can be stored, always the same, and leaves its arguments alone"
+    says = "is deterministic, returns a storable value and does not modify its arguments"
     verdicts = [Verdict(WELL_BEHAVED, says, not broken, broken, found)]
     unsure = None if broken else True
     for law, sides in LAWS.items():
         arity = 3 if "c" in spelled(sides[0]) else 2
         found, broken = _breaking(partial(trial.breaks, law), arity, values, each)
-        says = " is ".join(map(spelled, sides))
+        says = " equals ".join(map(spelled, sides))
         verdicts.append(Verdict(law, says, False if broken else unsure, broken, found))
     report = Report(list(values), verdicts, "")
     return report._replace(normal_form=_breaking(trial.changes, 1, values, each)[1]) if report.holds else report
@@ -179,7 +177,7 @@ def shown(value: Any) -> str:
 
 def _check_callable(function: MergeFunction, name: str) -> None:
     if any(inspect.iscoroutinefunction(called) for called in (function, getattr(function, "__call__", None))):  # noqa: B004
-        raise MergeFunctionError(f"{name} is async, and clients do not await it: make it a plain function")
+        raise MergeFunctionError(f"{name} is async, but clients do not await merge functions: define it with def")
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):  # Some builtins have no signature.
@@ -187,9 +185,7 @@ def _check_callable(function: MergeFunction, name: str) -> None:
     try:
         signature.bind(None, None)
     except TypeError as error:
-        raise MergeFunctionError(
-            f"{name} is called with two values, as {name}(a, b), and that fails: {error}"
-        ) from None
+        raise MergeFunctionError(f"{name} must accept two values, as in {name}(a, b): {error}") from None
 
 
 def _values(function: MergeFunction, trial: Trial, samples: list[Any]) -> dict[str, Values]:
@@ -215,7 +211,7 @@ def _breaking(
     for strategy in values.values():
         found = _smallest(lambda *drawn: bool(words(*drawn)), arity, strategy, examples)
         if found:
-            return found, words(*found) or "it does not answer the same every time"
+            return found, words(*found) or "the function is not deterministic"
     return (), ""
 
 

@@ -92,9 +92,7 @@ def of_type(hint: Any) -> Values:
         return st.dictionaries(key, item, max_size=SIZE_MAX)
     if typing.is_typeddict(hint):
         return st.fixed_dictionaries({name: of_type(each) for name, each in typing.get_type_hints(hint).items()})
-    raise MergeFunctionError(
-        f"it takes {_name(hint)}, which clients do not store: give values that it merges by --like"
-    )
+    raise MergeFunctionError(f"clients cannot store the parameter type {_name(hint)}: pass sample values with --like")
 
 
 def like(samples: Sequence[Any]) -> Values:

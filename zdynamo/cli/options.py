@@ -127,7 +127,7 @@ def member_called(name: str, topology: "Topology") -> "MemberView":
     if len(called) == 1:
         return called[0]
     if called:
-        raise typer.BadParameter(f"several nodes are called {name}: use an id of zdynamo members", param_hint="NODE")
+        raise typer.BadParameter(f"several nodes are named {name}: use an ID from zdynamo members", param_hint="NODE")
     names = ", ".join(member.record.name for member in members)
     raise typer.BadParameter(f"there is no node {name!r}: use one of {names}", param_hint="NODE")
 
@@ -137,9 +137,9 @@ def parse_json(text: str | bytes, option: str) -> Any:
     try:
         return json.loads(text, parse_constant=_no_number)
     except RecursionError:
-        raise typer.BadParameter("no JSON that can be read: it is nested too deeply", param_hint=option) from None
+        raise typer.BadParameter("the JSON is nested too deeply", param_hint=option) from None
     except ValueError as error:
-        raise typer.BadParameter(f"no JSON: {error}", param_hint=option) from None
+        raise typer.BadParameter(f"not valid JSON: {error}", param_hint=option) from None
 
 
 def _no_number(name: str) -> None:

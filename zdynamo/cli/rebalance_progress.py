@@ -33,7 +33,7 @@ def watch(client: "Client", is_done: Callable[[Topology], bool], doing: str, tim
         while not is_done(topology := client.topology(deadline_ms=timeout_ms)):
             change = change_of(take_snapshot(client, timeout_ms, ANSWER_MS))
             if change is None and time.monotonic() > seen_s + IDLE_SECONDS:
-                raise Refused(f"{doing}: nothing comes of it, somebody has wished otherwise (see zdynamo status)")
+                raise Refused(f"{doing}: the change was cancelled by another membership request; see zdynamo status")
             if change is not None:
                 seen_s = time.monotonic()
                 update(total=change.copies or None, completed=change.moved, description=in_words(change, counted=False))

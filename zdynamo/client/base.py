@@ -71,7 +71,7 @@ class BaseClient:
         self._closed = False
         self._addresses = parse_addresses(_flatten(addresses) if addresses else (os.environ.get(NODES_VARIABLE, ""),))
         if not self._addresses:
-            raise ValueError('give the public address of at least one node, such as "127.0.0.1:7400"')
+            raise ValueError('pass the public address of at least one node, such as "127.0.0.1:7400"')
         self._deadline_ms = check_deadline(deadline_ms)
         self._cluster = cluster
         self._hedge_after_ms = check_hedge(hedge_after_ms)
@@ -103,7 +103,7 @@ class BaseClient:
         Raises: TypeError if the client has `inproc://` addresses.
         """
         if any(address.startswith("inproc:") for address in self._addresses):
-            raise TypeError("cannot pickle a client with inproc:// addresses: they lead nowhere in another process")
+            raise TypeError("cannot pickle a client with inproc:// addresses: other processes cannot reach them")
         return {**self._unopened(), "_context": None, "_tracing": bool(self._tracing)}
 
     def _unopened(self) -> dict[str, Any]:
@@ -164,7 +164,7 @@ def _flatten(addresses: Sequence[str | Sequence[str]]) -> list[str]:
     texts = []
     for address in (item for each in addresses for item in (each if isinstance(each, list | tuple) else [each])):
         if not isinstance(address, str):
-            raise TypeError(f'an address is a str such as "127.0.0.1:7400", not {type(address).__name__}')
+            raise TypeError(f'an address must be a str such as "127.0.0.1:7400", not {type(address).__name__}')
         texts.append(address)
     return texts
 
@@ -180,4 +180,4 @@ def _wall_ms() -> int:
 def _check_installed() -> None:
     """Raise ImportError if OpenTelemetry is not installed."""
     if find_spec("opentelemetry") is None:
-        raise ImportError("tracing needs OpenTelemetry: pip install 'zdynamo[otel]', or leave tracing out")
+        raise ImportError("tracing needs OpenTelemetry: pip install 'zdynamo[otel]', or omit the tracing argument")

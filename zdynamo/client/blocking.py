@@ -159,7 +159,7 @@ class Client(BaseClient):
 
     def _submit(self, submission: Submission[T]) -> Future[T]:
         driver, future = self._begin(submission), CallFuture(submission.deadline_ms)
-        assert isinstance(driver, IoThread), "a blocking client has no other"
+        assert isinstance(driver, IoThread), "a blocking client always uses an IoThread"
         submission.completion = partial(driver.futures.put, future, submission.read)
         driver.tell(submission)
         return future

@@ -21,7 +21,7 @@ OCTETS = ""
 TEXT = "text/plain"
 MSGPACK = "application/msgpack"
 
-BIGGER = "an int beyond 64 bits"
+BIGGER = "an int exceeds 64 bits"
 NESTED_MAX = 100  # Maximum nesting depth of lists and dicts, so that every reader can decode and display a value.
 NESTING = {list, dict}
 
@@ -83,8 +83,8 @@ class Value(Struct, frozen=True):
 def no_resolver(siblings: list[Any]) -> NoReturn:
     """Raise SiblingsFound. This is the default resolver."""
     raise SiblingsFound(
-        f"{len(siblings)} siblings from concurrent writes: look at .siblings and put the value that settles it with "
-        "context=found.context, or give a resolver"
+        f"{len(siblings)} siblings from concurrent writes: merge .siblings and put the result with "
+        "context=found.context, or pass a resolver"
     )
 
 
@@ -128,7 +128,7 @@ def check_nesting(data: Any) -> None:
             return
         nested = [part.values() if type(part) is dict else part for part in parts if type(part) in NESTING]
         parts = list(chain.from_iterable(nested))
-    raise ValueError(f"it has more than {NESTED_MAX} lists or dicts in each other")
+    raise ValueError(f"lists and dicts are nested more than {NESTED_MAX} levels deep")
 
 
 def decode_value(content_type: str, stored: bytes) -> Any:
@@ -159,5 +159,5 @@ def _reason(error: Exception) -> str:
     if isinstance(error, OverflowError):
         return BIGGER
     if isinstance(error, UnicodeError):
-        return "text with lone surrogates"
+        return "a string contains lone surrogates"
     return str(error).splitlines()[0] if str(error) else type(error).__name__

@@ -52,7 +52,7 @@ class MembershipV1(Struct, frozen=True):
         if not self.cluster:
             return SavedMembership(self.node, generation=self.epoch)
         if self.constants is None:
-            raise ValueError("the constants of its cluster are missing")
+            raise ValueError("the cluster's fixed settings are missing")
         constants = Constants(*self.constants[:4])
         layout = self._layout(constants, founder=self.constants[4])
         return SavedMembership(
@@ -63,7 +63,7 @@ class MembershipV1(Struct, frozen=True):
         if self.layout is None:
             founders = [record.in_layout for record in self.records if record.id == founder]
             if not founders:
-                raise ValueError("the founder of its cluster is not a member")
+                raise ValueError("the node that bootstrapped the cluster is not a member")
             return first_layout(founders, constants)
         number, digest, members = self.layout
         if digest != xxhash.xxh3_64_intdigest(msgpack.encode((number, members))):

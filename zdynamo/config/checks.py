@@ -23,19 +23,19 @@ def problems_of(config: Config) -> Iterator[str]:
     yield from _quorum_problems("quorum.r", quorum.r, cluster.n)
     yield from _quorum_problems("quorum.w", quorum.w, cluster.n)
     if cluster.replace and not cluster.seeds:
-        yield f"cluster.replace is {cluster.replace}, and no seed is given: name a member of its cluster with --seed"
+        yield f"cluster.replace is {cluster.replace}, but no seed is set: pass --seed with a member's address"
     if not node.host:
-        yield "node.host is empty: set it to the host that others reach this node at, such as 127.0.0.1"
+        yield "node.host is empty: set it to the host that clients and peers connect to, such as 127.0.0.1"
     for key, host in {"node.host": node.host, "node.bind": node.bind}.items():
         if not host.startswith(("ipc://", "inproc://")) and ("://" in host or "]:" in host or host.count(":") == 1):
-            yield f"{key} is {host}, but a host has no scheme or port: set the port with node.port (--port)"
+            yield f"{key} is {host}, but must not include a scheme or port: set the port with node.port (--port)"
     yield from _security_problems(config)
     yield from _port_problems(node)
     url = tracing.endpoint
     if url and not (url.startswith(("http://", "https://")) and url.partition("://")[2].strip("/")):
         yield f"tracing.endpoint is {url!r}: write it as a URL, such as http://127.0.0.1:4318"
     if len(config.buckets) > BUCKETS_MAX:
-        yield f"[buckets] has {len(config.buckets)} tables: there may be {BUCKETS_MAX}"
+        yield f"[buckets] has {len(config.buckets)} tables: use at most {BUCKETS_MAX}"
     for name, rules in config.buckets.items():
         yield from _bucket_problems(table_of(name), name, rules, cluster.n)
 
@@ -50,13 +50,12 @@ def _security_problems(config: Config) -> Iterator[str]:
     if not security.keys or PLAIN in security.keys:
         for key, host in beyond.items():
             yield (
-                f"{key} is {host}, beyond loopback: make a key with zdynamo keygen and set security.keys (--key), or "
-                "node.insecure = true (--insecure) if the network is trusted"
+                f"{key} is {host}, which is not a loopback address: run zdynamo keygen and set security.keys (--key), "
+                "or set node.insecure = true (--insecure) on a trusted network"
             )
     elif node.http != "off" and not security.http_certificate:
         yield (
-            'node.http would show tokens to the network: set security.http_certificate, or node.http = "off" '
-            "(--http=off)"
+            'node.http would send tokens unencrypted: set security.http_certificate, or node.http = "off" (--http=off)'
         )
 
 
@@ -91,13 +90,13 @@ def _port_problems(node: NodeSettings) -> Iterator[str]:
         if port > 65535:
             yield f"node.{key} would be {port} (node.port + {step}): set it, or lower node.port"
         if port in taken:
-            yield f"node.{key} is {port}, and so is node.{taken[port]}: give each its own port"
+            yield f"node.{key} is {port}, the same as node.{taken[port]}: use different ports"
         taken[port] = key
 
 
 def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> Iterator[str]:
     if not 0 < len(name.encode()) <= BUCKET_BYTES_MAX:
-        yield f"[{table}]: the name of a bucket has 1 to {BUCKET_BYTES_MAX} bytes"
+        yield f"[{table}]: a bucket name must have 1 to {BUCKET_BYTES_MAX} bytes"
     for key in ("r", "w", "pr", "pw"):
         yield from _quorum_problems(f"{table}.{key}", getattr(rules, key), n)
     way, _, function = rules.conflict.partition(":")

@@ -73,7 +73,7 @@ def config_of(tables: Mapping[str, Any], source: str = "") -> Config:
 def _rules(name: str, table: object, source: str) -> BucketSettings:
     """Convert a bucket's table to BucketSettings, or raise ConfigError."""
     if not isinstance(table, dict):
-        raise ConfigError(f"{source}{table_of(name)} is not a table: the rules of a bucket stand under [buckets.NAME]")
+        raise ConfigError(f"{source}{table_of(name)} is not a table: put bucket settings under [buckets.NAME]")
     rules = _normalize_all(BUCKETS, table, source + table_of(name))
     return _converted(rules, BucketSettings, table=table_of(name), source=source)
 
@@ -88,7 +88,7 @@ def _normalize(name: str, section: str, key: str, value: Any) -> Any:
     try:
         return normalize(section, key, value)
     except ValueError as error:
-        shown = "wrong" if is_list(kinds(section)[key]) else f"{value!r:.80}"  # The error of a list names the item.
+        shown = "invalid" if is_list(kinds(section)[key]) else f"{value!r:.80}"  # The error of a list names the item.
         raise ConfigError(f"{name} is {shown}: {error}") from None
 
 
@@ -102,7 +102,7 @@ def _from_file(path: Path) -> dict[str, dict[str, Any]]:
         raise ConfigError(f"{path} cannot be read ({error}): pass --config a readable UTF-8 file") from None
     for section, keys in loaded.items():
         if not isinstance(keys, dict):
-            raise ConfigError(f"{path}: {section} stands outside a section: put it under one of {_sections()}")
+            raise ConfigError(f"{path}: {section} is outside a section: put it under one of {_sections()}")
     return loaded
 
 
@@ -119,12 +119,12 @@ def _from_environment(environment: Mapping[str, str]) -> Iterator[Override]:
             continue
         section, _, key = name.removeprefix(ENVIRONMENT_PREFIX).lower().partition("_")
         if section == BUCKETS:
-            raise ConfigError(f"{name}: buckets are set in the file alone, in a table [buckets.NAME] each")
+            raise ConfigError(f"{name}: bucket settings cannot be set in the environment; use [buckets.NAME] in a file")
         if key not in kinds(section):
             if not _resembles_setting(name.removeprefix(ENVIRONMENT_PREFIX).lower()):
                 continue
             form = f"{ENVIRONMENT_PREFIX}SECTION_KEY"
-            raise ConfigError(f"{name} names no setting: the form is {form}, see docs/reference/configuration.md")
+            raise ConfigError(f"{name} is not a setting: use the form {form}; see docs/reference/configuration.md")
         yield _override(name, section, key, text)
 
 
@@ -163,8 +163,8 @@ def _teach(problem: str, table: str) -> str:
     if what.startswith(UNKNOWN):
         unknown = what.removeprefix(UNKNOWN).strip("`")
         if not section:
-            return f"[{unknown}] is not a section: there are {_sections()}"
-        return f"{named}.{unknown} is not a setting: [{named}] knows {', '.join(kinds(section))}"
+            return f"[{unknown}] is not a section: use one of {_sections()}"
+        return f"{named}.{unknown} is not a setting: [{named}] accepts {', '.join(kinds(section))}"
     if not key:
         return f"{named or 'the file'}: {_lowered(what)}"
     return f"{named}.{key}: {_lowered(what)}, {_example(section, key)}"

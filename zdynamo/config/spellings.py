@@ -59,7 +59,7 @@ def _normalize_list(setting: str, value: Any) -> Any:
             raise ValueError("separate the items with commas, without brackets and quotes")
         value = values.parse_list(value)
         if not value and setting == "security.keys":  # An unset shell variable must not disable encryption.
-            raise ValueError("name the key file, or write none for no encryption")
+            raise ValueError("specify the key file, or none to disable encryption")
     if not isinstance(value, list | tuple) or not all(isinstance(item, str) for item in value):
         return value
     match setting:

@@ -92,7 +92,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         first = min(FILL_IN_FLIGHT, len(self._keys))
         errors = Counter(self.measure("put", first, requests=first).errors)
         if errors.total() == first:
-            raise WarmUpFailed(f"none of the first {first} puts could be done: {', '.join(errors)}")
+            raise WarmUpFailed(f"the first {first} puts all failed: {', '.join(errors)}")
         if others := len(self._keys) - first:
             errors.update(self.measure("put", FILL_IN_FLIGHT, requests=others).errors)
         self.measure("get", FILL_IN_FLIGHT, requests=len(self._keys))

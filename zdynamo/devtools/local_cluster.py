@@ -91,7 +91,7 @@ class Child:
         lines = [line for line in self._said().splitlines() if line.strip()]
         errors = [line.removeprefix("zdynamo: ") for line in lines if line.startswith("zdynamo: ")]
         spoken = [line for line in lines if not line.startswith("{")]  # Skip structured log events.
-        return (errors or spoken or lines or ["it said nothing"])[-1]
+        return (errors or spoken or lines or ["the log is empty"])[-1]
 
     def _said(self) -> str:
         """Return the log output since the latest start."""
@@ -160,10 +160,12 @@ class LocalCluster:
         while waiting:
             waiting = [child for child in waiting if not self._is_ready(child)]
             for child, code in self.ended():  # Checked last, because another process may respond at its address.
-                raise ClusterFailed(f"node {child.name} ended with {code}: {child.last_words()} (log: {child.log})")
+                raise ClusterFailed(
+                    f"node {child.name} exited with code {code}: {child.last_words()} (log: {child.log})"
+                )
             if give_up and waiting and time.monotonic() > give_up:
                 logs = ", ".join(str(child.log) for child in waiting)
-                raise ClusterFailed(f"not all nodes see each other after {within_seconds:.0f} s, look into {logs}")
+                raise ClusterFailed(f"the nodes did not form a cluster within {within_seconds:.0f} s: see {logs}")
 
     def silent_over_http(self, within_seconds: float) -> list[Child]:
         """Return the nodes that do not respond over HTTP within the timeout."""
@@ -209,7 +211,9 @@ def check_ports(nodes: int, port: int) -> None:
     Otherwise the responses of another cluster could be mistaken for this one's.
     """
     for taken in (number for number in _ports(nodes, port) if not _is_free(number)):
-        raise ClusterFailed(f"port {taken} on {HOST} is in use: choose other ports with --port, or stop what uses it")
+        raise ClusterFailed(
+            f"port {taken} on {HOST} is in use: choose other ports with --port, or stop the process that uses it"
+        )
 
 
 def node_names(folder: Path, count: int | None) -> list[str]:
@@ -266,7 +270,7 @@ def free_ports(nodes: int) -> int:
             _guards.append((time.monotonic(), guards))
             return base
         _let_go(guards)
-    raise ClusterFailed("no free ports found on this machine: stop something, or use --node with a running cluster")
+    raise ClusterFailed("no free ports found on this machine: free some ports, or use --node with a running cluster")
 
 
 def _guarded(nodes: int, base: int) -> list[int]:

@@ -61,7 +61,7 @@ class AppState:
     def hold(self, count: int) -> None:
         """Reserve `count` bytes for a request body. Raises: Problem if the budget is exhausted."""
         if self.bodies_bytes + count > BODIES_BYTES_MAX:
-            raise busy("too many large requests are in progress here: try again later")
+            raise busy("too many large requests are in progress: try again later")
         self.bodies_bytes += count
 
     def release(self, count: int) -> None:
@@ -76,7 +76,7 @@ class AppState:
         if size <= SMALL_BYTES_MAX:
             return 0
         if self.unsent_bytes and self.unsent_bytes + size > UNSENT_BYTES_MAX:
-            raise busy("too many large responses are in progress here: try again later")
+            raise busy("too many large responses are in progress: try again later")
         self.unsent_bytes += size
         return size
 

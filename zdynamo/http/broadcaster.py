@@ -80,10 +80,10 @@ class Broadcaster:
     def subscribe(self, peer: str) -> Subscriber:
         """Add a subscriber. Raises: Problem during shutdown or if too many streams are open."""
         if self._ended:
-            raise Problem(503, "stopping", "this process is ending")
+            raise Problem(503, "stopping", "the server is shutting down: use another node")
         of_peer = sum(subscriber.peer == peer for subscriber in self._subscribers)
         if len(self._subscribers) >= STREAMS_MAX or of_peer >= PEER_STREAMS_MAX:
-            message = f"{len(self._subscribers)} pages are open here already: close one, or open that of another node"
+            message = f"{len(self._subscribers)} event streams are already open: close a dashboard, or use another node"
             raise Problem(503, "too_many_streams", message, headers={"retry-after": str(RETRY_AFTER_S)})
         subscriber = Subscriber(peer)
         self._subscribers.add(subscriber)

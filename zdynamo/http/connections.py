@@ -65,7 +65,7 @@ class Connection(asyncio.Protocol):
             if idle := [each for each in self._connections if each.is_idle]:
                 min(idle, key=lambda each: each._idle_since).transport.close()
             else:
-                self._refuse(busy(f"there are {limit} connections already: try again later"))
+                self._refuse(busy(f"the limit of {limit} connections is reached: try again later"))
                 self.transport.close()
         self._connections.add(self)
 

@@ -62,4 +62,4 @@ def _order(value: Any) -> tuple[Any, ...]:
         return (6, tuple(sorted((_order(key), _order(item)) for key, item in value.items())))
     if isinstance(value, datetime):
         return (7, value.timestamp(), str(value))
-    raise TypeError(f"{type(value).__name__} is not plain data")
+    raise TypeError(f"{type(value).__name__} is not a type that clients can store")

@@ -31,16 +31,16 @@ def merge_function(function: F) -> F:
     try:
         setattr(function, MARK, True)
     except AttributeError:
-        raise TypeError(f"{function!r} cannot be marked: wrap it in a function of your own") from None
+        raise TypeError(f"{function!r} cannot be marked as a merge function: wrap it in a Python function") from None
     return function
 
 
 def check_plain(what: str, function: Callable[..., Any]) -> None:
     """Raise TypeError unless `function` is a synchronous callable. `what` names it in the message."""
     if not callable(function):
-        raise TypeError(f"{what} is something to call, not {type(function).__name__}")
+        raise TypeError(f"{what} must be callable, not {type(function).__name__}")
     if iscoroutinefunction(function) or iscoroutinefunction(type(function).__call__):
-        raise TypeError(f"{what} {function!r} is a coroutine function: nobody awaits it, give a plain one (def)")
+        raise TypeError(f"{what} {function!r} is a coroutine function, which is never awaited: define it with def")
 
 
 def is_merge_function(function: object) -> bool:
@@ -52,9 +52,7 @@ def load_merge_function(reference: str) -> MergeFunction:
     """Import `MODULE:FUNCTION`. Raise MergeFunctionError if that fails or the function is not marked."""
     function = load_function(reference)
     if not is_merge_function(function):
-        raise MergeFunctionError(
-            f"{reference} is not marked with @zdynamo.merge_function: only such functions are called"
-        )
+        raise MergeFunctionError(f"{reference} is not marked with @zdynamo.merge_function: add the decorator")
     return function
 
 
@@ -77,5 +75,5 @@ def parse_reference(reference: str) -> tuple[str, str]:
     """Split `MODULE:FUNCTION` into its two names. Raise MergeFunctionError if it is malformed."""
     module_name, _, path = reference.partition(":")
     if not all(name.isidentifier() for name in (*module_name.split("."), *path.split("."))):
-        raise MergeFunctionError(f"{reference!r} names no function: write it as {FORM}")
+        raise MergeFunctionError(f"{reference!r} is not a function reference: use {FORM}")
     return module_name, path

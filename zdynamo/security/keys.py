@@ -74,7 +74,7 @@ def read_keys(paths: Iterable[str], option: str) -> Keyring:
     """Read key files. `PLAIN` or an empty list yields None. On failure, raise a ConfigError that names `option`."""
     keys = tuple(None if path == PLAIN else _read(Path(parse_path(path)), option) for path in paths)
     if any(keys) and not zmq.has("curve"):
-        raise ConfigError(f"{option} needs ZeroMQ with CURVE, this is {zmq.zmq_version()}: pip install --upgrade pyzmq")
+        raise ConfigError(f"{option} needs ZeroMQ with CURVE, which this build lacks: pip install --upgrade pyzmq")
     return keys or (None,)
 
 
@@ -85,20 +85,20 @@ def readable_by_all(path: str) -> bool:
 
 def _read(path: Path, option: str) -> ClusterKey:
     if path.name.startswith((PREFIX, TOKEN_PREFIX)) or path == Path():
-        raise ConfigError(f"{option} takes the name of a file that holds the key, not the key itself")
+        raise ConfigError(f"{option} requires the path of the key file, not the key itself")
     try:
         text = read_settings_file(path).strip()
     except ValueError as error:
-        raise ConfigError(f"{option}: {path} cannot be read ({error}): name the file of the key") from None
+        raise ConfigError(f"{option}: {path} cannot be read ({error}): specify a readable cluster key file") from None
     if text.startswith(TOKEN_PREFIX):
-        raise ConfigError(f"{option}: {path} holds a token, which is for clients: nodes need the key")
+        raise ConfigError(f"{option}: {path} contains a client token: use the cluster key file instead")
     try:
         secret = bytes.fromhex(text.removeprefix(PREFIX))
     except ValueError:
         secret = b""
     if not text.startswith(PREFIX) or len(secret) != KEY_BYTES:
         remedy = "copy the cluster's key file, or create one for a new cluster with zdynamo keygen"
-        raise ConfigError(f"{option}: {path} holds no key: {remedy}")
+        raise ConfigError(f"{option}: {path} does not contain a cluster key: {remedy}")
     return ClusterKey(secret)
 
 

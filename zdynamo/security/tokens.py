@@ -93,7 +93,7 @@ def _credential(word: str) -> Credential:
     except ValueError:
         whole = b""
     if coded == word:
-        raise ValueError(f"this is not a token: it begins with {TOKEN_PREFIX}, and is made by zdynamo token")
+        raise ValueError(f"not a token (tokens start with {TOKEN_PREFIX}): create one with zdynamo token")
     if len(whole) <= KEY_BYTES + SIGNATURE_BYTES or claimed_grant(whole[KEY_BYTES:]) is None:
         raise ValueError("the token is damaged or truncated: copy it again, or create a new one with zdynamo token")
     return Credential(whole[:KEY_BYTES], whole[KEY_BYTES:])

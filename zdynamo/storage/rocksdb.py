@@ -116,18 +116,20 @@ class RocksStore(StagingStore):
         """Create a checkpoint that hard-links the immutable tables, and return its files. Raises CheckpointFailed."""
         self.drop_checkpoint()
         if self.room == "none":  # A failed flush stops RocksDB permanently.
-            raise CheckpointFailed(f"there is no room on the disk of {self._folder}: free some")
+            raise CheckpointFailed(f"the disk of {self._folder} is too full for a checkpoint: free some space")
         try:
             Checkpoint(self._database).create_checkpoint(str(self._checkpoint))
             files = [(file.name, file.stat()) for file in sorted(self._checkpoint.iterdir())]
         except Exception as error:
             self.drop_checkpoint()
-            raise CheckpointFailed(f"{self._checkpoint} could not be made ({error}): free space on the disk") from None
+            raise CheckpointFailed(
+                f"{self._checkpoint} could not be created ({error}): free space on the disk"
+            ) from None
         return tuple(CheckpointFile(name, status.st_size, status.st_mtime_ns) for name, status in files)
 
     def read_checkpoint(self, file: str, offset: int) -> bytes:
         if Path(file).name != file:
-            raise CheckpointFailed("a file of a checkpoint has a name without folders")
+            raise CheckpointFailed("a checkpoint file name must not contain a directory")
         try:
             with (self._checkpoint / file).open("rb") as opened:
                 opened.seek(offset)
@@ -187,7 +189,7 @@ class RocksStore(StagingStore):
             self._database.flush_wal(sync=True)
             self._watermark.record(self._database.latest_sequence_number(), is_synced=True)
         except Exception as error:
-            raise StoreFailed(f"{self._folder} could not be synced ({error}): mend the disk") from None
+            raise StoreFailed(f"{self._folder} could not be synced ({error}): repair or replace the disk") from None
         self._dirty = False
 
     def _write_failed(self, error: Exception) -> StoreFailed:

@@ -49,8 +49,8 @@ def is_environment_error(message: str) -> bool:
 
 def remedy(folder: Path) -> str:
     return (
-        f"to rebuild it from the other replicas, move {folder} away and start this node again; "
-        "the records come back once they are repaired"
+        f"to rebuild it from the other replicas, move {folder} elsewhere and restart this node; "
+        "it then recovers its records automatically"
     )
 
 
@@ -136,4 +136,4 @@ def _recovery(*, rebooted: bool) -> DBRecoveryMode:
 
 
 def _unusable(folder: Path, reason: str) -> ConfigError:
-    return ConfigError(f"node.data: {folder} cannot be used ({reason}): choose another folder, or mend this one")
+    return ConfigError(f"node.data: {folder} cannot be used ({reason}): fix the cause, or choose another directory")

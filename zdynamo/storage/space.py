@@ -16,8 +16,8 @@ def free_bytes(folder: Path) -> int:
         return shutil.disk_usage(folder).free
     except OSError as error:
         raise StoreFailed(
-            f"{folder} is not there any more ({error.strerror}): put it back and start this node again; "
-            "if it is lost, start it empty at its address, and it gets its data from the other replicas"
+            f"{folder} is no longer accessible ({error.strerror}): restore the directory and restart this node; "
+            "if it is lost, start an empty node at the same address to recover the data from the other replicas"
         ) from None
 
 

@@ -19,7 +19,7 @@ def started(run: Callable[[], None], name: str) -> threading.Thread | None:
     library = _thread.start_new_thread.__module__.partition(".")[0]
     if library in GREEN:
         raise RuntimeError(
-            f"{library} has replaced the threads of this program, and a client needs real ones: {GREEN[library]}, "
+            f"{library} has monkey-patched threading, but the client needs native threads: {GREEN[library]}, "
             "or use the HTTP port of the nodes"
         )
     if sys.is_finalizing():  # The thread would never run, and `start` would block.

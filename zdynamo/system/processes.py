@@ -14,7 +14,7 @@ from types import FrameType
 from typing import NoReturn
 
 FILES = 65_536  # The descriptor limit to request. Each connection uses one descriptor.
-MORE_FILES = "raise the limit (ulimit -n, or LimitNOFILE= of systemd)"
+MORE_FILES = "raise the limit (ulimit -n, or LimitNOFILE= in systemd)"
 
 
 def command(module: str, *arguments: str) -> list[str]:

@@ -133,11 +133,13 @@ def resolve(address: str, look_up: LookUp, last: str = "", source: str = "") -> 
     try:
         ip_addresses = list(dict.fromkeys(look_up(host)))
     except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it can be no name"
-        return Resolution(address, (), f"the host {host} is not known ({reason}): use a name or an address of a member")
+        reason = error.strerror if isinstance(error, OSError) else "invalid host name"
+        return Resolution(
+            address, (), f"cannot resolve the host {host} ({reason}): check the name, or use an IP address"
+        )
     ip_addresses = [ip for ip in ip_addresses if not source or (":" in ip) == (":" in source)]
     if not ip_addresses:
-        return Resolution(address, (), f"the host {host} has no address that {source} reaches")
+        return Resolution(address, (), f"the host {host} has no address that is reachable from {source}")
     ip_addresses = sorted(ip_addresses, key=lambda ip: ip != last)[:IP_ADDRESSES_MAX]
     if len({*ip_addresses, last or ip_addresses[0]}) > 1:
         best = next((ip for ip in ip_addresses if _greets(ip, port, source)), last or ip_addresses[0])

@@ -20,11 +20,13 @@ def open_export(settings: TracingSettings, *, instance: str, say: Callable[[str]
 
         return Export(settings, instance=instance, say=say)
     except Exception as problem:  # For example, an invalid OTEL_* variable.
-        raise ConfigError(f"tracing: OpenTelemetry cannot be set up ({problem}): correct it, or turn it off") from None
+        raise ConfigError(
+            f"tracing: OpenTelemetry cannot be set up ({problem}): fix the cause, or disable tracing"
+        ) from None
 
 
 def check_installed(settings: TracingSettings) -> None:
     """Raise ConfigError if tracing is enabled but OpenTelemetry is not installed."""
     if settings.exporter != "off" and find_spec("opentelemetry") is None:
-        needs = f"tracing.exporter is {settings.exporter}, and that needs OpenTelemetry"
+        needs = f"tracing.exporter is {settings.exporter}, which needs OpenTelemetry"
         raise ConfigError(f"{needs}: pip install 'zdynamo[otel]', or set it to off")

@@ -40,8 +40,8 @@ def keygen(file: FileArgument) -> None:
     try:
         write_key(file)
     except FileExistsError:
-        raise typer.BadParameter(f"{file} is there already: choose another name", param_hint="FILE") from None
-    note(f"{file} is the key of a cluster: copy it to every node, and start each with --key")
+        raise typer.BadParameter(f"{file} already exists: choose another name", param_hint="FILE") from None
+    note(f"created the cluster key {file}: copy it to every node and start each node with --key")
 
 
 def token(
@@ -64,10 +64,10 @@ def token(
     from zdynamo.security.tokens import Grant, token_for
 
     if not name or not all([*(read or ()), *(write or ())]):
-        raise typer.BadParameter("a name is empty: write it, or leave it out")
+        raise typer.BadParameter("the token name and bucket names must not be empty")
     with as_usage(ConfigError):
         [secret] = read_keys([key], "--key")
     if secret is None:
-        raise typer.BadParameter("it is none: name the file of the key", param_hint="--key")
+        raise typer.BadParameter("a token cannot be signed with 'none': pass the cluster key file", param_hint="--key")
     until_s = int(time.time()) + days * DAY_S if days else 0
     print(token_for(secret, Grant(name, tuple(parse_names(*read or ())), tuple(parse_names(*write or ())), until_s)))

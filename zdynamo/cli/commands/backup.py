@@ -31,7 +31,7 @@ REJOIN_WARNING = (
 )
 
 BackupsArgument = Annotated[
-    Path, Argument(metavar="FOLDER", parser=path_parser, help="The directory in which to create the backup.")
+    Path, Argument(metavar="DIR", parser=path_parser, help="The directory in which to create the backup.")
 ]
 KeepOption = Annotated[
     int | None,
@@ -44,21 +44,21 @@ KeepOption = Annotated[
 ]
 PartialOption = Annotated[bool, Option("--partial", help="Back up the available nodes even if writes may be missing.")]
 BackupArgument = Annotated[
-    Path, Argument(metavar="FOLDER", parser=path_parser, help="A backup, or a directory of backups to use the latest.")
+    Path, Argument(metavar="DIR", parser=path_parser, help="A backup, or a directory of backups to use the latest.")
 ]
 MemberArgument = Annotated[str, Argument(metavar="[NODE]", help="The name, ID or address of a single node to restore.")]
 DataOption = Annotated[
     Path,
     Option(
         "--data",
-        metavar="FOLDER",
+        metavar="DIR",
         parser=path_parser,
         help="The data directory of NODE. Without NODE, the parent of all data directories.",
     ),
 ]
 AsOption = Annotated[
     str,
-    Option("--as", metavar="WORD", help="With NODE, a label for the new cluster. Use the same label for every node."),
+    Option("--as", metavar="LABEL", help="With NODE, a label for the new cluster. Use the same label for every node."),
 ]
 RejoinOption = Annotated[bool, Option("--rejoin", help="Restore NODE into its original, running cluster.")]
 CheckOption = Annotated[bool, Option("--check", help="Verify every file and record; restore nothing.")]
@@ -109,7 +109,7 @@ def backup(
         f"{made.path}: {counted(len(manifest.there), 'node')}, {short_bytes(size)}, {short_bytes(made.copied)} copied"
     )
     if missing:
-        show_line(f"without {', '.join(missing)}" + ", whose keys the others have as well" * (not manifest.partial))
+        show_line(f"skipped {', '.join(missing)}" + " (other nodes store the same keys)" * (not manifest.partial))
 
 
 def restore(
@@ -133,21 +133,21 @@ def restore(
     from zdynamo.backup.manifest import backups_in, read_manifest
 
     if rejoin and not name:
-        raise WrongUsage("--rejoin is for one node, so name it: a whole cluster begins anew")
+        raise WrongUsage("--rejoin restores a single node: pass NODE, or omit --rejoin to restore a new cluster")
     if name and not (rejoin or begins or check_only):
-        raise WrongUsage("say which cluster the node is to begin: --as WORD, the same for all its nodes; or --rejoin")
+        raise WrongUsage("restoring one node requires --as LABEL (the same on every node of a new cluster) or --rejoin")
     path, manifest = read_manifest(folder)
     if manifest.partial and path != folder and not check_only:
         complete = next((each for each, other in backups_in(folder) if not other.partial), None)
         hint = f", or {complete} for the newest complete backup" if complete else ""
-        raise BackupError(f"the newest backup is partial: name {path} to restore it{hint}")
+        raise BackupError(f"the newest backup is partial: pass {path} to restore it{hint}")
     nodes = [manifest.member(name)] if name else manifest.there
     document = {"backup": str(path), "made_at": manifest.made_at, "nodes": [node.name for node in nodes]}
     if manifest.partial:
         note(PARTIAL_WARNING)
     if check_only:
         _check(path, manifest, nodes)
-        verdict = "readable, but partial" if manifest.partial else "whole"
+        verdict = "readable, but partial" if manifest.partial else "intact"
         said = f"{path} is {verdict}: {counted(len(nodes), 'node')}, {short_bytes(manifest.size_of(nodes))}"
     else:
         if rejoin:
@@ -156,11 +156,11 @@ def restore(
         cluster = manifest.cluster.id if rejoin else manifest.new_cluster(begins)
         _restore(path, manifest, dict(zip(targets, nodes, strict=True)), cluster, force=force)
         document["folders"] = [str(target) for target in targets]
-        said = "\n".join(f"{node.name} is in {target}" for node, target in zip(nodes, targets, strict=True))
+        said = "\n".join(f"restored {node.name} to {target}" for node, target in zip(nodes, targets, strict=True))
         said = f"from the backup of {manifest.made_at[:19].replace('T', ' ')} UTC:\n{said}"
         missing = [member.name for member in manifest.cluster.members if member not in manifest.there]
         if missing and not name:
-            said += f"\n{', '.join(missing)} had no part in it: start an empty node for each, with --replace NAME"
+            said += f"\nnot in the backup: {', '.join(missing)}; start an empty node for each with --replace NAME"
     if as_json:
         show_json({**document, "partial": manifest.partial})
     else:
@@ -183,7 +183,7 @@ def _directories(parent: Path, nodes: "list[MemberRecord]") -> list[Path]:
     from zdynamo.backup.manifest import is_name
 
     if len({node.name for node in nodes if is_name(node.name)}) < len(nodes):
-        raise BackupError("the node names are not unique directory names: restore one by one, by their ids")
+        raise BackupError("node names are duplicated or are not valid directory names: restore each node by its ID")
     return [parent / node.name for node in nodes]
 
 
@@ -213,6 +213,6 @@ def _make_sure(target: Path, *, force: bool) -> None:
     if force:
         return
     if not sys.stdin.isatty():
-        raise WrongUsage(f"{target} has the data of a node: to replace it, say --force")
-    if not typer.confirm(f"{target} has the data of a node. Replace it?", err=True):
+        raise WrongUsage(f"{target} already contains a node's data: pass --force to overwrite it")
+    if not typer.confirm(f"{target} already contains a node's data. Overwrite it?", err=True):
         raise BackupError("nothing was changed")

@@ -104,14 +104,14 @@ def cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
             with Client(*nodes, deadline_ms=CLEAN_UP_MS) as client:
                 answers = client.delete_many(load.names, bucket=BUCKET)
             if left := sum(isinstance(answer, ZdynamoError) for answer in answers.values()):
-                note(f"{counted(left, 'key')} could not be deleted: zdynamo delete --all --bucket {BUCKET}")
+                note(f"{counted(left, 'key')} could not be deleted: run zdynamo delete --all --bucket {BUCKET}")
 
 
 def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str], *, as_json: bool) -> NoReturn:
     """Replace this process with the tool that compares a cluster with bare pyzmq."""
     tool = next(filter(Path.exists, (clone / BENCH_TOOL for clone in CLONES)), None)
     if tool is None:
-        raise typer.BadParameter(f"needs {BENCH_TOOL.name}: run it in a clone of zdynamo", param_hint="--ceiling")
+        raise typer.BadParameter(f"needs {BENCH_TOOL.name}: run it from a source checkout", param_hint="--ceiling")
     flags = [f"--{name}={value}" for name, value in settings.items()] + [f"--node={node}" for node in nodes]
     command = [sys.executable, str(tool), "throughput", *flags, *["--json"] * as_json]
     os.execv(sys.executable, [*command, "--in-flight", *map(str, levels)])
@@ -120,7 +120,7 @@ def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str
 def _levels(texts: list[str] | None) -> list[int]:
     parts = [part.strip() for text in texts or [IN_FLIGHT] for part in text.split(",")]
     if not all(part.isdigit() and int(part) > 0 for part in parts):
-        raise typer.BadParameter("write numbers from 1 on, such as 1,16,64", param_hint="--in-flight")
+        raise typer.BadParameter("expected positive integers, such as 1,16,64", param_hint="--in-flight")
     return [int(part) for part in parts]
 
 
@@ -130,7 +130,7 @@ def _checked(given: list[str] | None, storage: str | None) -> tuple[str, ...]:
     if storage not in (None, "memory", "rocksdb"):
         raise typer.BadParameter(f"{storage!r} is neither memory nor rocksdb", param_hint="--storage")
     if storage and nodes:
-        raise typer.BadParameter("the nodes of a running cluster have their own", param_hint="--storage")
+        raise typer.BadParameter("cannot be combined with --node, which uses a running cluster", param_hint="--storage")
     return nodes
 
 
@@ -162,7 +162,7 @@ def _topology(addresses: Sequence[str], value_bytes: int) -> "Topology":
     with Client(*addresses) as client:
         topology = client.topology()
     if topology.limits is not None and value_bytes > (most := topology.limits.value_bytes_max):
-        raise typer.BadParameter(f"the cluster takes at most {most} bytes", param_hint="--value-bytes")
+        raise typer.BadParameter(f"the cluster accepts values of at most {most} bytes", param_hint="--value-bytes")
     return topology
 
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 DEFAULT_EXAMPLES = 300
 HOLDS = {True: "yes", False: "no", None: "unknown"}
-UNMARKED = "is not marked with @zdynamo.merge_function: clients do not call it before it is"
+UNMARKED = "is not marked with @zdynamo.merge_function: add the decorator, or clients will refuse to call it"
 
 
 def check_merge(
@@ -73,21 +73,21 @@ def check_merge(
     else:
         _show(function, report, marked)
         if not samples and not report.verdicts[0].holds:
-            note("if it is not for such values: say by --like what it merges")
+            note("if the function is not meant for these values, pass sample values with --like")
     if not report.holds:
         raise typer.Exit(FAILED)
 
 
 def _show(function: str, report: "Report", marked: bool) -> None:
-    print(f"{function}, tried on: {', '.join(report.values)}")
+    print(f"{function}, tested with: {', '.join(report.values)}")
     laws = {verdict.law.replace("_", " "): verdict for verdict in report.verdicts}
-    show_table(("LAW", "HOLDS", "WHICH SAYS"), [(name, HOLDS[law.holds], law.says) for name, law in laws.items()])
+    show_table(("LAW", "HOLDS", "DEFINITION"), [(name, HOLDS[law.holds], law.says) for name, law in laws.items()])
     for name, law in laws.items():
         if law.holds is False:
             print(f"not {name}: {law.broken}")
     sys.stdout.flush()
     if report.normal_form:
-        harm = "no harm, if that is the same to readers"
+        harm = "this is harmless if readers treat both values as equal"
         note(f"merging a value with itself may change it: {report.normal_form}; {harm}")
     if not marked:
         note(f"{function} {UNMARKED}")
@@ -107,5 +107,5 @@ def _document(function: str, report: "Report", marked: bool) -> dict[str, Any]:
 def _samples_in(path: Path) -> list[Any]:
     found = parse_json(path.read_bytes(), "--values")
     if not isinstance(found, list) or not found:
-        raise typer.BadParameter(f"{path} holds no JSON list of at least one value", param_hint="--values")
+        raise typer.BadParameter(f"{path} must contain a non-empty JSON list", param_hint="--values")
     return found

@@ -87,6 +87,6 @@ async def write_keys(client: "LoopClient", bucket: str, prefix: bytes, after: st
                 started = time.monotonic()
     except RequestError:
         if written:
-            note(f"{counted(written, 'key')} so far; go on with --after {cursor}")
+            note(f"{counted(written, 'key')} so far; resume with --after {cursor}")
         raise
     return written

@@ -64,8 +64,8 @@ def show(key: str, shown: KeyExplanation) -> None:
     show_line(f"bucket     {shown.bucket}: r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}")
     show_line(f"owners     {_listed(owner.name for owner in shown.owners)}")
     if shown.takes_over or shown.leaves:
-        change = [f"{node.name} takes over" for node in shown.takes_over] + [
-            f"{node.name} leaves" for node in shown.leaves
+        change = [f"{node.name} becomes an owner" for node in shown.takes_over] + [
+            f"{node.name} stops being an owner" for node in shown.leaves
         ]
         show_line(f"change     {_listed(change)}")
     show_line(f"fallbacks  {_listed(fallback.name for fallback in shown.fallbacks)}")
@@ -85,8 +85,8 @@ def show(key: str, shown: KeyExplanation) -> None:
         )
     waiting = [(replica.name, replica.waits) for replica in shown.replicas if replica.waits]
     if waiting:
-        print("\nwhat is dead waits to be removed", flush=True)
-        show_table(("AT", "BECAUSE"), waiting)
+        print("\ntombstones or expired values are waiting to be removed", flush=True)
+        show_table(("NODE", "REASON"), waiting)
 
 
 def _replica_row(replica: ReplicaSummary, numbers: dict[str, str]) -> tuple[object, ...]:
@@ -94,7 +94,7 @@ def _replica_row(replica: ReplicaSummary, numbers: dict[str, str]) -> tuple[obje
         return (replica.name, replica.state, *"-----")
     return (
         replica.name,
-        replica.state + (f", holds it for {_listed(replica.hints)}" if replica.hints else ""),
+        replica.state + (f", hint for {_listed(replica.hints)}" if replica.hints else ""),
         replica.round,
         replica.digest[:8] if replica.digest else "none",
         _listed(numbers[dot] for dot in replica.siblings),

@@ -80,8 +80,8 @@ def gateway(
         certificate = files_of(settings.security)
         asks_for_tokens = OPEN not in own_credentials()
     if not (insecure or is_loopback(host) or (certificate and asks_for_tokens)):
-        remedy = f"set ZDYNAMO_SECURITY_HTTP_CERTIFICATE and {VARIABLE}, or --insecure if the network is trusted"
-        raise typer.BadParameter(f"{host} is beyond loopback: {remedy}", param_hint="--host")
+        remedy = f"set ZDYNAMO_SECURITY_HTTP_CERTIFICATE and {VARIABLE}, or pass --insecure on a trusted network"
+        raise typer.BadParameter(f"{host} is not a loopback address: {remedy}", param_hint="--host")
     configure(settings.log)
     raise_file_limit()
     served_by, seed = joined(host, port), settings.cluster.seeds
@@ -99,7 +99,7 @@ def gateway(
 
 def _items(texts: list[str], option: str) -> list[str]:
     if not all(map(parse_list, texts)):
-        raise typer.BadParameter("it is empty: pass a value, or omit the option", param_hint=option)
+        raise typer.BadParameter("must not be empty: pass a value, or omit the option", param_hint=option)
     return parse_list(*texts)
 
 

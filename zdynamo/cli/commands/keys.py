@@ -69,4 +69,4 @@ def _stopped(cursor: str | None, told: int, as_json: bool) -> None:
         sys.stdout.buffer.write(json.dumps({"cursor": cursor}).encode() + b"\n")
     sys.stdout.buffer.flush()
     if cursor is not None and not as_json:
-        note(f"{counted(told, 'key')} so far; go on with --after {cursor}")
+        note(f"{counted(told, 'key')} so far; resume with --after {cursor}")

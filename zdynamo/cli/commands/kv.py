@@ -80,11 +80,11 @@ def put(
     """
     if if_absent + (if_context is not None) + (context is not None) > 1:
         raise typer.BadParameter(
-            "they rule each other out: give one", param_hint="--context, --if-absent, --if-context"
+            "these options are mutually exclusive", param_hint="--context, --if-absent, --if-context"
         )
     ttl_ms = None if ttl is None else _ttl_ms(ttl)
-    seen = _context(context, "--context", "leave --context out to write unconditionally")
-    expected = _context(if_context, "--if-context", "--if-absent is for a key without a value")
+    seen = _context(context, "--context", "omit --context to write unconditionally")
+    expected = _context(if_context, "--if-context", "use --if-absent for a key without a value")
     stored = _value(value, value_is_json)
     try:
         with connect(nodes, timeout_ms) as client:
@@ -95,8 +95,8 @@ def put(
     except ConditionFailed as failed:
         if as_json:
             show_json({"key": _named(key), "written": False, "context": encode_context(failed.context)})
-        what = "has a value already" if if_absent else "has been written since the get of this context"
-        note(f"{key} {what}, so nothing was written: look at `{_look(key, bucket)}` and decide anew")
+        what = "already has a value" if if_absent else "has changed since this context was read"
+        note(f"{key} {what}, so nothing was written: run `{_look(key, bucket)}` to see its current state")
         raise typer.Exit(FAILED) from None
     if as_json:
         show_json({"key": _named(key), "written": True, "context": encode_context(written)})
@@ -140,7 +140,7 @@ def get(
     if as_json:
         show_json({"key": _named(key), **many_keys.shown(found)})
     elif not found.exists:
-        note(f"{key} is not in bucket {bucket}")
+        note(f"{key} was not found in bucket {bucket}")
     if not found.exists:
         raise typer.Exit(NOT_FOUND)
     if as_json:
@@ -150,8 +150,8 @@ def get(
         show_value(siblings[0])
         return
     note(
-        f"{key} has {len(siblings)} siblings, from concurrent writes; to settle them: `{_look(key, bucket)}` shows "
-        "their context C, and one put with --context C takes their place (with --as-json for plain data)"
+        f"{key} has {len(siblings)} siblings from concurrent writes: to resolve them, read their context with "
+        f"`{_look(key, bucket)}`, then put one value with --context (and --as-json for structured data)"
     )
     for number, sibling in enumerate(siblings, 1):
         print(f"{number}: ", end="", flush=True)
@@ -183,12 +183,14 @@ def delete(
     Example: zdynamo delete --prefix session/ --bucket web
     """
     if bool(key) + (prefix is not None) + whole_bucket != 1:
-        raise typer.BadParameter("give one of them", param_hint="KEY, --prefix, --all")
+        raise typer.BadParameter("pass exactly one of these", param_hint="KEY, --prefix, --all")
     if prefix == "":
-        raise typer.BadParameter("it is empty: say --all for the whole bucket", param_hint="--prefix")
+        raise typer.BadParameter(
+            "must not be empty: pass --all to delete every key in the bucket", param_hint="--prefix"
+        )
     if context is not None and (not key or key == FROM_INPUT):
-        raise typer.BadParameter("it is of one key: leave it out", param_hint="--context")
-    seen = _context(context, "--context", "leave --context out to delete unconditionally")
+        raise typer.BadParameter("a context applies to one key: omit it when deleting several", param_hint="--context")
+    seen = _context(context, "--context", "omit --context to delete unconditionally")
     with connect(nodes, timeout_ms) as client:
         if not key or key == FROM_INPUT:
             from zdynamo.cli.commands import many_keys
@@ -202,7 +204,7 @@ def delete(
     if as_json:
         show_json({"key": _named(key), "deleted": deleted})
     else:
-        print("OK" if deleted else "OK, there was nothing")
+        print("OK" if deleted else "OK, the key did not exist")
 
 
 def touch(
@@ -229,7 +231,7 @@ def touch(
     Example: zdynamo touch session/17 --ttl 30m
     """
     ttl_ms = None if ttl is None else _ttl_ms(ttl)
-    seen = _context(context, "--context", "leave --context out to touch whatever is there")
+    seen = _context(context, "--context", "omit --context to touch the current value")
     with connect(nodes, timeout_ms) as client:
         touched = client.touch(os.fsencode(key), ttl_ms=ttl_ms, bucket=bucket, context=seen, r=r, w=w)
     if as_json:
@@ -237,7 +239,7 @@ def touch(
     elif touched:
         print("OK")
     else:
-        note(f"{key} is not in bucket {bucket}, or has another value by now")
+        note(f"{key} was not found in bucket {bucket}, or its value has changed")
     if not touched:
         raise typer.Exit(NOT_FOUND)
 
@@ -247,7 +249,7 @@ def _ttl_ms(text: str) -> int:
     from zdynamo.protocol.client import TTL_MS_MAX
 
     if (ttl_ms := parse_option(parse_duration_ms, text, "--ttl")) > TTL_MS_MAX:
-        raise typer.BadParameter("use at most 100 years, or 0 for never", param_hint="--ttl")
+        raise typer.BadParameter("use at most 100 years, or 0 for no expiry", param_hint="--ttl")
     return ttl_ms
 
 
@@ -295,8 +297,10 @@ def _context(text: str | None, option: str, if_empty: str) -> bytes | None:
     if text is None:
         return None
     if not text:
-        raise typer.BadParameter(f"it is empty: {if_empty}", param_hint=option)
+        raise typer.BadParameter(f"must not be empty: {if_empty}", param_hint=option)
     try:
         return decode_context(text)
     except ValueError:
-        raise typer.BadParameter("no context: take it from `zdynamo get KEY --json`", param_hint=option) from None
+        raise typer.BadParameter(
+            "not a valid context: copy it from `zdynamo get KEY --json`", param_hint=option
+        ) from None

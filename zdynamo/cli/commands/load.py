@@ -27,9 +27,9 @@ from zdynamo.parsing.text import read_lines
 LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default maximum size six times as long.
 
 FileArgument = Annotated[
-    Path | None, Argument(metavar="[FILE]", parser=path_parser, help="JSON Lines. Default, or -: standard input.")
+    Path | None, Argument(metavar="[FILE]", parser=path_parser, help="A JSON Lines file. Default: standard input (-).")
 ]
-TargetOption = Annotated[str, Option("--bucket", metavar="NAME", help="Write to this bucket, not that of each line.")]
+TargetOption = Annotated[str, Option("--bucket", metavar="NAME", help="Override the bucket named in each line.")]
 LineLimitOption = Annotated[
     int, Option("--line-bytes-max", metavar="SIZE", parser=size_parser, help="Stop at a line longer than this.")
 ]
@@ -79,6 +79,6 @@ def load(
         asyncio.run(run())
     if not as_json:
         others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
-        print(", ".join([f"{counted(outcomes['put'], 'key')} put", *others]))
+        print(", ".join([f"{counted(outcomes['put'], 'key')} written", *others]))
     if outcomes["failed"]:
         raise typer.Exit(FAILED)

@@ -62,7 +62,7 @@ def local(
     Example: zdynamo local --nodes 3 --data data
     """
     if memory and data is not None:
-        raise typer.BadParameter("--memory keeps nothing in a folder: leave out one of the two", param_hint="--data")
+        raise typer.BadParameter("cannot be combined with --memory, which stores nothing on disk", param_hint="--data")
     from zdynamo.config.loading import load
     from zdynamo.devtools.local_cluster import DEFAULT_COUNT, LocalCluster, check_folders, check_ports, node_names
     from zdynamo.security.keys import PLAIN
@@ -102,7 +102,7 @@ def _say_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
         print(f"cluster ready: {' '.join(cluster.addresses)}", flush=True)
     silent = cluster.silent_over_http(HTTP_SECONDS) if http else []
     for child in silent:
-        note(f"node {child.name} does not answer over HTTP ({child.http}): {child.last_words()} (log: {child.log})")
+        note(f"node {child.name} does not respond over HTTP ({child.http}): {child.last_words()} (log: {child.log})")
     served = {child.name: child.http for child in cluster.children if http and child not in silent}
     if as_json:
         nodes = [
@@ -119,7 +119,7 @@ def _say_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
         show_json({"ready": cluster.addresses, "nodes": nodes})
         return
     if served:
-        print(f"over HTTP, and in a browser: {' '.join(served.values())}", flush=True)
+        print(f"HTTP API and dashboard: {' '.join(served.values())}", flush=True)
     if sys.stdout.isatty():
         name = program()
         print(f"in another terminal: {name} put greeting hello; {name} get greeting; Ctrl-C here stops the cluster")
@@ -132,12 +132,12 @@ def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> 
         for child, code in cluster.ended():
             if child.name not in reported:
                 reported.add(child.name)
-                how = f"was killed by {signal_name(-code)}" if code < 0 else f"ended with {code}"
+                how = f"was killed by {signal_name(-code)}" if code < 0 else f"exited with code {code}"
                 reason = f": {child.last_words()}" if code > 0 else ""
-                hint = "" if memory else f"; to have it back: {_start_command(child, flags)}"
+                hint = "" if memory else f"; to restart it, run: {_start_command(child, flags)}"
                 note(f"node {child.name} ({child.address}) {how}{reason} (log: {child.log}){hint}")
         time.sleep(WATCH_SECONDS)
-    note("no node is left")
+    note("all nodes have exited")
     raise typer.Exit(1)
 
 

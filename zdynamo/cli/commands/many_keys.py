@@ -92,17 +92,17 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, a
         RequestError: A request fails. Some keys may already be deleted.
     """
     count = sum(1 for _ in client.keys(prefix, bucket=bucket))
-    what = f"{counted(count, 'key')} of the bucket {bucket}" + f" that begin with {os.fsdecode(prefix)}" * bool(prefix)
+    what = f"{counted(count, 'key')} in bucket {bucket}" + f" with the prefix {os.fsdecode(prefix)}" * bool(prefix)
     if count and asks:
         if not sys.stdin.isatty():
-            raise WrongUsage(f"{what} would be deleted: to do that without being asked, say --yes")
+            raise WrongUsage(f"{what} would be deleted: pass --yes to confirm")
         typer.confirm(one_line(f"Delete {what}?"), err=True, abort=True)
     with progress_bar("deleting", count) as update:
         try:
             delete = partial(client.delete_prefix, prefix) if prefix else client.clear
             deleted = delete(bucket=bucket, progress=lambda gone: update(completed=gone)) if count else 0
         except ZdynamoError:
-            note("it has stopped on the way: the same once more deletes the rest")
+            note("some keys may already be deleted: repeat the command to delete the rest")
             raise
     if as_json:
         show_json({"deleted": deleted})

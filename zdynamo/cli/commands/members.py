@@ -72,7 +72,7 @@ def join(
         for member in members:
             _wish("join", member, topology, client, timeout_ms)
         ids = {member.record.id for member in members}
-        with _going_on(f"{', '.join(names)} will join all the same: see zdynamo status"):
+        with _going_on(f"the join of {', '.join(names)} continues in the background: see zdynamo status"):
             topology = watch(client, lambda seen: _own(ids, seen), "joining", timeout_ms)
     _show("owns {owns} partitions", members, topology, as_json=as_json)
 
@@ -92,14 +92,14 @@ def leave(
     Example: zdynamo leave d
     """
     if not name and len(addresses_in(nodes, timeout_ms)) > 1:
-        raise typer.BadParameter("say which node is to leave", param_hint="NODE")
+        raise typer.BadParameter("specify the node to decommission", param_hint="NODE")
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
         member = member_called(name or topology.answered_by, topology)  # A new client knows only the node at --node.
         name, id = member.record.name, member.record.id
         _wish("leave", member, topology, client, timeout_ms, force=fewer_copies)
-        with _going_on(f"{name} leaves all the same: see zdynamo status; zdynamo join {name} takes it back"):
-            topology = watch(client, lambda seen: id in seen.removed, f"{name} leaves", timeout_ms)
+        with _going_on(f"{name} is still leaving: see zdynamo status, or cancel with zdynamo join {name}"):
+            topology = watch(client, lambda seen: id in seen.removed, f"{name} is leaving", timeout_ms)
     _show("has left", [member], topology, as_json=as_json)
 
 
@@ -130,8 +130,8 @@ def remove(
         if bars:
             if not force:
                 raise Refused(
-                    f"{name} cannot be removed, {in_words(bars)}: start other nodes, use zdynamo start --replace, "
-                    "or accept data loss with --force"
+                    f"{name} cannot be removed because it is needed by {in_words(bars)}; start other nodes, "
+                    "use zdynamo start --replace, or accept data loss with --force"
                 )
             note(_data_loss_warning(member, snapshot))
         if not yes:
@@ -143,9 +143,9 @@ def remove(
             note(f"still down: {names}; start or remove each to complete the recovery")
             topology = client.topology(deadline_ms=timeout_ms)
         else:
-            with _going_on(f"{name} is removed, and others take its partitions over: see zdynamo status"):
-                topology = watch(client, lambda seen: _is_rid_of(id, seen), f"{name} is removed", timeout_ms)
-    _show("is removed", [member], topology, as_json=as_json)
+            with _going_on(f"{name} was removed, and rebalancing continues in the background: see zdynamo status"):
+                topology = watch(client, lambda seen: _is_rid_of(id, seen), f"removing {name}", timeout_ms)
+    _show("was removed", [member], topology, as_json=as_json)
 
 
 def _data_loss_warning(member: MemberView, snapshot: ClusterSnapshot) -> str:
@@ -160,7 +160,7 @@ def _data_loss_warning(member: MemberView, snapshot: ClusterSnapshot) -> str:
 def _ask_first(whom: str) -> None:
     """Prompt for confirmation. Raise Refused if the user declines, or WrongUsage if there is no terminal."""
     if not sys.stdin.isatty():
-        raise WrongUsage(f"{whom} would be removed for ever: to do that without being asked, say --yes")
+        raise WrongUsage(f"{whom} would be removed permanently: pass --yes to confirm")
     if not typer.confirm(one_line(f"Remove {whom} permanently?"), err=True):
         raise Refused("nothing was changed")
 
@@ -185,7 +185,7 @@ def _wish(
         must_send = False
         if time.monotonic() > give_up_s:
             raise Unreachable(
-                f"{member.record.name} has not heard within {timeout_ms} ms that it is to {wish}: try again"
+                f"the {wish} request for {member.record.name} was not confirmed within {timeout_ms} ms: try again"
             )
         told = next(each for each in topology.members if each.record.id == topology.answered_by)
         address = told.record.addresses.client

@@ -47,10 +47,10 @@ def plan(
 ) -> None:
     """Preview the data that a membership change would move.
 
-    OWNS and THEN count a node's partitions before and after the change. Key and byte counts are estimates, which assume
-    that a node's partitions are equal in size.
+    BEFORE and AFTER count the partition replicas that a node owns, and RECEIVES those that it must copy. Key and byte
+    counts are estimates, which assume that a node's partitions are equal in size.
 
-    COPIES is the number of replicas per key, and ZONES the number of zones that they span. FULLEST is the largest
+    REPLICAS is the number of copies per key, and ZONES the number of zones that they span. FULLEST is the largest
     node's share relative to the weighted mean.
 
     Example: zdynamo plan leave b; with two more machines: zdynamo plan join 2
@@ -61,13 +61,13 @@ def plan(
         snapshot = take_snapshot(client, timeout_ms)
     wanted = wanted_by(change, [name, *context.args] if name else [], snapshot.topology)
     if snapshot.topology.is_forming:
-        raise Refused("the cluster is forming: it has no data yet, and all who join own their share at once")
+        raise Refused("the cluster is still forming and has no data to move: start the remaining nodes")
     planned, under_way = plan_of(snapshot, wanted), change_of(snapshot)
     if as_json:
         show_json(to_builtins(planned))
         return
     if under_way:
-        note(f"under way: {in_words(under_way)}")
+        note(f"rebalance in progress: {in_words(under_way)}")
     show(planned)
 
 
@@ -76,9 +76,9 @@ def wanted_by(change: str, names: list[str], topology: Topology) -> list[LayoutM
     if not change:
         return None
     if change not in ("join", "leave", "remove"):
-        raise typer.BadParameter(f"there is no change {change!r}: use join, leave or remove", param_hint="CHANGE")
+        raise typer.BadParameter(f"unknown change {change!r}: use join, leave or remove", param_hint="CHANGE")
     if not names:
-        raise typer.BadParameter(f"who is to {change}? Name one or more nodes", param_hint="NODE")
+        raise typer.BadParameter(f"plan {change} requires at least one node", param_hint="NODE")
     wanted = {member.id: member for member in wanted_owners(topology)}
     if change == "join" and len(names) == 1 and names[0].isdecimal() and not _is_member(names[0], topology):
         return _with_new(list(wanted.values()), names[0])
@@ -88,7 +88,7 @@ def wanted_by(change: str, names: list[str], topology: Topology) -> list[LayoutM
         else:
             wanted.pop(member.record.id, None)
     if not wanted:
-        raise Refused("nobody would be left who owns the data")
+        raise Refused("no node would remain to store the data: keep at least one")
     return list(wanted.values())
 
 
@@ -110,19 +110,21 @@ def _with_new(members: list[LayoutMember], count: str) -> list[LayoutMember]:
 
 def show(plan: "Plan") -> None:
     """Print a plan as tables."""
-    print(f"{counted(plan.copies, 'partition')} to take over, about {_sized(plan.keys, plan.bytes)}\n", flush=True)
+    print(
+        f"{counted(plan.copies, 'partition replica')} to transfer, about {_sized(plan.keys, plan.bytes)}\n", flush=True
+    )
     shares = [(each.name, each.before, each.after, each.takes, _sized(each.keys, each.bytes)) for each in plan.members]
-    show_table(("NODE", "OWNS", "THEN", "TAKES OVER", "ABOUT"), shares, right=("OWNS", "THEN", "TAKES OVER"))
+    show_table(("NODE", "BEFORE", "AFTER", "RECEIVES", "ESTIMATE"), shares, right=("BEFORE", "AFTER", "RECEIVES"))
     print(flush=True)
-    spreads = (("now", plan.before), ("then", plan.after))
+    spreads = (("before", plan.before), ("after", plan.after))
     show_table(
-        ("", "COPIES", "ZONES", "FULLEST"),
+        ("", "REPLICAS", "ZONES", "FULLEST"),
         [(when, spread.copies, spread.zones, f"{spread.fullest:.2f}") for when, spread in spreads],
-        right=("COPIES", "ZONES", "FULLEST"),
+        right=("REPLICAS", "ZONES", "FULLEST"),
     )
     for each in plan.members:
         if not each.has_room:
-            note(f"{each.name} has not enough room on its disk")
+            note(f"{each.name} does not have enough free disk space for this change")
 
 
 def _sized(keys: int, size: int) -> str:

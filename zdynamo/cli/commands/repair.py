@@ -61,7 +61,7 @@ def repair(
     COMPARED counts the comparisons, and DIFFERING those that found differences. STORED HERE and STORED THERE count the
     keys repaired on the node and on the other owners.
 
-    Example: zdynamo repair; of one node: zdynamo repair node-2; of a partition: zdynamo repair 17
+    Example: zdynamo repair; for one node: zdynamo repair node-2; for one partition: zdynamo repair 17
     """
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
@@ -81,10 +81,10 @@ def targets(target: str, topology: Topology) -> tuple[list[MemberView], int]:
     members = by_name(topology)
     named = [member for member in members if is_called(member, target)]
     if len(named) > 1:
-        raise typer.BadParameter(f"several nodes are called {target}: use an id of zdynamo members", param_hint="NODE")
+        raise typer.BadParameter(f"several nodes are named {target}: use an ID from zdynamo members", param_hint="NODE")
     if named:
         if named[0].state == "down":
-            raise Refused(f"{target} is down: start it, or repair its partitions at another node")
+            raise Refused(f"{target} is down: start it, or repair its partitions on another node")
         return named, ALL
     if target.isdecimal():
         last = len(topology.owners) - 1

@@ -38,7 +38,7 @@ def safe(
     Stopping is safe if every partition keeps enough up-to-date owners for reads and writes. Removing also requires a
     majority of the owners to be up.
 
-    Example: zdynamo safe stop b; to wait for it: until zdynamo safe stop b; do sleep 1; done
+    Example: zdynamo safe stop b; to wait until it is safe: until zdynamo safe stop b; do sleep 1; done
     """
     if loss not in ("stop", "remove"):
         raise typer.BadParameter(f"{loss!r} is neither stop nor remove", param_hint="stop|remove")

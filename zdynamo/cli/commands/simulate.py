@@ -66,7 +66,7 @@ def simulate(
     try:
         first = first_seed(seed, date.today())
     except ValueError:
-        raise typer.BadParameter("write a whole number, or from-date", param_hint="--seed") from None
+        raise typer.BadParameter("expected an integer or from-date", param_hint="--seed") from None
     plans = [RunPlan(seed=first + number, nodes=nodes, faults=kinds, seconds=seconds) for number in range(seeds)]
     if not as_json:
         note(f"seeds {first} to {first + seeds - 1}")
@@ -98,7 +98,9 @@ def _kinds(texts: list[str] | None) -> tuple[str, ...]:
         return ()
     for name in names:
         if name not in KINDS:
-            raise typer.BadParameter(f"{name!r} is none of {', '.join(KINDS)}; or none, alone", param_hint="--faults")
+            raise typer.BadParameter(
+                f"unknown fault {name!r}: use none, or any of {', '.join(KINDS)}", param_hint="--faults"
+            )
     return tuple(dict.fromkeys(names))
 
 
@@ -107,7 +109,7 @@ def _show(done: "list[RunResult]", spent_s: float) -> None:
     virtual_s = sum(result.virtual_ms for result in done) / 1_000
     operations, faults = _sums(done)
     print(
-        f"{counted(len(done), 'run')}, {virtual_s:,.0f} virtual seconds in {spent_s:,.1f} s of one core: "
+        f"{counted(len(done), 'run')}, {virtual_s:,.0f} virtual seconds in {spent_s:,.1f} CPU seconds: "
         f"{virtual_s / max(spent_s, 0.001):,.0f} times real time"
     )
     rows = [
@@ -127,17 +129,17 @@ def _tell(failed: "list[RunResult]", given: list[str] | None) -> None:
 
     for number, result in enumerate(failed):
         for violation in result.violations[:BROKEN_SHOWN]:
-            print(f"seed {result.plan.seed} breaks {violation}")
+            print(f"seed {result.plan.seed} violates {violation}")
         if number == 0:
             key = next((violation.key for violation in result.violations if violation.key is not None), None)
             if key is not None:
                 bucket, named = key
-                print(f"the story of {named.decode(errors='backslashreplace')} in bucket {bucket}, in milliseconds:")
+                print(f"event trace of {named.decode(errors='backslashreplace')} in bucket {bucket} (times in ms):")
             for line in story(result.plan, key):
                 print(line)
-        print(f"again: {_command(result.plan, given)}")
+        print(f"to reproduce: {_command(result.plan, given)}")
     sys.stdout.flush()
-    verdict = f"{counted(len(failed), 'seed')} broke a promise" if failed else "no promise was broken"
+    verdict = f"{counted(len(failed), 'seed')} violated an invariant" if failed else "no invariant was violated"
     print(verdict, flush=True)
 
 

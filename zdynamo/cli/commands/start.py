@@ -46,14 +46,14 @@ def _port(flag: str, about: str) -> Any:
 
 
 Port = Annotated[Number, _port("--port", "The client port: HOST:PORT is the public address. Default: 7400.")]
-PeerPort = Annotated[Number, _port("--peer-port", "For requests between nodes. Default: the client port + 1.")]
-GossipPort = Annotated[Number, _port("--gossip-port", "For gossip between nodes. Default: the client port + 2.")]
-HttpPort = Annotated[Number, _port("--http-port", "For HTTP. Default: the client port + 3.")]
+PeerPort = Annotated[Number, _port("--peer-port", "The port for replication. Default: the client port + 1.")]
+GossipPort = Annotated[Number, _port("--gossip-port", "The port for gossip. Default: the client port + 2.")]
+HttpPort = Annotated[Number, _port("--http-port", "The HTTP port. Default: the client port + 3.")]
 Http = Annotated[
     Text, Option("--http", metavar="process|off", help="Serve HTTP from a sidecar process. Default: process.")
 ]
 ConfigFile = Annotated[
-    Path | None, Option("--config", metavar="FILE", parser=path_parser, help="A TOML file, see configs/zdynamo.toml.")
+    Path | None, Option("--config", metavar="FILE", parser=path_parser, help="The TOML configuration file.")
 ]
 Name = Annotated[Text, Option("--name", metavar="TEXT", help="A human-readable node name.")]
 Host = Annotated[
@@ -129,7 +129,7 @@ def start(
     Example: zdynamo start --port 7410 --data data/b --min-members 3 --seed 127.0.0.1:7400
     """
     if memory and data is not None:
-        raise typer.BadParameter("--memory keeps nothing in a folder: leave out one of the two", param_hint="--data")
+        raise typer.BadParameter("cannot be combined with --memory, which stores nothing on disk", param_hint="--data")
     from zdynamo.config.loading import load
     from zdynamo.security.keys import read_keys
     from zdynamo.tracing.setup import check_installed

@@ -30,7 +30,7 @@ from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import StoreSizes
 
 COLUMNS = (
-    "NAME", "ADDRESS", "STATE", "UPTIME", "REQUESTS", "FAILED", "PUT MS", "GET MS", "HELD", "DIFFER", "RECOVERING",
+    "NAME", "ADDRESS", "STATE", "UPTIME", "REQUESTS", "FAILED", "PUT MS", "GET MS", "HINTS", "DIFFER", "RECOVERING",
     "KEYS", "DISK", "FREE",
 )  # fmt: skip
 TEXTS = 3  # Number of leading text columns. The rest are numeric.
@@ -50,12 +50,12 @@ def status(
     """Show statistics for all nodes, or details for one.
 
     Counts start at each node's last restart. REQUESTS counts requests received directly from clients. PUT MS and GET MS
-    are the median and 99th percentile latencies. HELD counts hints for unavailable members. DIFFER counts partitions
+    are the median and 99th percentile latencies. HINTS counts writes kept for other nodes. DIFFER counts partitions
     known to differ from another owner, and RECOVERING those that may be missing records.
 
     Rebalance progress and warnings follow the table.
 
-    Example: zdynamo status; of one node: zdynamo status node-2
+    Example: zdynamo status; for one node: zdynamo status node-2
     """
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
@@ -140,7 +140,7 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     yield "engine", node.engine
     yield "durability", node.durability
     yield "uptime", short_span(node.uptime_ms)
-    yield from zip(("keys, about", "on disk", "free"), _sizes(node.statistics.store), strict=True)
+    yield from zip(("keys (estimate)", "on disk", "free"), _sizes(node.statistics.store), strict=True)
     load = load_between(None, node)
     for of in node.statistics.requests:
         for outcome, count in sorted(of.outcomes.items()):
@@ -150,6 +150,6 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     names = names_of(snapshot.topology)
     for held in node.hints:
         size = f"{held.count:,} records, {short_bytes(held.bytes)}"
-        since = f", since {short_span(held.held_ms)}" if held.held_ms >= 0 else ""
-        yield f"held for {names.get(held.target, held.target)}", size + since
+        since = f", pending for {short_span(held.held_ms)}" if held.held_ms >= 0 else ""
+        yield f"hints for {names.get(held.target, held.target)}", size + since
     yield from sorted(without_former_counters(node.counters).items())

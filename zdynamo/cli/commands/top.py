@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 ANSWER_MS = 1_000  # Default status timeout. Slower nodes are shown as unresponsive.
 LEAST_ROOM = 3  # Minimum lines for notices, regardless of terminal height.
-COLUMNS = ("NODE", "STATE", "BUSY", "PUT/S", "PUT MS", "GET/S", "GET MS", "FAIL/S", "HELD", "REPAIR/S")
+COLUMNS = ("NODE", "STATE", "BUSY", "PUT/S", "PUT MS", "GET/S", "GET MS", "FAIL/S", "HINTS", "REPAIR/S")
 NUMBERS = COLUMNS[2:]
 
 OnceOption = Annotated[bool, typer.Option("--once", help="Sample one interval, print it and exit.")]
@@ -53,7 +53,7 @@ def top(
     """Show live activity for every node, until Ctrl-C.
 
     Rates count requests received directly from clients. PUT MS and GET MS are the median and 99th percentile latencies.
-    BUSY is the event loop's utilization. HELD counts hints for unavailable members. REPAIR/S is the rate of records
+    BUSY is the event loop's utilization. HINTS counts writes kept for other nodes. REPAIR/S is the rate of records
     sent to replicas that lacked them. The last row shows totals, and warnings follow the table.
 
     With --json, prints one line per interval.
@@ -122,7 +122,7 @@ def picture(
     noted += _noted(after)
     shown = [Text(notice, no_wrap=True, overflow="ellipsis") for notice in noted[:room]]
     if len(noted) > room:
-        shown.append(Text(f"and {len(noted) - room} more: zdynamo status", style="dim"))
+        shown.append(Text(f"and {len(noted) - room} more: see zdynamo status", style="dim"))
     title = Text(headline(after), style="bold", no_wrap=True, overflow="ellipsis")
     return Group(title, Text(), *table, Text(), *shown)
 
@@ -143,7 +143,7 @@ def headline(snapshot: ClusterSnapshot) -> str:
     topology = snapshot.topology
     alive = sum(member.state == "alive" for member in topology.members)
     differ = [name for name, same in agreement(snapshot).items() if not same]
-    agree = f"nodes differ in {', '.join(differ)}" if differ else "all agree"
+    agree = f"nodes disagree on {', '.join(differ)}" if differ else "all agree"
     alive_of_all = f"{alive} of {len(topology.members)} alive"
     return f"cluster {topology.cluster}  {alive_of_all}  layout {topology.layout.number}  {agree}"
 

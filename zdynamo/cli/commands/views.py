@@ -85,7 +85,7 @@ def ring(
         show_json({"layout": layout, "partitions": partitions, "n": n, "members": shares, "owners": topology.owners})
         return
     copies = max((len(owners) for owners in topology.owners), default=0)
-    print(f"layout {layout}: {counted(partitions, 'partition')}, {copies} of {n} copies each")
+    print(f"layout {layout}: {counted(partitions, 'partition')}, {copies} of {n} replicas each")
     changing = ("will_own",) if topology.layout.step != "rest" else ()
     columns = ("name", "address", "zone", "weight", "owns", *changing, "first_of", "share")
     rows = [{**each, "zone": each["zone"] or "-", "share": f"{each['share']:.1%}"} for each in shares]

@@ -20,7 +20,7 @@ def batch_of(
     Raises: TypeError if a key or value has the wrong type. Nothing is sent in that case.
     """
     if isinstance(keys, str | bytes):
-        raise TypeError(f"give the keys as a list, not one {type(keys).__name__}")
+        raise TypeError(f"keys must be a list, not a single {type(keys).__name__}")
     requests: dict[K, ClientRequest | ZdynamoError] = {}
     for key in keys:
         if key not in requests:

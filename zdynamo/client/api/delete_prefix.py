@@ -20,7 +20,7 @@ def clearing(prefix: str | bytes, bucket: str, deadline_ms: int, progress: Progr
     Raises: TypeError, RequestError. Keys deleted before an error stay deleted.
     """
     if progress is not None and not callable(progress):
-        raise TypeError(f"progress is a function that takes a number, not {type(progress).__name__}")
+        raise TypeError(f"progress must be a function that accepts a count, not {type(progress).__name__}")
     listing = Listing(bucket, prefix, None, None, deadline_ms)
     gone, more = 0, True
     while more:

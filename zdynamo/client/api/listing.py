@@ -71,7 +71,7 @@ class Listing:
                 self._pages[partition] = outcome
         if self._partition not in self._pages:
             answer_of(outcomes[0], KeysListed)
-            raise Malformed("a node listed keys and got no further")
+            raise Malformed("a node returned a page of keys without advancing the cursor")
 
     def next_key(self) -> bytes | None:
         """Return the next key, or None at the end. Call only after `fetch` has returned None."""
@@ -95,7 +95,7 @@ class Listing:
         named = (topology.cluster.encode(), self._bucket.encode(), self._prefix)
         scope = xxhash.xxh3_64_digest(b"".join(len(part).to_bytes(4, "big") + part for part in named))
         if self._given and scope != self._scope:
-            raise Refused("the cursor is of another bucket, prefix or cluster: give it the keys() call that it is from")
+            raise Refused("the cursor belongs to another bucket, prefix or cluster: use those of the original listing")
         self._scope = scope
         self._partitions = topology.constants.partitions
 
@@ -108,12 +108,12 @@ class Listing:
 def _decoded(cursor: str) -> tuple[bytes, int, bytes]:
     """Decode a cursor into its scope, partition and last key."""
     if not isinstance(cursor, str):
-        raise TypeError(f"a cursor is the str that .cursor gave, not {type(cursor).__name__}")
+        raise TypeError(f"the cursor must be a str from .cursor, not {type(cursor).__name__}")
     try:
         token = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4))
     except ValueError:
         token = b""
     body = token[5:]
     if token[:1] != VERSION or len(body) < 10 or xxhash.xxh32_digest(body) != token[1:5]:
-        raise Refused("this is not a cursor of keys(), or part of it is missing")
+        raise Refused("the cursor is invalid or truncated: pass the cursor of an earlier listing")
     return body[:8], int.from_bytes(body[8:10], "big"), body[10:]

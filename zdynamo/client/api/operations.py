@@ -318,7 +318,7 @@ def put_many(
         failed = [key for key, result in results.items() if isinstance(result, Exception)]
     """
     if not isinstance(values, Mapping):
-        raise TypeError(f"give the values as a dict by their keys, not as a {type(values).__name__}")
+        raise TypeError(f"values must be a dict of keys and values, not {type(values).__name__}")
     seen = contexts_by_key(values, contexts)
 
     def make(key: K) -> ClientRequest:

@@ -153,7 +153,7 @@ class Update:
                 break
             except errors.Malformed as error:
                 raise errors.Malformed(
-                    f"the update is written, but what is there now cannot be read: {error}"
+                    f"the update was written, but the key could not be read back: {error}"
                 ) from error
             yield self._pause()
         return written
@@ -165,7 +165,7 @@ class Update:
             return merged, self._put(merged, context=found.context)
         except Exception as error:  # The resolver is user code.
             why = str(error) if isinstance(error, errors.ZdynamoError) else f"{type(error).__name__}: {error}"
-            raise errors.MergeFunctionError(f"the update is written, but merging failed: {why}") from error
+            raise errors.MergeFunctionError(f"the update was written, but merging failed: {why}") from error
 
     def _pause(self) -> Pause:
         longest_ms = min(PAUSE_MAX_MS, PAUSE_MS * 2**self._pauses)
@@ -175,14 +175,16 @@ class Update:
 
 def _in_words(error: errors.RequestError) -> errors.RequestError:
     if isinstance(error, errors.ConditionFailed):
-        return errors.DeadlineExceeded("others wrote the key again and again: nothing was written before the deadline")
+        return errors.DeadlineExceeded(
+            "concurrent writes kept changing the key until the deadline: nothing was written"
+        )
     return error
 
 
 def _beside(found: Value) -> str:
     return (
-        f"the update is written, beside {len(found.siblings) - 1} others of the same moment: look at .siblings of a "
-        "get and put the value that settles it with its context, or give a resolver"
+        f"the update was written, but concurrent writes left {len(found.siblings)} siblings: get the key, merge its "
+        ".siblings and put the result with its context, or pass a resolver"
     )
 
 

@@ -88,11 +88,11 @@ def _condition(
 ) -> tuple[bytes, Literal["absent", "unchanged"]]:
     """Return the context and condition of a conditional put."""
     if context is not None:
-        raise ValueError("context goes with a put that has no condition: leave it out")
+        raise ValueError("context cannot be combined with if_absent or if_context: omit it")
     if if_absent and if_context is not None:
-        raise ValueError("if_absent and if_context rule each other out: give one of them")
+        raise ValueError("if_absent and if_context are mutually exclusive: pass only one")
     if not isinstance(if_absent, bool):
-        raise TypeError(f"if_absent is a bool, not {type(if_absent).__name__}")
+        raise TypeError(f"if_absent must be a bool, not {type(if_absent).__name__}")
     return (b"", "absent") if if_context is None else (check_context(if_context), "unchanged")
 
 
@@ -102,9 +102,9 @@ def check_key(key: str | bytes, *, name: str = "key", bytes_min: int = 1) -> byt
         try:
             key = key.encode()
         except UnicodeEncodeError:
-            raise Refused(f"the {name} cannot be written in UTF-8: it has lone surrogates") from None
+            raise Refused(f"the {name} cannot be encoded as UTF-8: it has lone surrogates") from None
     if not isinstance(key, bytes):
-        raise TypeError(f"a {name} is str or bytes, not {type(key).__name__}")
+        raise TypeError(f"the {name} must be str or bytes, not {type(key).__name__}")
     if len(key) < bytes_min:
         raise Refused(f"the {name} has {len(key)} bytes: use {bytes_min} or more")
     return key
@@ -112,20 +112,20 @@ def check_key(key: str | bytes, *, name: str = "key", bytes_min: int = 1) -> byt
 
 def check_bucket(bucket: str) -> str:
     if not isinstance(bucket, str):
-        raise TypeError(f"a bucket is named by a str, not {type(bucket).__name__}")
-    bucket_bytes = len(bucket if bucket.isascii() else check_key(bucket, name="bucket's name"))
+        raise TypeError(f"the bucket name must be a str, not {type(bucket).__name__}")
+    bucket_bytes = len(bucket if bucket.isascii() else check_key(bucket, name="bucket name"))
     if not 0 < bucket_bytes <= BUCKET_BYTES_MAX:
-        raise Refused(f"the bucket's name has {bucket_bytes} bytes: use 1 to {BUCKET_BYTES_MAX}")
+        raise Refused(f"the bucket name has {bucket_bytes} bytes: use 1 to {BUCKET_BYTES_MAX}")
     return bucket
 
 
 def check_context(context: bytes) -> bytes:
     if not isinstance(context, bytes):
-        raise TypeError(f"a context is the bytes that a get or put gave, not {type(context).__name__}")
+        raise TypeError(f"the context must be the bytes that a get or put returned, not {type(context).__name__}")
     if not context:
-        raise Refused("the context is empty, as none that a get or put gave: leave it out to write over what is there")
+        raise Refused("the context is empty: pass one that a get or put returned, or omit it to overwrite the value")
     if len(context) > CONTEXT_BYTES_MAX:
-        raise Refused(f"the context has {len(context)} bytes: pass on what a get or put gave")
+        raise Refused(f"the context is too long ({len(context)} bytes): pass one that a get or put returned")
     return context
 
 
@@ -134,7 +134,7 @@ def contexts_by_key(keys: Iterable[str | bytes], contexts: Mapping[Any, bytes] |
     put, named = _by_bytes(keys, "the dict"), _by_bytes(contexts or (), "contexts")
     for key, given in named.items():
         if key not in put:
-            raise ValueError(f"contexts has one of {given!r}, which is not among the values: leave it out")
+            raise ValueError(f"contexts has the key {given!r}, which is not in values: remove it")
     return {key: contexts[given] for key, given in named.items()} if contexts else {}
 
 
@@ -143,14 +143,14 @@ def _by_bytes(keys: Iterable[str | bytes], what: str) -> dict[bytes, str | bytes
     found: dict[bytes, str | bytes] = {}
     for given in keys:
         if found.setdefault(check_key(given, bytes_min=0), given) is not given:
-            raise ValueError(f"{what} has a key as str and as bytes: these are the same key, give it once")
+            raise ValueError(f"{what} contains the same key as str and as bytes: pass it once")
     return found
 
 
 def check_copies(name: str, copies: int) -> int:
     _check_int(name, copies)
     if not 0 <= copies <= COPIES_MAX:
-        raise Refused(f"{name} is {copies}: use 1 to the number of copies, or 0 for the default")
+        raise Refused(f"{name} is {copies}: use 1 to the replication factor, or 0 for the default")
     return copies
 
 
@@ -164,7 +164,7 @@ def check_deadline(deadline_ms: Duration) -> int:
 def check_hedge(hedge_after_ms: Duration) -> int:
     hedge_after_ms = _milliseconds("hedge_after_ms", hedge_after_ms)
     if not 0 <= hedge_after_ms <= DEADLINE_MS_MAX:
-        raise Refused(f"hedge_after_ms is {hedge_after_ms}: use the time that most gets take, or 0 for never")
+        raise Refused(f"hedge_after_ms is {hedge_after_ms}: use a positive delay, or 0 to disable hedged reads")
     return hedge_after_ms
 
 
@@ -180,7 +180,7 @@ def _milliseconds(name: str, duration: Duration) -> int:
     if isinstance(duration, timedelta):
         duration = duration / timedelta(milliseconds=1)
     if isinstance(duration, bool) or not isinstance(duration, int | float):
-        raise TypeError(f"{name} is an int, float or timedelta, not {type(duration).__name__}")
+        raise TypeError(f"{name} must be an int, float or timedelta, not {type(duration).__name__}")
     if isinstance(duration, float) and not math.isfinite(duration):
         raise Refused(f"{name} is {duration}: use a finite number")
     return math.ceil(duration) if duration > 0 else math.floor(duration)
@@ -188,4 +188,4 @@ def _milliseconds(name: str, duration: Duration) -> int:
 
 def _check_int(name: str, number: int) -> None:
     if not isinstance(number, int) or isinstance(number, bool):
-        raise TypeError(f"{name} is an int, not {type(number).__name__}")
+        raise TypeError(f"{name} must be an int, not {type(number).__name__}")

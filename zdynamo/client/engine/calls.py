@@ -76,7 +76,7 @@ class Call(Submission[T], Generic[T], eq=False):
 
     def leave(self) -> None:
         """Detach the call from its current node and record that node as tried."""
-        assert self.link, "it is at a node"
+        assert self.link, "the call must have been sent to a node"
         self.tried = [*(link for link in self.tried if link is not self.link), self.link]
         self.link = None
 

@@ -8,7 +8,7 @@ from zdynamo import errors
 from zdynamo.protocol import client as messages
 
 RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
-CLOSED = "the client is closed; a write in flight may or may not have been kept"
+CLOSED = "the client is closed; a write in flight may or may not have been stored"
 
 T = TypeVar("T")
 
@@ -35,10 +35,10 @@ class NothingSent(Struct, frozen=True):
 
 
 FULL = NothingSent(
-    "this client has as many calls, or bytes of values, in flight as it may: wait for some of them, or use put_many "
-    "and get_many, which do"
+    "this client is at its limit of requests or bytes in flight; wait for some to complete, or use put_many "
+    "and get_many, which wait automatically"
 )
-NO_TURN = NothingSent("its turn among many keys had not come when the deadline passed: give the call more time")
+NO_TURN = NothingSent("the deadline passed before this key of the batch was sent; increase the deadline")
 
 
 class DriverEnded(Struct, frozen=True):
@@ -95,17 +95,19 @@ def fail(outcome: Outcome) -> NoReturn:
             raise errors.Refused(reason, retry=retry)
         case DeadlinePassed(deadline_ms=deadline_ms, attempts=0):
             raise errors.DeadlineExceeded(
-                f"nothing was sent within {deadline_ms} ms: the client was still connecting, or looking up a host, "
-                "give it more time"
+                f"nothing was sent within {deadline_ms} ms because the client was still connecting or resolving "
+                "a host: increase the deadline"
             )
         case DeadlinePassed(deadline_ms=deadline_ms, attempts=attempts, last=last):
-            said = f"; the last answer was: {last}" if last else ""
+            said = f"; the last response was: {last}" if last else ""
             tries = f"{attempts} attempt{'s' * (attempts != 1)}"
-            raise errors.DeadlineExceeded(f"no final answer within {deadline_ms} ms in {tries}{said}")
+            raise errors.DeadlineExceeded(f"the request timed out after {deadline_ms} ms and {tries}{said}")
         case NoNodeReached(addresses=addresses, problem=problem):
             places = ", ".join(address.removeprefix("tcp://") for address in addresses)
-            raise errors.Unreachable(f"no node could be reached at {places}: {problem or 'is one running there?'}")
+            raise errors.Unreachable(
+                f"no node could be reached at {places}: {problem or 'check that a node is running'}"
+            )
         case DriverEnded(error=error):
             raise error
         case other:
-            raise errors.Malformed(f"a node answered with {type(other).__name__}, which was not asked for")
+            raise errors.Malformed(f"a node sent an unexpected {type(other).__name__} response")

@@ -34,4 +34,4 @@ def wait_for_outcome(outcomes: "SimpleQueue[Any]", deadline_ms: int) -> Any:
 
 
 def overdue(deadline_ms: int) -> DeadlineExceeded:
-    return DeadlineExceeded(f"no answer within {deadline_ms} ms: the client's own thread did not get to run")
+    return DeadlineExceeded(f"the request timed out after {deadline_ms} ms: the client's I/O thread was stalled")

@@ -22,7 +22,7 @@ from zdynamo.system.resolver import LookUp, NameResolver, ask_system
 from zdynamo.system.waker import Waker
 
 GIVEN_UP_MS = 500  # If ZeroMQ reports no retry this long after a disconnect, it has stopped reconnecting.
-WANTS_TOKEN = "connection closed: does it want a token (ZDYNAMO_TOKEN) or another one, or is this its HTTP port?"
+WANTS_TOKEN = "the connection was closed; check the token (ZDYNAMO_TOKEN), and that this is not the HTTP port"
 
 Watch = Callable[[int], None]
 

@@ -18,8 +18,8 @@ def check_host(headers: Headers, names: frozenset[str]) -> None:
     host = dict(headers).get(b"host", b"localhost")
     if not _is_ours(host, names):
         message = (
-            f"{_name_in(host)[:100]!r} is not a name of this process, which listens on loopback: use localhost, or "
-            "add the name to node.http_names (of a gateway: --name)"
+            f"the Host {_name_in(host)[:100]!r} is not allowed on a loopback address: use localhost, or "
+            "add the name to node.http_names (--name for a gateway)"
         )
         raise Problem(403, "unknown_host", message)
 
@@ -30,7 +30,7 @@ def check_origin(headers: Headers) -> None:
     origin = given.get(b"origin")
     foreign = origin and origin.partition(b"://")[2] != given.get(b"host", b"")
     if foreign or given.get(b"sec-fetch-site") == b"cross-site":
-        raise Problem(403, "cross_origin", "pages of other sites may neither write nor listen here")
+        raise Problem(403, "cross_origin", "cross-origin writes and event streams are not allowed")
 
 
 @functools.lru_cache(maxsize=256)

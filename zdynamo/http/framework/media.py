@@ -37,7 +37,7 @@ def stored_body(given: str | None, body: bytes) -> tuple[str, bytes]:
     if not given:
         return OCTETS, body
     if len(given) > TYPE_BYTES_MAX or not MEDIA_TYPE.fullmatch(given) or given.startswith("multipart/"):
-        raise Problem(415, "content_type", "Content-Type is to be one media type, such as text/plain, of 255 bytes")
+        raise Problem(415, "content_type", "Content-Type must be one non-multipart media type of at most 255 bytes")
     kind, _, parameter = (part.strip().lower() for part in given.partition(";"))
     if kind == OCTET_STREAM:
         return OCTETS, body
@@ -128,9 +128,9 @@ def _check(kind: str, body: bytes) -> None:
         check_nesting(_decode(kind, body))
     except Malformed as error:
         if kind == TEXT:
-            raise malformed("the body is not UTF-8: name its charset, as in text/plain; charset=UTF-16") from None
+            raise malformed("the body is not UTF-8: specify its charset, as in text/plain; charset=UTF-16") from None
         _, _, why = at_place(error, body).partition(": ")
         where = f": {why}" if "(line " in why else ""
-        raise malformed(f"the body is not the {kind} that its Content-Type says it is{where}") from None
+        raise malformed(f"the body does not match its Content-Type {kind}{where}") from None
     except ValueError as error:
         raise malformed(f"cannot store this {kind}: {error}") from None

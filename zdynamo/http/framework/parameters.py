@@ -65,12 +65,12 @@ def parse_query(raw: bytes, known: Iterable[Query]) -> dict[str, Any]:
     try:
         pairs = parse_qsl(raw.decode("latin-1"), keep_blank_values=True, strict_parsing=True, encoding="latin-1")
     except ValueError:
-        raise malformed("the query is to be NAME=VALUE, with & between several") from None
+        raise malformed("invalid query string: use NAME=VALUE pairs separated by &") from None
     for name, value in pairs:
         if name not in parameters:
-            raise malformed(f"{name!r} is not a parameter of this request: it has {', '.join(parameters) or 'none'}")
+            raise malformed(f"unknown query parameter {name!r}: this request accepts {', '.join(parameters) or 'none'}")
         if name in found:
-            raise malformed(f"{name} is to be given once")
+            raise malformed(f"the query parameter {name} is repeated: send it once")
         found[name] = parameters[name].parse(value.encode("latin-1"))
     return found
 

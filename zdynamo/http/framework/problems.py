@@ -70,10 +70,8 @@ def _not_allowed(error: errors.NotAllowed) -> Problem:
 def cut_off(*, reading: bool) -> Problem:
     """Return the error for a request interrupted by shutdown: 503 for a read, 504 for a write."""
     if reading:
-        return Problem(503, "stopping", "this process is ending: ask again, or another node")
-    message = (
-        "this process is ending before the outcome is known: the write may or may not be kept, read before you retry"
-    )
+        return Problem(503, "stopping", "the server is shutting down: retry, or use another node")
+    message = "the server is shutting down, and the write may or may not be stored: read the key before retrying"
     return Problem(504, "outcome_unknown", message)
 
 

@@ -41,7 +41,7 @@ class Request:
         wanted = name.lower().encode()
         found = [value for key, value in self.headers if key == wanted]
         if len(found) > 1:
-            raise malformed(f"the header {name} is there {len(found)} times: give it once")
+            raise malformed(f"the header {name} appears {len(found)} times: send it once")
         return found[0].decode("latin-1") if found else None
 
     def header_list(self, name: str) -> list[str]:
@@ -102,7 +102,7 @@ class Request:
         try:
             return msgspec.json.decode(body, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise malformed(f"the body is not the JSON that is wanted here: {at_place(error, body)}") from None
+            raise malformed(f"invalid JSON body: {at_place(error, body)}") from None
 
     def close(self) -> None:
         self.state.release(self._held_bytes)
@@ -123,7 +123,7 @@ class Request:
                 return b"".join(chunks)
             received = await self._receive()
             if received["type"] == "http.disconnect":
-                raise received.get("problem") or malformed("the connection ended before the body did")
+                raise received.get("problem") or malformed("the connection closed before the body was complete")
             chunks.append(received.get("body", b""))
             more = received.get("more_body", False)
             self.state.hold(len(chunks[-1]))
@@ -135,4 +135,4 @@ def parse_context(word: str, where: str) -> bytes:
     try:
         return decode_context(word.strip())
     except ValueError:
-        raise malformed(f"{where} is not a context: pass on what a read or write gave") from None
+        raise malformed(f"{where} is not a valid context: send the context that a read or write returned") from None

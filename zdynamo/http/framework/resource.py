@@ -85,7 +85,7 @@ class Resource(BaseRoute):
             response = cut_off(reading=request.method in READING).response()
         except Exception:
             self._report()
-            response = Problem(500, "unexpected", "unexpected failure: its traceback is in the log").response()
+            response = Problem(500, "unexpected", "internal error: see the traceback in the server log").response()
         finally:
             request.close()
         if b"cache-control" not in dict(response.raw_headers):
@@ -103,7 +103,7 @@ class Resource(BaseRoute):
         operation = self._operations.get(request.method)
         if operation is None:
             allowed = ", ".join(self._operations)
-            message = f"{request.method} is not for this path: use {allowed}"
+            message = f"{request.method} is not allowed for this path: use {allowed}"
             raise Problem(405, "method", message, headers={"allow": allowed})
         if request.method not in READING:
             check_origin(request.headers)
@@ -135,11 +135,11 @@ def check_write_headers(request: Request, operation: Operation) -> None:
 def check_fresh(waited_ms: int, deadline_ms: int) -> None:
     """Raise Problem if a write's deadline may have passed while this process was stalled."""
     if waited_ms >= deadline_ms:
-        raise later("refused_for_now", "this process stood still, and the request may be as old as that: send it again")
+        raise later("refused_for_now", "the server was paused, so the request may be stale: send it again")
 
 
 def unknown_path(scope: Scope) -> Problem:
     """Return the error for a path that matches no route."""
     if not scope["raw_path"].isascii():
         return malformed("the path is not ASCII: percent-encode it")
-    return Problem(404, "unknown_path", "there is nothing at this path: see /openapi.json, or /docs")
+    return Problem(404, "unknown_path", "unknown path: see /docs or /openapi.json")

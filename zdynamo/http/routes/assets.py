@@ -44,13 +44,13 @@ def page_files() -> dict[str, File]:
     return found
 
 
-@operation("GET", "/", {200: Answer("The page.")})
+@operation("GET", "/", {200: Answer("The dashboard.")})
 async def index(request: Request) -> Response:
     """Serve the dashboard."""
     return _answer(request, "index.html")
 
 
-@operation("GET", "/docs", {200: Answer("The page.")})
+@operation("GET", "/docs", {200: Answer("The API reference.")})
 async def docs(request: Request) -> Response:
     """Serve the API explorer."""
     if request.path.endswith(b"/"):  # The page's links are relative, so that it works behind a path prefix.
@@ -68,7 +68,7 @@ def _answer(request: Request, name: str) -> Response:
     """Return a static file, or a 304 if its ETag matches. Raises: Problem if it does not exist."""
     file = page_files().get(name)
     if file is None:
-        raise Problem(404, "unknown_path", "the page has no such file")
+        raise Problem(404, "unknown_path", "the dashboard has no such file")
     headers = {**HEADERS, "etag": file.tag}
     if file.tag in (tag.removeprefix("W/") for tag in request.header_list("if-none-match")):
         return Response(None, 304, headers)

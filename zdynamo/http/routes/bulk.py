@@ -74,9 +74,9 @@ async def bulk(request: Request) -> Response:
     """Get, put or delete up to 1,000 keys with JSON values. Each key succeeds or fails separately."""
     operations, bucket = (await request.json(BulkRequest)).operations, request.bucket
     if len(operations) > OPERATIONS_MAX:
-        raise malformed(f"there are {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
+        raise malformed(f"the request has {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
     if len({each.key for each in operations}) < len(operations):
-        raise malformed("a key is there twice: operations have no order, so send each key once")
+        raise malformed("a key is repeated: operations are unordered, so send each key once")
     asked = [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
     # Writes finish before the response starts, so that they do not depend on how fast the client reads.
     writes: list[ClientRequest] = [each for each in asked if not isinstance(each, Get)]
@@ -134,9 +134,9 @@ def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where:
     op, key, value = operation.op, operation.key, operation.value
     context = None if operation.context is UNSET else parse_context(operation.context, f"{where}.context")
     if op != "put" and value is not UNSET:
-        raise malformed(f"{where} is a {op} with a value: leave it out")
+        raise malformed(f"{where} is a {op} with a value: omit the value")
     if op == "get" and context is not None:
-        raise malformed(f"{where} is a get with a context: leave it out")
+        raise malformed(f"{where} is a get with a context: omit the context")
     if op == "put" and value is UNSET:
         raise malformed(f"{where} is a put without a value")
     r, pr, w, pw, ttl_ms = map(query.get, ("r", "pr", "w", "pw", "ttl_ms"))

@@ -33,7 +33,7 @@ ACCEPT = Header(
     "MessagePack is converted if only JSON is accepted. Siblings are `multipart/mixed` if that is preferred to JSON.",
     {"type": "string", "enum": [JSON, MULTIPART]},
 )
-CONVERT = Query("convert", "If 1, the body is JSON and is stored as data for Python clients, as by /kvstore.", most=1)
+CONVERT = Query("convert", "If 1, parse the body as JSON and store it as structured data, as /kvstore does.", most=1)
 
 
 class Touched(Struct):
@@ -100,7 +100,7 @@ async def put(request: Request) -> Response:
 async def touch(request: Request) -> Response:
     """Extend the TTL of a value. The TTL is never shortened."""
     if await request.body():
-        raise malformed("a touch has no body: give ttl_ms in the query")
+        raise malformed("a touch request must not have a body: pass ttl_ms in the query string")
     r, w, ttl_ms = map(request.query.get, ("r", "w", "ttl_ms"))
     message = make_touch(request.key, request.bucket, ttl_ms=ttl_ms, context=request.context, r=r, w=w)
     return JsonResponse(Touched((await change_value(request, message)).changed))

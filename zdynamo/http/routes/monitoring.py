@@ -28,12 +28,15 @@ class Health(Struct):
 @operation(
     "GET",
     "/metrics",
-    {200: Answer("Prometheus text format.", {"text/plain": {"type": "string"}}), 404: Answer("This is a gateway.")},
+    {
+        200: Answer("Prometheus text format.", {"text/plain": {"type": "string"}}),
+        404: Answer("Gateways have no metrics."),
+    },
 )
 async def metrics(request: Request) -> Response:
     """Return this node's Prometheus metrics. A gateway has none."""
     if not request.state.node:
-        raise Problem(404, "no_node", "a gateway has no statistics of its own: scrape the nodes")
+        raise Problem(404, "no_node", "a gateway has no metrics: scrape the nodes instead")
     try:
         text = exposition(*await _described(request))
     except RequestError as error:
@@ -49,7 +52,7 @@ async def alive(request: Request) -> Response:
         outcome = await request.client.ask(DescribeNode(UNSENT, ""), ANSWER_MS, at=node)
         refused = isinstance(outcome, DeadlinePassed) and outcome.last  # For example, the node has not joined yet.
         if isinstance(outcome, NoNodeReached | DeadlinePassed) and not refused:
-            raise Problem(503, "not_alive", "the node does not answer")
+            raise Problem(503, "not_alive", "the node does not respond: check its log")
     return JsonResponse(Health(True))
 
 
@@ -71,7 +74,7 @@ async def ready(request: Request) -> Response:
         if isinstance(error, NotAllowed):
             problems = [f"the cluster rejects this process's ZDYNAMO_TOKEN: {error}"]
         else:
-            problems = [f"the node has not joined a cluster, or does not answer ({kind})"]
+            problems = [f"the node has not joined a cluster, or does not respond ({kind})"]
         if not request.state.node:  # A node logs its own problems.
             request.state.log.note("warning", "gateway.not_ready", {"error": kind, "reason": str(error)})
     if problems:
