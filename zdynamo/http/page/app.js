@@ -1,58 +1,58 @@
-// Brings what is heard to those who show it.
+// The dashboard's entry point. Passes events from the stream to the components.
 
 import { Charts } from "./charts.js";
 import { coloursOf } from "./colours.js";
-import { byId, say } from "./dom.js";
+import { byId, setText } from "./dom.js";
 import { Explorer } from "./explorer.js";
 import { History } from "./history.js";
 import { Nodes } from "./nodes.js";
 import { Ring } from "./ring.js";
 import { listen } from "./stream.js";
-import { UnderWay } from "./underway.js";
-import { plural } from "./words.js";
+import { Activity } from "./activity.js";
+import { plural } from "./format.js";
 
 const history = new History();
 const ring = new Ring(byId("ring"), byId("partition"), byId("legend"), byId("ring-about"));
-const nodes = new Nodes(byId("nodes"), byId("nodes-about"), id => ring.point(id));
-const underWay = new UnderWay(byId("under-way"));
+const nodes = new Nodes(byId("nodes"), byId("nodes-about"), id => ring.highlight(id));
+const activity = new Activity(byId("activity"));
 const charts = new Charts(byId("charts"), byId("charts-of"), history);
 new Explorer(byId("explorer"), partition => ring.choose(partition));
 
 listen({
-  layout: layout => ring.lay(layout),
+  layout: layout => ring.setLayout(layout),
   snapshot: snapshot => {
     history.add(snapshot);
     const colours = coloursOf(snapshot.nodes);
     headline(snapshot);
     ring.show(snapshot, colours);
     nodes.show(snapshot, colours);
-    underWay.show(snapshot);
+    activity.show(snapshot);
     charts.show(snapshot.nodes);
   },
-  silent: ({ error }) => warn(`The node behind this page does not answer: ${error}`, "no answer"),
+  silent: ({ error }) => warn(`The node that serves this dashboard does not respond: ${error}`, "no response"),
   connection: warn,
 });
 
-function warn(problem, short) {
+function warn(problem, label) {
   const banner = byId("banner"), pill = byId("connection");
   banner.hidden = !problem;
-  say(banner, problem || "");
-  say(pill, problem ? short : "live");
+  setText(banner, problem || "");
+  setText(pill, problem ? label : "live");
   pill.dataset.state = problem ? "lost" : "live";
   byId("live").classList.toggle("stale", Boolean(problem));
 }
 
 function headline(snapshot) {
   const alive = snapshot.nodes.filter(node => node.state === "alive").length;
-  const differ = Object.keys(snapshot.agree).filter(name => !snapshot.agree[name]);
-  const told = [
+  const differing = Object.keys(snapshot.agree).filter(name => !snapshot.agree[name]);
+  const parts = [
     `${alive} of ${plural(snapshot.nodes.length, "node")} alive`,
     `layout ${snapshot.layout}`,
-    differ.length ? `nodes differ in ${differ.join(", ")}` : "all agree",
+    differing.length ? `nodes disagree on ${differing.join(", ")}` : "all agree",
   ];
-  say(byId("headline"), told.join(" · "));
-  const by = snapshot.nodes.find(node => node.id === snapshot.seen_by);
-  say(byId("seen-by"), `Cluster ${snapshot.cluster}, as ${by ? by.name : snapshot.seen_by} sees it.`);
+  setText(byId("headline"), parts.join(" · "));
+  const source = snapshot.nodes.find(node => node.id === snapshot.seen_by);
+  setText(byId("seen-by"), `Cluster ${snapshot.cluster}, as ${source ? source.name : snapshot.seen_by} sees it.`);
   const title = alive < snapshot.nodes.length ? `(${snapshot.nodes.length - alive} not alive) zdynamo` : "zdynamo";
   if (document.title !== title) document.title = title;
 }

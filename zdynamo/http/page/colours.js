@@ -1,24 +1,24 @@
-// A colour for each node: of its own while there are no zones, else a shade of its zone's.
+// Node colours. With several zones, each zone has a hue and its nodes have shades of that hue.
 
-const OWN = ["#3f7fdb", "#e08a1e", "#2a9d78", "#b061a8", "#c7a412", "#58b4dc", "#99724a", "#8a94a6"];
+const PALETTE = ["#3f7fdb", "#e08a1e", "#2a9d78", "#b061a8", "#c7a412", "#58b4dc", "#99724a", "#8a94a6"];
 const HUES = [215, 32, 160, 305, 50, 190, 0, 260];
-const GOLDEN = 137.5;  // degrees: hues that are never close to each other
+const GOLDEN_ANGLE = 137.5;  // In degrees. Successive multiples produce well-separated hues.
 
-/** Map from id to colour. */
+/** Return a map from node ID to colour. */
 export function coloursOf(nodes) {
   const zones = [...new Set(nodes.map(node => node.zone))].sort();
-  const found = new Map();
+  const colours = new Map();
   if (zones.length < 2) {
-    nodes.forEach((node, at) => found.set(node.id, OWN[at] || `hsl(${Math.round(at * GOLDEN % 360)} 50% 52%)`));
-    return found;
+    nodes.forEach((node, index) => colours.set(node.id, PALETTE[index] || `hsl(${Math.round(index * GOLDEN_ANGLE % 360)} 50% 52%)`));
+    return colours;
   }
-  zones.forEach((zone, place) => {
-    const inside = nodes.filter(node => node.zone === zone);
-    const hue = HUES[place] ?? Math.round(place * GOLDEN % 360);
-    inside.forEach((node, at) => {
-      const share = inside.length === 1 ? 0.5 : at / (inside.length - 1);
-      found.set(node.id, `hsl(${hue} ${Math.round(72 - 22 * share)}% ${Math.round(40 + 28 * share)}%)`);
+  zones.forEach((zone, zoneIndex) => {
+    const members = nodes.filter(node => node.zone === zone);
+    const hue = HUES[zoneIndex] ?? Math.round(zoneIndex * GOLDEN_ANGLE % 360);
+    members.forEach((node, index) => {
+      const share = members.length === 1 ? 0.5 : index / (members.length - 1);
+      colours.set(node.id, `hsl(${hue} ${Math.round(72 - 22 * share)}% ${Math.round(40 + 28 * share)}%)`);
     });
   });
-  return found;
+  return colours;
 }

@@ -1,6 +1,6 @@
-// The page at /docs: each route of openapi.json as a form, with the curl line that asks the same, and what is answered.
+// The API reference at /docs. Renders each route of openapi.json as a form with an equivalent curl command.
 
-import { byId, make, say } from "./dom.js";
+import { byId, html, setText } from "./dom.js";
 
 const STREAM = "/v1/events";
 const ROOT = new URL(".", location.href).href.slice(0, -1);  // Includes the path prefix of a proxy.
@@ -8,83 +8,83 @@ const EXAMPLES = { bucket: "default", key: "greeting" };
 
 try {
   const api = await (await fetch("openapi.json")).json();
-  say(byId("about"), api.info.description);
+  setText(byId("about"), api.info.description);
   for (const [path, item] of Object.entries(api.paths)) {
     const methods = Object.entries(item).filter(([name]) => name !== "parameters");
-    document.querySelector("main").append(...methods.map(([method, described]) =>
-      route(method.toUpperCase(), path, [...(item.parameters || []), ...(described.parameters || [])], described)));
+    document.querySelector("main").append(...methods.map(([method, operation]) =>
+      route(method.toUpperCase(), path, [...(item.parameters || []), ...(operation.parameters || [])], operation)));
   }
 } catch (error) {
-  say(byId("about"), String(error));
+  setText(byId("about"), String(error));
 }
 
-function route(method, path, parameters, described) {
-  const fields = parameters.map(({ name, in: place, description }) => {
-    const made = field(name, description || (place === "path" ? "in the path" : ""));
-    if (place === "path") made.input.value = EXAMPLES[name] || "";
-    if (path === STREAM && name === "limit") made.input.value = "2";  // or it would not end
-    return { ...made, name, place };
+function route(method, path, parameters, operation) {
+  const fields = parameters.map(({ name, in: source, description }) => {
+    const control = field(name, description || (source === "path" ? "Path parameter." : ""));
+    if (source === "path") control.input.value = EXAMPLES[name] || "";
+    if (path === STREAM && name === "limit") control.input.value = "2";  // Without a limit, the stream never ends.
+    return { ...control, name, source };
   });
-  const body = described.requestBody ? bodyOf(described.requestBody) : null;
-  const curl = make("pre", { tabindex: "0", "aria-label": "with curl" }), out = make("pre", { hidden: true, role: "status" });
-  const asked = () => requestOf(method, path, fields, body);
+  const body = operation.requestBody ? bodyFields(operation.requestBody) : null;
+  const curl = html("pre", { tabindex: "0", "aria-label": "curl command" }), out = html("pre", { hidden: true, role: "status" });
+  const currentRequest = () => requestOf(method, path, fields, body);
   const send = async () => {
     out.hidden = false;
     try {
-      say(out, await answered(asked()));
+      setText(out, await sendRequest(currentRequest()));
     } catch (error) {
-      say(out, String(error));
+      setText(out, String(error));
     }
   };
-  const showCurl = () => say(curl, curlOf(asked()));
+  const showCurl = () => setText(curl, curlOf(currentRequest()));
   showCurl();
-  return make("details.card.route", { oninput: showCurl },
-    make("summary", {}, make(`b.method.${method}`, {}, method), make("code", {}, path), make("small", {}, described.summary)),
+  return html("details.card.route", { oninput: showCurl },
+    html("summary", {}, html(`b.method.${method}`, {}, method), html("code", {}, path), html("small", {}, operation.summary)),
     ...fields.map(({ label }) => label), body?.type.label, body?.value.label, curl,
-    make("div.buttons", {}, make("button.primary", { type: "button", onclick: send }, "Send")), out);
+    html("div.buttons", {}, html("button.primary", { type: "button", onclick: send }, "Send")), out);
 }
 
-/** `{label, input}`. */
+/** Create a labelled input and return `{label, input}`. */
 function field(name, about, tag = "input") {
-  const input = make(tag);
-  const told = make("span", {}, make("code", {}, name), " ", make("small", {}, about || ""));
-  return { label: make("label.parameter", {}, told, input), input };
+  const input = html(tag);
+  const caption = html("span", {}, html("code", {}, name), " ", html("small", {}, about || ""));
+  return { label: html("label.parameter", {}, caption, input), input };
 }
 
-/** Fields for its type and for what it says. */
-function bodyOf({ content, description }) {
-  const type = field("Content-Type", "of the body"), value = field("body", description, "textarea");
+/** Create the fields for a request body and its content type. */
+function bodyFields({ content, description }) {
+  const type = field("Content-Type", "The media type of the body."), value = field("body", description, "textarea");
   type.input.value = content["application/json"] ? "application/json" : "text/plain";
   const { example } = Object.values(content)[0];
   value.input.value = example ? JSON.stringify(example) : "hello";
   return { type, value };
 }
 
-/** `{method, url, headers, body}` as the fields say. */
+/** Build `{method, url, headers, body}` from the form's fields. */
 function requestOf(method, path, fields, body) {
   const headers = body ? { "Content-Type": body.type.input.value } : {}, query = new URLSearchParams();
   let url = path;
-  for (const { name, place, input: { value } } of fields) {
-    if (place === "path") url = url.replace(`{${name}}`, encodeURIComponent(value));
+  for (const { name, source, input: { value } } of fields) {
+    if (source === "path") url = url.replace(`{${name}}`, encodeURIComponent(value));
     else if (value === "") continue;
-    else if (place === "query") query.set(name, value);
+    else if (source === "query") query.set(name, value);
     else headers[name] = value;
   }
   return { method, url: query.size ? `${url}?${query}` : url, headers, body: body?.value.input.value };
 }
 
-/** A line for a shell that sends the same. */
+/** Return the curl command that sends the request. */
 function curlOf({ method, url, headers, body }) {
   const quoted = text => `'${text.replaceAll("'", "'\\''")}'`;
-  const usual = body === undefined ? "GET" : "POST";
-  return ["curl", ...method === usual ? [] : ["-X", method], quoted(ROOT + url),
+  const defaultMethod = body === undefined ? "GET" : "POST";
+  return ["curl", ...method === defaultMethod ? [] : ["-X", method], quoted(ROOT + url),
     ...Object.entries(headers).flatMap(([name, value]) => ["-H", quoted(`${name}: ${value}`)]),
     ...body === undefined ? [] : ["--data-raw", quoted(body)]].join(" ");
 }
 
-/** Request and answer as text. */
-async function answered({ method, url, headers, body }) {
-  const answer = await fetch(ROOT + url, { method, headers, body });
-  const said = [...answer.headers].map(([name, value]) => `${name}: ${value}`).join("\n");
-  return `${method} ${url}\n\n${answer.status} ${answer.statusText}\n${said}\n\n${await answer.text()}`;
+/** Send the request and return its request line and response as text. */
+async function sendRequest({ method, url, headers, body }) {
+  const response = await fetch(ROOT + url, { method, headers, body });
+  const headerLines = [...response.headers].map(([name, value]) => `${name}: ${value}`).join("\n");
+  return `${method} ${url}\n\n${response.status} ${response.statusText}\n${headerLines}\n\n${await response.text()}`;
 }

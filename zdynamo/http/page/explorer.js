@@ -1,9 +1,9 @@
-// The key explorer: get, put, delete, list and explain, with siblings side by side and a way to settle them.
+// The key explorer: get, put, delete, list, explain and sibling resolution.
 
-import { byId, make, say } from "./dom.js";
-import { explained } from "./explained.js";
-import { NotAsked, ask, errorOf, jsonOf, listPath, partsOf, pathOf, textOf } from "./keys.js";
-import { bytes as inBytes, moment, plural } from "./words.js";
+import { byId, html, setText } from "./dom.js";
+import { renderExplanation } from "./explanation.js";
+import { RequestError, request, errorOf, jsonOf, listPath, partsOf, pathOf, textOf } from "./api.js";
+import { bytes as formatSize, timestamp, plural } from "./format.js";
 
 const CONTEXT = "zdynamo-context";
 const EXPIRES = "zdynamo-expires-ms";
@@ -11,43 +11,43 @@ const DATA = "application/msgpack";
 const STORED_TYPE = "zdynamo-stored-type";
 const JSON_TYPE = "application/json", TEXT = "text/plain";
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-const SHOWN_MAX = 20_000;  // characters of a value; more are not shown
-const BYTES_MAX = 256;     // that are shown of a value that is no text
-const LISTED = 50;         // keys at a time
-const KEY_MAX = 40;        // characters of a key in a button or a heading
-const SURE_MS = 5_000;     // in which a second tap on Delete deletes
+const SHOWN_MAX = 20_000;  // Maximum characters shown of a value.
+const BYTES_MAX = 256;  // Maximum bytes shown of a binary value.
+const PAGE_KEYS = 50;  // Keys per page.
+const KEY_MAX = 40;  // Maximum characters of a key in a button or heading.
+const CONFIRM_MS = 5_000;  // Time allowed for the second click that confirms a delete.
 const ABSENT = 404, SIBLINGS = 300;
 const WRITES = ["PUT", "DELETE"];
 
-/** What was asked for is not what is wanted any more: another request was made meanwhile. */
-class Overtaken extends Error {}
+/** The user started another action before the response arrived. */
+class Superseded extends Error {}
 
 export class Explorer {
-  #form; #put; #answer; #explained; #choose; #button;
-  #turn = 0;     // of what is wanted last: answers to anything earlier are dropped
-  #seen = null;  // {bucket, key, context, type}: what the last answer showed, which a put may replace
-  #told = null;  // {bucket, key}: what is explained
-  #sure = 0;     // the timer of a Delete that waits for its second tap; 0: none does
+  #form; #put; #response; #explained; #choose; #button;
+  #action = 0;  // Number of the latest action. Responses to earlier actions are dropped.
+  #version = null;  // {bucket, key, context, type} of the displayed value.
+  #explainedKey = null;  // {bucket, key} of the displayed explanation.
+  #confirmTimer = 0;  // Timer of a delete that awaits confirmation, or 0.
 
-  /** `choose`: told the partition of a key that is explained. */
+  /** `choose` is called with the partition of an explained key, or null. */
   constructor(section, choose) {
     this.#choose = choose;
     [this.#form, this.#put] = ["key-form", "put-form"].map(byId);
-    [this.#answer, this.#explained] = ["answer", "explained"].map(byId);
+    [this.#response, this.#explained] = ["answer", "explained"].map(byId);
     const actions = {
-      explain: () => this.#try(ask => this.#explain(ask, this.#asked())),
-      list: () => this.#try(ask => this.#list(ask, this.#asked())),
+      explain: () => this.#try(request => this.#explain(request, this.#formTarget())),
+      list: () => this.#try(request => this.#list(request, this.#formTarget())),
       delete: () => this.#deletePressed(),
     };
     section.addEventListener("click", event => {
       const act = actions[event.target.dataset?.do];
-      if (act && event.detail < 2) act();  // a double click is one tap
+      if (act && event.detail < 2) act();  // A double click counts once.
     });
     this.#button = section.querySelector("[data-do=delete]");
-    this.#button.addEventListener("keydown", event => event.repeat && event.preventDefault());  // held down is one tap
-    this.#onSubmit(this.#form, ask => this.#get(ask, this.#asked()));
-    this.#onSubmit(this.#put, ask => this.#putWhatIsGiven(ask, this.#asked()));
-    for (const name of ["bucket", "key"]) this.#form.elements[name].addEventListener("input", () => this.#changed());
+    this.#button.addEventListener("keydown", event => event.repeat && event.preventDefault());  // Ignore auto-repeat.
+    this.#onSubmit(this.#form, request => this.#get(request, this.#formTarget()));
+    this.#onSubmit(this.#put, request => this.#putFormValue(request, this.#formTarget()));
+    for (const name of ["bucket", "key"]) this.#form.elements[name].addEventListener("input", () => this.#onTargetChanged());
     this.#showReplace();
   }
 
@@ -58,230 +58,229 @@ export class Explorer {
     });
   }
 
-  async #get(ask, place) {
-    const answer = await this.#show(ask, place);
-    if (answer.status === ABSENT) this.#answer.replaceChildren(make("p.calm", {}, "There is no value under this key."));
+  async #get(request, target) {
+    const response = await this.#show(request, target);
+    if (response.status === ABSENT) this.#response.replaceChildren(html("p.empty", {}, "There is no value under this key."));
   }
 
-  /** What is under a key, and the answer that told it; nothing where there is nothing. */
-  async #show(ask, place, tries = 3) {
-    const answer = await ask("GET", pathOf("keys", place.bucket, place.key), { accept: "application/json" });
-    this.#shows(place);
-    this.#saw(answer, place);
-    if (answer.status === SIBLINGS) return this.#siblings(ask, answer, place, tries);
-    if (answer.ok) {
-      const shown = valueShown(answer), until = expiry(answer.headers.get(EXPIRES));
-      this.#answer.replaceChildren(card(`Value of ${named(place)}`, { ...shown, about: joined(shown.about, until) }));
+  /** Fetch and display a key's value or siblings, and return the response. The caller handles a missing key. */
+  async #show(request, target, tries = 3) {
+    const response = await request("GET", pathOf("keys", target.bucket, target.key), { accept: "application/json" });
+    this.#clearOtherExplanation(target);
+    this.#rememberVersion(response, target);
+    if (response.status === SIBLINGS) return this.#siblings(request, response, target, tries);
+    if (response.ok) {
+      const shown = formatValue(response), until = expiry(response.headers.get(EXPIRES));
+      this.#response.replaceChildren(card(`Value of ${keyLabel(target)}`, { ...shown, about: joined(shown.about, until) }));
     }
-    else if (answer.status !== ABSENT) this.#fail(errorOf(answer));
-    return answer;
+    else if (response.status !== ABSENT) this.#fail(errorOf(response));
+    return response;
   }
 
   /** Store the form's value. The key keeps its stored type, unless the user switches between text and JSON. */
-  async #putWhatIsGiven(ask, place) {
-    const { value: { value }, type: { value: chosen }, replace } = this.#put.elements, knows = this.#knows(place);
-    const headers = replace.checked && knows ? { [CONTEXT]: this.#seen.context } : {};
-    const stored = knows ? this.#seen.type : await fetchStoredType(place);
+  async #putFormValue(request, target) {
+    const { value: { value }, type: { value: chosen }, replace } = this.#put.elements, hasVersion = this.#hasVersion(target);
+    const headers = replace.checked && hasVersion ? { [CONTEXT]: this.#version.context } : {};
+    const stored = hasVersion ? this.#version.type : await fetchStoredType(target);
     const type = stored && editedAs(stored) === chosen ? stored : chosen;
     headers["content-type"] = type === DATA ? JSON_TYPE : type;
-    await this.#write(ask, place, headers, value, type === DATA ? "?convert=1" : "");
+    await this.#write(request, target, headers, value, type === DATA ? "?convert=1" : "");
   }
 
   #deletePressed() {
-    const place = this.#asked();
-    if (place.key && !this.#sure) return this.#askWhetherSure(place);
-    this.#unsure();
-    return this.#try(ask => this.#delete(ask, place));
+    const target = this.#formTarget();
+    if (target.key && !this.#confirmTimer) return this.#confirmDelete(target);
+    this.#cancelConfirmation();
+    return this.#try(request => this.#delete(request, target));
   }
 
-  /** A value that was written meanwhile stays, so it says what is there then. */
-  async #delete(ask, place) {
-    const knows = this.#knows(place), headers = knows ? { [CONTEXT]: this.#seen.context } : {};
-    const answer = await ask("DELETE", pathOf("keys", place.bucket, place.key), headers);
-    if (!answer.ok) {
-      say(byId("request"), answer.line);
-      return this.#fail(errorOf(answer));
+  /** Delete the key, then read it again, because a concurrent write survives the delete. */
+  async #delete(request, target) {
+    const hasVersion = this.#hasVersion(target), headers = hasVersion ? { [CONTEXT]: this.#version.context } : {};
+    const response = await request("DELETE", pathOf("keys", target.bucket, target.key), headers);
+    if (!response.ok) {
+      setText(byId("request"), response.line);
+      return this.#fail(errorOf(response));
     }
-    const { status, ok } = await this.#show(ask, place);
-    if (status === ABSENT) this.#answer.replaceChildren(make("p.calm", {}, "Deleted."));
+    const { status, ok } = await this.#show(request, target);
+    if (status === ABSENT) this.#response.replaceChildren(html("p.empty", {}, "Deleted."));
     else if (ok || status === SIBLINGS) {
-      const what = knows ? "shown" : "there";
-      this.#answer.prepend(make("p.note", {}, `Deleted what was ${what}; what was written meanwhile is still there.`));
+      this.#response.prepend(html("p.note", {}, "The earlier value was deleted, but a concurrent write remains."));
     }
-    say(byId("request"), answer.line);
+    setText(byId("request"), response.line);
   }
 
-  #askWhetherSure(place) {
-    this.#sure = setTimeout(() => this.#unsure(), SURE_MS);
-    say(this.#button, `Delete ${named(place)}?`);
-    say(byId("request"), `Press Delete again to delete ${named(place)}.`);
+  #confirmDelete(target) {
+    this.#confirmTimer = setTimeout(() => this.#cancelConfirmation(), CONFIRM_MS);
+    setText(this.#button, `Delete ${keyLabel(target)}?`);
+    setText(byId("request"), `Press Delete again to delete ${keyLabel(target)}.`);
   }
 
-  #unsure() {
-    clearTimeout(this.#sure);
-    this.#sure = 0;
-    say(this.#button, "Delete");
+  #cancelConfirmation() {
+    clearTimeout(this.#confirmTimer);
+    this.#confirmTimer = 0;
+    setText(this.#button, "Delete");
   }
 
-  async #explain(ask, { bucket, key }) {
-    const answer = await ask("GET", pathOf("explain", bucket, key));
-    say(byId("request"), answer.line);
-    if (!answer.ok) return this.#fail(errorOf(answer));
-    const told = jsonOf(answer);
-    this.#explained.replaceChildren(explained(told));
-    this.#told = { bucket, key };
-    if (told.owners.length) this.#choose(told.partition);
+  async #explain(request, { bucket, key }) {
+    const response = await request("GET", pathOf("explain", bucket, key));
+    setText(byId("request"), response.line);
+    if (!response.ok) return this.#fail(errorOf(response));
+    const explanation = jsonOf(response);
+    this.#explained.replaceChildren(renderExplanation(explanation));
+    this.#explainedKey = { bucket, key };
+    if (explanation.owners.length) this.#choose(explanation.partition);
   }
 
-  /** Keys that begin with what stands in the field; each is a button. */
-  async #list(ask, { bucket, key }, after = "") {
-    this.#shows(null);
-    const query = new URLSearchParams({ limit: LISTED });
+  /** List one page of the keys that have the prefix `key`, as buttons. */
+  async #list(request, { bucket, key }, after = "") {
+    this.#clearOtherExplanation(null);
+    const query = new URLSearchParams({ limit: PAGE_KEYS });
     if (key) query.set("prefix", key);
     if (after) query.set("after", after);
-    const answer = await ask("GET", `${listPath(bucket)}?${query}`);
-    say(byId("request"), answer.line);
-    if (!answer.ok) return this.#fail(errorOf(answer));
-    const lines = textOf(answer.bytes).trim().split("\n").map(line => JSON.parse(line)), last = lines.pop();
+    const response = await request("GET", `${listPath(bucket)}?${query}`);
+    setText(byId("request"), response.line);
+    if (!response.ok) return this.#fail(errorOf(response));
+    const lines = textOf(response.bytes).trim().split("\n").map(line => JSON.parse(line)), last = lines.pop();
     const keys = lines.filter(line => "key" in line).map(line => this.#keyButton(bucket, line.key));
-    const more = () => this.#try(ask => this.#list(ask, { bucket, key }, last.cursor));
-    const next = last.done || !last.cursor ? null : make("button.chip-button", { type: "button", onclick: more }, "more ...");
-    this.#answer.replaceChildren(keys.length || next
-      ? make("div.keys", { role: "group", "aria-label": "Keys" }, ...keys, next) : make("p.calm", {}, "There is no such key."));
+    const more = () => this.#try(request => this.#list(request, { bucket, key }, last.cursor));
+    const next = last.done || !last.cursor ? null : html("button.chip-button", { type: "button", onclick: more }, "more ...");
+    this.#response.replaceChildren(keys.length || next
+      ? html("div.keys", { role: "group", "aria-label": "Keys" }, ...keys, next) : html("p.empty", {}, "No keys match."));
     if (last.error) this.#fail(last.error.message);
   }
 
   #keyButton(bucket, key) {
-    if (typeof key !== "string" || /[\r\n]/.test(key)) {  // no field can hold it
+    if (typeof key !== "string" || /[\r\n]/.test(key)) {  // A text input cannot represent this key.
       const name = typeof key === "string" ? JSON.stringify(key) : `base64 ${key.base64}`;
-      return make("span.chip-button.off", { title: "not one line of text: use the command line" }, name);
+      return html("span.chip-button.off", { title: "This key is binary or has line breaks: use the command line" }, name);
     }
     const get = () => {
       this.#form.elements.bucket.value = bucket;
       this.#form.elements.key.value = key;
-      this.#changed();
-      return this.#try(ask => this.#get(ask, { bucket, key }));
+      this.#onTargetChanged();
+      return this.#try(request => this.#get(request, { bucket, key }));
     };
-    return make("button.chip-button", { type: "button", onclick: get }, key);
+    return html("button.chip-button", { type: "button", onclick: get }, key);
   }
 
-  /** In JSON they have their times, in multipart the bytes that are stored: what is shown is what can be kept. */
-  async #siblings(ask, listed, place, tries) {
+  /** Display siblings. The JSON response has their timestamps, and a multipart response has their exact bytes. */
+  async #siblings(request, listed, target, tries) {
     const context = listed.headers.get(CONTEXT);
-    const raw = await ask("GET", pathOf("keys", place.bucket, place.key), { accept: "multipart/mixed" });
-    if (raw.status !== SIBLINGS || raw.headers.get(CONTEXT) !== context) {  // somebody has written in between
-      if (tries > 1) return this.#show(ask, place, tries - 1);
-      throw new NotAsked("The siblings are others each time: get the key again.");
+    const raw = await request("GET", pathOf("keys", target.bucket, target.key), { accept: "multipart/mixed" });
+    if (raw.status !== SIBLINGS || raw.headers.get(CONTEXT) !== context) {  // The key changed between the reads.
+      if (tries > 1) return this.#show(request, target, tries - 1);
+      throw new RequestError("The siblings keep changing: get the key again.");
     }
     const parts = partsOf(raw), { siblings } = jsonOf(listed), exact = parseExactly(listed)['"siblings"'];
-    const cards = siblings.map((sibling, at) => card(`Sibling ${at + 1} of ${named(place)}`, {
-      ...(parts[at].type === DATA ? dataShown(exact[at]['"value"']) : shownOf(parts[at].type, parts[at].bytes)),
-      about: joined(`written ${moment(sibling.written_ms)}`, expiry(sibling.expires_ms)),
-    }, this.#keepButton(place, context, parts[at], sibling.expires_ms)));
-    const told = `${plural(siblings.length, "sibling")}: concurrent writes, of which none has seen the other.`;
-    this.#answer.replaceChildren(
-      make("p.note", {}, `${told} Keep one, or put what settles it.`), make("div.siblings", {}, ...cards));
+    const cards = siblings.map((sibling, index) => card(`Sibling ${index + 1} of ${keyLabel(target)}`, {
+      ...(parts[index].type === DATA ? formatData(exact[index]['"value"']) : formatBytes(parts[index].type, parts[index].bytes)),
+      about: joined(`written ${timestamp(sibling.written_ms)}`, expiry(sibling.expires_ms)),
+    }, this.#keepButton(target, context, parts[index], sibling.expires_ms)));
+    const summary = `${plural(siblings.length, "sibling")} from concurrent writes.`;
+    this.#response.replaceChildren(
+      html("p.note", {}, `${summary} Keep one, or put a merged value.`), html("div.siblings", {}, ...cards));
     return listed;
   }
 
-  /** It puts one in the place of all that are shown with it, under their key, whatever stands in the form by then. */
-  #keepButton(place, context, { type, bytes }, expires = 0) {
+  /** Create a button that replaces the displayed siblings with one of them, regardless of later edits to the form. */
+  #keepButton(target, context, { type, bytes }, expires = 0) {
     const headers = { "content-type": type, [CONTEXT]: context };
     const query = () => expires ? `?ttl_ms=${Math.max(1, expires - Date.now())}` : "?ttl_ms=0";
-    const keep = () => this.#try(ask => this.#write(ask, place, headers, bytes, query()));
-    return make("button", { type: "button", onclick: keep }, "Keep this one");
+    const keep = () => this.#try(request => this.#write(request, target, headers, bytes, query()));
+    return html("button", { type: "button", onclick: keep }, "Keep this one");
   }
 
-  async #write(ask, place, headers, body, query = "") {
-    const answer = await ask("PUT", pathOf("keys", place.bucket, place.key) + query, headers, body);
-    if (!answer.ok) {
-      say(byId("request"), answer.line);
-      return this.#fail(errorOf(answer));
+  async #write(request, target, headers, body, query = "") {
+    const response = await request("PUT", pathOf("keys", target.bucket, target.key) + query, headers, body);
+    if (!response.ok) {
+      setText(byId("request"), response.line);
+      return this.#fail(errorOf(response));
     }
-    await this.#get(ask, place);
-    if (this.#explained.hasChildNodes()) await this.#explain(ask, place);
-    say(byId("request"), answer.line);
+    await this.#get(request, target);
+    if (this.#explained.hasChildNodes()) await this.#explain(request, target);
+    setText(byId("request"), response.line);
   }
 
-  #asked() {
+  #formTarget() {
     const { bucket, key } = this.#form.elements;
     return { bucket: bucket.value, key: key.value };
   }
 
-  #saw(answer, { bucket, key }) {
-    say(byId("request"), answer.line);
-    const context = answer.headers.get(CONTEXT), type = storedType(answer);
-    this.#seen = context ? { bucket, key, context, type } : null;
+  #rememberVersion(response, { bucket, key }) {
+    setText(byId("request"), response.line);
+    const context = response.headers.get(CONTEXT), type = storedType(response);
+    this.#version = context ? { bucket, key, context, type } : null;
     if (type) this.#put.elements.type.value = editedAs(type);
     this.#showReplace();
   }
 
-  /** What was explained goes when something else is shown. */
-  #shows(place) {
-    if (!this.#told || place?.bucket === this.#told.bucket && place.key === this.#told.key) return;
-    this.#told = null;
+  /** Remove the explanation unless it describes `target`. */
+  #clearOtherExplanation(target) {
+    if (!this.#explainedKey || target?.bucket === this.#explainedKey.bucket && target.key === this.#explainedKey.key) return;
+    this.#explainedKey = null;
     this.#explained.replaceChildren();
     this.#choose(null);
   }
 
-  #knows({ bucket, key }) {
-    return this.#seen !== null && this.#seen.bucket === bucket && this.#seen.key === key;
+  #hasVersion({ bucket, key }) {
+    return this.#version !== null && this.#version.bucket === bucket && this.#version.key === key;
   }
 
-  #changed() {
-    this.#unsure();
+  #onTargetChanged() {
+    this.#cancelConfirmation();
     this.#showReplace();
   }
 
   #showReplace() {
-    const knows = this.#knows(this.#asked());
-    this.#put.elements.replace.disabled = !knows;
-    say(byId("replace-about"), knows ? "Replace exactly what is shown" : "Overwrite: nothing is shown yet");
+    const hasVersion = this.#hasVersion(this.#formTarget());
+    this.#put.elements.replace.disabled = !hasVersion;
+    setText(byId("replace-about"), hasVersion ? "Replace only the version shown" : "Overwrite any existing value");
   }
 
   #fail(message) {
-    this.#answer.replaceChildren(make("p.failed", { role: "alert" }, message));
+    this.#response.replaceChildren(html("p.failed", { role: "alert" }, message));
   }
 
-  /** `work`: told how to ask. What it asks for is dropped once something else is wanted, but for writes that failed. */
+  /** Run `work` with a request function and display any error. A later action drops its responses, except failed writes. */
   async #try(work) {
-    const turn = ++this.#turn;
-    const askInTurn = async (method, ...more) => {
-      const answer = await ask(method, ...more);
-      if (turn !== this.#turn && (answer.ok || !WRITES.includes(method))) throw new Overtaken();
-      return answer;
+    const action = ++this.#action;
+    const requestIfCurrent = async (method, ...more) => {
+      const response = await request(method, ...more);
+      if (action !== this.#action && (response.ok || !WRITES.includes(method))) throw new Superseded();
+      return response;
     };
     try {
-      await work(askInTurn);
+      await work(requestIfCurrent);
     } catch (error) {
-      if (error instanceof Overtaken) return;
-      if (!(error instanceof NotAsked)) console.error(error);
+      if (error instanceof Superseded) return;
+      if (!(error instanceof RequestError)) console.error(error);
       this.#fail(error.message);
     }
   }
 }
 
 /** Return the stored type that an edit should keep, or null if there is no value or the form cannot produce one. */
-function storedType(answer) {
+function storedType(response) {
   let type = null;
-  if (answer.status === SIBLINGS) type = jsonOf(answer).siblings[0].content_type;
-  else if (answer.ok) type = answer.headers.get(STORED_TYPE) ?? answer.headers.get("content-type");
+  if (response.status === SIBLINGS) type = jsonOf(response).siblings[0].content_type;
+  else if (response.ok) type = response.headers.get(STORED_TYPE) ?? response.headers.get("content-type");
   return /^(image|audio|video)\/(?!svg)|charset=(?!"?utf-8)/i.test(type) ? null : type;
 }
 
 async function fetchStoredType({ bucket, key }) {
-  return storedType(await ask("GET", pathOf("keys", bucket, key), { accept: JSON_TYPE }));
+  return storedType(await request("GET", pathOf("keys", bucket, key), { accept: JSON_TYPE }));
 }
 
 const editedAs = type => type === DATA || type === JSON_TYPE ? JSON_TYPE : TEXT;
 
-function valueShown(answer) {
-  if (answer.headers.get(STORED_TYPE) === DATA) return dataShown(parseExactly(answer));
-  return shownOf(answer.headers.get("content-type"), answer.bytes);
+function formatValue(response) {
+  if (response.headers.get(STORED_TYPE) === DATA) return formatData(parseExactly(response));
+  return formatBytes(response.headers.get("content-type"), response.bytes);
 }
 
-function shownOf(type, bytes) {
-  const text = textOf(bytes), about = inBytes(bytes.length);
+function formatBytes(type, bytes) {
+  const text = textOf(bytes), about = formatSize(bytes.length);
   if (text === null) {
     const digits = [...bytes.slice(0, BYTES_MAX)].map(byte => byte.toString(16).padStart(2, "0")).join(" ");
     return { type, about, text: bytes.length > BYTES_MAX ? `${digits} ...` : digits };
@@ -289,7 +288,7 @@ function shownOf(type, bytes) {
   return { type, about, text: type === "application/json" ? indented(text) : text };
 }
 
-/** Unless it says something else then: large numbers do not come out of a browser as they went in. */
+/** Indent JSON, unless parsing would change it, for example by rounding a large integer. */
 function indented(text) {
   try {
     const value = JSON.parse(text), compact = text.replace(/("(?:[^"\\]|\\.)*")|\s+/g, "$1");
@@ -300,9 +299,9 @@ function indented(text) {
 }
 
 const joined = (...facts) => facts.filter(Boolean).join(" · ");
-const expiry = ms => ms ? `expires ${moment(Number(ms))}` : "";
+const expiry = ms => ms ? `expires ${timestamp(Number(ms))}` : "";
 
-function named({ bucket, key }) {
+function keyLabel({ bucket, key }) {
   const brief = key.length > KEY_MAX ? `${key.slice(0, KEY_MAX)}…` : key;
   return bucket === "default" ? brief : `${brief} in ${bucket}`;
 }
@@ -313,7 +312,7 @@ function parseExactly({ bytes }) {
 }
 
 /** Format a result of `parseExactly`. */
-function dataShown(exact) {
+function formatData(exact) {
   const text = JSON.stringify(exact, null, 2).replace(STRING_OR_NUMBER, quoted => JSON.parse(quoted));
   return { type: DATA, about: "as JSON", text };
 }
@@ -321,6 +320,6 @@ function dataShown(exact) {
 function card(title, { type, about, text }, ...more) {
   const rest = text.length - SHOWN_MAX;
   const cut = rest > 0 ? `${text.slice(0, SHOWN_MAX)}\n... (${plural(rest, "more character")})` : text;
-  const kind = make("span.soft", {}, joined(type, about));
-  return make("article.value", {}, make("header", {}, make("h3", {}, title), kind), make("pre", { tabindex: "0" }, cut), ...more);
+  const kind = html("span.soft", {}, joined(type, about));
+  return html("article.value", {}, html("header", {}, html("h3", {}, title), kind), html("pre", { tabindex: "0" }, cut), ...more);
 }

@@ -1,51 +1,51 @@
-// The ring: a band for each copy, from the first owner outside to the last inside. Partitions stand in the order of their
-// owners, so that those with the same are one arc, whose width shows how many they are.
+// The ring diagram has one band per replica, with the first owner outermost. Partitions are sorted by owner, so
+// partitions with the same owners form one arc whose width is proportional to their number.
 
-import { draw, make, say } from "./dom.js";
-import { count, plural, stateOf } from "./words.js";
+import { svg, html, setText } from "./dom.js";
+import { count, plural, stateOf } from "./format.js";
 
 const OUTER = 236, HOLE = 118, GAP = 3;
-const DRAWN_MAX = 4096;  // slivers; of more partitions each sliver stands for several, and shows the first of them
-const LISTED_MAX = 5;    // owners in the middle of the ring
+const DRAWN_MAX = 4096;  // Maximum segments. Above this, each segment shows the first of several partitions.
+const LISTED_MAX = 5;  // Maximum owners listed in the centre.
 
 export class Ring {
   #layout = null;
   #snapshot = null;
   #colours = new Map();
   #nodes = new Map();
-  #order = [];      // partitions as they are drawn, clockwise from the top
-  #runs = [];       // {from, to}: places in that order of those with the same owners
-  #bands = [];      // {id, base, marks}: the arcs of one node in one band
-  #pointed = null;  // a node whose arcs alone stand out
-  #chosen = null;   // a partition
-  #pinned = false;  // it stays when the pointer leaves
+  #order = [];  // Partitions in drawing order, clockwise from the top.
+  #runs = [];  // {from, to} ranges of that order that have the same owners.
+  #bands = [];  // {id, base, marks} for each node in each band.
+  #highlighted = null;  // A node ID.
+  #selected = null;  // A partition.
+  #pinned = false;  // Whether the selection persists after the pointer leaves.
 
-  constructor(place, told, legend, about) {
-    this.#told = told;
+  constructor(container, caption, legend, about) {
+    this.#caption = caption;
     this.#legend = legend;
     this.#about = about;
-    this.#arcs = draw("g");
-    this.#short = draw("g");
-    this.#outline = draw("path", { class: "outline" });
-    this.#middle = draw("g", { class: "middle", "aria-hidden": "true" });
-    this.#svg = draw("svg", {
+    this.#arcs = svg("g");
+    this.#rims = svg("g");
+    this.#outline = svg("path", { class: "outline" });
+    this.#middle = svg("g", { class: "middle", "aria-hidden": "true" });
+    this.#svg = svg("svg", {
       viewBox: "-268 -268 536 536", tabindex: "0", role: "slider", "aria-label": "Partition",
-      "aria-valuemin": "0", "aria-valuemax": "0", "aria-valuenow": "0", "aria-valuetext": "none chosen",
-    }, patterns(), this.#arcs, this.#short, this.#outline, this.#middle);
-    place.append(this.#svg);
-    this.#svg.addEventListener("pointermove", event => this.#pinned || this.#look(this.#at(event)));
-    this.#svg.addEventListener("pointerleave", () => this.#pinned || this.#look(null));
-    this.#svg.addEventListener("click", event => this.#tap(this.#at(event)));
+      "aria-valuemin": "0", "aria-valuemax": "0", "aria-valuenow": "0", "aria-valuetext": "none selected",
+    }, patterns(), this.#arcs, this.#rims, this.#outline, this.#middle);
+    container.append(this.#svg);
+    this.#svg.addEventListener("pointermove", event => this.#pinned || this.#select(this.#at(event)));
+    this.#svg.addEventListener("pointerleave", () => this.#pinned || this.#select(null));
+    this.#svg.addEventListener("click", event => this.#onClick(this.#at(event)));
     this.#svg.addEventListener("keydown", event => this.#key(event));
   }
 
-  #svg; #told; #legend; #about; #arcs; #short; #outline; #middle;
+  #svg; #caption; #legend; #about; #arcs; #rims; #outline; #middle;
 
-  lay(layout) {
+  setLayout(layout) {
     this.#layout = layout;
     [this.#order, this.#runs] = ordered(layout.owners);
     this.#svg.setAttribute("aria-valuemax", this.#runs.length - 1);
-    if (this.#chosen >= layout.owners.length) this.#chosen = null;
+    if (this.#selected >= layout.owners.length) this.#selected = null;
     this.#redraw();
     if (this.#snapshot) this.show(this.#snapshot, this.#colours);
   }
@@ -57,25 +57,25 @@ export class Ring {
     for (const { id, base, marks } of this.#bands) {
       const node = this.#nodes.get(id), state = node ? stateOf(node).name : "down";
       set(base, "fill", colours.get(id) || "#888");
-      set(base, "class", `arc ${state}${this.#pointed !== null && this.#pointed !== id ? " faint" : ""}`);
+      set(base, "class", `arc ${state}${this.#highlighted !== null && this.#highlighted !== id ? " faint" : ""}`);
       set(marks, "fill", state === "alive" ? "none" : `url(#mark-${state})`);
       set(marks, "data-state", state);
     }
-    this.#showShort();
+    this.#showRims();
     this.#showLegend();
     this.#showMiddle();
   }
 
-  /** Only the arcs of this node stand out; null: all do. */
-  point(id) {
-    this.#pointed = id;
+  /** Dim the arcs of all other nodes. If `id` is null, dim none. */
+  highlight(id) {
+    this.#highlighted = id;
     for (const { id: of, base } of this.#bands) base.classList.toggle("faint", id !== null && of !== id);
   }
 
-  /** From elsewhere on the page: where a key belongs. */
+  /** Pin a partition, or clear the selection if `partition` is null. */
   choose(partition) {
     this.#pinned = partition !== null;
-    this.#look(partition);
+    this.#select(partition);
   }
 
   #redraw() {
@@ -93,18 +93,18 @@ export class Ring {
         from = at + 1;
       }
       for (const [id, d] of paths) {
-        this.#bands.push({ id, base: draw("path", { d }), marks: draw("path", { d, class: "marks", fill: "none" }) });
+        this.#bands.push({ id, base: svg("path", { d }), marks: svg("path", { d, class: "marks", fill: "none" }) });
       }
     }
     this.#arcs.replaceChildren(...this.#bands.flatMap(({ base, marks }) => [base, marks]));
     this.#arcs.classList.toggle("fine", this.#runs.length > 512);
-    const several = step > 1 ? `; each sliver stands for ${step}` : "";
-    const each = plural(Math.min(n, copies), "copy", "copies");
-    say(this.#about, `${count(partitions)} partitions, ${each} each${several}`);
+    const several = step > 1 ? `; each segment represents ${step}` : "";
+    const each = plural(Math.min(n, copies), "replica");
+    setText(this.#about, `${count(partitions)} partitions, ${each} each${several}`);
   }
 
-  /** A rim outside of partitions of which not all owners are alive. */
-  #showShort() {
+  /** Draw a rim around the partitions that have an owner that is not alive. */
+  #showRims() {
     let fewer = "", few = "";
     for (const { from, to } of this.#runs) {
       const { alive, total } = this.#alive(this.#order[from]);
@@ -114,90 +114,90 @@ export class Ring {
       else fewer += d;
     }
     const rims = [["fewer", fewer], ["few", few]].filter(([, d]) => d);
-    this.#short.replaceChildren(...rims.map(([name, d]) => draw("path", { d, class: name })));
+    this.#rims.replaceChildren(...rims.map(([name, d]) => svg("path", { d, class: name })));
   }
 
   #alive(partition) {
     const { owners, ids } = this.#layout;
-    const states = owners[partition].map(place => this.#nodes.get(ids[place])?.state);
+    const states = owners[partition].map(index => this.#nodes.get(ids[index])?.state);
     return { alive: states.filter(state => state === "alive").length, total: states.length };
   }
 
   #showLegend() {
     const zones = [...new Set(this.#snapshot.nodes.map(node => node.zone))].sort();
-    const groups = zones.map(zone => make("div.zone", { role: "group", "aria-label": zone ? `zone ${zone}` : "nodes" },
-      zones.length > 1 || zone ? make("span.zone-name", {}, zone ? `zone ${zone}` : "no zone") : null,
+    const groups = zones.map(zone => html("div.zone", { role: "group", "aria-label": zone ? `zone ${zone}` : "nodes" },
+      zones.length > 1 || zone ? html("span.zone-name", {}, zone ? `zone ${zone}` : "no zone") : null,
       ...this.#snapshot.nodes.filter(node => node.zone === zone).map(node => this.#chip(node))));
     const key = groups.map(group => group.textContent).join();
-    if (this.#legend.dataset.key === key) return;  // left alone while it says the same
+    if (this.#legend.dataset.key === key) return;  // The legend is unchanged.
     this.#legend.dataset.key = key;
     this.#legend.replaceChildren(...groups);
   }
 
   #chip(node) {
-    const swatch = make("span.swatch", { "aria-hidden": "true" });
+    const swatch = html("span.swatch", { "aria-hidden": "true" });
     swatch.style.background = this.#colours.get(node.id);
-    const { mark, name: look } = stateOf(node);
-    return make(`span.chip.${look}`, { onpointerenter: () => this.point(node.id), onpointerleave: () => this.point(null) },
-      swatch, node.name, make("span.mark", {}, node.state === "alive" ? "" : ` ${mark} ${node.state}`));
+    const { mark, name: stateClass } = stateOf(node);
+    return html(`span.chip.${stateClass}`, { onpointerenter: () => this.highlight(node.id), onpointerleave: () => this.highlight(null) },
+      swatch, node.name, html("span.mark", {}, node.state === "alive" ? "" : ` ${mark} ${node.state}`));
   }
 
   #showMiddle() {
-    const lines = this.#chosen === null ? this.#summary() : this.#owners();
+    const lines = this.#selected === null ? this.#summary() : this.#owners();
     const height = 29, top = -(lines.length - 1) * height / 2 + 6;
     this.#middle.replaceChildren(...lines.map(({ text, class: name }, at) =>
-      draw("text", { y: top + at * height, class: name || "" }, text.length > 19 ? `${text.slice(0, 18)}…` : text)));
+      svg("text", { y: top + at * height, class: name || "" }, text.length > 19 ? `${text.slice(0, 18)}…` : text)));
   }
 
   #summary() {
     if (!this.#snapshot) return [{ text: "..." }];
     const { nodes } = this.#snapshot, others = nodes.filter(node => node.state !== "alive");
-    const told = others.slice(0, 3).map(node => ({ text: `${stateOf(node).mark} ${node.name} ${node.state}`, class: stateOf(node).name }));
-    if (others.length > 3) told.push({ text: `and ${others.length - 3} more` });
-    return [{ text: `${nodes.length - others.length} of ${nodes.length}`, class: "huge" }, { text: "nodes alive" }, ...told];
+    const lines = others.slice(0, 3).map(node => ({ text: `${stateOf(node).mark} ${node.name} ${node.state}`, class: stateOf(node).name }));
+    if (others.length > 3) lines.push({ text: `and ${others.length - 3} more` });
+    return [{ text: `${nodes.length - others.length} of ${nodes.length}`, class: "huge" }, { text: "nodes alive" }, ...lines];
   }
 
   #owners() {
     const { owners, ids } = this.#layout;
-    const of = owners[this.#chosen].map(place => this.#nodes.get(ids[place]) || { name: ids[place], state: "down" });
+    const of = owners[this.#selected].map(index => this.#nodes.get(ids[index]) || { name: ids[index], state: "down" });
     const lines = of.slice(0, LISTED_MAX).map((node, at) => ({
       text: `${at + 1}. ${stateOf(node).mark} ${node.name}${node.state === "alive" ? "" : ` ${node.state}`}`, class: stateOf(node).name,
     }));
-    return [{ text: `partition ${this.#chosen}`, class: "strong" }, ...lines];
+    return [{ text: `partition ${this.#selected}`, class: "strong" }, ...lines];
   }
 
-  #look(partition) {
+  #select(partition) {
     if (!this.#layout || partition !== null && !this.#layout.owners[partition]) return;
-    this.#chosen = partition;
+    this.#selected = partition;
     const total = this.#order.length, run = partition === null ? null : this.#runs[this.#runOf(partition)];
     this.#outline.setAttribute("d", run ? sector(run.from / total, run.to / total, OUTER + 2, HOLE - 2) : "");
     this.#showMiddle();
-    const words = run ? this.#words(partition, run.to - run.from - 1) : "";
-    say(this.#told, words);
+    const description = run ? this.#describe(partition, run.to - run.from - 1) : "";
+    setText(this.#caption, description);
     this.#svg.setAttribute("aria-valuenow", run ? this.#runOf(partition) : 0);
-    this.#svg.setAttribute("aria-valuetext", words || "none chosen");
+    this.#svg.setAttribute("aria-valuetext", description || "none selected");
   }
 
   #runOf(partition) {
-    const place = this.#order.indexOf(partition);
-    return this.#runs.findIndex(({ to }) => place < to);
+    const index = this.#order.indexOf(partition);
+    return this.#runs.findIndex(({ to }) => index < to);
   }
 
-  #words(partition, alike) {
+  #describe(partition, otherCount) {
     const { owners, ids } = this.#layout;
-    const names = owners[partition].map(place => this.#nodes.get(ids[place])).map(node => node
+    const names = owners[partition].map(index => this.#nodes.get(ids[index])).map(node => node
       ? `${node.name}${node.zone ? ` in ${node.zone}` : ""}${node.state === "alive" ? "" : ` (${node.state})`}` : "unknown");
     const { alive, total } = this.#alive(partition);
     const verdict = alive === total ? "" : alive < Math.min(this.#snapshot.quorum || 1, total)
-      ? " Fallbacks stand in: fewer owners are alive than R or W needs." : ` ${alive} of ${total} owners are alive.`;
-    const others = alike ? ` ${plural(alike, "other has", "others have")} the same owners.` : "";
+      ? " Requests use fallbacks: fewer owners are alive than R or W needs." : ` ${alive} of ${total} owners are alive.`;
+    const others = otherCount ? ` ${plural(otherCount, "other has", "others have")} the same owners.` : "";
     return `Partition ${partition}: ${names.join(", ")}.${others}${verdict}`;
   }
 
-  #tap(partition) {
-    const same = this.#pinned && partition === this.#chosen;
+  #onClick(partition) {
+    const same = this.#pinned && partition === this.#selected;
     this.#pinned = partition !== null && !same;
-    this.#look(same ? null : partition);
+    this.#select(same ? null : partition);
   }
 
   #at(event) {
@@ -209,7 +209,7 @@ export class Ring {
   }
 
   #key(event) {
-    const total = this.#runs.length, at = this.#chosen === null ? null : this.#runOf(this.#chosen);
+    const total = this.#runs.length, at = this.#selected === null ? null : this.#runOf(this.#selected);
     const go = run => this.choose(this.#order[this.#runs[run].from]);
     const steps = { ArrowRight: 1, ArrowUp: 1, ArrowLeft: -1, ArrowDown: -1, PageUp: 16, PageDown: -16 };
     if (!total) return;
@@ -238,31 +238,31 @@ function sector(from, to, outer, inner) {
     return `${(radius * Math.sin(angle)).toFixed(2)} ${(-radius * Math.cos(angle)).toFixed(2)}`;
   };
   const large = to - from > 0.5 ? 1 : 0;
-  const there = `M${point(from, outer)}A${outer} ${outer} 0 ${large} 1 ${point(to, outer)}`;
-  return `${there}L${point(to, inner)}A${inner} ${inner} 0 ${large} 0 ${point(from, inner)}Z`;
+  const outerArc = `M${point(from, outer)}A${outer} ${outer} 0 ${large} 1 ${point(to, outer)}`;
+  return `${outerArc}L${point(to, inner)}A${inner} ${inner} 0 ${large} 0 ${point(from, inner)}Z`;
 }
 
-/** Partitions by their owners, and the runs of those with the same. */
+/** Return the partitions sorted by owner, and the ranges that have the same owners. */
 function ordered(owners) {
   const byOwners = (one, other) => {
-    const [mine, theirs] = [owners[one], owners[other]], at = mine.findIndex((owner, place) => owner !== theirs[place]);
+    const [mine, theirs] = [owners[one], owners[other]], at = mine.findIndex((owner, index) => owner !== theirs[index]);
     return at < 0 ? mine.length - theirs.length || one - other : mine[at] - (theirs[at] ?? -1);
   };
   const order = [...owners.keys()].sort(byOwners), runs = [];
-  order.forEach((partition, place) => {
-    if (place && owners[partition].join() === owners[order[place - 1]].join()) runs.at(-1).to = place + 1;
-    else runs.push({ from: place, to: place + 1 });
+  order.forEach((partition, index) => {
+    if (index && owners[partition].join() === owners[order[index - 1]].join()) runs.at(-1).to = index + 1;
+    else runs.push({ from: index, to: index + 1 });
   });
   return [order, runs];
 }
 
-/** What tells states apart without colour. */
+/** Define fill patterns that distinguish states without colour. */
 function patterns() {
-  const stripes = (id, size, angle, ...inside) => draw("pattern", {
+  const stripes = (id, size, angle, ...inside) => svg("pattern", {
     id: `mark-${id}`, width: size, height: size, patternUnits: "userSpaceOnUse", patternTransform: `rotate(${angle})`,
   }, ...inside);
-  return draw("defs", {},
-    stripes("down", 9, 45, draw("rect", { width: 4, height: 9, class: "ink-down" })),
-    stripes("suspect", 9, 0, draw("circle", { cx: 4.5, cy: 4.5, r: 2.4, class: "ink-suspect" })),
-    stripes("unreachable", 9, -45, draw("rect", { width: 3, height: 9, class: "ink-unreachable" })));
+  return svg("defs", {},
+    stripes("down", 9, 45, svg("rect", { width: 4, height: 9, class: "ink-down" })),
+    stripes("suspect", 9, 0, svg("circle", { cx: 4.5, cy: 4.5, r: 2.4, class: "ink-suspect" })),
+    stripes("unreachable", 9, -45, svg("rect", { width: 3, height: 9, class: "ink-unreachable" })));
 }

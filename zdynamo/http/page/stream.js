@@ -1,35 +1,35 @@
-// The way events come: connected again whenever it breaks, and closed while nobody looks.
+// The event stream. Reconnects after failures, and disconnects while the page is hidden.
 
-import { NotAsked, ask, errorOf } from "./keys.js";
-import { clock, span } from "./words.js";
+import { RequestError, request, errorOf } from "./api.js";
+import { clock, duration } from "./format.js";
 
-const SILENT_MS = 4_000;   // without an event; a healthy stream has one each second
-const AGAIN_MS = 1_000;    // before a stream that the browser has given up is opened anew
-const LATER_MS = 60_000;   // the longest that a refusal makes it wait
-const HIDDEN_MS = 30_000;  // that a page may be out of sight before it lets go of its stream
+const TIMEOUT_MS = 4_000;  // A healthy stream delivers an event every second.
+const RETRY_MS = 1_000;  // Delay before reopening a stream that the browser abandoned.
+const RETRY_MS_MAX = 60_000;  // Upper bound for Retry-After.
+const HIDDEN_MS = 30_000;  // The stream is closed after the page has been hidden this long.
 
-/** `told`: {layout, snapshot, silent, connection}; the last with null, or with words for what is wrong, long and short. */
-export function listen(told) {
-  let source = null, heardAt = Date.now(), lost = null, hiding = 0, notBefore = 0;
+/** Call `handlers.layout`, `.snapshot` and `.silent` with events, and `.connection` with null or (problem, label). */
+export function listen(handlers) {
+  let source = null, lastEventAt = Date.now(), lostAt = null, hideTimer = 0, notBefore = 0;
 
-  const heard = handler => event => {
-    heardAt = Date.now();
-    lost = null;
+  const onEvent = handler => event => {
+    lastEventAt = Date.now();
+    lostAt = null;
     handler(JSON.parse(event.data));
   };
 
   const open = () => {
     close();
-    heardAt = Math.max(heardAt, Date.now() - SILENT_MS / 2);
+    lastEventAt = Math.max(lastEventAt, Date.now() - TIMEOUT_MS / 2);
     source = new EventSource("v1/events");
-    source.addEventListener("layout", heard(told.layout));
-    source.addEventListener("snapshot", heard(document_ => { told.connection(null); told.snapshot(document_); }));
-    source.addEventListener("silent", heard(told.silent));
+    source.addEventListener("layout", onEvent(handlers.layout));
+    source.addEventListener("snapshot", onEvent(document_ => { handlers.connection(null); handlers.snapshot(document_); }));
+    source.addEventListener("silent", onEvent(handlers.silent));
     source.onerror = () => {
-      if (source && source.readyState === EventSource.CLOSED) {  // such as after a 503: the browser will not try again
+      if (source && source.readyState === EventSource.CLOSED) {  // The browser does not retry, for example after a 503.
         close();
-        askWhy();
-      } else lose();
+        diagnose();
+      } else reportLost();
     };
   };
 
@@ -38,43 +38,43 @@ export function listen(told) {
     source = null;
   };
 
-  const lose = () => {
-    lost = lost || Date.now();
-    told.connection(`Connection lost since ${clock(lost)}. Trying again ...`, "connection lost");
+  const reportLost = () => {
+    lostAt = lostAt || Date.now();
+    handlers.connection(`Connection lost since ${clock(lostAt)}. Trying again ...`, "connection lost");
   };
 
-  /** A stream that is refused does not say why; the same request does, and when to come again. */
-  const askWhy = async () => {
-    let waitMs = AGAIN_MS;
+  /** Fetch the error and Retry-After, which EventSource does not expose, and schedule a reconnection. */
+  const diagnose = async () => {
+    let waitMs = RETRY_MS;
     try {
-      const answer = await ask("GET", "v1/events?limit=1");
-      if (!answer.ok) {
-        waitMs = Math.min(LATER_MS, Number(answer.headers.get("retry-after")) * 1_000 || AGAIN_MS);
-        told.connection(`${errorOf(answer)}. Trying again in ${span(waitMs)} ...`, "refused");
+      const response = await request("GET", "v1/events?limit=1");
+      if (!response.ok) {
+        waitMs = Math.min(RETRY_MS_MAX, Number(response.headers.get("retry-after")) * 1_000 || RETRY_MS);
+        handlers.connection(`${errorOf(response)}. Trying again in ${duration(waitMs)} ...`, "refused");
       }
     } catch (error) {
-      if (!(error instanceof NotAsked)) throw error;
-      lose();
+      if (!(error instanceof RequestError)) throw error;
+      reportLost();
     }
     notBefore = Date.now() + waitMs;
     setTimeout(() => source || document.hidden || open(), waitMs);
   };
 
   setInterval(() => {
-    if (document.hidden || Date.now() < notBefore || Date.now() - heardAt < SILENT_MS) return;
-    lose();
-    if (Date.now() - heardAt > 3 * SILENT_MS) {  // a connection may hang without an error
-      heardAt = Date.now() - SILENT_MS;
+    if (document.hidden || Date.now() < notBefore || Date.now() - lastEventAt < TIMEOUT_MS) return;
+    reportLost();
+    if (Date.now() - lastEventAt > 3 * TIMEOUT_MS) {  // A connection can hang without an error.
+      lastEventAt = Date.now() - TIMEOUT_MS;
       open();
     }
   }, 1_000);
 
   document.addEventListener("visibilitychange", () => {
-    clearTimeout(hiding);
-    if (document.hidden) hiding = setTimeout(close, HIDDEN_MS);
+    clearTimeout(hideTimer);
+    if (document.hidden) hideTimer = setTimeout(close, HIDDEN_MS);
     else if (!source) open();
   });
   addEventListener("pagehide", close);
-  addEventListener("pageshow", event => event.persisted && open());  // it comes back as it was left
+  addEventListener("pageshow", event => event.persisted && open());  // Restored from the back/forward cache.
   open();
 }

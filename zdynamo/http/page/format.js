@@ -1,13 +1,13 @@
-// Numbers and states in words and marks.
+// Formatting of numbers, times and member states.
 
 export const STATES = {
   alive: { mark: "●", about: "alive" },
-  suspect: { mark: "◐", about: "suspect: silent for longer than usual" },
-  unreachable: { mark: "⊘", about: "unreachable from here, others reach it" },
+  suspect: { mark: "◐", about: "suspect: heartbeats are overdue" },
+  unreachable: { mark: "⊘", about: "unreachable from this node, but reachable from others" },
   down: { mark: "✕", about: "down" },
 };
 
-/** `name` is a class of the style sheet, whatever state a later version may tell of. */
+/** Return the symbol, description and CSS class of a node's state, including states added by later versions. */
 export const stateOf = node => Object.hasOwn(STATES, node.state)
   ? { ...STATES[node.state], name: node.state } : { mark: "?", about: node.state, name: "unknown" };
 
@@ -31,7 +31,7 @@ export function ms(number) {
   return `${number < 10 ? number.toFixed(1) : Math.round(number).toLocaleString("en")} ms`;
 }
 
-export function span(number) {
+export function duration(number) {
   const seconds = Math.floor(number / 1000);
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min ${seconds % 60} s`;
@@ -41,7 +41,7 @@ export function span(number) {
 
 export const clock = at => new Date(at).toLocaleTimeString("en-GB");
 
-export function moment(at) {
+export function timestamp(at) {
   const date = new Date(at);
   return Number.isNaN(date.getTime()) ? `${at} ms` : `${date.toISOString().replace("T", " ").replace("Z", " UTC")}`;
 }

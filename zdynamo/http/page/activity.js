@@ -1,0 +1,62 @@
+// Background activity: rebalancing, hints, transfers, repairs and operator notices.
+
+import { html } from "./dom.js";
+import { bytes, count, plural, duration } from "./format.js";
+
+const MECHANISMS = { read_repair: "read repair", anti_entropy: "anti-entropy", transfer: "transfer", handoff: "hinted handoff" };
+
+export class Activity {
+  #container;
+
+  constructor(container) {
+    this.#container = container;
+  }
+
+  show(snapshot) {
+    const changes = snapshot.change ? [["change", snapshot.change.says]] : [];
+    const lines = [...changes, ...hints(snapshot), ...transfers(snapshot), ...repairs(snapshot), ...notices(snapshot)];
+    const key = JSON.stringify(lines);
+    if (this.#container.dataset.key === key) return;
+    this.#container.dataset.key = key;
+    this.#container.replaceChildren(lines.length
+      ? html("ul.activity", {}, ...lines.map(([kind, text]) => html("li", {}, html(`span.kind.${kind}`, {}, kind), html("span", {}, text))))
+      : html("p.empty", {}, "No pending hints, transfers or known differences."));
+  }
+}
+
+function hints({ nodes }) {
+  const names = new Map(nodes.map(node => [node.id, node.name]));
+  return nodes.flatMap(node => (node.hints || []).filter(hint => hint.count).map(hint => {
+    const since = hint.held_ms < 0 ? "" : `, pending for ${duration(hint.held_ms)}`;
+    const size = `${plural(hint.count, "record")} (${bytes(hint.bytes)})`;
+    return ["hint", `${node.name} stores ${size} for ${names.get(hint.target) || hint.target}${since}`];
+  }));
+}
+
+function transfers({ nodes }) {
+  return nodes.flatMap(node => {
+    const { "partitions.recovering": recovering = 0, "partitions.taking_over": incoming = 0 } = node.counters || {};
+    const rate = node.load?.repaired_per_s.transfer || 0;
+    if (!recovering && !incoming) return [];
+    const partitions = plural(recovering + incoming, "partition");
+    return [["transfer", `${node.name} is copying ${partitions} from the other owners: ${count(rate)} records/s`]];
+  });
+}
+
+function repairs({ nodes, total }) {
+  const lines = nodes.filter(node => node.counters?.["compare.known"]).map(node => {
+    const known = plural(node.counters["compare.known"], "partition");
+    const oldest = duration(node.counters["compare.known_ms"] || 0);
+    return ["repair", `${node.name} has ${known} out of sync with another owner, the oldest for ${oldest}`];
+  });
+  const repaired = Object.entries(total?.repaired_per_s || {}).filter(([, rate]) => rate > 0);
+  for (const [mechanism, rate] of repaired) lines.push(["repair", `${count(rate)} records/s repaired by ${MECHANISMS[mechanism] || mechanism}`]);
+  return lines;
+}
+
+/** Return each distinct notice with the nodes that report it. */
+function notices({ nodes }) {
+  const reporters = new Map();
+  for (const node of nodes) for (const notice of node.notices || []) reporters.set(notice, [...(reporters.get(notice) || []), node.name]);
+  return [...reporters].map(([notice, names]) => ["notice", `${names.join(", ")}: ${notice}`]);
+}
