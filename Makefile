@@ -9,7 +9,7 @@ RUNTIME_INSTALLED := $(VENV)/.runtime-installed
 INSTALLED := $(VENV)/.installed
 DOCS_INSTALLED := $(VENV)/.docs-installed
 
-unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of programs, each of which would compile all modules again
+unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
 .PHONY: run test test-slow test-all lint bench docs options metrics protocol clean
 
@@ -19,7 +19,7 @@ run: $(RUNTIME_INSTALLED)
 test: $(INSTALLED)
 	$(PYTEST)
 
-# what `make test` leaves out: clusters of real processes, long simulations
+# Run the tests that `make test` skips: clusters of real processes and long simulations.
 test-slow: $(INSTALLED)
 	$(PYTEST) -m slow
 
@@ -30,24 +30,24 @@ lint: $(INSTALLED)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# docs/reference/benchmarks.md, from what this machine does: ten minutes in which it has nothing else to do
+# Generate docs/reference/benchmarks.md. This takes ten minutes and needs an idle machine.
 bench: $(INSTALLED)
 	$(BIN)/python tools/bench.py report
 
-# site/, from docs/ and mkdocs.yml; fails if a link or an anchor leads nowhere
+# Build site/ from docs/ and mkdocs.yml. A broken link or anchor fails the build.
 docs: $(DOCS_INSTALLED)
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 	@echo "the documentation is in site/index.html"
 
-# configs/zdynamo.toml and docs/reference/configuration.md, from zdynamo/config/options.py
+# Generate configs/zdynamo.toml and docs/reference/configuration.md from zdynamo/config/options.py.
 options: $(INSTALLED)
 	$(BIN)/python tools/generate/options.py
 
-# the table of docs/reference/metrics.md and configs/grafana/zdynamo.json, from zdynamo/http/routes/metrics.py and tools/generate/metrics.py
+# Generate the table of docs/reference/metrics.md and configs/grafana/zdynamo.json from zdynamo/http/routes/metrics.py and tools/generate/metrics.py.
 metrics: $(INSTALLED)
 	$(BIN)/python tools/generate/metrics.py
 
-# docs/vectors.json and the tables of docs/reference/protocol.md, from zdynamo/protocol/ and tools/generate/protocol.py
+# Generate docs/vectors.json and the tables of docs/reference/protocol.md from zdynamo/protocol/ and tools/generate/protocol.py.
 protocol: $(INSTALLED)
 	$(BIN)/python tools/generate/protocol.py
 

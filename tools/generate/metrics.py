@@ -45,16 +45,16 @@ def percentile(share: float, metric: str, by: str = "kind") -> str:
 
 PANELS: dict[str, tuple[Panel, ...]] = {
     "Requests": (
-        Panel("Requests", "Of clients, by kind.", "reqps", ((rate("zdynamo_requests_total", "kind"), "{{kind}}"),)),
+        Panel("Requests", "Client requests.", "reqps", ((rate("zdynamo_requests_total", "kind"), "{{kind}}"),)),
         Panel(
-            "Latency of puts and gets", "From when a request may have arrived until its answer leaves.", "s",
+            "Latency of puts and gets", "Time from a request's earliest possible arrival to its response.", "s",
             (
                 (percentile(0.5, "zdynamo_request_duration_seconds"), "{{kind}} p50"),
                 (percentile(0.99, "zdynamo_request_duration_seconds"), "{{kind}} p99"),
             ),
         ),
         Panel(
-            "Failures", "Too few replicas answered, or the node could not take it on.", "reqps",
+            "Failures", "Requests that missed their quorum or were rejected.", "reqps",
             (
                 (
                     'sum by (kind, outcome) (rate(zdynamo_requests_total{instance=~"$node",'
@@ -66,15 +66,15 @@ PANELS: dict[str, tuple[Panel, ...]] = {
     ),
     "Cluster": (
         Panel(
-            "Members", "By state, as the least fortunate node sees them.", "none",
+            "Members", "The highest count that any node reports for each state.", "none",
             ((f"max by (state) (zdynamo_members{{{NODE}}})", "{{state}}"),),
         ),
         Panel(
-            "Agreement", "How many different digests there are of each: 1 when all nodes agree.", "none",
+            "Agreement", "Distinct member lists, layouts and bucket settings. 1 means that all nodes agree.", "none",
             (("count by (of) (count by (of, digest) (zdynamo_digest_info))", "{{of}}"),),
         ),
         Panel(
-            "Partitions", "Of which records may be lacking, or too few owners are reached.", "none",
+            "Partitions", "Partitions that are recovering or have too few reachable owners.", "none",
             (
                 (total("zdynamo_partitions_recovering"), "recovering {{instance}}"),
                 (total("zdynamo_partitions_short_of_quorum"), "short of a quorum {{instance}}"),
@@ -83,19 +83,19 @@ PANELS: dict[str, tuple[Panel, ...]] = {
     ),
     "Repair": (
         Panel(
-            "Held for others", "Hints, by the member that they are for.", "none",
+            "Hints", "Undelivered hints, by target member.", "none",
             ((total("zdynamo_hints", "target_name"), "{{target_name}}"),),
         ),
         Panel(
-            "Oldest", "For how long something has been held, or a difference is known.", "s",
+            "Repair lag", "How long hints have been pending and replicas have differed.", "s",
             (
-                (f"max by (target_name) (zdynamo_hints_held_seconds{{{NODE}}})", "held for {{target_name}}"),
+                (f"max by (target_name) (zdynamo_hints_held_seconds{{{NODE}}})", "hints for {{target_name}}"),
                 (f"max(zdynamo_partitions_differing_seconds{{{NODE}}})", "difference"),
-                (f"max(zdynamo_converged_age_seconds{{{NODE}}})", "since all were alike"),
+                (f"max(zdynamo_converged_age_seconds{{{NODE}}})", "since last in sync"),
             ),
         ),
         Panel(
-            "Repairs", "Records brought to replicas that lacked them.", "ops",
+            "Repairs", "Repaired records, by mechanism.", "ops",
             (
                 (rate("zdynamo_read_repairs_total", "outcome"), "read repair {{outcome}}"),
                 (rate("zdynamo_exchanged_records_total", "outcome"), "anti-entropy {{outcome}}"),
@@ -106,21 +106,21 @@ PANELS: dict[str, tuple[Panel, ...]] = {
     ),
     "Data": (
         Panel(
-            "Siblings and discards", "Reads that showed several values; writes that last-write-wins dropped.", "ops",
+            "Siblings and discards", "Reads that returned siblings, and writes discarded by last-write-wins.", "ops",
             (
                 (rate("zdynamo_reads_with_siblings_total", "job"), "reads with siblings"),
                 (rate("zdynamo_lww_conflicts_total", "job"), "conflicts"),
             ),
         ),
         Panel(
-            "Tombstones", "Waiting for proof, and removed.", "none",
+            "Tombstones", "Tombstones waiting to be reaped, and the reaping rate.", "none",
             (
                 (total("zdynamo_tombstones_waiting"), "waiting {{instance}}"),
-                (rate("zdynamo_tombstones_reaped_total", "instance"), "removed a second {{instance}}"),
+                (rate("zdynamo_tombstones_reaped_total", "instance"), "reaped per second {{instance}}"),
             ),
         ),
         Panel(
-            "Disk", "Taken up by the store, and free.", "bytes",
+            "Disk", "Disk space used by the store, and free space.", "bytes",
             (
                 (total("zdynamo_store_disk_bytes"), "used {{instance}}"),
                 (total("zdynamo_store_free_bytes"), "free {{instance}}"),
@@ -135,15 +135,15 @@ PANELS: dict[str, tuple[Panel, ...]] = {
     ),
     "Node": (
         Panel(
-            "Process loop", "Share of its time that it is at work; and how long a turn takes.", "percentunit",
+            "Event-loop utilization", "The fraction of time that the event loop is busy.", "percentunit",
             ((rate("zdynamo_loop_turn_seconds_sum", "instance"), "busy {{instance}}"),),
         ),
         Panel(
-            "Turns of the loop", "What arrives meanwhile waits so long.", "s",
+            "Event-loop iteration time", "New requests wait for the current iteration to finish.", "s",
             ((percentile(0.99, "zdynamo_loop_turn_seconds", "instance"), "p99 {{instance}}"),),
         ),
         Panel(
-            "Dropped", "The queue to their receiver was full.", "ops",
+            "Dropped messages", "Messages dropped because the destination queue was full.", "ops",
             ((rate("zdynamo_dropped_total", "to"), "to {{to}}"),),
         ),
     ),
