@@ -146,7 +146,7 @@ class LocalCluster:
         first = next((child for child in self.children if (child.data / IDENTITY).exists()), self.children[0])
         for child in self.children:
             store = ["--memory"] if self._memory else ["--data", str(child.data)]
-            joins = ["--seed", first.address] if child is not first else ["--found"] if fresh else []
+            joins = ["--seed", first.address] if child is not first else ["--bootstrap"] if fresh else []
             child.start([*store, *joins, f"--min-members={self._min_members}", *self._flags])
 
     def wait_ready(self, within_seconds: float | None = None) -> None:
@@ -223,10 +223,8 @@ def node_names(folder: Path, count: int | None) -> list[str]:
     and therefore their ports, so that a node whose directory was deleted is rebuilt. Removed nodes are skipped.
     """
     existing = sorted(path.parent.name for path in folder.glob(f"*/{IDENTITY}"))
-    records = [record for name in existing for record in _saved_members(folder / name)]
-    removed_ids = {record.id for record in records if record.status == "removed"}
-    members = {record.name for record in records if record.id not in removed_ids}
-    removed = {record.name for record in records if record.name in existing} - members
+    members, removed = saved_names(folder)
+    removed &= set(existing)
     existing = [name for name in existing if name not in removed]
     letters = [name for name in string.ascii_lowercase if name not in removed]
     if not existing:
@@ -237,12 +235,20 @@ def node_names(folder: Path, count: int | None) -> list[str]:
     return [*existing, *(name for name in letters if name not in existing)][: count or len(existing)]
 
 
+def saved_names(folder: Path) -> tuple[set[str], set[str]]:
+    """Return the names of the current and the removed members, according to the data directories in `folder`."""
+    records = [record for path in folder.glob(f"*/{IDENTITY}") for record in _saved_members(path.parent)]
+    removed_ids = {record.id for record in records if record.status == "removed"}
+    members = {record.name for record in records if record.id not in removed_ids}
+    return members, {record.name for record in records} - members
+
+
 def _saved_members(data: Path) -> list[MemberRecord]:
     from zdynamo.compat.membership_file import decode_membership
 
     try:
         return list(decode_membership((data / IDENTITY).read_bytes(), data)[1].records)
-    except (msgspec.DecodeError, ValueError):  # The node reports the damage when it starts.
+    except (msgspec.DecodeError, ValueError, OSError):  # The node reports the damage when it starts.
         return []
 
 

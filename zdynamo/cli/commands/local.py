@@ -134,13 +134,18 @@ def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> 
                 reported.add(child.name)
                 how = f"was killed by {signal_name(-code)}" if code < 0 else f"exited with code {code}"
                 reason = f": {child.last_words()}" if code > 0 else ""
-                hint = "" if memory else f"; to restart it, run: {_start_command(child, flags)}"
+                hint = "" if memory else f"; {_restart_hint(child, flags)}"
                 note(f"node {child.name} ({child.address}) {how}{reason} (log: {child.log}){hint}")
         time.sleep(WATCH_SECONDS)
     note("all nodes have exited")
     raise typer.Exit(1)
 
 
-def _start_command(child: "Child", flags: tuple[str, ...]) -> str:
+def _restart_hint(child: "Child", flags: tuple[str, ...]) -> str:
+    from zdynamo.devtools.local_cluster import saved_names
+
+    _, removed = saved_names(child.data.parent)
+    if child.name in removed:
+        return "it is no longer a member of the cluster"
     identity = ("--name", child.name, "--port", str(child.port), "--data", str(child.data))
-    return f"{program()} start {shlex.join([*identity, *flags])}"
+    return f"to restart it, run: {program()} start {shlex.join([*identity, *flags])}"
