@@ -84,8 +84,11 @@ class ClusterSettings(Section):
     """Public addresses (HOST:PORT) of members. One reachable seed is enough. If empty, the node bootstraps a new
     cluster."""
 
-    found: bool = False
+    bootstrap: bool = False
     """Bootstrap a cluster immediately, without listening for an existing cluster that knows this address."""
+
+    found: bool = False
+    """Former name of `bootstrap`. Setting either to true has the same effect."""
 
     replace: str = ""
     """Name, address or ID of the dead member that this new node replaces. The new node uses its own address."""

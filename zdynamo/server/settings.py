@@ -29,7 +29,7 @@ def profile_of(config: Config, name: str, addresses: Addresses) -> Profile:
         zone=config.node.zone,
         weight=config.node.weight,
         seeds=tuple(cluster.seeds),
-        found=cluster.found,
+        found=cluster.bootstrap or cluster.found,
         replaces=cluster.replace,
         buckets_digest=table_digest(buckets_of(config)),
         quorums=tuple((each.r, each.w) for each in Buckets(buckets_of(config), limits_of(config)).rules),

@@ -31,7 +31,7 @@ SETTINGS |= {
 OTHERS = {
     "node.insecure": "--insecure",
     "cluster.seeds": "--seed",
-    "cluster.found": "--found",
+    "cluster.bootstrap": "--bootstrap",
     "security.keys": "--key",
 }
 FLAGS = {setting: f"--{flag.replace('_', '-')}" for flag, setting in SETTINGS.items()} | OTHERS
@@ -65,7 +65,9 @@ Seeds = Annotated[
 ]
 Data = Annotated[Text, Option("--data", metavar="DIR", help="The data directory. Default: data.")]
 Memory = Annotated[bool, Option("--memory", help="Keep records in memory only.")]
-Found = Annotated[bool, Option("--found", help="Bootstrap a cluster without listening for an existing one.")]
+Bootstrap = Annotated[
+    bool, Option("--bootstrap", "--found", help="Bootstrap a cluster without listening for an existing one.")
+]
 Replace = Annotated[
     Text, Option("--replace", metavar="MEMBER", help="The name, address or ID of a dead member to replace.")
 ]
@@ -108,7 +110,7 @@ def start(
     seed: Seeds = None,
     data: Data = None,
     memory: Memory = False,
-    found: Found = False,
+    bootstrap: Bootstrap = False,
     replace: Replace = None,
     key: Keys = None,
     insecure: Insecure = False,
@@ -138,7 +140,7 @@ def start(
         "node.insecure": insecure or None,
         "cluster.seeds": seed or None,
         "security.keys": key or None,
-        "cluster.found": found or None,
+        "cluster.bootstrap": bootstrap or None,
         "storage.engine": "memory" if memory else None,
         "log.format": "json" if as_json else None,
     }
