@@ -64,5 +64,5 @@ def test_what_cannot_be_planned_is_wrong_usage(change: tuple[str, ...]) -> None:
 
 
 def test_somebody_has_to_be_left() -> None:
-    with pytest.raises(Refused, match="nobody would be left"):
+    with pytest.raises(Refused, match="no node would remain"):
         planned("remove", "a", "b", "c")

@@ -53,34 +53,34 @@ def test_of_a_node_that_joins_it_is_counted_what_it_has_taken_over() -> None:
     layout = layout_of("abc")
     moved = with_reads_moved(JOINING)
 
-    assert said(seen(layout, *all_of(layout))) == "the owners are about to change; d takes over"
-    assert said(seen(JOINING, *all_of(layout))) == "0 of 12 partitions taken over; d takes over"
+    assert said(seen(layout, *all_of(layout))) == "rebalancing is about to start; receiving: d"
+    assert said(seen(JOINING, *all_of(layout))) == "0 of 12 partition replicas transferred; receiving: d"
     assert (
         said(seen(JOINING, *all_of(JOINING, partitions__taking_over=5)))
-        == "7 of 12 partitions taken over; d takes over"
+        == "7 of 12 partition replicas transferred; receiving: d"
     )
-    assert said(seen(moved, *all_of(moved))) == "12 of 12 partitions taken over; d takes over"
+    assert said(seen(moved, *all_of(moved))) == "12 of 12 partition replicas transferred; receiving: d"
 
 
 def test_who_leaves_is_there_until_it_has_brought_home_what_it_holds() -> None:
-    taken = "12 of 12 partitions taken over; a, b and c take over; d leaves"
-    left = "3 partitions and 7 hints left to bring home; d leaves"
+    taken = "12 of 12 partition replicas transferred; receiving: a, b and c; leaving: d"
+    left = "3 partitions and 7 hints left to hand off; leaving: d"
     rest = at_rest(with_reads_moved(LEAVING))
     *others, d = all_of(rest, partitions__left_over=3)
     d = replace(d, hints=(HintsHeld("c", 7, 100, 185_000),))
 
     assert said(seen(LEAVING, *all_of(LEAVING), d="leaving")) == taken
     assert said(seen(rest, *others, d, d="leaving")) == left
-    assert said(seen(rest, *others[:2], d, d="leaving", down="c")).endswith("; waits for c (down for 3 min)")
+    assert said(seen(rest, *others[:2], d, d="leaving", down="c")).endswith("; waiting for c (down for 3 min)")
 
 
 def test_who_is_waited_for_is_named_and_who_is_not_is_not() -> None:
     a, b, c, d = all_of(JOINING, partitions__taking_over=5)
 
     assert "waits" not in said(seen(JOINING, a, b, d, down="c"))
-    assert said(seen(JOINING, a, d, down="bc")).endswith("; waits for b (down) and c (down)")
-    assert said(seen(JOINING, a, b, c, down="d")).endswith("; waits for d (down)")
-    assert said(seen(JOINING, a, b, c)).endswith("; waits for d (silent)")
+    assert said(seen(JOINING, a, d, down="bc")).endswith("; waiting for b (down) and c (down)")
+    assert said(seen(JOINING, a, b, c, down="d")).endswith("; waiting for d (down)")
+    assert said(seen(JOINING, a, b, c)).endswith("; waiting for d (not responding)")
 
 
 def test_where_all_who_stay_are_needed_for_n_copies_they_are_waited_for() -> None:
@@ -88,18 +88,18 @@ def test_where_all_who_stay_are_needed_for_n_copies_they_are_waited_for() -> Non
     a, b, _, d = all_of(layout)
 
     assert said(seen(layout, a, b, d, down="c", d="leaving")) == (
-        "the owners are about to change; d leaves; waits for c (down)"
+        "rebalancing is about to start; leaving: d; waiting for c (down)"
     )
 
 
 def test_in_the_place_of_a_removed_member_others_take_over() -> None:
     *others, _ = all_of(LEAVING)
 
-    assert said(seen(LEAVING, *others, d="removed")) == "12 of 12 partitions taken over; a, b and c take over"
-    assert said(seen(layout_of("abcd"), *others, d="removed")) == "the owners are about to change"
+    assert said(seen(LEAVING, *others, d="removed")) == "12 of 12 partition replicas transferred; receiving: a, b and c"
+    assert said(seen(layout_of("abcd"), *others, d="removed")) == "rebalancing is about to start"
 
 
 def test_a_live_receiver_that_is_stuck_is_named_with_the_reason():
     nodes = all_of(JOINING, partitions__taking_over=5, rebalance__lacks_space=1)
 
-    assert said(seen(JOINING, *nodes)).endswith("waits for d (disk full)")
+    assert said(seen(JOINING, *nodes)).endswith("waiting for d (disk full)")

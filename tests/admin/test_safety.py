@@ -12,7 +12,7 @@ from zdynamo.protocol.statistics import HintsHeld
 ALL = list(range(16))
 NODES = [description(name) for name in "abc"]
 WHOLE = snapshot(*NODES)
-MAJORITY = "a majority of the owners has to be up to give its partitions to others"
+MAJORITY = "a majority of the owners must be up to reassign partitions"
 
 
 def reasons(loss: str, node: str, seen: ClusterSnapshot) -> list[str]:
@@ -47,7 +47,7 @@ def test_a_bucket_that_needs_all_owners_is_named() -> None:
     topology = replace(WHOLE.topology, buckets=(Bucket("carts", w=3),))
 
     assert reasons("stop", "a", WHOLE._replace(topology=topology)) == [
-        "writes of bucket carts need 3 owners that are up"
+        "writes in bucket carts need 3 owners that are up"
     ]
 
 

@@ -108,7 +108,7 @@ def test_load_applies_the_lines_of_a_file_in_order(run, db, tmp_path):
 
     loaded = run("load", str(tmp_path / "keys.json"), "--bucket=copy")
 
-    assert (loaded.stdout, db.get("repeated", bucket="copy").siblings) == ("3 keys put\n", [2])
+    assert (loaded.stdout, db.get("repeated", bucket="copy").siblings) == ("3 keys written\n", [2])
     assert run("dump", "--bucket=copy").stderr == "zdynamo: 1 key dumped from bucket copy\n"
 
 
@@ -126,7 +126,7 @@ def test_load_reports_the_outcome_of_every_line(run, db):
     loaded = run("load", stdin=lines)
     outcomes = list(map(json.loads, run("load", "--json", stdin=lines).stdout.splitlines()))
 
-    assert (loaded.returncode, loaded.stdout) == (1, "1 key put, 1 expired, 6 failed\n")
+    assert (loaded.returncode, loaded.stdout) == (1, "1 key written, 1 expired, 6 failed\n")
     assert [outcome["line"] for outcome in outcomes if "error" in outcome] == [2, 3, 4, 6, 7, 8]
     assert outcomes[-1] == {"line": 9, "key": "late", "written": False, "expired": True}
     assert [db.get(key).value for key in ("good", "bad", "late")] == [[1], None, None]
@@ -168,7 +168,7 @@ def test_client_arguments_are_converted_or_refused_clearly():
     assert list(map(check_ttl, (timedelta(seconds=2), 1500.0, 0.1))) == [2000, 1500, 1]
     with pytest.raises(Refused):
         check_ttl(-0.1)
-    with pytest.raises(TypeError, match="an address is a str"):
+    with pytest.raises(TypeError, match="an address must be a str"):
         Client("127.0.0.1", 7400)
 
 

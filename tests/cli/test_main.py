@@ -171,13 +171,13 @@ def test_wrong_usage_is_one_line_and_exit_2(arguments: list[str]) -> None:
         (["start", "--host", "10.0.0.1"], {}, "--host is 10.0.0.1"),
         (["start", "--host", "0.0.0.0"], {}, "--host is 0.0.0.0"),
         (["start", "--durability", "perhaps"], {}, "--durability is 'perhaps'"),
-        (["start", "--seed", "nowhere:"], {}, "--seed is wrong: 'nowhere:'"),
+        (["start", "--seed", "nowhere:"], {}, "--seed is invalid: 'nowhere:'"),
         (["start"], {"ZDYNAMO_NODE_PORT": "x"}, "ZDYNAMO_NODE_PORT"),
         (["start"], {"ZDYNAMO_NODE_NONSENSE": "x"}, "ZDYNAMO_NODE_NONSENSE"),
-        (["start"], {"ZDYNAMO_CLUSTER_SEEDS": "nowhere:"}, "ZDYNAMO_CLUSTER_SEEDS is wrong: 'nowhere:'"),
+        (["start"], {"ZDYNAMO_CLUSTER_SEEDS": "nowhere:"}, "ZDYNAMO_CLUSTER_SEEDS is invalid: 'nowhere:'"),
         (["local", "--config", "missing.toml"], {}, "missing.toml"),
         (["local"], {"ZDYNAMO_NODE_PORT": "x"}, "ZDYNAMO_NODE_PORT"),
-        (["gateway", "--seed", "nowhere:"], {}, "--seed is wrong: 'nowhere:'"),
+        (["gateway", "--seed", "nowhere:"], {}, "--seed is invalid: 'nowhere:'"),
         (["gateway", "--seed", NOBODY, "--log-level", "loud"], {}, "--log-level is 'loud'"),
     ],
     ids=str,
@@ -199,11 +199,11 @@ def test_a_wrong_setting_is_one_line_that_names_it_as_it_was_given_and_exit_2(
             "invalid value for -r: -1 is not in the range x>=0: see zdynamo get --help",
         ),
         (["get", "k", "--bucket"], "option --bucket requires an argument"),
-        (["set", "k", "v"], "there is no verb set: use put"),
+        (["set", "k", "v"], "unknown command set: use put"),
         (["get", "k", "--xyz"], "no such option: --xyz: see zdynamo get --help"),
         (
             ["put", "answer", "-42"],
-            "no such option: -4: if it is no option, write zdynamo put answer -- -42",
+            "no such option: -4: to pass it as a key or value, run zdynamo put answer -- -42",
         ),
     ],
     ids=str,
@@ -239,7 +239,7 @@ def test_a_host_that_is_not_known_is_said_at_once(verb: list[str], host: str) ->
     done = run(*verb, "--node", f"{host}:7400")
 
     assert_one_line(done, 1)
-    assert f"the host {host} is not known (" in done.stderr
+    assert f"cannot resolve the host {host} (" in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -261,9 +261,9 @@ def test_the_range_of_a_flag_is_that_of_its_setting(option: Any, section: str, k
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (["put", "k", "v", "--context", ""], "leave --context out to write unconditionally"),
-        (["delete", "k", "--context", ""], "leave --context out to delete unconditionally"),
-        (["put", "k", "v", "--if-context", ""], "--if-absent is for a key without a value"),
+        (["put", "k", "v", "--context", ""], "omit --context to write unconditionally"),
+        (["delete", "k", "--context", ""], "omit --context to delete unconditionally"),
+        (["put", "k", "v", "--if-context", ""], "use --if-absent for a key without a value"),
     ],
     ids=str,
 )

@@ -90,11 +90,11 @@ def test_siblings_are_shown_and_asking_for_the_one_value_says_so(cluster):
     [
         (lambda id: QuorumNotMet(id, 2, 1, "b is down"), errors.QuorumNotMet, r"needed 2, got 1 \(b is down\)"),
         (lambda id: OutcomeUnknown(id, 2, 1), errors.OutcomeUnknown, "1 of 2 replicas"),
-        (lambda id: Overloaded(id, 10_000), errors.Overloaded, "try again in 10000 ms"),
+        (lambda id: Overloaded(id, 10_000), errors.Overloaded, "retry in 10000 ms"),
         (lambda id: Refused(id, "w is 9"), errors.Refused, "w is 9"),
         (lambda id: Found(id, b"", ()), errors.Malformed, "answered with Found"),
-        (lambda id: None, errors.DeadlineExceeded, "no final answer within 300 ms in 1 attempt$"),
-        (lambda id: b"\xc1 garbage", errors.DeadlineExceeded, "no final answer"),
+        (lambda id: None, errors.DeadlineExceeded, "the request timed out after 300 ms and 1 attempt$"),
+        (lambda id: b"\xc1 garbage", errors.DeadlineExceeded, "timed out"),
     ],
 )
 def test_each_end_of_a_call_is_an_error_of_its_own(cluster, answer, error, text):
@@ -256,9 +256,9 @@ def test_topology_and_figures_come_from_the_nodes(cluster):
     [
         (lambda client: client.get(""), "the key has 0 bytes"),
         (lambda client: client.put("k", b"", ttl_ms=-1), "ttl_ms is -1"),
-        (lambda client: client.keys(after="no cursor"), r"this is not a cursor of keys\(\)"),
-        (lambda client: client.get("k", bucket=""), "the bucket's name has 0 bytes"),
-        (lambda client: client.get("k", bucket="ö" * 128), "the bucket's name has 256 bytes"),
+        (lambda client: client.keys(after="no cursor"), r"the cursor is invalid"),
+        (lambda client: client.get("k", bucket=""), "the bucket name has 0 bytes"),
+        (lambda client: client.get("k", bucket="ö" * 128), "the bucket name has 256 bytes"),
         (lambda client: client.get("k", bucket="\ud800"), "lone surrogates"),
         (lambda client: client.get("k", r=-1), "r is -1"),
         (lambda client: client.get("k", pr=256), "pr is 256"),

@@ -145,9 +145,7 @@ for call in (
 
     lines = result.stdout.splitlines()
     assert (result.returncode, result.stderr, len(lines), len(set(lines))) == (0, "", 3, 1)
-    assert lines[0].startswith(
-        f"{library} has replaced the threads of this program, and a client needs real ones: call "
-    )
+    assert lines[0].startswith(f"{library} has monkey-patched threading, but the client needs native threads: call ")
 
 
 def test_importing_the_client_brings_in_nothing_that_is_slow_to_start():

@@ -172,9 +172,9 @@ def test_a_condition_that_fails_is_an_error_with_the_context_of_what_is_there(cl
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"if_absent": True, "if_context": b"c"}, "rule each other out"),
-        ({"if_absent": True, "context": b"c"}, "leave it out"),
-        ({"if_context": b"c", "context": b"c"}, "leave it out"),
+        ({"if_absent": True, "if_context": b"c"}, "mutually exclusive"),
+        ({"if_absent": True, "context": b"c"}, "cannot be combined"),
+        ({"if_context": b"c", "context": b"c"}, "cannot be combined"),
     ],
 )
 def test_conditions_that_do_not_go_together_are_value_errors_of_one_line(options, text):

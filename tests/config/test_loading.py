@@ -77,16 +77,16 @@ def test_what_is_not_for_a_node_in_the_environment_is_left_alone() -> None:
             "[cluster]\nseeds = [1]",
             '{path}: cluster.seeds: expected `str`, got `int`, for example seeds = ["127.0.0.1:7400"]',
         ),
-        ("[quorum]\nq = 1", "{path}: quorum.q is not a setting: [quorum] knows r, w, replica_timeout_ms"),
+        ("[quorum]\nq = 1", "{path}: quorum.q is not a setting: [quorum] accepts r, w, replica_timeout_ms"),
         (
             "[nodes]\nport = 1",
-            "{path}: [nodes] is not a section: there are "
+            "{path}: [nodes] is not a section: use one of "
             "[node], [cluster], [quorum], [storage], [repair], [membership], [limits], [log], [tracing], "
             "[security], [compat], [buckets.NAME]",
         ),
         (
             "port = 1",
-            "{path}: port stands outside a section: put it under one of "
+            "{path}: port is outside a section: put it under one of "
             "[node], [cluster], [quorum], [storage], [repair], [membership], [limits], [log], [tracing], "
             "[security], [compat], [buckets.NAME]",
         ),
@@ -96,21 +96,21 @@ def test_what_is_not_for_a_node_in_the_environment_is_left_alone() -> None:
         ("[quorum]\nw = 4", "{path}: quorum.w is 4, more than cluster.n = 3: lower it to at most 3"),
         (
             "[cluster]\nseeds = ['7400']",
-            "{path}: cluster.seeds is wrong: '7400' is not an address: write it as HOST:PORT or [IPV6]:PORT",
+            "{path}: cluster.seeds is invalid: '7400' is not an address: write it as HOST:PORT or [IPV6]:PORT",
         ),
         (
             "[cluster]\nseeds = ['a:0']",
-            "{path}: cluster.seeds is wrong: 'a:0' is not an address: write it as HOST:PORT or [IPV6]:PORT",
+            "{path}: cluster.seeds is invalid: 'a:0' is not an address: write it as HOST:PORT or [IPV6]:PORT",
         ),
         (
             "[cluster]\nreplace = 'c'",
-            "{path}: cluster.replace is c, and no seed is given: name a member of its cluster with --seed",
+            "{path}: cluster.replace is c, but no seed is set: pass --seed with a member's address",
         ),
         (
             "[node]\nhost = ''",
-            "{path}: node.host is empty: set it to the host that others reach this node at, such as 127.0.0.1",
+            "{path}: node.host is empty: set it to the host that clients and peers connect to, such as 127.0.0.1",
         ),
-        ("[node]\npeer_port = 7400", "{path}: node.peer_port is 7400, and so is node.port: give each its own port"),
+        ("[node]\npeer_port = 7400", "{path}: node.peer_port is 7400, the same as node.port: use different ports"),
         ("[node]\nport = 65534", "{path}: node.gossip_port would be 65536 (node.port + 2): set it, or lower node.port"),
     ],
 )
@@ -155,10 +155,10 @@ def test_buckets_have_rules_of_their_own(tmp_path: Path) -> None:
             "[buckets.c]\nconflict = 1",
             '{path}: buckets.c.conflict: expected `str`, got `int`, for example conflict = "siblings"',
         ),
-        ("[buckets.c]\nrr = 1", "{path}: buckets.c.rr is not a setting: [buckets.c] knows {rules}"),
-        ("[buckets.c.d]\nr = 1", "{path}: buckets.c.d is not a setting: [buckets.c] knows {rules}"),
-        ("[buckets]\nr = 1", "{path}: buckets.r is not a table: the rules of a bucket stand under [buckets.NAME]"),
-        ("[[buckets]]\nr = 1", "{path}: buckets stands outside a section: put it under one of {sections}"),
+        ("[buckets.c]\nrr = 1", "{path}: buckets.c.rr is not a setting: [buckets.c] accepts {rules}"),
+        ("[buckets.c.d]\nr = 1", "{path}: buckets.c.d is not a setting: [buckets.c] accepts {rules}"),
+        ("[buckets]\nr = 1", "{path}: buckets.r is not a table: put bucket settings under [buckets.NAME]"),
+        ("[[buckets]]\nr = 1", "{path}: buckets is outside a section: put it under one of {sections}"),
         ("[buckets.c]\nr = 4", "{path}: buckets.c.r is 4, more than cluster.n = 3: lower it to at most 3"),
         (
             "[cluster]\nn = 2\n[buckets.c]\npw = 3",
@@ -174,10 +174,10 @@ def test_buckets_have_rules_of_their_own(tmp_path: Path) -> None:
             "{path}: buckets.c.conflict is 'merge:union': write it as merge:{form}",
         ),
         ("[buckets.c]\nconflict = 'merge'", "{path}: buckets.c.conflict is 'merge': write it as merge:{form}"),
-        ('[buckets.""]\nr = 1', '{path}: [buckets.""]: the name of a bucket has 1 to 255 bytes'),
+        ('[buckets.""]\nr = 1', '{path}: [buckets.""]: a bucket name must have 1 to 255 bytes'),
         (
             '[buckets."' + "ü" * 128 + '"]\nr = 1',
-            '{path}: [buckets."' + "ü" * 40 + '..."]: the name of a bucket has 1 to 255 bytes',
+            '{path}: [buckets."' + "ü" * 40 + '..."]: a bucket name must have 1 to 255 bytes',
         ),
         ('[buckets."a.b"]\nr = 4', '{path}: buckets."a.b".r is 4, more than cluster.n = 3: lower it to at most 3'),
     ],
@@ -200,7 +200,7 @@ def test_a_wrong_bucket_is_one_line_that_names_it(tmp_path: Path, text: str, lin
 def test_there_are_only_so_many_buckets(tmp_path: Path) -> None:
     path = written(tmp_path, "".join(f"[buckets.b{number}]\nr = 1\n" for number in range(1001)))
 
-    with pytest.raises(ConfigError, match=r"\[buckets\] has 1001 tables: there may be 1000"):
+    with pytest.raises(ConfigError, match=r"\[buckets\] has 1001 tables: use at most 1000"):
         load(path, {}, {})
 
 
@@ -211,22 +211,22 @@ def test_beyond_loopback_a_node_wants_a_key_or_to_be_told_that_it_needs_none(key
         load(None, {}, {f"node.{key}": host})
 
     assert str(caught.value) == (
-        f"node.{key} is {host}, beyond loopback: make a key with zdynamo keygen and set security.keys (--key), or "
-        "node.insecure = true (--insecure) if the network is trusted"
+        f"node.{key} is {host}, which is not a loopback address: run zdynamo keygen and set security.keys (--key), or "
+        "set node.insecure = true (--insecure) on a trusted network"
     )
     assert load(None, {}, {f"node.{key}": host, "node.insecure": True})
     assert load(None, {}, {f"node.{key}": host, "node.http": "off", "security.keys": ["cluster.key"]})
 
 
 def test_beyond_loopback_a_list_of_keys_with_none_is_as_no_key() -> None:
-    with pytest.raises(ConfigError, match="beyond loopback: make a key"):
+    with pytest.raises(ConfigError, match="not a loopback address: run zdynamo keygen"):
         load(None, {}, {"node.host": "10.0.0.1", "security.keys": ["cluster.key", "none"]})
 
 
 def test_beyond_loopback_tokens_go_over_http_with_a_certificate_alone() -> None:
     flags = {"node.host": "10.0.0.1", "security.keys": ["cluster.key"]}
 
-    with pytest.raises(ConfigError, match=r"^node\.http would show tokens to the network: set security"):
+    with pytest.raises(ConfigError, match=r"^node\.http would send tokens unencrypted: set security"):
         load(None, {}, flags)
     assert load(None, {}, {**flags, "security.http_certificate": "a.pem"})
 
@@ -242,14 +242,14 @@ def test_loopback_needs_no_permission(host: str) -> None:
         (
             "ZDYNAMO_BUCKETS_CARTS_R",
             "1",
-            "ZDYNAMO_BUCKETS_CARTS_R: buckets are set in the file alone, in a table [buckets.NAME] each",
+            "ZDYNAMO_BUCKETS_CARTS_R: bucket settings cannot be set in the environment; use [buckets.NAME] in a file",
         ),
         ("ZDYNAMO_NODE_PORT", "x", "ZDYNAMO_NODE_PORT is 'x': expected a whole number"),
         ("ZDYNAMO_NODE_PORT", "-1", "ZDYNAMO_NODE_PORT is '-1': expected `int` >= 0, for example 7400"),
         (
             "ZDYNAMO_CLUSTER_SEEDS",
             "bad:",
-            "ZDYNAMO_CLUSTER_SEEDS is wrong: 'bad:' is not an address: write it as HOST:PORT or [IPV6]:PORT",
+            "ZDYNAMO_CLUSTER_SEEDS is invalid: 'bad:' is not an address: write it as HOST:PORT or [IPV6]:PORT",
         ),
         (
             "ZDYNAMO_LOG_LEVEL",
@@ -259,12 +259,12 @@ def test_loopback_needs_no_permission(host: str) -> None:
         (
             "ZDYNAMO_NODE_PROT",
             "1",
-            "ZDYNAMO_NODE_PROT names no setting: the form is ZDYNAMO_SECTION_KEY, see docs/reference/configuration.md",
+            "ZDYNAMO_NODE_PROT is not a setting: use the form ZDYNAMO_SECTION_KEY; see docs/reference/configuration.md",
         ),
         (
             "ZDYNAMO_DATA",
             "x",
-            "ZDYNAMO_DATA names no setting: the form is ZDYNAMO_SECTION_KEY, see docs/reference/configuration.md",
+            "ZDYNAMO_DATA is not a setting: use the form ZDYNAMO_SECTION_KEY; see docs/reference/configuration.md",
         ),
     ],
 )
@@ -287,7 +287,7 @@ def test_a_wrong_flag_is_not_blamed_on_the_file(tmp_path: Path) -> None:
 def test_what_a_flag_does_not_go_with_is_said_of_the_flag(tmp_path: Path) -> None:
     path = written(tmp_path, "[node]\nname = 'a'\n")
 
-    with pytest.raises(ConfigError, match=r"^--host is 10\.0\.0\.1, beyond loopback"):
+    with pytest.raises(ConfigError, match=r"^--host is 10\.0\.0\.1, which is not a loopback address"):
         load(path, {}, {"node.host": "10.0.0.1"}, {"node.host": "--host"})
 
 

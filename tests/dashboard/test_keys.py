@@ -102,7 +102,7 @@ def test_a_value_that_was_written_meanwhile_is_not_deleted_unseen_and_is_shown(
         delete(page, "late")
 
         expect(page.locator("#answer .note")).to_have_text(
-            "Deleted what was shown; what was written meanwhile is still there."
+            "The earlier value was deleted, but a concurrent write remains."
         )
         expect(page.locator("article pre")).to_have_text("another's")
         assert client.get("late").value == "another's"
@@ -193,7 +193,7 @@ def test_an_answer_that_comes_after_that_to_a_later_request_is_dropped(page: Pag
 
     expect(page.locator("article h3")).to_have_text("Value of quick")
     expect(page.locator("article pre")).to_have_text("of quick")
-    expect(page.get_by_label("Replace exactly what is shown")).to_be_enabled()
+    expect(page.get_by_label("Replace only the version shown")).to_be_enabled()
 
 
 def test_a_sibling_is_kept_under_its_own_key_while_those_of_another_are_on_their_way(
@@ -277,7 +277,7 @@ def test_what_was_explained_goes_when_another_key_is_shown(page: Page) -> None:
     put(page, "explained", "x")
     ask(page, "Explain", "explained")
     ask(page, "Get", "explained")
-    expect(page.get_by_text("Explained: explained")).to_be_visible()
+    expect(page.get_by_text("Replicas of explained")).to_be_visible()
 
     ask(page, "Get", "never put")
 
@@ -384,7 +384,7 @@ def test_a_page_that_took_text_for_markup_would_be_stopped_by_the_browser(
     assert stopped is True
 
 
-@pytest.mark.parametrize(("key", "said"), [("..", "takes it for a step in the path"), ("", "Give a key.")])
+@pytest.mark.parametrize(("key", "said"), [("..", "is treated as a relative path"), ("", "Enter a key.")])
 def test_what_a_browser_cannot_ask_for_is_said(page: Page, key: str, said: str) -> None:
     ask(page, "Get", key)
 
@@ -406,7 +406,7 @@ def test_the_routes_can_be_tried_at_docs(browser: Browser, place: RunningServer,
         route.get_by_role("textbox", name="key in the path").fill("tried")
         route.get_by_role("button", name="Send").click()
 
-        expect(route.get_by_label("with curl")).to_have_text(f"curl '{place.url}/v1/buckets/default/keys/tried'")
+        expect(route.get_by_label("curl command")).to_have_text(f"curl '{place.url}/v1/buckets/default/keys/tried'")
         told = re.compile("GET /v1/buckets/default/keys/tried.*200.*milk", re.S)
         expect(route.get_by_role("status")).to_contain_text(told)
         assert made.problems == []

@@ -226,7 +226,7 @@ def test_a_page_too_many_says_why_and_comes_again_when_it_was_told_to(browser: B
 def test_fewer_owners_alive_than_a_quorum_needs_are_told_apart_from_one_that_is_missing(
     browser: Browser, place: RunningServer
 ) -> None:
-    events = told(node("a", "alive"), node("b", "down", error="down"), node("c", "unreachable", error="no answer"))
+    events = told(node("a", "alive"), node("b", "down", error="down"), node("c", "unreachable", error="no response"))
     with open_page(browser, place.url, events=events) as made:
         page = made.page
         expect(page.locator(".ring .few")).to_have_count(1)
@@ -236,7 +236,7 @@ def test_fewer_owners_alive_than_a_quorum_needs_are_told_apart_from_one_that_is_
 
         expect(page.locator("#partition")).to_have_text(
             "Partition 0: a, b (down), c (unreachable). 3 others have the same owners. "
-            "Fallbacks stand in: fewer owners are alive than R or W needs."
+            "Requests use fallbacks: fewer owners are alive than R or W needs."
         )
 
 
@@ -282,7 +282,7 @@ def test_names_from_the_cluster_are_text_wherever_they_are_shown(browser: Browse
     with open_page(browser, place.url, events=told(bad, silent, cluster=HOSTILE)) as made:
         page = made.page
         expect(page.locator("#seen-by")).to_have_text(f"Cluster {HOSTILE}, as {HOSTILE} sees it.")
-        for part in ("#nodes", "#legend", "#under-way"):
+        for part in ("#nodes", "#legend", "#activity"):
             expect(page.locator(part)).to_contain_text(HOSTILE)
         page.get_by_role("slider", name="Partition").press("ArrowRight")
 
@@ -297,12 +297,12 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
         description("b", uptime_ms=2_000, compare__known=1, compare__known_ms=90_000, repairs__sent=2),
     )
     with open_page(browser, place.url, events=looked_at(before, after)) as made:
-        expect(made.page.locator("#under-way li")).to_have_text(
+        expect(made.page.locator("#activity li")).to_have_text(
             [
-                "transfera gets 3 partitions from the other owners: 40 records/s",
-                "repairb knows of 1 partition that differ from another owner's, the oldest for 1 min 30 s",
-                "repair2 records/s brought by read repair",
-                "repair40 records/s brought by transfer",
+                "transfera is copying 3 partitions from the other owners: 40 records/s",
+                "repairb has 1 partition out of sync with another owner, the oldest for 1 min 30 s",
+                "repair2 records/s repaired by read repair",
+                "repair40 records/s repaired by transfer",
             ]
         )
 
@@ -311,8 +311,8 @@ def test_what_changes_hands_comes_first(browser: Browser, place: RunningServer) 
     seen = snapshot(*(description(name) for name in "abc"))
     joining = seen._replace(topology=replace(seen.topology, layout=layout_changing("ab", "abc")))
     with open_page(browser, place.url, events=looked_at(joining)) as made:
-        expect(made.page.locator("#under-way li").first).to_have_text(
-            "change0 of 16 partitions taken over; c takes over"
+        expect(made.page.locator("#activity li").first).to_have_text(
+            "change0 of 16 partition replicas transferred; receiving: c"
         )
 
 
@@ -328,18 +328,18 @@ def test_lines_are_of_all_nodes_or_of_the_one_that_is_chosen(browser: Browser, p
         page = made.page
         requests, latency, held = (
             page.locator("figure.chart").filter(has_text=title)
-            for title in ("Requests a second", "Latency", "Records held")
+            for title in ("Requests per second", "Latency", "Pending hints")
         )
         expect(requests.locator(".line")).to_have_text(["put 15", "get 0", "delete 0", "failed 3"])
         line = requests.locator("path.line-0").first
         expect(line).to_have_attribute("d", re.compile(r"M[\d. ]+L[\d. ]+L[\d. ]+"))
         expect(latency.locator(".line").first).to_have_text("put p50 0.7 ms")
-        expect(held.locator(".line")).to_have_text("held 5")
+        expect(held.locator(".line")).to_have_text("hints 5")
 
-        page.get_by_label("of").select_option("b")
+        page.get_by_label("Chart for").select_option("b")
 
         expect(requests.locator(".line")).to_have_text(["put 5", "get 0", "delete 0", "failed 3"])
-        expect(held.locator(".line")).to_have_text("held 0")
+        expect(held.locator(".line")).to_have_text("hints 0")
 
 
 def test_a_page_out_of_sight_lets_go_of_its_stream_after_half_a_minute_until_it_is_seen(
@@ -429,7 +429,7 @@ def test_a_phone_never_scrolls_sideways(browser: Browser, place: RunningServer, 
     events = told(node(name, "alive", zone=name, address=name, hints=hints, notices=[name], uptime_ms=1), other)
     with open_page(browser, place.url, width=PHONE, events=events) as made:
         page = made.page
-        expect(page.locator("#under-way li")).to_have_count(2)
+        expect(page.locator("#activity li")).to_have_count(2)
         assert width_of(page) <= PHONE
 
         page.get_by_label("Key", exact=True).fill(name)

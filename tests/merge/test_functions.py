@@ -37,7 +37,7 @@ def test_two_values_become_one_whatever_their_order(function: Any, one: Any, oth
     [
         (union, ["a"], "a", "union merges lists, not str"),
         (counts, {}, 1, "counts merges dicts, not int"),
-        (maximum, {1}, {2}, "set is not plain data"),
+        (maximum, {1}, {2}, "set is not a type that clients can store"),
     ],
 )
 def test_what_a_function_is_not_for_is_refused_in_words(function: Any, one: Any, other: Any, line: str) -> None:

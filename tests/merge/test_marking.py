@@ -58,11 +58,11 @@ def test_what_nobody_has_marked_is_never_loaded_to_be_called(modules: Path) -> N
 @pytest.mark.parametrize(
     ("reference", "line"),
     [
-        ("union", "'union' names no function: write it as MODULE:FUNCTION, such as zdynamo.merge:union"),
-        (":union", "':union' names no function: write it as MODULE:FUNCTION, such as zdynamo.merge:union"),
-        ("carts:", "'carts:' names no function: write it as MODULE:FUNCTION, such as zdynamo.merge:union"),
-        ("a b:c", "'a b:c' names no function: write it as MODULE:FUNCTION, such as zdynamo.merge:union"),
-        ("a..b:c", "'a..b:c' names no function: write it as MODULE:FUNCTION, such as zdynamo.merge:union"),
+        ("union", "'union' is not a function reference: use MODULE:FUNCTION, such as zdynamo.merge:union"),
+        (":union", "':union' is not a function reference: use MODULE:FUNCTION, such as zdynamo.merge:union"),
+        ("carts:", "'carts:' is not a function reference: use MODULE:FUNCTION, such as zdynamo.merge:union"),
+        ("a b:c", "'a b:c' is not a function reference: use MODULE:FUNCTION, such as zdynamo.merge:union"),
+        ("a..b:c", "'a..b:c' is not a function reference: use MODULE:FUNCTION, such as zdynamo.merge:union"),
         (
             "no_such_module:f",
             "no_such_module:f: the module no_such_module cannot be imported "
@@ -97,5 +97,5 @@ def test_a_mark_is_only_on_what_was_marked() -> None:
 
 
 def test_what_cannot_carry_the_mark_is_refused_with_the_way_out() -> None:
-    with pytest.raises(TypeError, match="wrap it in a function of your own"):
+    with pytest.raises(TypeError, match="wrap it in a Python function"):
         merge_function(max)

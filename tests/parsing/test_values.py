@@ -102,11 +102,11 @@ def test_a_configuration_file_is_read_as_editors_save_it(tmp_path, encoding, new
 @pytest.mark.parametrize(
     ("name", "text", "cause"),
     [
-        ("ZDYNAMO_SECURITY_KEYS", "", "name the key file"),
-        ("ZDYNAMO_SECURTY_KEYS", "cluster.key", "names no setting"),
-        ("ZDYNAMO_KEY", "cluster.key", "names no setting"),
-        ("ZDYNAMO_NODE_HOST", "127.0.0.1:21000", "no scheme or port"),
-        ("ZDYNAMO_NODE_HOST", "tcp://127.0.0.1", "no scheme or port"),
+        ("ZDYNAMO_SECURITY_KEYS", "", "specify the key file"),
+        ("ZDYNAMO_SECURTY_KEYS", "cluster.key", "is not a setting"),
+        ("ZDYNAMO_KEY", "cluster.key", "is not a setting"),
+        ("ZDYNAMO_NODE_HOST", "127.0.0.1:21000", "must not include a scheme or port"),
+        ("ZDYNAMO_NODE_HOST", "tcp://127.0.0.1", "must not include a scheme or port"),
     ],
 )
 def test_a_variable_that_would_be_misread_is_refused(name, text, cause):
@@ -116,7 +116,7 @@ def test_a_variable_that_would_be_misread_is_refused(name, text, cause):
 
 @pytest.mark.parametrize("name", ["KEY_FILE", "DATA_DIR", "CONFIG_FILE", "SEED_NODES"])
 def test_a_guessed_variable_name_is_refused(name):
-    with pytest.raises(ConfigError, match="names no setting"):
+    with pytest.raises(ConfigError, match="is not a setting"):
         load(None, {f"ZDYNAMO_{name}": "x"}, {})
 
 

@@ -165,7 +165,7 @@ def test_a_local_cluster_without_the_http_that_it_should_have_says_why(tmp_path:
         said = [cluster.process.stderr.readline() for _ in range(2)]
 
         assert cluster.nodes[0]["http"] is None
-        assert said[1].startswith("zdynamo: node a does not answer over HTTP (http://127.0.0.1:")
+        assert said[1].startswith("zdynamo: node a does not respond over HTTP (http://127.0.0.1:")
         assert "): ImportError: it is broken (log: " in said[1]
 
 

@@ -191,7 +191,7 @@ def test_a_node_without_the_extra_says_what_to_install(
 
     assert code == 2
     assert said == [
-        "zdynamo: tracing.exporter is otlp, and that needs OpenTelemetry: pip install 'zdynamo[otel]', or set it to off"
+        "zdynamo: tracing.exporter is otlp, which needs OpenTelemetry: pip install 'zdynamo[otel]', or set it to off"
     ]
 
 

@@ -54,12 +54,12 @@ def test_a_list_of_keys_may_have_none_among_them(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("", "holds no key: copy the cluster's key file"),
-        ("zdynamo-key-12ab", "holds no key"),
-        ("zdynamo-key-" + "zz" * 32, "holds no key"),
-        ("ab" * 32, "holds no key"),
-        ("zdynamo-token-AAAA", "holds a token, which is for clients: nodes need the key"),
-        ("\u00e9" * 70, "holds no key"),
+        ("", "does not contain a cluster key: copy the cluster's key file"),
+        ("zdynamo-key-12ab", "does not contain a cluster key"),
+        ("zdynamo-key-" + "zz" * 32, "does not contain a cluster key"),
+        ("ab" * 32, "does not contain a cluster key"),
+        ("zdynamo-token-AAAA", "contains a client token: use the cluster key file instead"),
+        ("\u00e9" * 70, "does not contain a cluster key"),
     ],
 )
 def test_a_file_that_is_no_key_is_one_line_that_does_not_show_it(tmp_path: Path, text: str, says: str) -> None:
@@ -74,7 +74,7 @@ def test_a_file_that_is_no_key_is_one_line_that_does_not_show_it(tmp_path: Path,
 
 
 def test_a_key_that_is_not_there_is_one_line(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"^--key: .*nowhere cannot be read \(No such file or directory\): name the"):
+    with pytest.raises(ConfigError, match=r"^--key: .*nowhere cannot be read \(No such file or directory\): specify"):
         read_keys([str(tmp_path / "nowhere")], "--key")
 
 
@@ -84,5 +84,5 @@ def test_a_key_given_in_place_of_its_file_is_not_shown() -> None:
     for path in (given, ""):
         with pytest.raises(ConfigError) as caught:
             read_keys([path], "--key")
-        assert str(caught.value).startswith("--key takes the name of a file that holds the key")
+        assert str(caught.value).startswith("--key requires the path of the key file")
         assert SECRET.hex() not in str(caught.value)

@@ -58,7 +58,7 @@ def test_what_is_no_token_is_said_and_not_shown(word: str, monkeypatch: pytest.M
         own_credentials()
 
     damaged = "the token is damaged or truncated: copy it again, or create a new one with zdynamo token"
-    foreign = "this is not a token: it begins with zdynamo-token-, and is made by zdynamo token"
+    foreign = "not a token (tokens start with zdynamo-token-): create one with zdynamo token"
     assert str(caught.value) == f"ZDYNAMO_TOKEN: {damaged if word.startswith('zdynamo-token-') else foreign}"
 
 

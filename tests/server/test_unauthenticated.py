@@ -138,7 +138,7 @@ def test_a_client_without_a_token_or_with_one_of_another_cluster_reaches_nobody(
     for given in ("", "none", token_of(other)):
         with (
             Client(node, token=given, deadline_ms=2_000) as client,
-            pytest.raises(Unreachable, match="does it want a token"),
+            pytest.raises(Unreachable, match="check the token"),
         ):
             client.get("a")
 

@@ -319,7 +319,7 @@ def test_commit_and_sync_fsync_as_configured_and_whenever_asked(
 
 
 def test_a_folder_that_was_taken_away_is_one_line_that_says_what_to_do(tmp_path: Path) -> None:
-    with pytest.raises(StoreFailed, match=r"store is not there any more \(.*\): put it back and start this node again"):
+    with pytest.raises(StoreFailed, match=r"store is no longer accessible \(.*\): restore the directory and restart"):
         free_bytes(tmp_path / "store")
 
 
@@ -474,7 +474,7 @@ def test_a_damaged_store_is_not_opened_and_says_how_to_rebuild_it(tmp_path: Path
         on_disk(folder)
 
     assert str(folder) in str(raised.value)
-    assert f"move {folder} away and start this node again" in str(raised.value)
+    assert f"move {folder} elsewhere and restart this node" in str(raised.value)
     assert "\n" not in str(raised.value)
 
 
@@ -590,7 +590,7 @@ def test_a_folder_that_cannot_be_written_is_one_clear_line(tmp_path: Path) -> No
         on_disk(tmp_path / "file" / "store")
 
     assert str(raised.value) == (
-        f"node.data: {tmp_path}/file/store cannot be used (Not a directory): choose another folder, or mend this one"
+        f"node.data: {tmp_path}/file/store cannot be used (Not a directory): fix the cause, or choose another directory"
     )
 
 

@@ -131,7 +131,7 @@ def test_what_was_known_of_a_name_is_kept_when_it_is_not_known_any_more_and_that
             resolver.endpoints("a.test:1")
             told += news(resolver)
 
-        problem = "the host a.test is not known (Name or service not known): use a name or an address of a member"
+        problem = "cannot resolve the host a.test (Name or service not known): check the name, or use an IP address"
         assert told == [Resolution("a.test:1", ("127.0.0.2",), problem, is_new=new) for new in (True, False)]
         assert resolver.endpoints("a.test:1") == ("tcp://127.0.0.2:1",)
 
@@ -173,7 +173,9 @@ def test_connections_from_an_address_go_to_addresses_of_its_kind() -> None:
             resolver.endpoints("127.0.0.2:1") == looked_up(resolver, "a.test:1") == ("tcp://127.0.0.7:0;127.0.0.2:1",)
         )
         resolver.endpoints("b.test:1")
-        assert [found.problem for found in news(resolver)] == ["the host b.test has no address that 127.0.0.7 reaches"]
+        assert [found.problem for found in news(resolver)] == [
+            "the host b.test has no address that is reachable from 127.0.0.7"
+        ]
 
 
 @pytest.mark.parametrize("address", ["", "nonsense", "a.test", "a\x00b:1", "..:1", f"{'a' * 300}:1"])

@@ -24,7 +24,7 @@ def test_a_key_makes_tokens_that_say_what_was_asked_for(tmp_path: Path) -> None:
     [key] = read_keys([str(path)], "--key")
     [credential] = credentials_of(told.stdout.strip())
     assert (made.returncode, again.returncode, told.returncode) == (0, 2, 0)
-    assert "is there already: choose another name" in again.stderr
+    assert "already exists: choose another name" in again.stderr
     assert key is not None and grant_of(key, credential.token) == Grant("shop", ("orders", "b"), ("carts",))
 
 
@@ -32,9 +32,9 @@ def test_a_key_makes_tokens_that_say_what_was_asked_for(tmp_path: Path) -> None:
     ("arguments", "says"),
     [
         (["shop", "--key", "nowhere"], "--key: nowhere cannot be read"),
-        (["shop", "--key", "none"], "it is none: name the file of the key"),
-        (["", "--key", "nowhere"], "a name is empty"),
-        (["shop", "--key", "nowhere", "--read", ""], "a name is empty"),
+        (["shop", "--key", "none"], "a token cannot be signed with 'none': pass the cluster key file"),
+        (["", "--key", "nowhere"], "must not be empty"),
+        (["shop", "--key", "nowhere", "--read", ""], "must not be empty"),
     ],
 )
 def test_a_token_that_cannot_be_made_is_one_line(arguments: list[str], says: str) -> None:
@@ -50,5 +50,5 @@ def test_a_wrong_token_in_the_environment_is_one_line() -> None:
 
     assert done.returncode == 2
     assert done.stderr == (
-        "zdynamo: ZDYNAMO_TOKEN: this is not a token: it begins with zdynamo-token-, and is made by zdynamo token\n"
+        "zdynamo: ZDYNAMO_TOKEN: not a token (tokens start with zdynamo-token-): create one with zdynamo token\n"
     )

@@ -95,7 +95,7 @@ def test_a_backup_of_a_corrupt_table_fails_and_keeps_the_previous_backup(client)
     failed = run("backup", "backups", "--keep=1", "--full-speed")
 
     assert (failed.returncode, "the store of a is damaged" in failed.stderr) == (1, True)
-    assert run("restore", "backups", "--check").stdout.startswith(f"{good} is whole")
+    assert run("restore", "backups", "--check").stdout.startswith(f"{good} is intact")
 
 
 @pytest.mark.parametrize("flags", [["--check"], ["--data=.", "--force"]])
@@ -119,13 +119,13 @@ def test_an_unreadable_backup_that_may_be_the_newest_is_an_error(backup, damage,
     refused = run("restore", "backups", "--check")
 
     assert refused.returncode == 1
-    assert f"{name}/manifest.json" in refused.stderr and f"name {backup}" in refused.stderr
+    assert f"{name}/manifest.json" in refused.stderr and f"pass {backup}" in refused.stderr
 
 
 def test_an_unreadable_older_backup_does_not_prevent_a_restore(backup):
     backup.with_name(OLDER).mkdir()
 
-    assert run("restore", "backups", "--check").stdout.startswith(f"{backup} is whole")
+    assert run("restore", "backups", "--check").stdout.startswith(f"{backup} is intact")
 
 
 def test_a_backup_of_a_later_release_names_that_release(backup):

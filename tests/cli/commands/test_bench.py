@@ -18,7 +18,7 @@ def test_values_that_the_cluster_does_not_take_are_wrong_usage_and_not_one_is_se
         code = main(["bench", "--node", node.address, "--value-bytes", "1001", "--requests", "1"])
 
         assert code == 2
-        assert "--value-bytes: the cluster takes at most 1000 bytes" in capsys.readouterr().err
+        assert "--value-bytes: the cluster accepts values of at most 1000 bytes" in capsys.readouterr().err
         assert node.data_requests() == []
 
 

@@ -54,9 +54,9 @@ def test_each_broken_law_comes_with_its_smallest_example() -> None:
     report = checked(subtract)
 
     assert broken(report) == {
-        "commutative": "merge(0, 1) gives -1, but merge(1, 0) gives 1",
-        "associative": "merge(merge(0, 0), 1) gives -1, but merge(0, merge(0, 1)) gives 1",
-        "idempotent": "merge(merge(0, 1), 1) gives -2, but merge(0, 1) gives -1",
+        "commutative": "merge(0, 1) returns -1, but merge(1, 0) returns 1",
+        "associative": "merge(merge(0, 0), 1) returns -1, but merge(0, merge(0, 1)) returns 1",
+        "idempotent": "merge(merge(0, 1), 1) returns -2, but merge(0, 1) returns -1",
     }
 
 
@@ -71,7 +71,7 @@ def test_one_that_joins_lists_is_neither_commutative_nor_idempotent() -> None:
     report = checked(join)
 
     assert laws(report) == {"well_behaved": True, "commutative": False, "associative": True, "idempotent": False}
-    assert broken(report)["commutative"] == "merge([0], [1]) gives [0, 1], but merge([1], [0]) gives [1, 0]"
+    assert broken(report)["commutative"] == "merge([0], [1]) returns [0, 1], but merge([1], [0]) returns [1, 0]"
 
 
 def test_one_that_raises_is_reported_with_what_it_was_given() -> None:
@@ -91,7 +91,7 @@ def test_one_that_gives_what_cannot_be_stored_is_not_well_behaved() -> None:
     def as_set(a: list[int], b: list[int]) -> Any:
         return set(a) | set(b)
 
-    assert broken(checked(as_set))["well_behaved"].startswith("merge([], []) gives set(): cannot store this set")
+    assert broken(checked(as_set))["well_behaved"].startswith("merge([], []) returns set(): cannot store this set")
 
 
 def test_one_that_changes_its_arguments_is_not_well_behaved() -> None:
@@ -99,7 +99,7 @@ def test_one_that_changes_its_arguments_is_not_well_behaved() -> None:
         a.extend(element for element in b if element not in a)
         return a
 
-    assert broken(checked(grow))["well_behaved"] == "merge([], [0]) changes its arguments: [] is [0] afterwards"
+    assert broken(checked(grow))["well_behaved"] == "merge([], [0]) modifies its arguments: [] becomes [0]"
 
 
 def test_one_that_answers_by_chance_is_not_well_behaved() -> None:
@@ -113,7 +113,7 @@ def test_one_that_answers_by_chance_is_not_well_behaved() -> None:
 
 @pytest.mark.parametrize("function", [lambda siblings: siblings, lambda a, b, c: a, lambda *, a, b: a, lambda: 1])
 def test_one_that_does_not_take_two_values_is_told_how_it_is_called(function: Any) -> None:
-    with pytest.raises(MergeFunctionError, match=r"^merge is called with two values, as merge\(a, b\), and .*$"):
+    with pytest.raises(MergeFunctionError, match=r"^merge must accept two values, as in merge\(a, b\): .*$"):
         checked(function)
 
 
@@ -131,7 +131,7 @@ def test_one_that_is_async_is_refused() -> None:
             return max(a, b)
 
     for function in (merge, Merge()):
-        with pytest.raises(MergeFunctionError, match=r"^merge is async, and clients do not await it: "):
+        with pytest.raises(MergeFunctionError, match=r"^merge is async, but clients do not await merge functions: "):
             checked(function)
 
 
@@ -159,7 +159,7 @@ def test_that_merging_a_value_with_itself_changes_it_is_told_but_breaks_no_law()
     report = checked(lambda a, b: sorted(set(a) | set(b)), [0, 0])
 
     assert laws(report) == HOLD
-    assert report.normal_form == "merge([0, 0], [0, 0]) gives [0]"
+    assert report.normal_form == "merge([0, 0], [0, 0]) returns [0]"
 
 
 class Cart(TypedDict):
@@ -186,7 +186,7 @@ def test_a_type_that_clients_do_not_store_is_refused_with_the_way_out() -> None:
     def merge_sets(a: set[int], b: set[int]) -> set[int]:
         return a | b
 
-    with pytest.raises(MergeFunctionError, match=r"^it takes set\[int\], which clients do not store: .* --like$"):
+    with pytest.raises(MergeFunctionError, match=r"^clients cannot store the parameter type set\[int\]: .* --like$"):
         checked(merge_sets)
 
 
@@ -275,7 +275,7 @@ def test_a_function_in_the_current_folder_that_holds_the_laws_is_exit_0_and_leav
     done = check_merge(folder, "shop:larger", "--examples", "50")
 
     assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout.startswith("shop:larger, tried on: int\n")
+    assert done.stdout.startswith("shop:larger, tested with: int\n")
     assert sorted(folder.iterdir()) == before
 
 
@@ -290,7 +290,7 @@ def test_a_broken_law_is_exit_1_with_the_example_in_words() -> None:
     done = check_merge_here("shop:added", "--values", "samples.json", "--examples", "50")
 
     assert done.returncode == 1
-    assert "\nnot idempotent: added(added(1, 1), 1) gives 3, but added(1, 1) gives 2\n" in done.stdout
+    assert "\nnot idempotent: added(added(1, 1), 1) returns 3, but added(1, 1) returns 2\n" in done.stdout
 
 
 @pytest.mark.usefixtures("here")
@@ -332,15 +332,15 @@ def test_one_that_is_not_marked_is_told_that_clients_do_not_call_it() -> None:
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (["shop"], "write it as MODULE:FUNCTION"),
+        (["shop"], "use MODULE:FUNCTION"),
         (["nothing:f"], "the module nothing cannot be imported"),
         (["shop:nothing"], "shop has no function nothing"),
-        (["shop:larger", "--like", "{"], "no JSON"),
-        (["shop:larger", "--values", "shop.py"], "no JSON"),
+        (["shop:larger", "--like", "{"], "not valid JSON"),
+        (["shop:larger", "--values", "shop.py"], "not valid JSON"),
         (["shop:larger", "--values", "missing.json"], "missing.json' does not exist"),
-        (["shop:larger", "--values", "binary.json"], "--values: no JSON"),
-        (["shop:larger", "--values", "none.json"], "none.json holds no JSON list of at least one value"),
-        (["shop:larger", "--values", "one.json"], "one.json holds no JSON list"),
+        (["shop:larger", "--values", "binary.json"], "--values: not valid JSON"),
+        (["shop:larger", "--values", "none.json"], "none.json must contain a non-empty JSON list"),
+        (["shop:larger", "--values", "one.json"], "one.json must contain a non-empty JSON list"),
         (["shop:larger", "--examples", "0"], "--examples"),
         (["shop:waits"], "waits is async"),
     ],

@@ -88,8 +88,11 @@ def test_while_a_key_changes_hands_it_says_who_comes_and_who_goes(
     constants = Constants(32, 2, 1, 1)
     taking = change_to([LayoutMember(id, "", 1) for id in "13"], layout_of("12", 32, 2), constants)
 
-    assert told(capsys, "cart", differing, taking)[3] == "change c takes over, b leaves"
-    assert told(capsys, "cart", differing, with_reads_moved(taking))[3] == "change c takes over, b leaves"
+    assert told(capsys, "cart", differing, taking)[3] == "change c becomes an owner, b stops being an owner"
+    assert (
+        told(capsys, "cart", differing, with_reads_moved(taking))[3]
+        == "change c becomes an owner, b stops being an owner"
+    )
 
 
 def test_for_scripts_it_says_the_same_with_exact_dots(differing: Explained) -> None:

@@ -52,7 +52,7 @@ def test_for_people_the_note_comes_before_the_error(node: ScriptedNode) -> None:
 
     how, error = done.stderr.splitlines()
     assert done.stdout.encode().split() == BEFORE
-    assert how.startswith(f"zdynamo: {len(BEFORE)} keys so far; go on with --after ")
+    assert how.startswith(f"zdynamo: {len(BEFORE)} keys so far; resume with --after ")
     assert error == "zdynamo: quorum not met: needed 2, got 1"
 
 

@@ -56,7 +56,7 @@ def test_who_is_dead_is_removed_and_others_have_its_copies() -> None:
         assert "zdynamo leave d" in alive.stderr
         assert (not_asked.returncode, not_asked.stderr.count("\n")) == (2, 1)
         assert "--yes" in not_asked.stderr
-        assert (done.returncode, done.stdout) == (0, "d is removed\n")
+        assert (done.returncode, done.stdout) == (0, "d was removed\n")
         assert owned(cluster) == {"a": 16, "b": 16, "c": 16}
         assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
 
@@ -71,7 +71,7 @@ def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
         done = cluster.run("remove", "c", "--yes")
 
         assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
-        assert "a majority of the owners has to be up" in done.stderr
+        assert "a majority of the owners must be up" in done.stderr
         assert {member["name"]: member["status"] for member in told(cluster, "members")}["c"] == "member"
 
         unconfirmed = cluster.run("remove", "c", "--force")

@@ -29,7 +29,7 @@ def test_what_was_done_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
     shown = capsys.readouterr()
     assert code == 0
     assert "2 runs" in shown.out and "times real time" in shown.out
-    assert shown.out.splitlines()[-1] == "no promise was broken"
+    assert shown.out.splitlines()[-1] == "no invariant was violated"
     assert shown.err == "zdynamo: seeds 1 to 2\n"
 
 
@@ -52,16 +52,16 @@ def test_a_failure_is_told_with_seed_promise_story_and_command(capsys: pytest.Ca
     _tell([result], given=["none"])
 
     first, heading, *story, again, verdict = capsys.readouterr().out.splitlines()
-    assert first == "seed 7 breaks no-lost-write: it is gone"
-    assert heading == "the story of register-0 in bucket default, in milliseconds:"
+    assert first == "seed 7 violates no-lost-write: it is gone"
+    assert heading == "event trace of register-0 in bucket default (times in ms):"
     assert any("begins to put" in line for line in story) and any("stores" in line for line in story)
-    assert again == "again: zdynamo simulate --seed 7 --seeds 1 --seconds 2 --nodes 3 --faults none"
-    assert verdict == "1 seed broke a promise"
+    assert again == "to reproduce: zdynamo simulate --seed 7 --seeds 1 --seconds 2 --nodes 3 --faults none"
+    assert verdict == "1 seed violated an invariant"
     assert _document([result], [result], 1.0, given=["none"])["failed"] == [
         {
             "seed": 7,
             "broken": [{"promise": "no-lost-write", "what": "it is gone", "key": ["default", "register-0"]}],
-            "again": again.removeprefix("again: "),
+            "again": again.removeprefix("to reproduce: "),
         }
     ]
 
@@ -84,12 +84,12 @@ def test_the_documentation_says_what_each_fault_does() -> None:
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["--faults", "kil"], "'kil' is none of kill, pause"),
-        (["--faults", "none,kill"], "'none' is none of kill, pause"),
+        (["--faults", "kil"], "unknown fault 'kil': use none, or any of kill, pause"),
+        (["--faults", "none,kill"], "unknown fault 'none': use none, or any of kill, pause"),
         (["--seconds", "inf"], "expected a duration"),
         (["--seconds", "1e30"], "use at most 86400s"),
         (["--nodes", "2"], "use 3 to 9, or 0"),
-        (["--seed", "x"], "write a whole number, or from-date"),
+        (["--seed", "x"], "expected an integer or from-date"),
     ],
 )
 def test_what_cannot_be_run_is_refused_in_one_line(

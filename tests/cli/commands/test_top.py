@@ -39,7 +39,7 @@ def test_each_node_is_a_line_and_all_together_another() -> None:
         "GET",
         "MS",
         "FAIL/S",
-        "HELD",
+        "HINTS",
         "REPAIR/S",
     ]
     assert cells(a) == ["a", "alive", "25%", "40", "0.8/1.0", "0", "-", "0", "12.3k", "0"]
@@ -98,7 +98,7 @@ def test_a_low_terminal_shows_some_notices_and_says_how_many_there_are() -> None
 
     shown = [line.rstrip() for line in capture.get().splitlines()]
     assert len(shown) <= 12
-    assert shown[-1] == "and 15 more: zdynamo status"
+    assert shown[-1] == "and 15 more: see zdynamo status"
 
 
 def test_for_scripts_a_node_that_does_not_answer_has_the_same_keys() -> None:

@@ -95,7 +95,7 @@ def test_the_contexts_of_many_puts_go_by_the_bytes_of_the_key(cluster):
 
 def test_a_key_that_is_there_twice_is_refused_before_anything_is_sent(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        with pytest.raises(ValueError, match="the dict has a key as str and as bytes"):
+        with pytest.raises(ValueError, match="the dict contains the same key as str and as bytes"):
             client.put_many({"a": 1, b"a": 2})
 
         assert node.data_requests() == []
@@ -104,8 +104,8 @@ def test_a_key_that_is_there_twice_is_refused_before_anything_is_sent(cluster):
 @pytest.mark.parametrize(
     ("contexts", "problem"),
     [
-        ({"other": b"c"}, "contexts has one of 'other', which is not among the values"),
-        ({"k": b"c", b"k": b"d"}, "the same key, give it once"),
+        ({"other": b"c"}, "contexts has the key 'other', which is not in values"),
+        ({"k": b"c", b"k": b"d"}, "as bytes: pass it once"),
     ],
 )
 def test_contexts_that_do_not_go_with_the_values_are_refused_before_anything_is_sent(cluster, contexts, problem):
@@ -232,9 +232,9 @@ def test_a_cursor_that_was_changed_is_refused(filled):
         next(keys)
 
         for changed in (keys.cursor[:-1], keys.cursor + "A", "A" + keys.cursor, "ö", "a"):
-            with pytest.raises(errors.Refused, match="not a cursor"):
+            with pytest.raises(errors.Refused, match="cursor is invalid"):
                 client.keys(after=changed)
-        with pytest.raises(TypeError, match="a cursor is the str"):
+        with pytest.raises(TypeError, match="the cursor must be a str"):
             client.keys(after=b"x")
 
 
@@ -271,5 +271,5 @@ def test_pages_without_keys_are_passed_over_and_one_that_gets_no_further_is_malf
     listing.fetch().read([KeysListed(bytes(16), (), b"c", True), *[KeysListed(bytes(16), (), b"", False)] * 3])
     again = listing.fetch()
     assert [(page.partition, page.after) for page in again.requests] == [(0, b"c")]
-    with pytest.raises(errors.Malformed, match="no further"):
+    with pytest.raises(errors.Malformed, match="without advancing"):
         again.read([KeysListed(bytes(16), (), b"c", True)])

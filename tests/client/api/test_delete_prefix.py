@@ -63,7 +63,7 @@ def test_a_progress_that_cannot_be_called_is_told_before_anything_is_deleted(
     db = zdynamo_simulation.client()
     db.put("k", 1)
 
-    with pytest.raises(TypeError, match="progress is a function"):
+    with pytest.raises(TypeError, match="progress must be a function"):
         db.clear(bucket="default", progress=5)
 
     assert db.get("k").exists

@@ -177,7 +177,7 @@ def test_without_a_resolver_a_write_that_stands_beside_another_says_that_it_is_w
     run.go()
     register.add(encode_value(7))
 
-    with pytest.raises(errors.SiblingsFound, match="the update is written, beside 1 others"):
+    with pytest.raises(errors.SiblingsFound, match="the update was written, but concurrent writes left 2 siblings"):
         run.finish()
 
 
@@ -318,7 +318,7 @@ class Later:
 
 @pytest.mark.parametrize("function", [later, Later(), partial(later)])
 def test_a_coroutine_function_is_refused_in_words(function):
-    with pytest.raises(TypeError, match=r"the function .* is a coroutine function: nobody awaits it"):
+    with pytest.raises(TypeError, match=r"the function .* is a coroutine function, which is never awaited"):
         update(function, Register().serve)
     with pytest.raises(TypeError, match=r"the resolver .* is a coroutine function"):
         update(adding("tea"), Register().serve, resolver=function)
@@ -345,12 +345,12 @@ def broken(_):
     [(broken, "RuntimeError: the resolver broke"), (lambda _: object(), "cannot store this object")],
 )
 def test_when_merging_fails_after_the_write_the_error_says_that_the_update_is_written(resolver, why):
-    with pytest.raises(errors.MergeFunctionError, match=rf"the update is written, but merging failed: .*{why}"):
+    with pytest.raises(errors.MergeFunctionError, match=rf"the update was written, but merging failed: .*{why}"):
         beside_another(resolver).finish()
 
 
 def test_when_what_is_beside_a_write_cannot_be_read_the_error_says_that_the_update_is_written():
-    with pytest.raises(errors.Malformed, match="the update is written, but what is there now cannot be read"):
+    with pytest.raises(errors.Malformed, match="the update was written, but the key could not be read back"):
         beside_another(union, ("text/plain", b"\xff")).finish()
 
 

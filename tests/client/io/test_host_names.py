@@ -14,7 +14,7 @@ from zdynamo.client.engine.outcomes import NoNodeReached, fail
 from zdynamo.client.io.sockets import Sockets
 from zdynamo.errors import Unreachable
 
-UNKNOWN = "the host a.test is not known (Name or service not known): use a name or an address of a member"
+UNKNOWN = "cannot resolve the host a.test (Name or service not known): check the name, or use an IP address"
 
 
 class Watched:

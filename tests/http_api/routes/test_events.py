@@ -156,7 +156,7 @@ def test_one_address_has_no_more_than_half_of_the_pages(http: Http) -> None:
     async def watch() -> None:
         broadcaster = http.state.broadcaster
         subscribers = [broadcaster.subscribe("10.0.0.1") for _ in range(PEER_STREAMS_MAX)]
-        with pytest.raises(Problem, match="pages are open"):
+        with pytest.raises(Problem, match="streams are already open"):
             broadcaster.subscribe("10.0.0.1")
         subscribers.append(broadcaster.subscribe("10.0.0.2"))
         for subscriber in subscribers:

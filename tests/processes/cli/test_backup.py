@@ -108,7 +108,7 @@ def test_a_backup_that_was_cut_off_is_refused_and_the_next_goes_on_from_there(cl
     again = cluster.json("backup", str(tmp_path))
 
     assert refused.returncode == 1
-    assert b"was cut off, it has no manifest.json: make it again" in refused.stderr
+    assert b"is an incomplete backup (no manifest.json): run zdynamo backup again" in refused.stderr
     assert again["copied"] < again["bytes"]
     assert zdynamo("restore", str(tmp_path), "--check").returncode == 0
 
@@ -156,7 +156,7 @@ def test_a_damaged_backup_is_refused_by_the_name_of_the_file_and_nothing_is_lost
     refused = [zdynamo(*restore), zdynamo(*restore, "--force"), zdynamo("restore", str(backups), "--check")]
 
     assert [each.returncode for each in refused] == [2, 1, 1]
-    assert b"has the data of a node: to replace it, say --force" in refused[0].stderr
+    assert b"already contains a node's data: pass --force to overwrite it" in refused[0].stderr
     assert all(f"{records} is damaged".encode() in each.stderr for each in refused[1:])
     assert (tmp_path / "data" / "a" / "store" / "precious").exists()
     assert not [*(tmp_path / "data").rglob("*.sst")]
@@ -168,7 +168,7 @@ def test_what_is_no_backup_is_refused_in_a_line(tmp_path: Path) -> None:
     none, damaged = zdynamo("restore", str(tmp_path / "nothing")), zdynamo("restore", str(tmp_path))
 
     assert re.fullmatch(
-        rb"zdynamo: .*is not a backup, it has no manifest.json: name the folder that zdynamo backup was given\n",
+        rb"zdynamo: .*is not a backup \(no manifest.json\): pass the directory that zdynamo backup wrote to\n",
         none.stderr,
     )
     assert re.fullmatch(rb"zdynamo: .*manifest.json is damaged .*: restore another backup\n", damaged.stderr)

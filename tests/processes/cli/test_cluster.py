@@ -50,7 +50,7 @@ def test_what_is_absent_is_exit_3(cluster: Local) -> None:
     shown = cluster.run_subprocess("get", "nothing-here", "--json")
 
     assert (got.returncode, got.stdout) == (3, b"")
-    assert got.stderr == b"zdynamo: nothing-here is not in bucket default\n"
+    assert got.stderr == b"zdynamo: nothing-here was not found in bucket default\n"
     document = json.loads(shown.stdout)
     assert (shown.returncode, document["key"], document["found"]) == (3, "nothing-here", False)
 
@@ -116,7 +116,7 @@ def test_the_ring_gives_every_partition_to_all_three(cluster: Local) -> None:
     assert ring["partitions"] == len(ring["owners"]) == 256
     assert all(set(owners) == ids for owners in ring["owners"])
     assert {member["owns"] for member in ring["members"]} == {256}
-    assert b"256 partitions, 3 of 3 copies each" in cluster.run("ring").stdout
+    assert b"256 partitions, 3 of 3 replicas each" in cluster.run("ring").stdout
 
 
 @pytest.mark.parametrize(
@@ -303,7 +303,8 @@ def test_a_local_over_the_ports_of_another_never_says_that_it_is_ready(cluster: 
 
     assert (done.returncode, done.stdout) == (1, b"")
     assert done.stderr.decode() == (
-        f"zdynamo: port {second} on 127.0.0.1 is in use: choose other ports with --port, or stop what uses it\n"
+        f"zdynamo: port {second} on 127.0.0.1 is in use: choose other ports with --port, "
+        "or stop the process that uses it\n"
     )
     assert not (tmp_path / "data").exists()
 
@@ -350,7 +351,7 @@ def test_the_line_that_local_gives_for_a_dead_node_brings_it_back(tmp_path: Path
         assert cluster.process.stderr
         said = next(line for line in cluster.process.stderr if "was killed" in line)
         wait_until(lambda: cluster.json("members")[1]["state"] == "down")
-        line = said.partition("to have it back: ")[2].strip()
+        line = said.partition("to restart it, run: ")[2].strip()
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
         with subprocess.Popen(

@@ -64,7 +64,8 @@ def test_if_absent_writes_once_and_then_exits_with_1_and_a_line_that_says_what_t
     line = failed(cluster.run("put", "lock", "yours", "--if-absent", node=1), 1)
 
     assert line == (
-        "zdynamo: lock has a value already, so nothing was written: look at `zdynamo get lock --json` and decide anew\n"
+        "zdynamo: lock already has a value, so nothing was written: "
+        "run `zdynamo get lock --json` to see its current state\n"
     )
     assert cluster.json("get", "lock", node=2)["value"] == "mine"
 
@@ -85,7 +86,7 @@ def test_if_context_writes_only_over_what_that_get_saw_and_gives_the_context_of_
     late = cluster.run("put", "version", "3", "--if-context", seen, "--json", node=1)
 
     shown = json.loads(late.stdout)
-    assert "has been written since the get of this context" in failed(late, 1)
+    assert "has changed since this context was read" in failed(late, 1)
     assert shown["written"] is False
     assert cluster.json("put", "version", "3", "--if-context", shown["context"])["written"] is True
     assert cluster.json("get", "version")["value"] == "3"
@@ -131,7 +132,7 @@ def test_a_touched_value_lives_longer_and_get_tells_until_when(cluster: Local) -
 
 
 def test_what_is_not_there_cannot_be_touched(cluster: Local) -> None:
-    assert "no-session is not in bucket default" in failed(cluster.run("touch", "no-session", "--ttl", "1h"), 3)
+    assert "no-session was not found in bucket default" in failed(cluster.run("touch", "no-session", "--ttl", "1h"), 3)
 
 
 # Many keys
@@ -184,7 +185,7 @@ def test_all_keys_with_a_prefix_are_deleted_after_their_number_has_been_said(clu
     done = cluster.json("delete", "--prefix", "old/", "--bucket", "tidy", "--yes")
     left = cluster.run("keys", "--bucket", "tidy").stdout
 
-    assert "2 keys of the bucket tidy that begin with old/ would be deleted" in failed(asked, 2)
+    assert "2 keys in bucket tidy with the prefix old/ would be deleted" in failed(asked, 2)
     assert (done, left) == ({"deleted": 2}, b"new/1\n")
     assert cluster.json("delete", "--all", "--bucket", "tidy", "--yes") == {"deleted": 1}
 
@@ -227,7 +228,7 @@ def test_siblings_of_plain_data_are_settled_as_the_note_of_get_says(cluster: Loc
         stdin=b'{"milk": 1, "bread": [2, null]}',
     )  # fmt: skip
 
-    assert "`zdynamo get data --json --bucket carts`" in told and "--context C" in told and "--as-json" in told
+    assert "`zdynamo get data --json --bucket carts`" in told and "--context" in told and "--as-json" in told
     assert sorted(shown["siblings"], key=str) == [{"bread": [2, None]}, {"milk": 1}]
     assert cluster.json("get", "data", "--bucket", "carts")["value"] == {"milk": 1, "bread": [2, None]}
 
@@ -294,7 +295,7 @@ def test_for_people_the_cursor_of_a_listing_that_stopped_is_a_note_beside_the_ke
     done = cluster.run("keys", "--prefix", "noted/", "--limit", "1")
 
     assert done.stdout == b"noted/1\n"
-    assert failed(done, 0).startswith("zdynamo: 1 key so far; go on with --after ")
+    assert failed(done, 0).startswith("zdynamo: 1 key so far; resume with --after ")
 
 
 def test_a_key_of_any_bytes_is_listed(cluster: Local) -> None:
@@ -311,7 +312,7 @@ def test_a_bucket_lists_its_own_keys(cluster: Local) -> None:
 
 
 def test_what_is_no_cursor_is_refused(cluster: Local) -> None:
-    assert "not a cursor" in failed(cluster.run("keys", "--after", "AAAA"), 1)
+    assert "cursor is invalid" in failed(cluster.run("keys", "--after", "AAAA"), 1)
 
 
 # Explain
@@ -348,7 +349,7 @@ def test_explain_says_what_a_tombstone_waits_for(cluster: Local) -> None:
     told = cluster.run("explain", "dead").stdout.decode()
 
     assert "tombstone" in told
-    assert "what is dead waits to be removed" in told
+    assert "tombstones or expired values are waiting to be removed" in told
 
 
 @pytest.mark.slow

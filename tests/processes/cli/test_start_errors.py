@@ -104,7 +104,7 @@ def test_an_address_beyond_loopback_needs_insecure(nodes: Nodes) -> None:
 
     assert code == 2
     assert len(said) == 1
-    assert said[0].startswith("zdynamo: --bind is 0.0.0.0, beyond loopback")
+    assert said[0].startswith("zdynamo: --bind is 0.0.0.0, which is not a loopback address")
 
 
 def test_records_without_their_identity_are_not_taken_into_another_cluster(nodes: Nodes) -> None:

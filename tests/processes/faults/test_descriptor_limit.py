@@ -55,6 +55,6 @@ def test_with_too_few_descriptors_a_node_does_not_start_and_says_what_to_do(tmp_
         assert process.wait(WITHIN_SECONDS) == 1
 
     assert log.read_text() == (
-        "zdynamo: only 100 files may be open, and a node needs 128: raise the limit (ulimit -n, or LimitNOFILE= of "
+        "zdynamo: only 100 files may be open, and a node needs 128: raise the limit (ulimit -n, or LimitNOFILE= in "
         "systemd)\n"
     )

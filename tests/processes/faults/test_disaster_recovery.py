@@ -84,6 +84,8 @@ def test_a_local_cluster_restarts_without_the_node_that_left(tmp_path):
         cluster.json("put", "greeting", "hello")
         assert cluster.run("leave", "b").returncode == 0
         wait_until(lambda: node_names(tmp_path / "data", None) == ["a", "c", "d"])
+        notice = next(line for line in cluster.process.stderr if "node b " in line)
+        assert notice.endswith("; it is no longer a member of the cluster\n")
 
     with local(*flags) as cluster:
         assert cluster.json("get", "greeting")["value"] == "hello"

@@ -313,7 +313,7 @@ def test_a_member_whose_name_is_not_known_is_named_in_the_log_once() -> None:
         node.receive(Hello(1, 1, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
         eventually(lambda: len(server.lookups) > 1 and node.is_alive())
 
-    reason = "the host b.test is not known (Name or service not known): use a name or an address of a member"
+    reason = "cannot resolve the host b.test (Name or service not known): check the name, or use an IP address"
     assert [event for event in log.events if event[0] == "name.unknown"] == [
         ("name.unknown", {"address": "b.test:7402", "reason": reason})
     ]
