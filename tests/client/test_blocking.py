@@ -92,7 +92,7 @@ def test_siblings_are_shown_and_asking_for_the_one_value_says_so(cluster):
         (lambda id: OutcomeUnknown(id, 2, 1), errors.OutcomeUnknown, "1 of 2 replicas"),
         (lambda id: Overloaded(id, 10_000), errors.Overloaded, "retry in 10000 ms"),
         (lambda id: Refused(id, "w is 9"), errors.Refused, "w is 9"),
-        (lambda id: Found(id, b"", ()), errors.Malformed, "answered with Found"),
+        (lambda id: Found(id, b"", ()), errors.Malformed, "unexpected Found"),
         (lambda id: None, errors.DeadlineExceeded, "the request timed out after 300 ms and 1 attempt$"),
         (lambda id: b"\xc1 garbage", errors.DeadlineExceeded, "timed out"),
     ],

@@ -142,7 +142,7 @@ def test_one_page_too_many_is_refused_until_another_is_closed(http: Http) -> Non
     async def watch() -> None:
         broadcaster = http.state.broadcaster
         subscribers = [broadcaster.subscribe(f"10.0.0.{number % 2}") for number in range(STREAMS_MAX)]
-        with pytest.raises(Problem, match=f"{STREAMS_MAX} pages"):
+        with pytest.raises(Problem, match=f"{STREAMS_MAX} event streams"):
             broadcaster.subscribe("10.0.0.1")
         broadcaster.unsubscribe(subscribers.pop())
         subscribers.append(broadcaster.subscribe("10.0.0.1"))

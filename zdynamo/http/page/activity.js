@@ -50,7 +50,9 @@ function repairs({ nodes, total }) {
     return ["repair", `${node.name} has ${known} out of sync with another owner, the oldest for ${oldest}`];
   });
   const repaired = Object.entries(total?.repaired_per_s || {}).filter(([, rate]) => rate > 0);
-  for (const [mechanism, rate] of repaired) lines.push(["repair", `${count(rate)} records/s repaired by ${MECHANISMS[mechanism] || mechanism}`]);
+  for (const [mechanism, rate] of repaired) {
+    lines.push(["repair", `${count(rate)} records/s repaired by ${MECHANISMS[mechanism] || mechanism}`]);
+  }
   return lines;
 }
 

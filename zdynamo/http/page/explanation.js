@@ -14,7 +14,10 @@ export function renderExplanation(explanation) {
   const { rules, siblings } = explanation, numbers = new Map(siblings.map(({ dot }, index) => [dot, index + 1]));
   const strict = ["pr", "pw"].filter(name => rules[name]).map(name => ` ${name}=${rules[name]}`).join("");
   const expiry = rules.expiry_ms ? `values expire after ${duration(rules.expiry_ms)}` : "values do not expire";
-  const changed = [...explanation.takes_over.map(({ name }) => `${name} becomes an owner`), ...explanation.leaves.map(({ name }) => `${name} stops being an owner`)];
+  const changed = [
+    ...explanation.takes_over.map(({ name }) => `${name} becomes an owner`),
+    ...explanation.leaves.map(({ name }) => `${name} stops being an owner`),
+  ];
   const facts = [
     ["partition", String(explanation.partition)],
     ["owners", names(explanation.owners)],
@@ -28,7 +31,8 @@ export function renderExplanation(explanation) {
     html("dl", {}, ...facts.flatMap(([name, fact]) => [html("dt", {}, name), html("dd", {}, fact)])),
     explanation.replicas.length ? table("Replicas", REPLICA,
       explanation.replicas.map(replica => replicaRow(replica, numbers))) : null,
-    siblings.length ? table("Siblings", SIBLING, siblings.map(siblingRow)) : html("p.empty", {}, "No replica stores a value or tombstone for this key."),
+    siblings.length ? table("Siblings", SIBLING, siblings.map(siblingRow))
+      : html("p.empty", {}, "No replica stores a value or tombstone for this key."),
     waiting.length ? html("p.note", {}, `Tombstones or expired values are waiting to be removed: ${waiting.join("; ")}`) : null);
 }
 
