@@ -7,6 +7,7 @@ import pytest
 from zdynamo.config.loading import load
 from zdynamo.config.options import BucketSettings, Config
 from zdynamo.errors import ConfigError
+from zdynamo.server.settings import addresses_of, profile_of
 
 
 def written(folder: Path, text: str) -> Path:
@@ -17,6 +18,14 @@ def written(folder: Path, text: str) -> Path:
 
 def test_without_anything_the_defaults_hold() -> None:
     assert load(None, {}, {}) == Config()
+
+
+@pytest.mark.parametrize("key", ["bootstrap", "found"])
+@pytest.mark.parametrize("value", ["true", "false"])
+def test_bootstrap_can_be_set_under_either_name(key: str, value: str) -> None:
+    config = load(None, {f"ZDYNAMO_CLUSTER_{key.upper()}": value}, {})
+
+    assert profile_of(config, "a", addresses_of(config)).found == (value == "true")
 
 
 def test_the_file_beats_the_defaults(tmp_path: Path) -> None:

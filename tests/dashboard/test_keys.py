@@ -403,7 +403,7 @@ def test_the_routes_can_be_tried_at_docs(browser: Browser, place: RunningServer,
     with open_page(browser, f"{place.url}/docs") as made:
         route = made.page.locator("details").filter(has_text="GET/v1/buckets/{bucket}/keys/{key}")
         route.locator("summary").click()
-        route.get_by_role("textbox", name="key in the path").fill("tried")
+        route.get_by_role("textbox", name="key Path parameter.").fill("tried")
         route.get_by_role("button", name="Send").click()
 
         expect(route.get_by_label("curl command")).to_have_text(f"curl '{place.url}/v1/buckets/default/keys/tried'")

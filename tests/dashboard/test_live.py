@@ -125,7 +125,7 @@ def test_it_shows_the_cluster_without_a_complaint_and_asks_nobody_else(browser: 
         expect(page.locator("#headline")).to_have_text("3 of 3 nodes alive · layout 2 · all agree")
         expect(page.get_by_role("table", name="Nodes").get_by_role("row")).to_have_count(4)
         expect(page.locator("[data-node=a] td").nth(3)).to_have_text("0")  # rates, from the second look on
-        expect(page.get_by_text("Nothing is under way")).to_be_visible()
+        expect(page.get_by_text("No pending hints")).to_be_visible()
         expect(page.locator(".chart path.line-0[d*=L]")).not_to_have_count(0)
 
         assert made.problems == []

@@ -33,7 +33,7 @@ class IpcCluster(InProcessCluster):
         with ThreadPoolExecutor(1) as pool:
             done = pool.submit(zdynamo, *arguments, ZDYNAMO_NODES=self.address(node))
             while not done.done():
-                self._let_go()
+                self._release()
                 wait([done], timeout=POLL_INTERVAL_S)
             return as_text(done.result())
 

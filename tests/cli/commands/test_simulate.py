@@ -54,7 +54,7 @@ def test_a_failure_is_told_with_seed_promise_story_and_command(capsys: pytest.Ca
     first, heading, *story, again, verdict = capsys.readouterr().out.splitlines()
     assert first == "seed 7 violates no-lost-write: it is gone"
     assert heading == "event trace of register-0 in bucket default (times in ms):"
-    assert any("begins to put" in line for line in story) and any("stores" in line for line in story)
+    assert any("starts put" in line for line in story) and any("stores" in line for line in story)
     assert again == "to reproduce: zdynamo simulate --seed 7 --seeds 1 --seconds 2 --nodes 3 --faults none"
     assert verdict == "1 seed violated an invariant"
     assert _document([result], [result], 1.0, given=["none"])["failed"] == [

@@ -112,7 +112,7 @@ METRICS: dict[str, Metric] = {
     ),
     "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
     "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
-    "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if this node's leave waits to keep N replicas."),
+    "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if leaving is blocked to preserve N replicas."),
     "partitions.quarantined": Metric("partitions_quarantined_total", "Stale partition copies that were quarantined."),
     "transfers.pages": Metric("transfer_pages_total", "Pages of records received in partition transfers."),
     "transfers.records": Metric("transfer_records_total", "Transferred records that were missing or stale here."),
@@ -205,7 +205,7 @@ def _counters(counters: dict[str, int]) -> Iterator[Family]:
     """
     samples: dict[tuple[str, str], list[tuple[dict[str, str], float]]] = defaultdict(list)
     for name, count in sorted((ZEROS | counters).items()):
-        metric = METRICS.get(name) or Metric("other", "Counters from a later version.", {"what": name})
+        metric = METRICS.get(name) or Metric("other", "Counters unknown to this version.", {"what": name})
         if count >= 0:  # A negative value means that there is no measurement yet.
             samples[metric.name, metric.about].append((metric.labels, count / metric.per))
     for (name, about), of_metric in samples.items():
