@@ -103,7 +103,7 @@ def test_a_rejection_is_logged_with_its_reason() -> None:
     assert effects == [LogEvent("peer.refused_us", {"sender": "b", "reason": "n differs"}, "warning")]
 
 
-def test_before_the_first_view_clients_are_redirected_and_only_hellos_are_accepted() -> None:
+def test_before_the_first_view_requests_are_rejected_as_retryable_and_only_hellos_are_accepted() -> None:
     node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=Now(0, 0))
     hello = LoneNode().hello("b")
 

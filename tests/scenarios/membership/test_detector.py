@@ -229,7 +229,7 @@ def test_a_flapping_member_is_readmitted_with_a_backoff_that_expires() -> None:
     assert states(simulation) == {}
 
 
-def test_a_gracefully_restarted_member_is_readmitted_immediately() -> None:
+def test_occasional_restarts_do_not_delay_readmission() -> None:
     simulation = cluster(1, FIVE)
 
     for _ in range(6):

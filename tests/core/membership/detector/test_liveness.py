@@ -377,7 +377,7 @@ def test_a_flapping_member_must_be_stable_for_longer_each_time() -> None:
     assert waits_ms == [500, 1_500, 2_500, 4_500, 8_500]
 
 
-def test_a_missed_ping_restarts_the_stability_period() -> None:
+def test_a_flapping_member_that_fails_again_restarts_its_stability_period() -> None:
     watched = alive()
     for _ in range(3):
         watched.fall_and_rise()
@@ -433,7 +433,7 @@ def test_a_crash_loop_is_down_until_it_has_been_steady() -> None:
     assert (early, watched.state) == ("down", "alive")
 
 
-def test_sequential_restarts_are_not_a_crash_loop() -> None:
+def test_widely_spaced_restarts_are_not_a_crash_loop() -> None:
     watched = alive()
 
     for number in range(10):
