@@ -42,7 +42,7 @@ def exchange(place: RunningServer, *pieces: bytes) -> bytes:
         return until_closed(connection)
 
 
-def answers(place: RunningServer, *pieces: bytes, ending: bytes = PONG) -> bytes:
+def read_until(place: RunningServer, *pieces: bytes, ending: bytes = PONG) -> bytes:
     """Read responses until these bytes arrive."""
     with place.connect() as connection:
         for piece in pieces:
@@ -77,7 +77,7 @@ def test_invalid_http_gets_a_standard_400_and_is_closed(place: RunningServer, no
 
     assert answer.startswith(b"HTTP/1.1 400 ")
     assert b'{"error":{"code":"malformed"' in answer
-    assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
+    assert read_until(place, PING).startswith(b"HTTP/1.1 200 ")
 
 
 def test_oversized_headers_are_rejected(place: RunningServer) -> None:
@@ -86,14 +86,14 @@ def test_oversized_headers_are_rejected(place: RunningServer) -> None:
     answer = exchange(place, line, b"x" * (HEAD_BYTES_MAX + 1 - len(line)))
 
     assert answer.startswith(b"HTTP/1.1 431 ")
-    assert answers(place, PING).startswith(b"HTTP/1.1 200 ")
+    assert read_until(place, PING).startswith(b"HTTP/1.1 200 ")
 
 
 def test_pipelined_requests_are_answered_in_order(place: RunningServer) -> None:
     put = b"PUT /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\none"
     get = b"GET /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
-    answer = answers(place, put + get + PING)
+    answer = read_until(place, put + get + PING)
 
     assert [answer.find(part) >= 0 for part in (b"204 No Content", b"\r\n\r\none", PONG)] == [True] * 3
     assert answer.find(b"204 No Content") < answer.find(b"\r\n\r\none") < answer.find(PONG)
@@ -103,7 +103,7 @@ def test_a_request_sent_byte_by_byte_is_served(place: RunningServer) -> None:
     body = b'{"Key":"slow","Value":1}'
     request = b"POST /kvstore HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(body) + body
 
-    assert answers(place, *(request[at : at + 1] for at in range(len(request))), ending=b'"slow"').startswith(
+    assert read_until(place, *(request[at : at + 1] for at in range(len(request))), ending=b'"slow"').startswith(
         b"HTTP/1.1 200"
     )
 
@@ -111,7 +111,7 @@ def test_a_request_sent_byte_by_byte_is_served(place: RunningServer) -> None:
 def test_a_chunked_body_is_accepted_and_an_oversized_one_closes_the_connection(place: RunningServer) -> None:
     head = b"PUT /v1/buckets/b/keys/chunked HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
 
-    assert b"204 No Content" in answers(place, head, b"3\r\none\r\n", b"0\r\n\r\n", ending=b"\r\n\r\n")
+    assert b"204 No Content" in read_until(place, head, b"3\r\none\r\n", b"0\r\n\r\n", ending=b"\r\n\r\n")
     assert b"413 " in exchange(place, head, b"186a1\r\n" + b"x" * 100_001)
 
 
@@ -121,7 +121,7 @@ def test_a_chunked_body_is_accepted_and_an_oversized_one_closes_the_connection(p
 def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: RunningServer, beginning: bytes) -> None:
     with place.connect() as connection:
         connection.sendall(beginning)
-        look_later(place, REQUEST_S + 1)
+        check_timeouts_after(place, REQUEST_S + 1)
 
         answer = until_closed(connection)
 
@@ -130,7 +130,7 @@ def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: Running
 
 def test_a_connection_without_a_request_is_closed_soon(place: RunningServer) -> None:
     with place.connect() as connection:
-        look_later(place, SILENT_S + 1)
+        check_timeouts_after(place, SILENT_S + 1)
 
         assert until_closed(connection) == b""
 
@@ -139,7 +139,7 @@ def test_the_request_timeout_does_not_apply_between_requests(place: RunningServe
     with place.connect() as connection:
         ping(connection)
 
-        look_later(place, REQUEST_S + 1)
+        check_timeouts_after(place, REQUEST_S + 1)
 
         ping(connection)
 
@@ -147,12 +147,12 @@ def test_the_request_timeout_does_not_apply_between_requests(place: RunningServe
 def test_a_client_that_does_not_read_responses_is_disconnected(place: RunningServer) -> None:
     large = b"x" * 99_000
     put = b"PUT /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(large)
-    answers(place, put + large, ending=b"204")
+    read_until(place, put + large, ending=b"204")
     with place.connect() as connection:
         connection.sendall(b"GET /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\n\r\n" * 200)
         wait_until(lambda: any(each.unread_since is not None for each in connections_of(place)))
 
-        look_later(place, READING_S + 1)
+        check_timeouts_after(place, READING_S + 1)
 
         wait_until(lambda: not any(each.unread_since is not None for each in connections_of(place)))
         assert len(read_to_the_end(connection)) < 200 * len(large)
@@ -168,7 +168,7 @@ def test_a_connection_over_the_limit_evicts_an_idle_one_or_is_asked_to_retry(
             stack.enter_context(place.connect()).sendall(said)
         wait_until(lambda: len(connections_of(place)) >= CONNECTIONS_MAX)
 
-        answer = answers(place, PING, ending=b"}")
+        answer = read_until(place, PING, ending=b"}")
 
     assert answer.startswith(b"HTTP/1.1 %s " % status)
     assert (b"retry-after: 1" in answer) == (status == b"429")
@@ -258,7 +258,7 @@ def test_a_stream_to_an_http_10_client_is_not_chunked(place):
 
 
 def test_the_response_to_head_has_no_body(place):
-    received = answers(place, PING.replace(b"GET", b"HEAD") + PING)
+    received = read_until(place, PING.replace(b"GET", b"HEAD") + PING)
 
     assert (statuses(received), received.count(PONG)) == ([200, 200], 1)
 
@@ -267,7 +267,7 @@ def test_an_idle_connection_is_closed_eventually(place):
     with place.connect() as connection:
         ping(connection)
 
-        look_later(place, KEEP_ALIVE_S + 1)
+        check_timeouts_after(place, KEEP_ALIVE_S + 1)
 
         assert until_closed(connection) == b""
 
@@ -333,8 +333,8 @@ def connections_of(place: RunningServer) -> list[Any]:
     return list(place.server.connections)
 
 
-def look_later(place: RunningServer, seconds: float) -> None:
+def check_timeouts_after(place: RunningServer, seconds: float) -> None:
     """Wait until the server has read all input, then check its timeouts as if this much time had passed."""
-    assert answers(place, PING)
+    assert read_until(place, PING)
     for connection in connections_of(place):
         place.loop.call_soon_threadsafe(connection.close_if_slow, place.loop.time() + seconds)

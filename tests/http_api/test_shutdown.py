@@ -30,7 +30,7 @@ def test_an_interrupted_write_has_an_unknown_outcome_and_a_read_is_retryable() -
         place.end()
         told = {what: connection.makefile("rb").read() for what, connection in asked.items()}
 
-    assert {what: said(answer) for what, answer in told.items()} == {
+    assert {what: status_and_code(answer) for what, answer in told.items()} == {
         "PUT": (504, "outcome_unknown"),
         "DELETE": (504, "outcome_unknown"),
         "GET": (503, "stopping"),
@@ -38,6 +38,6 @@ def test_an_interrupted_write_has_an_unknown_outcome_and_a_read_is_retryable() -
     }
 
 
-def said(answer: bytes) -> tuple[int, str]:
+def status_and_code(answer: bytes) -> tuple[int, str]:
     head, _, body = answer.partition(b"\r\n\r\n")
     return int(head.split()[1]), json.loads(body)["error"]["code"]

@@ -51,14 +51,14 @@ def have_equal_trees(simulation: Simulation) -> bool:
     return built and len({roots(simulation, name) for name in NAMES}) == 1
 
 
-def alone(simulation: Simulation, name: str) -> None:
+def isolate(simulation: Simulation, name: str) -> None:
     """Isolate a node, and wait until its peers mark it down."""
     simulation.network.isolate(name, (other for other in NAMES if other != name))
     others = [other for other in NAMES if other != name]
     simulation.run_until(lambda: all(_state_of(simulation, other, name) == "down" for other in others), 10_000)
 
 
-def back(simulation: Simulation, *restarted: str) -> None:
+def rejoin(simulation: Simulation, *restarted: str) -> None:
     simulation.network.heal()
     for name in restarted:
         simulation.start(name, *(other for other in NAMES if other != name))
@@ -98,11 +98,11 @@ def test_an_isolated_owner_receives_missed_writes_without_a_read(seed: int) -> N
     simulation = cluster(seed, limits=limits())
     for key in KEYS[:30]:
         put(simulation, "a", key, b"old", w=3)
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         put(simulation, "a", key, b"new")
 
-    back(simulation)
+    rejoin(simulation)
     simulation.run_until(lambda: are_equal(simulation), SOON_MS)
 
     assert all(stored_values(simulation, "c", key) == {b"new"} for key in KEYS)
@@ -119,7 +119,7 @@ def test_a_restarted_owner_catches_up_soon_after_its_trees_are_built(seed: int) 
     for key in KEYS:
         put(simulation, "a", key, b"new")
 
-    back(simulation, "b")
+    rejoin(simulation, "b")
     simulation.run_until(lambda: are_equal(simulation), SOON_MS)
 
     assert have_equal_trees(simulation)
@@ -127,13 +127,13 @@ def test_a_restarted_owner_catches_up_soon_after_its_trees_are_built(seed: int) 
 
 def test_both_sides_of_a_network_partition_converge() -> None:
     simulation = cluster(limits=limits(w=1, r=1))
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for number, key in enumerate(KEYS):
         put(simulation, "ac"[number % 2], key, b"on one side")
     put(simulation, "a", b"both", b"here")
     put(simulation, "c", b"both", b"there")
 
-    back(simulation)
+    rejoin(simulation)
     simulation.run_until(lambda: are_equal(simulation), SOON_MS)
 
     assert len(records(simulation, "b")) == len(KEYS) + 1
@@ -143,10 +143,10 @@ def test_both_sides_of_a_network_partition_converge() -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_concurrent_writes_do_not_prevent_convergence(seed: int) -> None:
     simulation, random = cluster(seed, limits=limits()), Random(seed)
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         put(simulation, "a", key, b"missed")
-    back(simulation)
+    rejoin(simulation)
     simulation.network.loss = 0.02
 
     for number in range(800):
@@ -164,11 +164,11 @@ def test_reaping_a_tombstone_also_removes_the_deleted_value() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=300))
     for key in KEYS:
         put(simulation, "a", key, b"value", w=3)
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         delete(simulation, "a", key)
 
-    back(simulation)
+    rejoin(simulation)
     simulation.run_until(lambda: not any(records(simulation, name) for name in NAMES), 60_000)
     simulation.run(SOON_MS)
 
@@ -179,10 +179,10 @@ def test_reaping_a_tombstone_also_removes_the_deleted_value() -> None:
 def test_a_missed_delete_is_replicated() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=10**9))
     put(simulation, "a", KEYS[0], b"value", w=3)
-    alone(simulation, "c")
+    isolate(simulation, "c")
     delete(simulation, "a", KEYS[0])
 
-    back(simulation)
+    rejoin(simulation)
     simulation.run_until(lambda: stored_values(simulation, "c", KEYS[0]) == set(), SOON_MS)
 
     assert have_equal_trees(simulation)
@@ -204,12 +204,12 @@ def test_a_tombstone_is_not_sent_to_an_owner_that_reaped_it() -> None:
 
 def test_an_expired_record_is_not_replicated_and_is_eventually_reaped() -> None:
     simulation = cluster(limits=limits(reap_interval_ms=30_000))
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         put(simulation, "a", key, b"value", ttl_ms=1_000)
     simulation.run(2_000)
 
-    back(simulation)
+    rejoin(simulation)
     simulation.run(SOON_MS)
     brought = records(simulation, "c")
     simulation.run_until(lambda: not any(records(simulation, name) for name in NAMES), 200_000)
@@ -221,7 +221,7 @@ def test_an_expired_record_is_not_replicated_and_is_eventually_reaped() -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_peer_restart_during_an_exchange_only_delays_convergence(seed: int) -> None:
     simulation, random = cluster(seed, limits=limits()), Random(seed)
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         put(simulation, "a", key, b"missed")
     simulation.network.heal()
@@ -245,7 +245,7 @@ def test_a_refilled_disk_has_equal_trees(seed: int) -> None:
     simulation.lose_disk("c")
     simulation.run_until(lambda: simulation.all_see(["c"], "down"), 10_000)
 
-    back(simulation, "c")
+    rejoin(simulation, "c")
     simulation.run_until(lambda: have_equal_trees(simulation), 2 * SOON_MS)
 
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
@@ -253,10 +253,10 @@ def test_a_refilled_disk_has_equal_trees(seed: int) -> None:
 
 def test_without_an_interval_exchanges_run_only_on_request() -> None:
     simulation = cluster(limits=limits(repair_interval_ms=0))
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         put(simulation, "a", key, b"missed")
-    back(simulation)
+    rejoin(simulation)
     simulation.run(SOON_MS)
     before = len(records(simulation, "c"))
 
@@ -272,10 +272,10 @@ def test_without_an_interval_exchanges_run_only_on_request() -> None:
 
 def test_a_repair_of_one_partition_leaves_the_others_alone() -> None:
     simulation = cluster(limits=limits(repair_interval_ms=0))
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         put(simulation, "a", key, b"missed")
-    back(simulation)
+    rejoin(simulation)
 
     progress = repaired(simulation, "c", 3)
 
@@ -287,7 +287,7 @@ def test_a_repair_of_one_partition_leaves_the_others_alone() -> None:
 def test_a_repair_reports_unreachable_owners() -> None:
     simulation = cluster(limits=limits(repair_interval_ms=0))
     put(simulation, "a", KEYS[0], b"value")
-    alone(simulation, "c")
+    isolate(simulation, "c")
 
     progress = repaired(simulation, "a")
 
@@ -297,10 +297,10 @@ def test_a_repair_reports_unreachable_owners() -> None:
 
 def test_differences_are_shown_with_their_age_until_they_are_gone() -> None:
     simulation = cluster(limits=limits(background_bytes_per_s=20_000))
-    alone(simulation, "c")
+    isolate(simulation, "c")
     for key in KEYS:
         put(simulation, "a", key, b"missed")
-    back(simulation)
+    rejoin(simulation)
     simulation.run_until(lambda: any("differ from" in notice for notice in notices(simulation)), 60_000)
 
     for name in NAMES:
@@ -317,20 +317,20 @@ def test_differences_are_shown_with_their_age_until_they_are_gone() -> None:
 def test_nodes_report_the_time_since_they_were_last_in_sync() -> None:
     simulation = cluster(limits=limits())
     simulation.run(SOON_MS)
-    at_first_ms = alike_ms(simulation)
-    alone(simulation, "c")
+    at_first_ms = since_sync_ms(simulation)
+    isolate(simulation, "c")
     put(simulation, "a", KEYS[0], b"missed")
     simulation.run(20_000)
-    while_it_differed_ms = alike_ms(simulation)
-    back(simulation)
+    while_it_differed_ms = since_sync_ms(simulation)
+    rejoin(simulation)
     simulation.run(SOON_MS)
 
     assert 0 <= at_first_ms <= 3_000
     assert while_it_differed_ms >= 20_000
-    assert 0 <= alike_ms(simulation) <= 3_000
+    assert 0 <= since_sync_ms(simulation) <= 3_000
 
 
-def alike_ms(simulation: Simulation) -> int:
+def since_sync_ms(simulation: Simulation) -> int:
     """Return the longest time since sync that any node reports. Only one owner of each pair reports it."""
     ages = [described(simulation, name).counters.get("compare.alike_ms") for name in NAMES]
     return max(age for age in ages if age is not None)

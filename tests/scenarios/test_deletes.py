@@ -43,7 +43,7 @@ def down(simulation: Simulation, name: str) -> None:
     simulation.run_until(lambda: simulation.all_see([name], "down"), 10_000)
 
 
-def back(simulation: Simulation, name: str) -> None:
+def restart(simulation: Simulation, name: str) -> None:
     simulation.start(name, *(other for other in NAMES if other != name))
     simulation.run_until(lambda: simulation.all_see(NAMES), 20_000)
 
@@ -104,7 +104,7 @@ def test_reaping_waits_until_a_down_node_returns(away: str) -> None:
     simulation.run(300_000)
     removed_meanwhile = reaped(simulation)
     told = send_request(simulation, others[0], Explain(request_id(), "", 2_000, "default", KEYS[0]))
-    back(simulation, away)
+    restart(simulation, away)
     simulation.run_until(lambda: all_is_gone(simulation), 60_000)
 
     assert removed_meanwhile == 0
@@ -130,7 +130,7 @@ def test_deleted_values_do_not_resurrect_when_a_node_loses_data(loss: str) -> No
     else:
         simulation.cut_power("c")
         simulation.run_until(lambda: simulation.all_see("c", "down"), 10_000)
-    back(simulation, "c")
+    restart(simulation, "c")
     simulation.run_until(lambda: all_is_gone(simulation), 60_000)
 
     assert all(isinstance(get(simulation, name, key, r=3), Absent) for name in NAMES for key in KEYS[:5])
@@ -163,7 +163,7 @@ def test_all_tombstones_are_reaped_despite_crashes_and_lost_or_duplicated_messag
         simulation.run(random.randrange(500, 2_000))
         simulation.kill(victim)
         simulation.run(random.randrange(50, 1_500))
-        back(simulation, victim)
+        restart(simulation, victim)
     simulation.run_until(lambda: len(acknowledged) == len(KEYS), 60_000)
     simulation.network.heal()
     simulation.run_until(lambda: all_is_gone(simulation), 60_000)

@@ -14,7 +14,7 @@ SOON = NodeLimits(reap_interval_ms=500)
 
 
 @dataclass(frozen=True)
-class Scene:
+class ReapedKeyCluster:
     """A cluster in which reaping a deleted key has advanced its partition by two rounds."""
 
     simulation: Simulation
@@ -55,13 +55,13 @@ class Scene:
         self.simulation.run_until(lambda: self.simulation.all_see(FIVE) and not hints(self.simulation), 60_000)
 
 
-def reaped(seed: int) -> Scene:
+def reaped(seed: int) -> ReapedKeyCluster:
     simulation = cluster(seed, FIVE, limits=SOON)
     owning = owners(simulation, b"k")
     put(simulation, owning[0], b"k", b"before")
     delete(simulation, owning[0], b"k")
     simulation.run_until(lambda: all(stored_record(simulation, name, b"k") is None for name in FIVE), 60_000)
-    scene = Scene(simulation, owning, [name for name in FIVE if name not in owning])
+    scene = ReapedKeyCluster(simulation, owning, [name for name in FIVE if name not in owning])
     assert {scene.round_at(name) for name in FIVE} == {2}
     return scene
 

@@ -35,7 +35,7 @@ def recovering(simulation: Simulation, name: str) -> int:
     return len(simulation.nodes[name].node.replica.partitions.recovering)
 
 
-def back(simulation: Simulation, *names: str) -> None:
+def restart(simulation: Simulation, *names: str) -> None:
     """Restart the nodes. A node without a disk uses its peers as seeds."""
     for name in names:
         simulation.start(name, *(other for other in NAMES if other != name))
@@ -46,7 +46,7 @@ def all_settled(simulation: Simulation, at_most_ms: int = 60_000) -> None:
     simulation.run_until(lambda: not any(recovering(simulation, name) for name in simulation.nodes), at_most_ms)
 
 
-def noted(simulation: Simulation, name: str) -> list[str]:
+def logged(simulation: Simulation, name: str) -> list[str]:
     return [note.name for _, node, note in simulation.notes if node == name and note.name.startswith("partition")]
 
 
@@ -65,11 +65,11 @@ def test_a_lost_disk_is_refilled_with_identical_records(seed: int) -> None:
     simulation.lose_disk("c")
     down(simulation, "c")
 
-    back(simulation, "c")
+    restart(simulation, "c")
     all_settled(simulation)
 
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
-    assert noted(simulation, "c") == ["partitions.recovering", "partitions.settled"]
+    assert logged(simulation, "c") == ["partitions.recovering", "partitions.settled"]
 
 
 def test_a_recovered_owner_counts_toward_the_quorum_for_absent_keys() -> None:
@@ -77,7 +77,7 @@ def test_a_recovered_owner_counts_toward_the_quorum_for_absent_keys() -> None:
     simulation.kill("c")
     simulation.lose_disk("c")
     down(simulation, "c")
-    back(simulation, "c")
+    restart(simulation, "c")
     all_settled(simulation)
 
     simulation.kill("b")
@@ -101,7 +101,7 @@ def test_a_recovering_owner_does_not_count_toward_the_quorum_for_absent_keys() -
     assert isinstance(absent, QuorumNotMet)
     assert values(found) == {b"value of " + KEYS[0]}
     assert recovering(simulation, "c") == simulation.partitions  # Recovery needs two peers.
-    back(simulation, "b")
+    restart(simulation, "b")
     all_settled(simulation)
     assert isinstance(get(simulation, "c", b"nothing", r=2), Absent)
 
@@ -120,7 +120,7 @@ def test_recovery_completes_after_a_crash(seed: int) -> None:
         simulation.kill("c")
         simulation.start("c")
 
-    back(simulation, "c")
+    restart(simulation, "c")
     all_settled(simulation, 120_000)
 
     assert simulation.partitions > left[0] > left[-1] > 0
@@ -155,13 +155,13 @@ def test_two_wiped_owners_of_three_recover_the_remaining_data_and_report_the_los
         simulation.lose_disk(name)
     down(simulation, "b", "c")
 
-    back(simulation, "b", "c")
+    restart(simulation, "b", "c")
     all_settled(simulation)
 
     assert records(simulation, "b") == records(simulation, "c") == records(simulation, "a")
     for name in ("b", "c"):
-        assert "partitions.settled" in noted(simulation, name)
-    assert "partitions.settled_unproven" in noted(simulation, "b") + noted(simulation, "c")
+        assert "partitions.settled" in logged(simulation, name)
+    assert "partitions.settled_unproven" in logged(simulation, "b") + logged(simulation, "c")
 
 
 @pytest.mark.parametrize("whole_folder", [False, True])
@@ -184,8 +184,8 @@ def test_a_stale_disk_resurrects_nothing_and_receives_all_later_writes(seed: int
         simulation.disks["c"] = backup
     else:
         simulation.disks["c"].store = backup.store
-    back(simulation, "c")
-    simulation.run_until(lambda: "partitions.recovering" in noted(simulation, "c"), 1_000)
+    restart(simulation, "c")
+    simulation.run_until(lambda: "partitions.recovering" in logged(simulation, "c"), 1_000)
     all_settled(simulation)
     simulation.run(30_000)
 
@@ -210,8 +210,8 @@ def test_a_disk_copied_from_a_running_node_receives_later_writes_after_a_restore
     else:
         simulation.disks["c"].store = backup.store
 
-    back(simulation, "c")
-    known = noted(simulation, "c")
+    restart(simulation, "c")
+    known = logged(simulation, "c")
     all_settled(simulation)
     simulation.network.isolate("a", NAMES)
 
@@ -227,7 +227,7 @@ def test_a_stale_disk_is_detected_even_if_the_clock_is_behind(off_ms: int) -> No
     snapshot = simulation.disks["b"].copy(snapshot=True)
     simulation.kill("b")
     simulation.run(20_000)
-    back(simulation, "b")
+    restart(simulation, "b")
     simulation.network.isolate("c", NAMES)
     put(simulation, "a", b"late", b"late", w=2)
     simulation.kill("b")
@@ -235,7 +235,7 @@ def test_a_stale_disk_is_detected_even_if_the_clock_is_behind(off_ms: int) -> No
     simulation.clock_skew_ms["b"] = off_ms
     simulation.network.heal()
 
-    back(simulation, "b")
+    restart(simulation, "b")
     simulation.network.isolate("a", NAMES)
 
     assert not isinstance(get(simulation, "c", b"late", pr=2), Absent)
@@ -277,11 +277,11 @@ def test_a_stale_disk_restored_twice_is_detected_twice() -> None:
         simulation.run_until(lambda: simulation.all_see(NAMES), 20_000)
         simulation.kill("c")
         simulation.disks["c"] = backup.copy(snapshot=True)
-        back(simulation, "c")
+        restart(simulation, "c")
         simulation.run(1_000)
         all_settled(simulation)
 
-    assert noted(simulation, "c").count("partitions.recovering") == 2
+    assert logged(simulation, "c").count("partitions.recovering") == 2
 
 
 def test_the_detection_of_a_stale_disk_survives_an_immediate_crash() -> None:
@@ -311,11 +311,11 @@ def test_writes_lost_in_a_power_failure_are_recovered_from_peers(seed: int) -> N
     missing = [number for number in range(5) if not stored_values(simulation, "c", b"late-%d" % number)]
 
     down(simulation, "c")
-    back(simulation, "c")
+    restart(simulation, "c")
     all_settled(simulation)
 
     assert missing
-    assert noted(simulation, "c") == ["partitions.recovering", "partitions.settled"]
+    assert logged(simulation, "c") == ["partitions.recovering", "partitions.settled"]
     assert records(simulation, "c") == records(simulation, "a") == records(simulation, "b")
 
 
@@ -335,7 +335,7 @@ def test_writes_lost_in_a_power_failure_during_recovery_are_fetched_again() -> N
     lost = not stored_values(simulation, "c", b"late")
 
     simulation.network.heal()
-    back(simulation, "c")
+    restart(simulation, "c")
     all_settled(simulation, 120_000)
 
     assert lost
@@ -353,7 +353,7 @@ def test_a_cluster_settles_after_a_total_power_failure_and_reports_it() -> None:
     simulation.run_until(lambda: simulation.all_see(NAMES), 20_000)
 
     assert records(simulation, "a") == records(simulation, "b") == records(simulation, "c")
-    assert "partitions.settled_unproven" in [name for node in NAMES for name in noted(simulation, node)]
+    assert "partitions.settled_unproven" in [name for node in NAMES for name in logged(simulation, node)]
     assert isinstance(get(simulation, "a", b"nothing", r=3), Absent)
 
 
@@ -370,7 +370,7 @@ def test_a_node_that_cannot_have_lost_writes_skips_recovery(end: str) -> None:
     simulation.start("c")
     simulation.run_until(lambda: simulation.all_see(NAMES), 20_000)
 
-    assert noted(simulation, "c") == []
+    assert logged(simulation, "c") == []
     assert recovering(simulation, "c") == 0
 
 
@@ -382,7 +382,7 @@ def test_a_reboot_without_a_clean_shutdown_triggers_recovery() -> None:
     simulation.run_until(lambda: simulation.all_see(NAMES), 20_000)
     all_settled(simulation)
 
-    assert noted(simulation, "c") == ["partitions.recovering", "partitions.settled"]
+    assert logged(simulation, "c") == ["partitions.recovering", "partitions.settled"]
 
 
 def test_a_single_node_resumes_after_a_power_failure_and_reports_it() -> None:
@@ -395,7 +395,7 @@ def test_a_single_node_resumes_after_a_power_failure_and_reports_it() -> None:
     simulation.run(simulation.timing.listen_ms + 500)
 
     assert recovering(simulation, "a") == 0
-    assert noted(simulation, "a") == ["partitions.recovering", "partitions.settled", "partitions.settled_unproven"]
+    assert logged(simulation, "a") == ["partitions.recovering", "partitions.settled", "partitions.settled_unproven"]
     assert values(get(simulation, "a", b"k")) == {b"v"}
 
 

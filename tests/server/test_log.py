@@ -11,7 +11,7 @@ from support.terminals import terminal_output
 from zdynamo.server.log import CHANGES_MAX, Log
 
 
-class Said(Log):
+class RecordingLog(Log):
     """Records log events, with a clock that the test controls."""
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class Said(Log):
 
 
 def test_externally_caused_events_are_logged_once_per_second_with_a_suppressed_count() -> None:
-    log = Said()
+    log = RecordingLog()
 
     for size in range(5):
         log.seldom("warning", "frame.malformed", {"bytes": size})
@@ -38,7 +38,7 @@ def test_externally_caused_events_are_logged_once_per_second_with_a_suppressed_c
 
 
 def test_rate_limits_are_per_event_name() -> None:
-    log = Said()
+    log = RecordingLog()
 
     log.seldom("warning", "frame.malformed", {})
     log.seldom("warning", "request.malformed", {})
@@ -47,7 +47,7 @@ def test_rate_limits_are_per_event_name() -> None:
 
 
 def test_the_last_suppressed_event_is_logged_later() -> None:
-    log = Said()
+    log = RecordingLog()
     for size in range(3):
         log.seldom("warning", "frame.malformed", {"bytes": size})
     log.catch_up()
@@ -63,7 +63,7 @@ def test_the_last_suppressed_event_is_logged_later() -> None:
 
 
 def test_all_changes_are_logged_when_a_large_cluster_starts() -> None:
-    log = Said()
+    log = RecordingLog()
 
     for number in range(CHANGES_MAX):
         log.change("info", "member.joined", {"member": number})
@@ -73,7 +73,7 @@ def test_all_changes_are_logged_when_a_large_cluster_starts() -> None:
 
 @pytest.mark.parametrize("seconds", [0, 1, 3])
 def test_a_flood_of_changes_is_limited_to_one_per_second(seconds: int) -> None:
-    log = Said()
+    log = RecordingLog()
     for number in range(CHANGES_MAX * 2):
         log.change("info", "member.joined", {"member": number})
 
@@ -85,7 +85,7 @@ def test_a_flood_of_changes_is_limited_to_one_per_second(seconds: int) -> None:
     assert len(log.lines) == CHANGES_MAX + seconds
 
 
-def said_by_a_process(**how: Any) -> list[str]:
+def process_output(**how: Any) -> list[str]:
     script = (
         "from zdynamo.config.options import LogSettings\n"
         "from zdynamo.server.log import Log, configure\n"
@@ -95,10 +95,10 @@ def said_by_a_process(**how: Any) -> list[str]:
     )
     if how.get("on_a_terminal"):
         return terminal_output([sys.executable, "-c", script]).splitlines()
-    return said_by_the_script(script)
+    return script_output(script)
 
 
-def said_by_the_script(script: str) -> list[str]:
+def script_output(script: str) -> list[str]:
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout == ""
     return done.stderr.splitlines()
@@ -118,14 +118,14 @@ def test_dropped_lines_are_counted_in_the_next_written_line() -> None:
         "os.dup2(heard, 2)\n"
         "for number in range(2): log.note('info', 'heard', {'number': number})\n"
     )
-    lines = said_by_the_script(script)
+    lines = script_output(script)
 
     said = [json.loads(line) for line in lines if "not.heard" not in line]
     assert [(each["number"], each.get("lost")) for each in said] == [(0, 3), (1, None)]
 
 
 def test_without_a_terminal_lines_are_json_with_the_node_and_utc_time() -> None:
-    (line,) = said_by_a_process()
+    (line,) = process_output()
 
     said = json.loads(line)
     assert said.pop("timestamp").endswith("Z")
@@ -133,7 +133,7 @@ def test_without_a_terminal_lines_are_json_with_the_node_and_utc_time() -> None:
 
 
 def test_on_a_terminal_lines_are_human_readable() -> None:
-    (line,) = said_by_a_process(on_a_terminal=True)
+    (line,) = process_output(on_a_terminal=True)
 
     assert "member.down" in line
     assert not line.startswith("{")

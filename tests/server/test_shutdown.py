@@ -50,7 +50,7 @@ class BreakingStore(MemoryStore):
 A = Shape(nodes=1).config("a", "inproc://a", found=True)
 
 
-def alone(context: zmq.Context[Any], store: MemoryStore | None = None) -> Server:
+def single_node(context: zmq.Context[Any], store: MemoryStore | None = None) -> Server:
     server = Server(A, context, store=store)
     server.start()
     return server
@@ -75,7 +75,7 @@ def test_a_node_terminates_the_context_that_it_created() -> None:
 
 def test_a_failed_start_leaks_no_resources() -> None:
     with leak_checked_context() as context:
-        server = alone(context)
+        server = single_node(context)
 
         with pytest.raises(Exception, match="in use"):
             Server(A, context)
@@ -136,7 +136,7 @@ def test_a_node_under_load_stops_in_time_with_at_most_one_response_per_request(s
 def test_a_disk_failure_stops_the_node_with_a_one_line_error() -> None:
     for _ in range(5):
         with leak_checked_context() as context:
-            server = alone(context, BreakingStore(b"poison", StoreFailed("a/store: the disk is on fire")))
+            server = single_node(context, BreakingStore(b"poison", StoreFailed("a/store: the disk is on fire")))
             with RawClient(context, "inproc://a-client") as client:
                 eventually(client.topology)
                 first = client.ask(put(b"k", b"v"))
@@ -152,7 +152,7 @@ def test_a_disk_failure_stops_the_node_with_a_one_line_error() -> None:
 
 def test_a_crashed_thread_stops_the_node_and_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     with leak_checked_context() as context:
-        server = alone(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
+        server = single_node(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
         with RawClient(context, "inproc://a-client") as client:
             eventually(client.topology)
             client.send(put(b"k", b"poison"))
@@ -173,7 +173,7 @@ def test_a_crashed_thread_stops_the_node_even_if_stderr_is_blocked(
     unread = io.TextIOWrapper(io.FileIO(writer, "w"), write_through=True)
     monkeypatch.setattr(sys, "stderr", unread)
     with suppress(BrokenPipeError), unread, leak_checked_context() as context:
-        server = alone(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
+        server = single_node(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
         with RawClient(context, "inproc://a-client") as client:
             eventually(client.topology)
             client.send(put(b"k", b"poison"))
@@ -186,7 +186,7 @@ def test_a_crashed_thread_stops_the_node_even_if_stderr_is_blocked(
 def test_a_node_with_a_full_disk_rejects_writes_and_keeps_running() -> None:
     store = MemoryStore()
     with leak_checked_context() as context:
-        server = alone(context, store)
+        server = single_node(context, store)
         with RawClient(context, "inproc://a-client") as client:
             eventually(client.topology)
             client.ask(put(b"k", b"v"))
@@ -212,7 +212,7 @@ def test_an_unwritable_disk_fails_the_start_with_a_one_line_error() -> None:
         leak_checked_context() as context,
         pytest.raises(StoreFailed, match=r"^node.data: no room for the node's own keys$"),
     ):
-        alone(context, Broken())
+        single_node(context, Broken())
 
 
 def test_an_unusable_source_address_is_reported_and_leaks_no_socket() -> None:

@@ -29,7 +29,7 @@ KEY = storage_key(b"default", b"key", 16)
 FETCH = FetchReplica(5, 1_000, (), KEY)
 
 
-class Traced:
+class TracerHarness:
     """A tracer for which the test maps operations to client requests."""
 
     def __init__(self, *, sample_ratio: float = 0.0, drawn: float = 0.5) -> None:
@@ -52,13 +52,13 @@ class Traced:
 
 
 @pytest.fixture
-def traced() -> Iterator[Traced]:
-    made = Traced()
+def traced() -> Iterator[TracerHarness]:
+    made = TracerHarness()
     yield made
     made.tracer.close()
 
 
-def test_messages_of_a_traced_request_carry_its_span_context(traced: Traced) -> None:
+def test_messages_of_a_traced_request_carry_its_span_context(traced: TracerHarness) -> None:
     request = get(b"key", trace=context())
     traced.tracer.asked(CLIENT, [request], 0)
     traced.serves[5] = (CLIENT, request.request)
@@ -73,7 +73,7 @@ def test_messages_of_a_traced_request_carry_its_span_context(traced: Traced) -> 
 
 def test_a_sampled_request_is_marked_so_that_it_is_not_batched() -> None:
     """A batched request has no separate message to carry its context."""
-    below, above = Traced(sample_ratio=0.5, drawn=0.49), Traced(sample_ratio=0.5, drawn=0.5)
+    below, above = TracerHarness(sample_ratio=0.5, drawn=0.49), TracerHarness(sample_ratio=0.5, drawn=0.5)
     request = get(b"key")
     drawn: list[ClientRequest] = [request]
     others: list[ClientRequest] = [request]
@@ -85,7 +85,7 @@ def test_a_sampled_request_is_marked_so_that_it_is_not_batched() -> None:
     assert is_sampled(drawn[0].trace) and others == [request]  # type: ignore[union-attr]
 
 
-def test_messages_of_untraced_requests_carry_no_context(traced: Traced) -> None:
+def test_messages_of_untraced_requests_carry_no_context(traced: TracerHarness) -> None:
     traced.tracer.asked(CLIENT, [get(b"key", trace=context())], 0)
     traced.serves[5] = (CLIENT, b"another request!")
     frame = traced.frame(FETCH, traces=())
@@ -93,7 +93,7 @@ def test_messages_of_untraced_requests_carry_no_context(traced: Traced) -> None:
     assert traced.tracer.marked(frame, traced.tracer.leaving([Send("b", FETCH)])) is frame
 
 
-def test_a_span_records_the_request_and_its_outcome(traced: Traced) -> None:
+def test_a_span_records_the_request_and_its_outcome(traced: TracerHarness) -> None:
     removed = delete(b"key", trace=context(), attempt=2, r=1, w=3)
 
     traced.tracer.asked(CLIENT, [removed], 0)
@@ -107,7 +107,7 @@ def test_a_span_records_the_request_and_its_outcome(traced: Traced) -> None:
     assert not span.status.is_ok
 
 
-def test_another_request_with_the_same_id_only_ends_the_span(traced: Traced) -> None:
+def test_another_request_with_the_same_id_only_ends_the_span(traced: TracerHarness) -> None:
     request = get(b"key", trace=context())
     traced.tracer.asked(CLIENT, [request], 0)
 
@@ -116,7 +116,7 @@ def test_another_request_with_the_same_id_only_ends_the_span(traced: Traced) -> 
     assert len(traced.recorder.spans) == 1
 
 
-def test_the_same_request_from_two_clients_has_two_spans(traced: Traced) -> None:
+def test_the_same_request_from_two_clients_has_two_spans(traced: TracerHarness) -> None:
     request = put(b"key", trace=context())
     traced.tracer.asked(b"one", [request], 0)
     traced.tracer.asked(b"other", [request], 0)
@@ -137,7 +137,7 @@ def test_the_same_request_from_two_clients_has_two_spans(traced: Traced) -> None
     ids=["store", "hold", "fetch", "refused"],
 )
 def test_a_replica_span_ends_with_the_response(
-    traced: Traced, asked: object, answer: ReplicaStored, ended: tuple[str, str]
+    traced: TracerHarness, asked: object, answer: ReplicaStored, ended: tuple[str, str]
 ) -> None:
     traced.tracer.heard(traced.frame(asked, traces=((5, context()),)), 0)
 
@@ -148,7 +148,7 @@ def test_a_replica_span_ends_with_the_response(
     assert traced.outcomes == [ended]
 
 
-def test_a_forwarded_request_is_a_child_of_the_forwarding_span(traced: Traced) -> None:
+def test_a_forwarded_request_is_a_child_of_the_forwarding_span(traced: TracerHarness) -> None:
     forwarded = get(b"key", trace=context(span_id=1))
     traced.tracer.heard(traced.frame(Forward(5, 1_000, 1, forwarded), traces=((5, context(span_id=2)),)), 0)
     traced.serves[9] = (("b", 5), forwarded.request)
@@ -166,7 +166,7 @@ def test_a_forwarded_request_is_a_child_of_the_forwarding_span(traced: Traced) -
     [((5, b""),), ((5, bytes(25)),), ((5, b"\1" * 26),), ((5, context(sampled=False)),), ((6, context()),)],
     ids=["empty", "zeros", "long", "not sampled", "of another"],
 )
-def test_unusable_contexts_open_no_span(traced: Traced, traces: tuple[tuple[int, bytes], ...]) -> None:
+def test_unusable_contexts_open_no_span(traced: TracerHarness, traces: tuple[tuple[int, bytes], ...]) -> None:
     traced.tracer.heard(traced.frame(FETCH, traces=traces), 0)
     traced.tracer.close()
 
@@ -174,7 +174,7 @@ def test_unusable_contexts_open_no_span(traced: Traced, traces: tuple[tuple[int,
 
 
 def test_a_fraction_of_untraced_requests_is_sampled() -> None:
-    below, above = Traced(sample_ratio=0.5, drawn=0.49), Traced(sample_ratio=0.5, drawn=0.5)
+    below, above = TracerHarness(sample_ratio=0.5, drawn=0.49), TracerHarness(sample_ratio=0.5, drawn=0.5)
 
     for traced in (below, above):
         traced.tracer.asked(CLIENT, [get(b"key"), get(b"key", trace=context(sampled=False))], 0)
@@ -184,7 +184,7 @@ def test_a_fraction_of_untraced_requests_is_sampled() -> None:
     assert above.recorder.spans == []
 
 
-def test_the_span_of_an_unanswered_request_ends_at_its_deadline(traced: Traced) -> None:
+def test_the_span_of_an_unanswered_request_ends_at_its_deadline(traced: TracerHarness) -> None:
     traced.tracer.asked(CLIENT, [get(b"key", trace=context(), deadline_ms=1_500)], 0)
     traced.tracer.heard(traced.frame(FETCH, traces=((5, context()),)), 0)
 
@@ -195,7 +195,7 @@ def test_the_span_of_an_unanswered_request_ends_at_its_deadline(traced: Traced) 
     assert ("zdynamo.get", "unanswered") in traced.outcomes
 
 
-def test_span_lifetime_is_bounded_regardless_of_the_deadline(traced: Traced) -> None:
+def test_span_lifetime_is_bounded_regardless_of_the_deadline(traced: TracerHarness) -> None:
     traced.tracer.asked(CLIENT, [get(b"key", trace=context(), deadline_ms=2**62)], 0)
 
     traced.tracer.look(60_000)
@@ -203,7 +203,7 @@ def test_span_lifetime_is_bounded_regardless_of_the_deadline(traced: Traced) -> 
     assert traced.outcomes == [("zdynamo.get", "unanswered")]
 
 
-def test_open_spans_are_bounded(traced: Traced) -> None:
+def test_open_spans_are_bounded(traced: TracerHarness) -> None:
     requests: list[Get] = [get(b"key", trace=context()) for _ in range(OPEN_MAX + 10)]
 
     traced.tracer.asked(CLIENT, requests, 0)
@@ -213,7 +213,7 @@ def test_open_spans_are_bounded(traced: Traced) -> None:
     assert len(traced.recorder.spans) == OPEN_MAX
 
 
-def test_a_repeated_request_replaces_the_first_span(traced: Traced) -> None:
+def test_a_repeated_request_replaces_the_first_span(traced: TracerHarness) -> None:
     request = get(b"key", trace=context())
 
     traced.tracer.asked(CLIENT, [request, request], 0)
@@ -226,7 +226,7 @@ def test_the_opentelemetry_environment_variable_disables_tracing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
-    traced = Traced(sample_ratio=1.0)
+    traced = TracerHarness(sample_ratio=1.0)
     request = get(b"key", trace=context())
     traced.serves[5] = (CLIENT, request.request)
 

@@ -24,7 +24,7 @@ for _ in range(2):
 """
 
 
-def worked(plan: RunPlan) -> RandomRun:
+def run_workload(plan: RunPlan) -> RandomRun:
     """Return a run after its workload and faults. Skip the settling phase, which takes most of the time."""
     done = RandomRun(plan)
     assert done.form() and done.work(), done.violations
@@ -45,7 +45,7 @@ def test_a_seed_is_reproducible_within_and_across_processes() -> None:
 
 
 def test_two_faults_run_at_a_time_and_all_end() -> None:
-    faults = worked(RunPlan(seed=3, nodes=5)).faults.log
+    faults = run_workload(RunPlan(seed=3, nodes=5)).faults.log
 
     begun = [(fault.begin_ms, 1) for fault in faults]
     ended = [(fault.end_ms, -1) for fault in faults]
@@ -144,7 +144,7 @@ def test_limits_are_reached_in_some_run() -> None:
     reached: set[str] = set()
 
     for seed in range(24):  # a few are enough
-        done = worked(RunPlan(seed=seed, nodes=5, faults=("pause", "isolate"), seconds=8))
+        done = run_workload(RunPlan(seed=seed, nodes=5, faults=("pause", "isolate"), seconds=8))
         for node in done.simulation.nodes.values():
             reached |= {name for name in wanted if node.node.counters[name]}
         if reached == wanted:
@@ -155,6 +155,6 @@ def test_limits_are_reached_in_some_run() -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_kind_of_fault_happens(kind: str) -> None:
-    done = worked(RunPlan(seed=1, nodes=4, faults=(kind,), seconds=2))
+    done = run_workload(RunPlan(seed=1, nodes=4, faults=(kind,), seconds=2))
 
     assert {fault.name for fault in done.faults.log} == {kind}

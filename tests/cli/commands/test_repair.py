@@ -16,38 +16,38 @@ def topology(seen: View | None = None) -> Topology:
     return answer
 
 
-def told(target: str, seen: View | None = None) -> tuple[list[str], int]:
+def selected(target: str, seen: View | None = None) -> tuple[list[str], int]:
     members, partition = targets(target, topology(seen))
     return [member.record.name for member in members], partition
 
 
 def test_without_a_target_every_owner_is_selected() -> None:
-    assert told("") == (["a", "b", "c"], ALL)
-    assert told("", view(others="bcd")) == (["a", "b", "c"], ALL)
+    assert selected("") == (["a", "b", "c"], ALL)
+    assert selected("", view(others="bcd")) == (["a", "b", "c"], ALL)
 
 
 @pytest.mark.parametrize("target", ["b", "b:client"])
 def test_a_node_is_selected_by_name_or_address(target: str) -> None:
-    assert told(target) == (["b"], ALL)
+    assert selected(target) == (["b"], ALL)
 
 
 def test_a_number_selects_the_owners_of_that_partition() -> None:
-    assert told("3", view(n=2)) == (sorted(topology(view(n=2)).owners[3]), 3)
+    assert selected("3", view(n=2)) == (sorted(topology(view(n=2)).owners[3]), 3)
 
 
 def test_a_numeric_node_name_takes_precedence_over_a_partition() -> None:
-    assert told("3", view(others="bc3", layout="abc3")) == (["3"], ALL)
+    assert selected("3", view(others="bc3", layout="abc3")) == (["3"], ALL)
 
 
 @pytest.mark.parametrize("target", ["nobody", str(PARTITIONS), "-1", "3.5"])
 def test_an_unknown_target_is_a_usage_error(target: str) -> None:
     with pytest.raises(typer.BadParameter):
-        told(target)
+        selected(target)
 
 
 def test_a_down_node_cannot_be_the_target() -> None:
     with pytest.raises(Refused, match="b is down: start it"):
-        told("b", view(down="b"))
+        selected("b", view(down="b"))
 
 
 def test_compared_and_failed_partitions_count_as_finished() -> None:

@@ -205,7 +205,7 @@ def test_a_cancelled_batch_frees_the_window():
     assert requests_in(core.step(Cancelled(many), 1)) == [PUT, GET]
 
 
-def told(limits: ClientLimits | None, *addresses: str):
+def core_with_limits(limits: ClientLimits | None, *addresses: str):
     return replace(topology(question(1), *addresses), limits=limits)
 
 
@@ -214,7 +214,7 @@ LARGE_KEY = replace(GET, key=b"k" * 5_000)
 
 def test_keys_and_values_over_the_clusters_limits_are_refused_and_never_sent():
     core = core_that_knows(A)
-    core.step(Answered(A, told(ClientLimits(key_bytes_max=3, value_bytes_max=10), A)), 0)
+    core.step(Answered(A, core_with_limits(ClientLimits(key_bytes_max=3, value_bytes_max=10), A)), 0)
 
     for request, reason in [
         (GET, "the key has 4 bytes: use 1 to 3"),
@@ -228,7 +228,7 @@ def test_keys_and_values_over_the_clusters_limits_are_refused_and_never_sent():
 
 def test_higher_cluster_limits_are_honoured():
     core = core_that_knows(A)
-    core.step(Answered(A, told(ClientLimits(key_bytes_max=5_000, value_bytes_max=2**24), A)), 0)
+    core.step(Answered(A, core_with_limits(ClientLimits(key_bytes_max=5_000, value_bytes_max=2**24), A)), 0)
 
     for request in (LARGE_KEY, replace(PUT, value=bytes(2**24))):
         assert requests_in(core.step(call(request, 1_000), 0)) == [request]
@@ -241,7 +241,7 @@ def test_a_large_request_waits_for_the_cluster_limits(limits):
     begun = core.step(get := call(LARGE_KEY, 1_000), 0)
     connected = core.step(Connected(A), 10)
     again = core.step(Connected(A), 20)
-    ended = core.step(Answered(A, told(limits, A)), 110)
+    ended = core.step(Answered(A, core_with_limits(limits, A)), 110)
 
     assert begun == [Connect(A)]
     assert connected == [Send(A, DescribeCluster(question(1), ""))]

@@ -23,7 +23,7 @@ def ready(kind: bytes) -> bytes:
     return b"\x04" + bytes([len(command)]) + command
 
 
-def say(listener: socket.socket, words: bytes) -> None:
+def serve_bytes(listener: socket.socket, words: bytes) -> None:
     """Send bytes to the next connection, and wait until it closes."""
     connection, _ = listener.accept()
     with connection:
@@ -42,7 +42,7 @@ def test_a_client_reconnects_after_another_service_used_the_address(words: bytes
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         client = Client(address)
         asked = client.submit_get("k")
-        say(listener, words)
+        serve_bytes(listener, words)
 
     with client, ScriptedNode(ScriptedCluster(), bind=f"tcp://{address}"):
         asked.exception()  # Wait, ignoring the outcome.

@@ -22,7 +22,7 @@ from zdynamo.protocol.peer import ReplicaStored
 from zdynamo.simulation.disk import SimulatedStore
 
 
-def told(node: LoneNode, step: str, backup: str = "first") -> ClientAnswer:
+def checkpoint_response(node: LoneNode, step: str, backup: str = "first") -> ClientAnswer:
     """Send a checkpoint request, and return the response."""
     (answer,) = node.submit(Checkpoint(request_id(1), "", backup, step))  # type: ignore[arg-type]
     assert isinstance(answer, Reply)
@@ -32,11 +32,11 @@ def told(node: LoneNode, step: str, backup: str = "first") -> ClientAnswer:
 def test_a_delivered_hint_is_kept_until_the_checkpoint_is_created() -> None:
     node = NodeOfFive(owning=False)
     node.store_hint(node.others[0])
-    told(node, "hold")
+    checkpoint_response(node, "hold")
     (over,) = replayed_hints(node.advance(0))
     node.receive(node.others[0], ReplicaStored(over.request))
     kept = node.store.get(node.key)
-    told(node, "make")
+    checkpoint_response(node, "make")
     (again,) = (message for _ in range(4) for message in replayed_hints(node.advance(AGAIN_MS)))
     node.receive(node.others[0], ReplicaStored(again.request))
 
@@ -49,11 +49,11 @@ def test_reaping_pauses_until_the_checkpoint_is_created() -> None:
     node = holding_dead((KEY, TOMBSTONE))
     item = (KEY, digest(TOMBSTONE))
     node.receive("b", ReapAsk(7, PARTITION, 1, 0, (item,)))
-    told(node, "hold")
+    checkpoint_response(node, "hold")
 
     begun = node.receive("b", BeginRound(7, PARTITION, 1, 1))
     reaped = node.receive("b", Reap(7, PARTITION, 1, 0, (item,)))
-    told(node, "make")
+    checkpoint_response(node, "make")
     later = node.receive("b", BeginRound(7, PARTITION, 1, 1))
 
     assert begun == [Send("b", RoundBegun(7, PARTITION, 0, BACKED_UP))]
@@ -63,9 +63,9 @@ def test_reaping_pauses_until_the_checkpoint_is_created() -> None:
 
 def test_a_node_leads_no_reaping_pass_during_a_backup() -> None:
     node = holding_dead((KEY, TOMBSTONE))
-    told(node, "hold")
+    checkpoint_response(node, "hold")
     asked = [sent(until_next_pass(node, HELD_MS - 1), ReapAsk)]
-    told(node, "make")
+    checkpoint_response(node, "make")
     asked.append(sent(until_next_pass(node, HELD_MS - 1), ReapAsk))
 
     assert [bool(each) for each in asked] == [False, True]
@@ -76,7 +76,7 @@ def test_a_checkpoint_contains_all_acknowledged_writes() -> None:
     node = LoneNode(store=store)
     node.submit(put(1, b"k"))
 
-    answers = told(node, "hold"), told(node, "make")
+    answers = checkpoint_response(node, "hold"), checkpoint_response(node, "make")
     node.submit(put(2, b"later"))
 
     assert answers == (CheckpointStepped(request_id(1)),) * 2
@@ -88,23 +88,23 @@ def test_a_checkpoint_contains_all_acknowledged_writes() -> None:
 def test_a_checkpoint_requires_an_active_hold() -> None:
     """After a restart or an expired hold, the node may have deleted records."""
     node = LoneNode(store=SimulatedStore())
-    never = told(node, "make")
-    told(node, "hold")
+    never = checkpoint_response(node, "make")
+    checkpoint_response(node, "hold")
     node.monotonic_ms += HELD_MS
     node.step(Tick())
-    too_late = told(node, "make")
-    told(node, "hold", "second")
-    of_another = told(node, "make")
-    busy = told(node, "hold", "third")
+    too_late = checkpoint_response(node, "make")
+    checkpoint_response(node, "hold", "second")
+    of_another = checkpoint_response(node, "make")
+    busy = checkpoint_response(node, "hold", "third")
 
     assert all(isinstance(answer, Refused) for answer in (never, too_late, of_another, busy))
-    assert isinstance(told(node, "make", "second"), CheckpointStepped)
+    assert isinstance(checkpoint_response(node, "make", "second"), CheckpointStepped)
 
 
 def test_an_abandoned_checkpoint_is_deleted() -> None:
     node = LoneNode(store=SimulatedStore())
-    told(node, "hold")
-    told(node, "make")
+    checkpoint_response(node, "hold")
+    checkpoint_response(node, "make")
     read = ReadCheckpoint(request_id(1), "", "first", "records", 0)
     answers = []
     for waited_ms in (UNREAD_MS - 1, UNREAD_MS - 1, UNREAD_MS):
@@ -119,12 +119,12 @@ def test_a_checkpoint_is_discarded_if_the_store_turns_out_to_be_stale() -> None:
     """Restoring it would resurrect deleted keys."""
     node = LoneNode(store=SimulatedStore())  # type: ignore[arg-type]
     node.submit(put(1, w=1))
-    told(node, "hold")
+    checkpoint_response(node, "hold")
     node.node.replica.partitions.of(node.key(b"k")).quarantine(5, "an old copy")
 
-    refused = told(node, "make")
+    refused = checkpoint_response(node, "make")
 
     assert isinstance(refused, Refused)
     assert "turned out to be an old copy" in refused.reason
-    assert isinstance(told(node, "hold", "second"), CheckpointStepped)
-    assert isinstance(told(node, "make", "second"), CheckpointStepped)
+    assert isinstance(checkpoint_response(node, "hold", "second"), CheckpointStepped)
+    assert isinstance(checkpoint_response(node, "make", "second"), CheckpointStepped)

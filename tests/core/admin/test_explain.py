@@ -25,7 +25,7 @@ def explain(**fields: object) -> Explain:
     return replace(Explain(request_id(1), "", 1000, "default", b"k"), **fields)
 
 
-def hold(node: LoneNode, record: Record) -> bytes:
+def replicate(node: LoneNode, record: Record) -> bytes:
     """Replicate a record to the node, and return its encoding."""
     encoded = encode_record(record)
     node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), encoded))
@@ -42,7 +42,7 @@ def explained(effects: list[Effect]) -> Explained:
     return answer
 
 
-def held(node: str, digest: int = 1) -> ReplicaState:
+def replica_state(node: str, digest: int = 1) -> ReplicaState:
     return ReplicaState(node, reachable=True, settled=True, digest=digest)
 
 
@@ -50,12 +50,16 @@ def test_explain_reports_the_record_of_each_owner() -> None:
     node = LoneNode()
 
     begun = node.submit(explain())
-    first = node.receive("c", Inspected(number_of(begun), held("c", 3)))
-    done = node.receive("b", Inspected(number_of(begun), held("b", 2)))
+    first = node.receive("c", Inspected(number_of(begun), replica_state("c", 3)))
+    done = node.receive("b", Inspected(number_of(begun), replica_state("b", 2)))
 
     inspect = Inspect(number_of(begun), 500, node.key(b"k"))
     owners = explained(done).owners
-    states = {"a": ReplicaState("a", reachable=True, settled=True), "b": held("b", 2), "c": held("c", 3)}
+    states = {
+        "a": ReplicaState("a", reachable=True, settled=True),
+        "b": replica_state("b", 2),
+        "c": replica_state("c", 3),
+    }
     assert sorted(begun, key=lambda send: send.to) == [Send("b", inspect), Send("c", inspect)]  # type: ignore[union-attr]
     assert first == []
     assert done == [
@@ -77,7 +81,7 @@ def test_explain_reports_the_record_of_each_owner() -> None:
 
 def test_a_node_reports_record_metadata_without_values() -> None:
     node = LoneNode()
-    encoded = hold(node, BOTH)
+    encoded = replicate(node, BOTH)
 
     effects = node.receive("b", Inspect(7, 500, node.key(b"k")))
 
@@ -99,7 +103,7 @@ def test_a_node_reports_record_metadata_without_values() -> None:
 
 def test_identical_replicas_report_the_same_digest() -> None:
     one, other = LoneNode(), LoneNode(view(me="b", others="ac"))
-    hold(one, BOTH)
+    replicate(one, BOTH)
     other.receive("a", StoreReplica(0, 1000, 1, 0, one.key(b"k"), encode_record(BOTH)))
     other.receive("a", StoreReplica(0, 1000, 1, 0, one.key(b"other"), encode_record(Record(BOTH.clock, (VALUE,)))))
 
@@ -121,7 +125,9 @@ def test_fallbacks_are_listed_in_preference_order_with_their_records() -> None:
 
     begun = node.submit(explain())
     for asked, message in sent(begun, Inspect):
-        state = held(asked) if asked in (*ring.owners[partition], holding) else ReplicaState(asked, reachable=True)
+        state = (
+            replica_state(asked) if asked in (*ring.owners[partition], holding) else ReplicaState(asked, reachable=True)
+        )
         begun += node.receive(asked, Inspected(message.request, state))  # type: ignore[attr-defined]
 
     told = explained(begun)
@@ -179,9 +185,9 @@ def test_duplicate_and_unsolicited_responses_are_ignored() -> None:
 
     begun = node.submit(explain())
     number = number_of(begun)
-    effects = [node.receive(peer, Inspected(number, held("c", 9))) for peer in "bbd"]
-    done = node.receive("c", Inspected(number, held("c", 3)))
-    late = node.receive("c", Inspected(number, held("c", 4)))
+    effects = [node.receive(peer, Inspected(number, replica_state("c", 9))) for peer in "bbd"]
+    done = node.receive("c", Inspected(number, replica_state("c", 3)))
+    late = node.receive("c", Inspected(number, replica_state("c", 4)))
 
     assert effects == [[], [], []]
     assert {state.node: state.digest for state in explained(done).replicas} == {"a": 0, "b": 9, "c": 3}
@@ -193,7 +199,7 @@ def test_a_non_owner_can_explain_a_key() -> None:
 
     begun = node.submit(explain())
     for owner, message in sent(begun, Inspect):
-        begun += node.receive(owner, Inspected(message.request, held(owner)))  # type: ignore[attr-defined]
+        begun += node.receive(owner, Inspected(message.request, replica_state(owner)))  # type: ignore[attr-defined]
 
     assert all(state.reachable and state.settled for state in explained(begun).replicas)
 
@@ -210,7 +216,7 @@ def test_only_a_dead_record_reports_why_it_is_not_reaped() -> None:
     def waits(*records: Record) -> str:
         node = LoneNode()
         for record in records:
-            hold(node, record)
+            replicate(node, record)
         return node.inspect(node.key(b"k")).waits
 
     expired = replace(VALUE, expires_ms=WALL_MS)

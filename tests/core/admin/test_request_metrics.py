@@ -24,7 +24,7 @@ VALUE = SiblingValue("", b"v", 0)
 UNASKED = Histogram(0, (0,) * (len(BOUNDS_US) + 1))
 
 
-def told(served: RequestStatistics, kind: str) -> RequestCounts:
+def request_counts(served: RequestStatistics, kind: str) -> RequestCounts:
     return next(requests for requests in served.requests() if requests.kind == kind)
 
 
@@ -42,9 +42,9 @@ def test_a_request_is_counted_by_type_and_outcome_with_its_latency() -> None:
     served.answered([Done(request_id(1), b""), Found(request_id(2), b"", (VALUE,))], 1_700)
     served.answered([QuorumNotMet(request_id(3), 2, 1)], 6_001_000)
 
-    assert told(served, "put") == RequestCounts("put", {"done": 1, "quorum_not_met": 1}, took(700, 6_000_000))
-    assert told(served, "get") == RequestCounts("get", {"found": 1}, took(700))
-    assert told(served, "delete") == RequestCounts("delete", {}, UNASKED)
+    assert request_counts(served, "put") == RequestCounts("put", {"done": 1, "quorum_not_met": 1}, took(700, 6_000_000))
+    assert request_counts(served, "get") == RequestCounts("get", {"found": 1}, took(700))
+    assert request_counts(served, "delete") == RequestCounts("delete", {}, UNASKED)
 
 
 def test_an_immediate_rejection_is_counted_but_not_timed() -> None:
@@ -53,7 +53,7 @@ def test_an_immediate_rejection_is_counted_but_not_timed() -> None:
     served.taken([put(1)], 0)
     served.answered([Overloaded(request_id(1), 50)], 10)
 
-    assert told(served, "put") == RequestCounts("put", {"overloaded": 1}, UNASKED)
+    assert request_counts(served, "put") == RequestCounts("put", {"overloaded": 1}, UNASKED)
 
 
 def test_a_duplicate_request_counts_once() -> None:
@@ -63,7 +63,7 @@ def test_a_duplicate_request_counts_once() -> None:
 
     served.answered([Done(request_id(1), b""), Done(request_id(1), b"")], 400)
 
-    assert told(served, "put") == RequestCounts("put", {"done": 1}, took(300))
+    assert request_counts(served, "put") == RequestCounts("put", {"done": 1}, took(300))
 
 
 def test_a_response_of_an_unrelated_type_is_ignored() -> None:
@@ -72,7 +72,7 @@ def test_a_response_of_an_unrelated_type_is_ignored() -> None:
 
     served.answered([RepairProgress(request_id(1), 1, True, 0, 0, 0, 0, 0, ())], 10)
 
-    assert told(served, "put") == RequestCounts("put", {}, UNASKED)
+    assert request_counts(served, "put") == RequestCounts("put", {}, UNASKED)
 
 
 def test_reads_that_show_siblings_are_counted() -> None:
@@ -90,7 +90,7 @@ def test_tracking_of_unanswered_requests_is_bounded() -> None:
     served.taken([put(number) for number in range(WAITING_MAX + 1)], 0)
     served.answered([Done(request_id(number), b"") for number in range(WAITING_MAX + 1)], 1)
 
-    assert told(served, "put").outcomes == {"done": WAITING_MAX}
+    assert request_counts(served, "put").outcomes == {"done": WAITING_MAX}
 
 
 @given(st.lists(st.integers(-1, 20_000_000)))

@@ -56,7 +56,7 @@ KEY, OTHER, THIRD = keys_in(3, 3)
 VALUE = record()
 
 
-class Comparing(LoneNode):
+class AntiEntropyNode(LoneNode):
     """A node with periodic anti-entropy enabled."""
 
     def __init__(
@@ -98,19 +98,19 @@ class Comparing(LoneNode):
         return tree.place_of(key)
 
 
-def peer_of(node: Comparing, holds: dict[bytes, bytes], me: str = "b") -> Comparing:
+def peer_of(node: AntiEntropyNode, holds: dict[bytes, bytes], me: str = "b") -> AntiEntropyNode:
     """Return another owner that stores these records."""
-    return Comparing(view(me, "".join(sorted({*"abc"} - {me}))), holds=holds)
+    return AntiEntropyNode(view(me, "".join(sorted({*"abc"} - {me}))), holds=holds)
 
 
-def asked_by(effects: list[Effect], to: str = "b") -> PeerMessage:
+def message_to(effects: list[Effect], to: str = "b") -> PeerMessage:
     """Return the only message sent to the peer."""
     (message,) = [effect.message for effect in effects if isinstance(effect, Send) and effect.to == to]
     return message
 
 
-def talk(
-    one: Comparing, other: Comparing, effects: list[Effect], name: str = "a", peer: str = "b"
+def relay(
+    one: AntiEntropyNode, other: AntiEntropyNode, effects: list[Effect], name: str = "a", peer: str = "b"
 ) -> list[PeerMessage]:
     """Relay messages between two nodes until neither sends more."""
     said: list[PeerMessage] = []
@@ -131,20 +131,20 @@ def talk(
             return said
 
 
-def to_the_keys(node: Comparing, other: Comparing) -> list[Effect]:
+def run_to_key_comparison(node: AntiEntropyNode, other: AntiEntropyNode) -> list[Effect]:
     """Run an exchange through the second comparison of leaves, and return the effects."""
-    roots = asked_by(node.waits(INTERVAL_MS))
-    first = asked_by(node.receive("b", asked_by(other.receive("a", roots), "a")))
-    assert node.receive("b", asked_by(other.receive("a", first), "a")) == []
-    second = asked_by(node.waits(AGAIN_MS))
-    return node.receive("b", asked_by(other.receive("a", second), "a"))
+    roots = message_to(node.waits(INTERVAL_MS))
+    first = message_to(node.receive("b", message_to(other.receive("a", roots), "a")))
+    assert node.receive("b", message_to(other.receive("a", first), "a")) == []
+    second = message_to(node.waits(AGAIN_MS))
+    return node.receive("b", message_to(other.receive("a", second), "a"))
 
 
 # Rounds
 
 
 def test_after_the_interval_roots_are_requested_from_each_later_owner() -> None:
-    node = Comparing()
+    node = AntiEntropyNode()
 
     effects = node.waits(INTERVAL_MS)
 
@@ -160,30 +160,30 @@ def test_after_the_interval_roots_are_requested_from_each_later_owner() -> None:
 
 
 def test_only_one_owner_of_a_pair_initiates() -> None:
-    node = Comparing(view("b", "ac"))
+    node = AntiEntropyNode(view("b", "ac"))
 
     assert {to for to, _ in sent(node.waits(3 * INTERVAL_MS), CompareHashes)} == {"c"}
-    assert sent(Comparing(view("c", "ab")).waits(3 * INTERVAL_MS), CompareHashes) == []
+    assert sent(AntiEntropyNode(view("c", "ab")).waits(3 * INTERVAL_MS), CompareHashes) == []
 
 
 def test_an_interval_of_0_disables_exchanges() -> None:
-    node = Comparing(limits=NodeLimits(repair_interval_ms=0))
+    node = AntiEntropyNode(limits=NodeLimits(repair_interval_ms=0))
 
     assert node.next_due_ms is None
 
 
 def test_a_down_owner_is_skipped() -> None:
-    node = Comparing(view(down="b"))
+    node = AntiEntropyNode(view(down="b"))
 
     assert {to for to, _ in sent(node.waits(INTERVAL_MS), CompareHashes)} == {"c"}
 
 
 def test_equal_roots_need_no_exchange() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {KEY: VALUE})
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {KEY: VALUE})
 
-    asked = asked_by(node.waits(INTERVAL_MS))
+    asked = message_to(node.waits(INTERVAL_MS))
     told = other.receive("a", asked)
-    effects = node.receive("b", asked_by(told, "a"))
+    effects = node.receive("b", message_to(told, "a"))
 
     assert isinstance(asked, CompareHashes)
     assert told == [Send("a", Hashes(asked.request, ALL, True, 0, b""))]
@@ -191,30 +191,30 @@ def test_equal_roots_need_no_exchange() -> None:
 
 
 def test_a_partition_that_differs_is_compared_by_its_leaves() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
 
-    asked = asked_by(node.waits(INTERVAL_MS))
-    told = asked_by(other.receive("a", asked), "a")
+    asked = message_to(node.waits(INTERVAL_MS))
+    told = message_to(other.receive("a", asked), "a")
     effects = node.receive("b", told)
 
     assert isinstance(told, Hashes)
     assert (told.same, len(told.hashes)) == (False, 8 * PARTITIONS)
-    leaves = asked_by(effects)
+    leaves = message_to(effects)
     assert isinstance(leaves, CompareHashes)
     root = node.root()
     assert effects == [Send("b", CompareHashes(leaves.request, 1, 3, root, 0))]
 
 
 def test_a_leaf_that_differs_only_once_is_treated_as_a_write_in_flight() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
-    asked = asked_by(node.waits(INTERVAL_MS))
-    first = asked_by(node.receive("b", asked_by(other.receive("a", asked), "a")))
-    at_once = node.receive("b", asked_by(other.receive("a", first), "a"))
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
+    asked = message_to(node.waits(INTERVAL_MS))
+    first = message_to(node.receive("b", message_to(other.receive("a", asked), "a")))
+    at_once = node.receive("b", message_to(other.receive("a", first), "a"))
     other.stores(KEY, VALUE)
     node.stores(OTHER, VALUE)  # Another write is now in flight.
 
-    second = asked_by(node.waits(AGAIN_MS))
-    effects = node.receive("b", asked_by(other.receive("a", second), "a"))
+    second = message_to(node.waits(AGAIN_MS))
+    effects = node.receive("b", message_to(other.receive("a", second), "a"))
 
     assert at_once == []
     assert effects == []
@@ -223,30 +223,30 @@ def test_a_leaf_that_differs_only_once_is_treated_as_a_write_in_flight() -> None
 
 
 def test_a_leaf_that_differs_twice_is_compared_by_keys() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
 
-    effects = to_the_keys(node, other)
+    effects = run_to_key_comparison(node, other)
 
-    asked = asked_by(effects)
+    asked = message_to(effects)
     assert isinstance(asked, CompareKeys)
     assert effects == [Send("b", CompareKeys(asked.request, 3, 0, (node.place_of(KEY),), b""))]
 
 
 def test_concurrent_exchanges_are_bounded() -> None:
-    node = Comparing(holds={keys_in(partition, 1)[0]: VALUE for partition in range(PARTITIONS)})
+    node = AntiEntropyNode(holds={keys_in(partition, 1)[0]: VALUE for partition in range(PARTITIONS)})
     other = peer_of(node, {})
 
-    asked = asked_by(node.waits(INTERVAL_MS))
-    effects = node.receive("b", asked_by(other.receive("a", asked), "a")) + node.waits(100)
+    asked = message_to(node.waits(INTERVAL_MS))
+    effects = node.receive("b", message_to(other.receive("a", asked), "a")) + node.waits(100)
 
     assert len(sent(effects, CompareHashes)) == EXCHANGES_MAX < PARTITIONS
 
 
 def test_the_next_round_waits_for_all_pending_exchanges() -> None:
-    node = Comparing(holds={keys_in(partition, 1)[0]: VALUE for partition in range(PARTITIONS)})
+    node = AntiEntropyNode(holds={keys_in(partition, 1)[0]: VALUE for partition in range(PARTITIONS)})
     other = peer_of(node, {})
-    asked = asked_by(node.waits(INTERVAL_MS))
-    node.receive("b", asked_by(other.receive("a", asked), "a"))
+    asked = message_to(node.waits(INTERVAL_MS))
+    node.receive("b", message_to(other.receive("a", asked), "a"))
 
     effects = node.waits(2 * INTERVAL_MS)
 
@@ -254,8 +254,8 @@ def test_the_next_round_waits_for_all_pending_exchanges() -> None:
 
 
 def test_an_unanswered_exchange_is_left_to_a_later_round() -> None:
-    node = Comparing(holds={KEY: VALUE})
-    asked = asked_by(node.waits(INTERVAL_MS))
+    node = AntiEntropyNode(holds={KEY: VALUE})
+    asked = message_to(node.waits(INTERVAL_MS))
 
     effects = node.waits(ANSWER_MS + INTERVAL_MS)
 
@@ -269,10 +269,10 @@ def test_an_unanswered_exchange_is_left_to_a_later_round() -> None:
 
 
 def test_missing_records_are_sent_in_both_directions() -> None:
-    node = Comparing(holds={KEY: VALUE, OTHER: VALUE})
+    node = AntiEntropyNode(holds={KEY: VALUE, OTHER: VALUE})
     other = peer_of(node, {THIRD: VALUE, OTHER: VALUE})
 
-    said = talk(node, other, to_the_keys(node, other))
+    said = relay(node, other, run_to_key_comparison(node, other))
 
     swaps = [message for message in said if isinstance(message, SwapRecords | RecordsSwapped)]
     assert len(swaps) == 2
@@ -287,9 +287,9 @@ def test_missing_records_are_sent_in_both_directions() -> None:
 
 
 def test_concurrent_writes_are_merged_on_both_sides() -> None:
-    node, other = Comparing(holds={KEY: record(actor=1)}), peer_of(Comparing(), {KEY: record(actor=2)})
+    node, other = AntiEntropyNode(holds={KEY: record(actor=1)}), peer_of(AntiEntropyNode(), {KEY: record(actor=2)})
 
-    talk(node, other, to_the_keys(node, other))
+    relay(node, other, run_to_key_comparison(node, other))
 
     assert node.record(KEY) == other.record(KEY)
     assert len(decode_record(node.record(KEY)).siblings) == 2
@@ -298,10 +298,10 @@ def test_concurrent_writes_are_merged_on_both_sides() -> None:
 @pytest.mark.parametrize("here", [True, False])
 def test_a_tombstone_is_sent_to_a_replica_with_the_deleted_value(here: bool) -> None:
     dead = covering(VALUE, tombstone=True)
-    node = Comparing(holds={KEY: dead if here else VALUE})
+    node = AntiEntropyNode(holds={KEY: dead if here else VALUE})
     other = peer_of(node, {KEY: VALUE if here else dead})
 
-    talk(node, other, to_the_keys(node, other))
+    relay(node, other, run_to_key_comparison(node, other))
 
     assert node.record(KEY) == other.record(KEY) == dead
 
@@ -309,15 +309,15 @@ def test_a_tombstone_is_sent_to_a_replica_with_the_deleted_value(here: bool) -> 
 @pytest.mark.parametrize("here", [True, False])
 def test_an_expired_record_is_not_sent_to_an_empty_replica_or_retried_immediately(here: bool) -> None:
     expired = record(expires_ms=WALL_MS - 10_000)
-    node = Comparing(holds={KEY: expired} if here else {})
+    node = AntiEntropyNode(holds={KEY: expired} if here else {})
     other = peer_of(node, {} if here else {KEY: expired})
 
-    talk(node, other, to_the_keys(node, other))
+    relay(node, other, run_to_key_comparison(node, other))
     asked = [message for _, message in sent(node.waits(INTERVAL_MS), CompareHashes)]
-    effects = node.receive("b", asked_by(other.receive("a", asked[0]), "a"))  # type: ignore[arg-type]
+    effects = node.receive("b", message_to(other.receive("a", asked[0]), "a"))  # type: ignore[arg-type]
     node.monotonic_ms += QUIET_MS
     later = [message for to, message in sent(node.waits(INTERVAL_MS), CompareHashes) if to == "b"]
-    again = node.receive("b", asked_by(other.receive("a", later[-1]), "a"))  # type: ignore[arg-type]
+    again = node.receive("b", message_to(other.receive("a", later[-1]), "a"))  # type: ignore[arg-type]
 
     assert (node.record(KEY), other.record(KEY)) == ((expired, b"") if here else (b"", expired))
     assert sent(effects, CompareHashes) == []
@@ -327,9 +327,9 @@ def test_an_expired_record_is_not_sent_to_an_empty_replica_or_retried_immediatel
 @pytest.mark.parametrize("here", [True, False])
 def test_an_empty_side_is_filled_by_pages(here: bool) -> None:
     holds = dict.fromkeys(keys_in(3, 1_000), VALUE)
-    node, other = Comparing(holds=holds if here else {}), peer_of(Comparing(), {} if here else holds)
+    node, other = AntiEntropyNode(holds=holds if here else {}), peer_of(AntiEntropyNode(), {} if here else holds)
 
-    said = talk(node, other, to_the_keys(node, other))
+    said = relay(node, other, run_to_key_comparison(node, other))
 
     assert all(node.record(key) == other.record(key) == VALUE for key in holds)
     pages = [message for message in said if isinstance(message, LeafKeys)]
@@ -343,9 +343,9 @@ def test_an_empty_side_is_filled_by_pages(here: bool) -> None:
 def test_records_go_in_messages_of_bounded_size() -> None:
     big = record(b"x" * 200_000)
     keys = keys_in(3, 6)
-    node, other = Comparing(), peer_of(Comparing(), dict.fromkeys(keys, big))
+    node, other = AntiEntropyNode(), peer_of(AntiEntropyNode(), dict.fromkeys(keys, big))
 
-    said = talk(node, other, to_the_keys(node, other))
+    said = relay(node, other, run_to_key_comparison(node, other))
 
     given = [message.records for message in said if isinstance(message, RecordsSwapped)]
     assert [len(records) for records in given] == [1] * 6
@@ -354,38 +354,38 @@ def test_records_go_in_messages_of_bounded_size() -> None:
 
 def test_a_record_that_grows_by_merging_is_accepted() -> None:
     keys = keys_in(3, 40)
-    node = Comparing(holds=dict.fromkeys(keys, record(b"x" * 6_000, actor=1)))
+    node = AntiEntropyNode(holds=dict.fromkeys(keys, record(b"x" * 6_000, actor=1)))
     other = peer_of(node, dict.fromkeys(keys, record(b"y" * 6_000, actor=2)))
 
-    talk(node, other, to_the_keys(node, other))
+    relay(node, other, run_to_key_comparison(node, other))
 
     assert [key for key in keys if node.record(key) != other.record(key)] == []
 
 
 def test_exchanges_are_throttled() -> None:
     slow = NodeLimits(background_bytes_per_s=50_000)
-    node, other = Comparing(holds={KEY: VALUE}, limits=slow), peer_of(Comparing(), {})
-    asked = asked_by(node.waits(INTERVAL_MS))
-    first = asked_by(node.receive("b", asked_by(other.receive("a", asked), "a")))
-    node.receive("b", asked_by(other.receive("a", first), "a"))
-    second = asked_by(node.waits(AGAIN_MS))
+    node, other = AntiEntropyNode(holds={KEY: VALUE}, limits=slow), peer_of(AntiEntropyNode(), {})
+    asked = message_to(node.waits(INTERVAL_MS))
+    first = message_to(node.receive("b", message_to(other.receive("a", asked), "a")))
+    node.receive("b", message_to(other.receive("a", first), "a"))
+    second = message_to(node.waits(AGAIN_MS))
 
-    at_once = node.receive("b", asked_by(other.receive("a", second), "a"))
+    at_once = node.receive("b", message_to(other.receive("a", second), "a"))
     later = node.waits(5_000)
 
     assert at_once == []
     assert len([message for to, message in sent(later, CompareKeys) if to == "b"]) == 1
 
 
-def to_the_swap(node: Comparing, other: Comparing) -> PeerMessage:
+def run_to_record_swap(node: AntiEntropyNode, other: AntiEntropyNode) -> PeerMessage:
     """Run an exchange until records are sent."""
-    keys = asked_by(to_the_keys(node, other))
-    return asked_by(node.receive("b", asked_by(other.receive("a", keys), "a")) or node.waits(0))
+    keys = message_to(run_to_key_comparison(node, other))
+    return message_to(node.receive("b", message_to(other.receive("a", keys), "a")) or node.waits(0))
 
 
 def test_a_rejected_record_remains_a_known_difference() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
-    swap = to_the_swap(node, other)
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
+    swap = run_to_record_swap(node, other)
     assert isinstance(swap, SwapRecords)
 
     node.receive("b", RecordsSwapped(swap.request, 3, 0, 1, 0, 1, ()))
@@ -399,19 +399,19 @@ def test_a_rejected_record_remains_a_known_difference() -> None:
 
 
 def test_a_partition_that_recovers_ends_the_comparison() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
-    keys = asked_by(to_the_keys(node, other))
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
+    keys = message_to(run_to_key_comparison(node, other))
     node.node.replica.partitions[3].doubt("for this test")
 
-    effects = node.receive("b", asked_by(other.receive("a", keys), "a"))
+    effects = node.receive("b", message_to(other.receive("a", keys), "a"))
 
     assert effects == []
     assert node.counter("compare.failed") == 1
 
 
 def test_an_owner_that_goes_down_ends_the_comparison() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
-    to_the_keys(node, other)
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
+    run_to_key_comparison(node, other)
 
     node.step(ViewChanged(view(number=2, down="b")))
     node.waits(0)
@@ -423,18 +423,18 @@ def test_an_owner_that_goes_down_ends_the_comparison() -> None:
 
 
 def test_a_partition_that_cannot_be_compared_is_reported() -> None:
-    first = Comparing(holds={KEY: VALUE})
-    node = Comparing(store=first.store)  # After a restart, the trees must be rebuilt.
+    first = AntiEntropyNode(holds={KEY: VALUE})
+    node = AntiEntropyNode(store=first.store)  # After a restart, the trees must be rebuilt.
     node.node.replica.partitions[0].doubt("for this test")
 
-    told = asked_by(node.receive("b", CompareHashes(7, 1, ALL, 0)))
+    told = message_to(node.receive("b", CompareHashes(7, 1, ALL, 0)))
 
     assert isinstance(told, Hashes)
     assert array("Q", told.hashes).tolist() == [UNKNOWN] + [BUILDING] * (PARTITIONS - 1)
 
 
 def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared() -> None:
-    node = Comparing(holds={KEY: VALUE})
+    node = AntiEntropyNode(holds={KEY: VALUE})
     node.node.replica.partitions[3].doubt("for this test")
 
     effects = [node.receive("b", CompareHashes(7, 1, 3, root)) for root in (99, UNKNOWN)]
@@ -459,14 +459,14 @@ def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared() -> Non
     ],
 )
 def test_invalid_requests_are_dropped(message: PeerMessage) -> None:
-    node = Comparing(holds={KEY: VALUE})
+    node = AntiEntropyNode(holds={KEY: VALUE})
 
     assert node.receive("b", message) == []
     assert node.record(KEY) == VALUE
 
 
 def test_a_peer_without_shared_partitions_gets_no_response() -> None:
-    node = Comparing(view(others="bcd"), holds={KEY: VALUE})
+    node = AntiEntropyNode(view(others="bcd"), holds={KEY: VALUE})
     stranger_asks = [
         CompareHashes(7, 1, 3, 0),
         CompareKeys(7, 3, 0, (), b""),
@@ -478,7 +478,7 @@ def test_a_peer_without_shared_partitions_gets_no_response() -> None:
 
 
 def test_invalid_records_and_those_of_other_partitions_are_rejected_individually() -> None:
-    node = Comparing()
+    node = AntiEntropyNode()
     elsewhere = keys_in(4, 1)[0]
 
     effects = node.receive("b", SwapRecords(7, 3, 0, ((elsewhere, VALUE), (KEY, b"\xc1"), (OTHER, VALUE))))
@@ -488,7 +488,7 @@ def test_invalid_records_and_those_of_other_partitions_are_rejected_individually
 
 
 def test_a_straggler_of_an_earlier_round_is_refused() -> None:
-    node = Comparing()
+    node = AntiEntropyNode()
     node.node.replica.partitions[3].begin_round(2)
 
     effects = node.receive("b", SwapRecords(7, 3, 0, ((KEY, VALUE),)))
@@ -502,7 +502,7 @@ def test_a_straggler_of_an_earlier_round_is_refused() -> None:
     [CompareHashes(7, 0, 3, 0, 2), CompareKeys(7, 3, 2, (), b""), SwapRecords(7, 3, 2, ((OTHER, VALUE),))],
 )
 def test_a_much_higher_round_reveals_a_stale_replica(message: PeerMessage) -> None:
-    node = Comparing(holds={KEY: VALUE})
+    node = AntiEntropyNode(holds={KEY: VALUE})
 
     effects = node.receive("b", message)
 
@@ -513,7 +513,7 @@ def test_a_much_higher_round_reveals_a_stale_replica(message: PeerMessage) -> No
 
 def test_keys_are_returned_for_the_requested_leaves_or_for_all_by_default() -> None:
     keys = keys_in(3, 20)
-    node = Comparing(holds=dict.fromkeys(keys, VALUE))
+    node = AntiEntropyNode(holds=dict.fromkeys(keys, VALUE))
     place = node.place_of(keys[0])
 
     some = node.receive("b", CompareKeys(7, 3, 0, (place,), b""))
@@ -527,19 +527,19 @@ def test_keys_are_returned_for_the_requested_leaves_or_for_all_by_default() -> N
 
 
 def test_tombstones_are_not_listed() -> None:
-    node = Comparing(holds={KEY: record(tombstone=True), OTHER: VALUE})
+    node = AntiEntropyNode(holds={KEY: record(tombstone=True), OTHER: VALUE})
 
-    told = asked_by(node.receive("b", CompareKeys(7, 3, 0, (), b"")))
+    told = message_to(node.receive("b", CompareKeys(7, 3, 0, (), b"")))
 
     assert isinstance(told, LeafKeys)
     assert [key for key, _ in told.entries] == [OTHER]
 
 
 def test_one_step_scans_a_bounded_number_of_keys() -> None:
-    node = Comparing(holds=dict.fromkeys(keys_in(3, LOOK_RECORDS + 5), VALUE))
+    node = AntiEntropyNode(holds=dict.fromkeys(keys_in(3, LOOK_RECORDS + 5), VALUE))
     nowhere = LEAVES + 1  # no key is in that leaf
 
-    told = asked_by(node.receive("b", CompareKeys(7, 3, 0, (nowhere,), b"")))
+    told = message_to(node.receive("b", CompareKeys(7, 3, 0, (nowhere,), b"")))
 
     assert isinstance(told, LeafKeys)
     assert (told.entries, told.last) == ((), False)
@@ -550,7 +550,7 @@ EXPIRED = record(expires_ms=WALL_MS - 10_000)
 
 
 def test_an_empty_replica_does_not_store_a_dead_record() -> None:
-    node = Comparing()
+    node = AntiEntropyNode()
     records = ((KEY, EXPIRED), (OTHER, record(tombstone=True)), (THIRD, VALUE))
 
     effects = node.receive("b", SwapRecords(7, 3, 0, records))
@@ -560,7 +560,7 @@ def test_an_empty_replica_does_not_store_a_dead_record() -> None:
 
 
 def test_a_dead_record_is_not_returned_to_an_empty_replica() -> None:
-    node = Comparing(holds={KEY: EXPIRED, OTHER: record(tombstone=True), THIRD: VALUE})
+    node = AntiEntropyNode(holds={KEY: EXPIRED, OTHER: record(tombstone=True), THIRD: VALUE})
 
     effects = node.receive("b", SwapRecords(7, 3, 0, ((KEY, b""), (OTHER, b""), (THIRD, b""))))
 
@@ -568,9 +568,9 @@ def test_a_dead_record_is_not_returned_to_an_empty_replica() -> None:
 
 
 def test_a_dead_record_is_not_sent_for_a_key_that_the_peer_did_not_list() -> None:
-    node, other = Comparing(holds={KEY: EXPIRED}), peer_of(Comparing(), {})
+    node, other = AntiEntropyNode(holds={KEY: EXPIRED}), peer_of(AntiEntropyNode(), {})
 
-    said = talk(node, other, to_the_keys(node, other))
+    said = relay(node, other, run_to_key_comparison(node, other))
 
     assert [type(message) for message in said] == [CompareKeys, LeafKeys]
 
@@ -580,8 +580,8 @@ def test_a_dead_lww_record_with_a_hidden_value_is_not_sent() -> None:
     said = []
 
     for table in ((), (Bucket("default", conflict="lww"),)):
-        node, other = Comparing(holds={KEY: hiding}, buckets=table), peer_of(Comparing(), {})
-        said.append([type(message) for message in talk(node, other, to_the_keys(node, other))])
+        node, other = AntiEntropyNode(holds={KEY: hiding}, buckets=table), peer_of(AntiEntropyNode(), {})
+        said.append([type(message) for message in relay(node, other, run_to_key_comparison(node, other))])
 
     assert said == [[CompareKeys, LeafKeys, SwapRecords, RecordsSwapped], [CompareKeys, LeafKeys]]
 
@@ -602,8 +602,8 @@ def test_a_dead_lww_record_with_a_hidden_value_is_not_sent() -> None:
 def test_an_invalid_key_range_ends_the_exchange(
     entries: tuple[tuple[bytes, int], ...], reached: bytes, last: bool
 ) -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
-    asked = asked_by(to_the_keys(node, other))
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
+    asked = message_to(run_to_key_comparison(node, other))
     assert isinstance(asked, CompareKeys)
 
     effects = node.receive("b", LeafKeys(asked.request, 3, 0, entries, reached, last))
@@ -632,8 +632,8 @@ GARBAGE = st.one_of(
 @given(st.data())
 @settings(max_examples=50)
 def test_no_response_crashes_the_node(data: st.DataObject) -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {OTHER: VALUE})
-    effects = to_the_keys(node, other) if data.draw(st.booleans()) else node.waits(INTERVAL_MS)
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {OTHER: VALUE})
+    effects = run_to_key_comparison(node, other) if data.draw(st.booleans()) else node.waits(INTERVAL_MS)
 
     for _ in range(6):
         asked = next((message for to, message in sent(effects, object) if to == "b"), None)
@@ -647,20 +647,20 @@ def test_no_response_crashes_the_node(data: st.DataObject) -> None:
 # Repair sessions
 
 
-def begun(node: Comparing, partition: int = ALL) -> RepairProgress:
+def begun(node: AntiEntropyNode, partition: int = ALL) -> RepairProgress:
     (progress,) = responses(node.submit(Repair(request_id(1), "", partition)))
     assert isinstance(progress, RepairProgress)
     return progress
 
 
-def progress_of(node: Comparing, run: int) -> RepairProgress:
+def progress_of(node: AntiEntropyNode, run: int) -> RepairProgress:
     (progress,) = responses(node.submit(Repair(request_id(2), "", ALL, run)))
     assert isinstance(progress, RepairProgress)
     return progress
 
 
 def test_a_repair_contacts_all_other_owners_immediately() -> None:
-    node = Comparing(view("c", "ab"), limits=NodeLimits(repair_interval_ms=0))
+    node = AntiEntropyNode(view("c", "ab"), limits=NodeLimits(repair_interval_ms=0))
     run = begun(node).run
 
     effects = node.waits(0)
@@ -670,11 +670,11 @@ def test_a_repair_contacts_all_other_owners_immediately() -> None:
 
 
 def test_a_repair_uses_regular_exchanges() -> None:
-    node = Comparing(holds={KEY: VALUE}, limits=NodeLimits(repair_interval_ms=0))
+    node = AntiEntropyNode(holds={KEY: VALUE}, limits=NodeLimits(repair_interval_ms=0))
     other = peer_of(node, {})
     run = begun(node, 3).run
 
-    said = talk(node, other, to_the_keys(node, other))
+    said = relay(node, other, run_to_key_comparison(node, other))
 
     assert [type(message) for message in said] == [CompareKeys, LeafKeys, SwapRecords, RecordsSwapped]
     progress = progress_of(node, run)
@@ -682,11 +682,11 @@ def test_a_repair_uses_regular_exchanges() -> None:
 
 
 def test_a_repair_repeats_an_exchange_that_began_before_it() -> None:
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
-    keys = asked_by(to_the_keys(node, other))
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
+    keys = message_to(run_to_key_comparison(node, other))
     run = begun(node, 3).run
 
-    said = talk(node, other, [Send("b", keys)])
+    said = relay(node, other, [Send("b", keys)])
 
     assert {type(message) for message in said} == {
         CompareKeys, LeafKeys, SwapRecords, RecordsSwapped, CompareHashes, Hashes
@@ -696,15 +696,15 @@ def test_a_repair_repeats_an_exchange_that_began_before_it() -> None:
 
 
 def test_a_second_repair_joins_the_running_one() -> None:
-    node = Comparing()
+    node = AntiEntropyNode()
 
     assert begun(node).run == begun(node).run
     assert begun(node, 3).run != begun(node).run
 
 
 def test_a_repair_waits_for_the_trees() -> None:
-    first = Comparing(holds={KEY: VALUE})
-    node = Comparing(store=first.store, limits=NodeLimits(repair_interval_ms=0))
+    first = AntiEntropyNode(holds={KEY: VALUE})
+    node = AntiEntropyNode(store=first.store, limits=NodeLimits(repair_interval_ms=0))
 
     progress = begun(node)
     effects = node.waits(100)
@@ -716,12 +716,12 @@ def test_a_repair_waits_for_the_trees() -> None:
 def test_a_repair_started_during_the_tree_build_skips_no_partition() -> None:
     """This includes partitions for which the node also initiates periodic exchanges."""
     holds = {key: VALUE for partition in range(PARTITIONS) for key in keys_in(partition, 50)}
-    first = Comparing(holds=holds)
-    node, other = Comparing(store=first.store), peer_of(first, holds)
+    first = AntiEntropyNode(holds=holds)
+    node, other = AntiEntropyNode(store=first.store), peer_of(first, holds)
     run = begun(node).run
 
     asked = next(message for to, message in sent(node.step(Tick()), CompareHashes) if to == "b")
-    node.receive("b", asked_by(other.receive("a", asked), "a"))  # type: ignore[arg-type]
+    node.receive("b", message_to(other.receive("a", asked), "a"))  # type: ignore[arg-type]
 
     assert node.describe().counters["trees.built"] < PARTITIONS
     assert progress_of(node, run).failed == ()
@@ -729,11 +729,14 @@ def test_a_repair_started_during_the_tree_build_skips_no_partition() -> None:
 
 def test_a_repair_retries_soon_regardless_of_the_interval() -> None:
     holds = {key: VALUE for partition in range(PARTITIONS) for key in keys_in(partition, 50)}
-    first = Comparing(holds=holds)
-    node, other = Comparing(store=first.store, limits=NodeLimits(repair_interval_ms=3_600_000)), peer_of(first, holds)
+    first = AntiEntropyNode(holds=holds)
+    node, other = (
+        AntiEntropyNode(store=first.store, limits=NodeLimits(repair_interval_ms=3_600_000)),
+        peer_of(first, holds),
+    )
     begun(node)
 
-    talk(node, other, node.step(Tick()))
+    relay(node, other, node.step(Tick()))
     while node.describe().counters["trees.built"] < PARTITIONS:
         node.waits(10)
     effects = node.waits(SESSION_INTERVAL_MS)
@@ -742,9 +745,9 @@ def test_a_repair_retries_soon_regardless_of_the_interval() -> None:
 
 
 def test_a_repair_counts_skipped_partitions_by_reason() -> None:
-    node = Comparing(view(down="c"), limits=NodeLimits(repair_interval_ms=0))
+    node = AntiEntropyNode(view(down="c"), limits=NodeLimits(repair_interval_ms=0))
     run = begun(node).run
-    asked = asked_by(node.waits(0))
+    asked = message_to(node.waits(0))
     roots = array("Q", [UNKNOWN, BUILDING] + [node.root(0)] * (PARTITIONS - 2)).tobytes()
 
     node.receive("b", Hashes(asked.request, ALL, False, 0, roots))  # type: ignore[union-attr]
@@ -756,7 +759,7 @@ def test_a_repair_counts_skipped_partitions_by_reason() -> None:
 
 
 def test_a_repair_reports_an_unresponsive_owner() -> None:
-    node = Comparing(limits=NodeLimits(repair_interval_ms=0))
+    node = AntiEntropyNode(limits=NodeLimits(repair_interval_ms=0))
     run = begun(node).run
     node.waits(0)
 
@@ -783,11 +786,11 @@ def test_a_repair_reports_an_unresponsive_owner() -> None:
     ],
 )
 def test_an_invalid_repair_request_is_rejected(request_: Repair, reason: str) -> None:
-    assert responses(Comparing().submit(request_)) == [Refused(request_id(1), reason)]
+    assert responses(AntiEntropyNode().submit(request_)) == [Refused(request_id(1), reason)]
 
 
 def test_a_repair_of_an_unowned_partition_is_rejected() -> None:
-    node = Comparing(view("d", "abc"))
+    node = AntiEntropyNode(view("d", "abc"))
 
     (answer,) = responses(node.submit(Repair(request_id(1), "", 3)))
 
@@ -796,7 +799,7 @@ def test_a_repair_of_an_unowned_partition_is_rejected() -> None:
 
 
 def test_a_repair_on_a_single_node_completes_immediately() -> None:
-    node = Comparing(view(others="", layout="a"))
+    node = AntiEntropyNode(view(others="", layout="a"))
     run = begun(node).run
 
     node.waits(0)
@@ -805,11 +808,11 @@ def test_a_repair_on_a_single_node_completes_immediately() -> None:
 
 
 def test_a_repair_fails_if_a_replica_has_no_space_for_a_record():
-    node, other = Comparing(holds={KEY: VALUE}), peer_of(Comparing(), {})
+    node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
     other.store.room = "little"
     run = begun(node).run
 
-    node.receive("b", asked_by(other.receive("a", to_the_swap(node, other)), "a"))
+    node.receive("b", message_to(other.receive("a", run_to_record_swap(node, other)), "a"))
     node.waits(0)
 
     assert progress_of(node, run).failed == ((RECORDS_REFUSED, 1),)

@@ -34,7 +34,7 @@ def owner(*, first: bool) -> LoneNode:
     return lww_node(order[0] if first else order[1])
 
 
-def hears_of(node: LoneNode, held: Record) -> list[Effect]:
+def replicate(node: LoneNode, held: Record) -> list[Effect]:
     peer = "b" if node.view.me.id == "a" else "a"
     return node.receive(peer, StoreReplica(1, 1000, 1, 0, node.key(b"k", "last"), encode_record(held)))
 
@@ -59,23 +59,23 @@ def conflicts(node: LoneNode) -> int:
 def test_a_read_returns_only_the_last_write() -> None:
     node = owner(first=False)
 
-    hears_of(node, merged(written(1, 20), written(2, 10), written(3, 15)))
+    replicate(node, merged(written(1, 20), written(2, 10), written(3, 15)))
 
     assert values(read(node)) == [b"1@20"]
 
 
 def test_timestamp_ties_are_broken_deterministically() -> None:
     node, other = owner(first=False), owner(first=True)
-    hears_of(node, merged(written(1, 10), written(2, 10)))
-    hears_of(other, merged(written(2, 10), written(1, 10)))
+    replicate(node, merged(written(1, 10), written(2, 10)))
+    replicate(other, merged(written(2, 10), written(1, 10)))
 
     assert values(read(node)) == values(read(other)) == [b"2@10"]
 
 
 def test_a_deleted_or_expired_last_write_hides_older_values() -> None:
     deleted, expired = owner(first=False), owner(first=False)
-    hears_of(deleted, merged(written(1, 10), written(2, 20, tombstone=True)))
-    hears_of(expired, merged(written(1, 10), written(2, 20, expires_ms=WALL_MS)))
+    replicate(deleted, merged(written(1, 10), written(2, 20, tombstone=True)))
+    replicate(expired, merged(written(1, 10), written(2, 20, expires_ms=WALL_MS)))
 
     assert [type(read(node)) for node in (deleted, expired)] == [Absent, Absent]
 
@@ -111,7 +111,7 @@ def test_a_second_attempt_covers_only_what_its_context_names() -> None:
 
 def test_a_write_is_timestamped_after_all_local_siblings_despite_clock_skew() -> None:
     node = owner(first=False)
-    hears_of(node, merged(written(1, 200)))
+    replicate(node, merged(written(1, 200)))
 
     effects = node.submit(put(1, value=b"later"))
 
@@ -132,7 +132,7 @@ def test_a_put_without_a_context_through_a_lagging_coordinator_supersedes_remote
 
 def test_a_delete_without_a_context_removes_hidden_siblings() -> None:
     node = owner(first=False)
-    hears_of(node, merged(written(1, 10), written(2, 20, tombstone=True)))
+    replicate(node, merged(written(1, 10), written(2, 20, tombstone=True)))
 
     effects = node.submit(delete(1))
 
@@ -158,7 +158,7 @@ def test_overwriting_an_unseen_write_is_a_conflict() -> None:
 def test_a_conflict_counts_once_even_if_replicas_report_different_siblings() -> None:
     node = owner(first=False)
     context = read(node).context  # type: ignore[union-attr]
-    hears_of(node, merged(written(1, 10)))
+    replicate(node, merged(written(1, 10)))
 
     for _, message in sent(node.submit(put(1, w=3, context=context)), StoreReplica):
         for peer in "abc":
@@ -199,7 +199,7 @@ def test_a_write_without_a_context_is_not_a_conflict() -> None:
 
 def test_a_late_attempt_that_creates_a_sibling_is_a_conflict() -> None:
     node = owner(first=True)
-    hears_of(node, merged(written(9, 400)))
+    replicate(node, merged(written(9, 400)))
 
     node.submit(put(2, value=b"late", attempt=2))
 
@@ -208,7 +208,7 @@ def test_a_late_attempt_that_creates_a_sibling_is_a_conflict() -> None:
 
 def test_attempts_of_one_request_do_not_conflict() -> None:
     node = owner(first=True)
-    hears_of(node, merged(written(1, 10, request=request_id(1))))
+    replicate(node, merged(written(1, 10, request=request_id(1))))
 
     node.submit(put(1, attempt=2))
 
@@ -219,7 +219,7 @@ def test_conflicts_are_counted_by_coordinators_not_replicas() -> None:
     node = owner(first=True)
 
     for actor in (1, 2, 3):
-        hears_of(node, merged(written(actor, 10 * actor)))
+        replicate(node, merged(written(actor, 10 * actor)))
 
     assert conflicts(node) == 0
 

@@ -27,7 +27,7 @@ def list_of(lost: Iterable[str] = (), full: Iterable[str] = ()) -> PreferenceLis
     return PreferenceList(peer_timeouts, defaultdict(int, dict.fromkeys(full, BYTES_MAX)), BYTES_MAX)
 
 
-def scene(names: str, states: States, partition: int) -> tuple[PreferenceList, Placement, bytes]:
+def build_case(names: str, states: States, partition: int) -> tuple[PreferenceList, Placement, bytes]:
     """Return the state of node `a`, and a storage key of the partition."""
     by_state = {state: [name for name in names[1:] if states[name] == state] for state in ("down", "lost", "full")}
     keys = (storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(10_000))
@@ -37,7 +37,7 @@ def scene(names: str, states: States, partition: int) -> tuple[PreferenceList, P
 
 
 def chosen(names: str, states: States, partition: int) -> tuple[WriteTargets, Placement, bytes]:
-    preference_list, placement, key = scene(names, states, partition)
+    preference_list, placement, key = build_case(names, states, partition)
     return preference_list.write_targets(key, placement), placement, key
 
 
@@ -155,7 +155,7 @@ def test_a_read_uses_one_available_fallback_per_missing_owner(
     drawn: tuple[str, States, int],
 ) -> None:
     names, states, partition = drawn
-    preference_list, placement, key = scene(names, states, partition)
+    preference_list, placement, key = build_case(names, states, partition)
 
     asked, standing = preference_list.read_targets(key, placement)
 

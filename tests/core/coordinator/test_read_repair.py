@@ -27,7 +27,7 @@ BESIDE = write(OLD, OLD.clock, sibling(8, 3))
 DEAD = write(OLD, OLD.clock, sibling(7, 4, tombstone=True))
 
 
-class Reading:
+class ScriptedRead:
     """A read on an owner or a non-owner, with scripted replica responses."""
 
     def __init__(self, node: LoneNode | None = None, **fields: object) -> None:
@@ -40,7 +40,7 @@ class Reading:
         return self.node.receive(replica, ReplicaFetched(self.number, settled, round, encoded))
 
 
-def holding(record: Record, **fields: object) -> LoneNode:
+def owner_with(record: Record, **fields: object) -> LoneNode:
     """Return an owner that stores this record."""
     node = LoneNode(**fields)  # type: ignore[arg-type]
     if record.siblings:
@@ -48,7 +48,7 @@ def holding(record: Record, **fields: object) -> LoneNode:
     return node
 
 
-def held(node: LoneNode) -> bytes:
+def stored_record(node: LoneNode) -> bytes:
     return node.record(node.key(b"k"))
 
 
@@ -57,7 +57,7 @@ def stored(effects: list[Effect]) -> dict[str, Record]:
 
 
 def test_a_stale_replica_that_responds_late_is_repaired() -> None:
-    reading = Reading(holding(NEW))
+    reading = ScriptedRead(owner_with(NEW))
 
     answered = reading.receive("b", NEW)
     late = reading.receive("c", OLD)
@@ -69,19 +69,19 @@ def test_a_stale_replica_that_responds_late_is_repaired() -> None:
 
 
 def test_replicas_that_hold_different_writes_are_all_sent_both() -> None:
-    reading = Reading(holding(NEW))
+    reading = ScriptedRead(owner_with(NEW))
 
     reading.receive("b", BESIDE)
     late = reading.receive("c", OLD)
 
     both = merge(NEW, BESIDE)
     assert stored(late) == {"b": both, "c": both}
-    assert held(reading.node) == encode_record(both)
+    assert stored_record(reading.node) == encode_record(both)
     assert reading.node.node.counters["repairs.sent"] == 3
 
 
 def test_replicas_that_agree_are_sent_nothing() -> None:
-    reading = Reading(holding(NEW))
+    reading = ScriptedRead(owner_with(NEW))
 
     effects = reading.receive("b", NEW) + reading.receive("c", NEW)
 
@@ -90,7 +90,7 @@ def test_replicas_that_agree_are_sent_nothing() -> None:
 
 
 def test_a_replica_that_holds_nothing_is_sent_a_value() -> None:
-    reading = Reading(holding(NEW))
+    reading = ScriptedRead(owner_with(NEW))
 
     reading.receive("b", NEW)
 
@@ -101,7 +101,7 @@ def test_a_replica_that_holds_nothing_is_sent_a_value() -> None:
     "gone", [DEAD, write(EMPTY, NOTHING_SEEN, sibling(7, 1, expires_ms=1))], ids=["deleted", "expired"]
 )
 def test_a_dead_record_is_not_sent_to_an_empty_replica(gone: Record) -> None:
-    reading = Reading(holding(gone))
+    reading = ScriptedRead(owner_with(gone))
 
     reading.receive("b", gone)
 
@@ -109,7 +109,7 @@ def test_a_dead_record_is_not_sent_to_an_empty_replica(gone: Record) -> None:
 
 
 def test_a_tombstone_is_sent_to_a_replica_with_the_deleted_value() -> None:
-    reading = Reading(holding(DEAD))
+    reading = ScriptedRead(owner_with(DEAD))
 
     reading.receive("b", DEAD)
 
@@ -117,7 +117,7 @@ def test_a_tombstone_is_sent_to_a_replica_with_the_deleted_value() -> None:
 
 
 def test_the_client_has_its_answer_before_anything_is_repaired() -> None:
-    reading = Reading(holding(OLD))
+    reading = ScriptedRead(owner_with(OLD))
 
     answered = reading.receive("b", NEW)
 
@@ -126,7 +126,7 @@ def test_the_client_has_its_answer_before_anything_is_repaired() -> None:
 
 
 def test_after_a_timeout_the_replicas_that_responded_are_repaired() -> None:
-    reading = Reading(holding(OLD))
+    reading = ScriptedRead(owner_with(OLD))
     reading.receive("b", NEW)
     node = reading.node
 
@@ -136,28 +136,28 @@ def test_after_a_timeout_the_replicas_that_responded_are_repaired() -> None:
     effects = node.step(Tick())
 
     assert (too_soon, effects) == ([], [])
-    assert held(node) == encode_record(NEW)
+    assert stored_record(node) == encode_record(NEW)
 
 
 def test_a_replica_that_cannot_be_reached_is_not_waited_for() -> None:
-    reading = Reading(holding(OLD))
+    reading = ScriptedRead(owner_with(OLD))
     reading.receive("b", NEW)
 
     reading.node.step(PeerUnreachable("c"))
 
-    assert held(reading.node) == encode_record(NEW)
+    assert stored_record(reading.node) == encode_record(NEW)
 
 
 def test_a_lingering_read_delays_no_client_and_uses_no_request_capacity() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
     for number in range(5):
-        Reading(node, number=number).receive("b", EMPTY)
+        ScriptedRead(node, number=number).receive("b", EMPTY)
 
     assert node.node.idle
 
 
 def test_a_replica_that_is_rounds_behind_is_neither_counted_nor_propagated() -> None:
-    reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
+    reading = ScriptedRead(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
     first = reading.receive("b", OLD, round=3)
     second = reading.receive("c", NEW, round=5)
@@ -171,7 +171,7 @@ def test_a_replica_that_is_rounds_behind_is_neither_counted_nor_propagated() -> 
 
 
 def test_a_reaped_value_on_a_stale_replica_is_not_returned() -> None:
-    reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
+    reading = ScriptedRead(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
     reading.receive("b", OLD, round=1)
     reading.receive("c", EMPTY, round=3)
@@ -182,7 +182,7 @@ def test_a_reaped_value_on_a_stale_replica_is_not_returned() -> None:
 
 
 def test_a_repair_carries_the_least_round_that_it_was_read_under() -> None:
-    reading = Reading(LoneNode(view(me="a", others="bcd", layout="bcd")))
+    reading = ScriptedRead(LoneNode(view(me="a", others="bcd", layout="bcd")))
 
     reading.receive("b", OLD, round=4)
     reading.receive("c", NEW, round=5)
@@ -192,8 +192,8 @@ def test_a_repair_carries_the_least_round_that_it_was_read_under() -> None:
 
 
 def test_records_read_before_the_previous_round_are_not_used_for_repair() -> None:
-    node = holding(NEW)
-    reading = Reading(node)
+    node = owner_with(NEW)
+    reading = ScriptedRead(node)
     reading.receive("b", BESIDE)
     node.node.replica.partitions[partition_of_storage_key(node.key(b"k"))].begin_round(2)
     node.store.commit()
@@ -201,7 +201,7 @@ def test_records_read_before_the_previous_round_are_not_used_for_repair() -> Non
     effects = reading.receive("c", NEW)
 
     assert stored(effects) == {}
-    assert held(node) == encode_record(NEW)
+    assert stored_record(node) == encode_record(NEW)
     assert node.node.counters["repairs.skipped"] > 0
 
 
@@ -209,7 +209,7 @@ def test_repairs_in_flight_are_bounded_and_released_when_acknowledged() -> None:
     node = LoneNode(view(me="a", others="bcd", layout="bcd"))
 
     def repair() -> list[tuple[str, object]]:
-        reading = Reading(node)
+        reading = ScriptedRead(node)
         reading.receive("b", NEW)
         reading.receive("c", NEW)
         return sent(reading.receive("d", OLD), StoreReplica)
@@ -228,7 +228,7 @@ def test_repairs_in_flight_are_bounded_and_released_when_acknowledged() -> None:
 
 def test_unacknowledged_repairs_are_released_after_a_timeout() -> None:
     node = LoneNode(view(me="a", others="bcd", layout="bcd"))
-    reading = Reading(node)
+    reading = ScriptedRead(node)
     for replica, record in (("b", NEW), ("c", NEW), ("d", OLD)):
         reading.receive(replica, record)
     assert node.next_due_ms is not None
@@ -241,21 +241,21 @@ def test_unacknowledged_repairs_are_released_after_a_timeout() -> None:
 
 
 def test_reads_over_the_lingering_limit_repair_immediately() -> None:
-    node = holding(OLD)
+    node = owner_with(OLD)
     for number in range(LINGERING_MAX):
-        Reading(node, number=number).receive("b", OLD)
+        ScriptedRead(node, number=number).receive("b", OLD)
 
-    beyond = Reading(node, number=LINGERING_MAX).receive("b", NEW)
+    beyond = ScriptedRead(node, number=LINGERING_MAX).receive("b", NEW)
 
     assert isinstance(responses(beyond)[0], Found)
-    assert held(node) == encode_record(NEW)
+    assert stored_record(node) == encode_record(NEW)
     assert node.busy["operations"] == LINGERING_MAX
 
 
 def test_fetched_records_have_a_budget_and_beyond_it_the_node_is_overloaded() -> None:
     node = LoneNode(limits=NodeLimits(in_flight_bytes_max=1000))
     big = write(EMPTY, NOTHING_SEEN, sibling(7, 1).__class__((7, 1, 1), 0, 0, False, "", bytes(2000), b"r"))
-    reading = Reading(node, r=3)
+    reading = ScriptedRead(node, r=3)
 
     reading.receive("b", big)
     beyond = node.submit(get(2, deadline_ms=5000))
@@ -266,7 +266,7 @@ def test_fetched_records_have_a_budget_and_beyond_it_the_node_is_overloaded() ->
     assert responses(after) == []
 
 
-class Healing:
+class ScriptedHeal:
     """An owner that heals a key, with scripted replica responses."""
 
     def __init__(self, node: LoneNode) -> None:
@@ -281,7 +281,7 @@ class Healing:
 
 
 def test_healing_sends_a_dead_record_even_to_empty_replicas() -> None:
-    healing = Healing(holding(DEAD))
+    healing = ScriptedHeal(owner_with(DEAD))
 
     first = healing.receive("b", OLD)
     second = healing.receive("c", EMPTY)
@@ -293,25 +293,25 @@ def test_healing_sends_a_dead_record_even_to_empty_replicas() -> None:
 
 
 def test_healing_a_reaped_key_stores_nothing_even_if_rounds_differ() -> None:
-    healing = Healing(holding(EMPTY))
+    healing = ScriptedHeal(owner_with(EMPTY))
 
     effects = [*healing.receive("b", EMPTY, round=1), *healing.receive("c", EMPTY)]
 
     assert sent(effects, StoreReplica) == []
-    assert held(healing.node) == b""
+    assert stored_record(healing.node) == b""
 
 
 def test_healing_merges_remote_records() -> None:
-    healing = Healing(holding(EMPTY))
+    healing = ScriptedHeal(owner_with(EMPTY))
 
     healing.receive("b", DEAD)
     healing.receive("c", DEAD)
 
-    assert held(healing.node) == encode_record(DEAD)
+    assert stored_record(healing.node) == encode_record(DEAD)
 
 
 def test_healing_proceeds_with_the_replicas_that_respond() -> None:
-    healing = Healing(holding(DEAD))
+    healing = ScriptedHeal(owner_with(DEAD))
     healing.receive("b", EMPTY)
 
     effects = healing.node.step(PeerUnreachable("c"))
@@ -320,19 +320,19 @@ def test_healing_proceeds_with_the_replicas_that_respond() -> None:
 
 
 def test_healing_without_peers_does_nothing() -> None:
-    assert Healing(holding(DEAD, seen=view(down="bc"))).begun == []
+    assert ScriptedHeal(owner_with(DEAD, seen=view(down="bc"))).begun == []
 
 
 def test_healings_are_bounded_and_released_on_completion() -> None:
-    node = holding(DEAD)
-    begun = [Healing(node) for _ in range(HEALS_MAX)]
+    node = owner_with(DEAD)
+    begun = [ScriptedHeal(node) for _ in range(HEALS_MAX)]
 
-    beyond = Healing(node).begun
+    beyond = ScriptedHeal(node).begun
     begun[0].receive("b", DEAD)
     begun[0].receive("c", DEAD)
 
     assert beyond == []
-    assert len(Healing(node).begun) == 2
+    assert len(ScriptedHeal(node).begun) == 2
 
 
 def test_an_object_over_its_limits_can_still_be_repaired_and_healed() -> None:
@@ -340,7 +340,7 @@ def test_an_object_over_its_limits_can_still_be_repaired_and_healed() -> None:
     for number in range(1, 9):
         crowd = write(crowd, NOTHING_SEEN, sibling(number, number))
     limits = NodeLimits(siblings_max=2, record_bytes_max=10)
-    reading, healing = Reading(holding(EMPTY, limits=limits)), Healing(holding(crowd, limits=limits))
+    reading, healing = ScriptedRead(owner_with(EMPTY, limits=limits)), ScriptedHeal(owner_with(crowd, limits=limits))
 
     reading.receive("b", crowd)
     repaired = reading.receive("c", EMPTY)
@@ -348,5 +348,5 @@ def test_an_object_over_its_limits_can_still_be_repaired_and_healed() -> None:
     healed = healing.receive("c", EMPTY)
 
     assert stored(repaired) == {"c": crowd}
-    assert held(reading.node) == encode_record(crowd)
+    assert stored_record(reading.node) == encode_record(crowd)
     assert stored(healed) == {"b": crowd, "c": crowd}

@@ -52,11 +52,11 @@ def fallback(store: MemoryStore | None = None, down: str = "", **limits: int) ->
     return LoneNode(view(others="bcde", layout=LAYOUT, down=down), store=store, limits=NodeLimits(**limits))
 
 
-def told_to_hold(node: LoneNode, *targets: NodeId, record: bytes = VALUE) -> list[Effect]:
+def send_hint(node: LoneNode, *targets: NodeId, record: bytes = VALUE) -> list[Effect]:
     return node.receive(OWNERS[0], StoreHint(1, 1000, 1, node_round(node, KEY), KEY, record, targets))
 
 
-def held(node: LoneNode) -> dict[NodeId, HintBacklog]:
+def hint_backlog(node: LoneNode) -> dict[NodeId, HintBacklog]:
     return node.node.replica.hints.held
 
 
@@ -66,7 +66,7 @@ def ticked(node: LoneNode, ms: int = AGAIN_MS) -> list[tuple[NodeId, ReplayHint]
     return sent(node.step(Tick()), ReplayHint)  # type: ignore[return-value]
 
 
-def soon(node: LoneNode) -> list[tuple[NodeId, ReplayHint]]:
+def next_replayed(node: LoneNode) -> list[tuple[NodeId, ReplayHint]]:
     """Return the next replayed hints, waiting out the delay after an incomplete sweep."""
     return next((handed for _ in range(4) if (handed := ticked(node))), [])
 
@@ -75,11 +75,11 @@ def test_a_fallback_acknowledges_a_hint_and_keeps_its_targets_across_a_restart()
     store = MemoryStore()
     node = fallback(store)
 
-    answered = told_to_hold(node, *OWNERS[1:])
+    answered = send_hint(node, *OWNERS[1:])
     again = fallback(store)
 
     assert sent(answered, ReplicaStored) == [(OWNERS[0], ReplicaStored(1))]
-    assert held(node) == held(again) == {owner: HintBacklog(1, SIZE) for owner in OWNERS[1:]}
+    assert hint_backlog(node) == hint_backlog(again) == {owner: HintBacklog(1, SIZE) for owner in OWNERS[1:]}
     assert [target for target, _ in ticked(again)] == sorted(OWNERS[1:])
 
 
@@ -87,7 +87,7 @@ def test_a_fallback_acknowledges_a_hint_and_keeps_its_targets_across_a_restart()
 def test_a_hint_without_a_valid_target_is_not_acknowledged(targets: tuple[NodeId, ...]) -> None:
     node = fallback()
 
-    answered = told_to_hold(node, *targets)
+    answered = send_hint(node, *targets)
 
     assert answered == sent_one(OWNERS[0], ReplicaRefused(1, "limit"))
     assert node.node.replica.fetch(KEY) == b""
@@ -95,19 +95,19 @@ def test_a_hint_without_a_valid_target_is_not_acknowledged(targets: tuple[NodeId
 
 def test_a_fallback_at_its_hint_limit_rejects_more() -> None:
     node = fallback(hint_count_max=1)
-    told_to_hold(node, OWNERS[1])
+    send_hint(node, OWNERS[1])
     other = next(key for key in keys_of_partition() if key != KEY)
 
     answered = node.receive(OWNERS[0], StoreHint(2, 1000, 1, 0, other, VALUE, (OWNERS[1],)))
 
     assert answered == sent_one(OWNERS[0], ReplicaRefused(2, "limit"))
-    assert held(node) == {OWNERS[1]: HintBacklog(1, SIZE)}
+    assert hint_backlog(node) == {OWNERS[1]: HintBacklog(1, SIZE)}
 
 
 def test_a_full_fallback_accepts_updates_to_hinted_keys() -> None:
     """Otherwise the older value would be delivered and read after the newer one was acknowledged."""
     node = fallback(hint_count_max=1)
-    told_to_hold(node, OWNERS[1])
+    send_hint(node, OWNERS[1])
 
     answered = node.receive(OWNERS[0], StoreHint(2, 1000, 1, 0, KEY, RECREATED, (OWNERS[1],)))
 
@@ -117,19 +117,19 @@ def test_a_full_fallback_accepts_updates_to_hinted_keys() -> None:
 
 def test_the_hint_and_record_are_deleted_after_delivery() -> None:
     node = fallback()
-    told_to_hold(node, OWNERS[1])
+    send_hint(node, OWNERS[1])
 
     ((target, handed),) = ticked(node)
     node.receive(target, ReplicaStored(handed.request))
 
     assert (target, handed.key, handed.record) == (OWNERS[1], KEY, VALUE)
-    assert held(node) == {}
+    assert hint_backlog(node) == {}
     assert node.node.replica.fetch(KEY) == b""
 
 
 def test_the_copy_stays_until_the_last_target_has_it() -> None:
     node = fallback()
-    told_to_hold(node, *OWNERS[1:])
+    send_hint(node, *OWNERS[1:])
 
     (first, handed), (second, also) = ticked(node)
     node.receive(first, ReplicaStored(handed.request))
@@ -137,33 +137,33 @@ def test_the_copy_stays_until_the_last_target_has_it() -> None:
     node.receive(second, ReplicaStored(also.request))
 
     assert between == VALUE
-    assert held(node) == {}
+    assert hint_backlog(node) == {}
     assert node.node.replica.fetch(KEY) == b""
 
 
 def test_an_unacknowledged_hint_is_sent_again() -> None:
     node = fallback()
-    told_to_hold(node, OWNERS[1])
+    send_hint(node, OWNERS[1])
     ((_, handed),) = ticked(node)
 
     silent = ticked(node, ANSWER_MS)
-    again = soon(node)
+    again = next_replayed(node)
 
     assert silent == []
     assert [(target, message.record) for target, message in again] == [(OWNERS[1], VALUE)]
     assert again[0][1].request != handed.request
-    assert held(node) == {OWNERS[1]: HintBacklog(1, SIZE)}
+    assert hint_backlog(node) == {OWNERS[1]: HintBacklog(1, SIZE)}
 
 
 def test_a_record_that_changed_in_flight_is_sent_again() -> None:
     node = fallback()
-    told_to_hold(node, OWNERS[1])
+    send_hint(node, OWNERS[1])
     ((target, handed),) = ticked(node)
-    told_to_hold(node, OWNERS[1], record=RECREATED)
+    send_hint(node, OWNERS[1], record=RECREATED)
 
     node.receive(target, ReplicaStored(handed.request))
-    after = held(node).copy()
-    ((_, again),) = soon(node)
+    after = hint_backlog(node).copy()
+    ((_, again),) = next_replayed(node)
 
     assert after == {OWNERS[1]: HintBacklog(1, SIZE)}
     assert again.record == RECREATED
@@ -187,7 +187,7 @@ def test_a_fallback_returns_its_record_but_never_confirms_absence() -> None:
     question = FetchReplica(3, 1000, 1, KEY)
 
     nothing = node.receive("b", question)
-    told_to_hold(node, OWNERS[1])
+    send_hint(node, OWNERS[1])
     something = node.receive("b", question)
 
     assert nothing == sent_one("b", ReplicaFetched(3, False, 0, b""))
@@ -236,7 +236,7 @@ def test_a_new_hint_retracts_the_reaping_confirmation_of_a_fallback() -> None:
     other = next(key for key in keys_of_partition() if key != KEY)
 
     told = node.receive(leader, ReapAsk(7, PARTITION, 1, 0, ((other, digest(VALUE)),)))
-    told_to_hold(node, OWNERS[1])
+    send_hint(node, OWNERS[1])
     begun = node.receive(leader, BeginRound(7, PARTITION, 1, 1))
 
     assert told == sent_one(leader, ReapHeld(7, PARTITION, 0, "", ()))

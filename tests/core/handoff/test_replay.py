@@ -18,7 +18,7 @@ from zdynamo.storage.memory import MemoryStore
 PAUSE_MS = 200  # Longer than the throttle's delay for one window.
 
 
-def holding(count: int = 1, *, record: bytes = RECORD, owning: bool = False) -> NodeOfFive:
+def fallback_with_hints(count: int = 1, *, record: bytes = RECORD, owning: bool = False) -> NodeOfFive:
     """Return a fallback with this many hints for the first owner, which is alive."""
     node = NodeOfFive(owning=owning)
     for key in [node.key, *node.more_keys(count - 1)]:
@@ -26,7 +26,7 @@ def holding(count: int = 1, *, record: bytes = RECORD, owning: bool = False) -> 
     return node
 
 
-def answered(node: NodeOfFive, over: list[ReplayHint]) -> list[Effect]:
+def acknowledge(node: NodeOfFive, over: list[ReplayHint]) -> list[Effect]:
     """Acknowledge these hints from the target."""
     return node.receive(node.others[0], *(ReplicaStored(message.request) for message in over))
 
@@ -37,7 +37,7 @@ def sent_again(node: NodeOfFive) -> list[ReplayHint]:
 
 
 def test_a_hinted_record_is_sent_unchanged_to_its_owner() -> None:
-    node = holding()
+    node = fallback_with_hints()
 
     effects = node.advance(0)
 
@@ -49,9 +49,9 @@ def test_a_hinted_record_is_sent_unchanged_to_its_owner() -> None:
 
 
 def test_a_fallback_deletes_a_delivered_record() -> None:
-    node = holding()
+    node = fallback_with_hints()
 
-    effects = answered(node, replayed_hints(node.advance(0)))
+    effects = acknowledge(node, replayed_hints(node.advance(0)))
 
     assert effects == [LogEvent("hints.replayed", {"member": node.others[0]})]
     assert (node.hint_backlog, node.store.get(node.key)) == ({}, None)
@@ -86,12 +86,12 @@ def test_an_owner_keeps_its_own_copy() -> None:
 
 
 def test_one_window_is_in_flight_at_a_time_in_key_order() -> None:
-    node = holding(WINDOW + 10)
+    node = fallback_with_hints(WINDOW + 10)
     keys = sorted([node.key, *node.more_keys(WINDOW + 9)])
 
     first = replayed_hints(node.advance(0))
     none = replayed_hints(node.advance(AGAIN_MS))
-    answered(node, first[:3])
+    acknowledge(node, first[:3])
     next_ = replayed_hints(node.advance(PAUSE_MS))
 
     assert [message.key for message in first] == keys[:WINDOW]
@@ -100,10 +100,10 @@ def test_one_window_is_in_flight_at_a_time_in_key_order() -> None:
 
 
 def test_the_next_window_waits_for_the_throttle() -> None:
-    node = holding(5, record=record(bytes(WINDOW_BYTES // 2)))
+    node = fallback_with_hints(5, record=record(bytes(WINDOW_BYTES // 2)))
 
     first = replayed_hints(node.advance(0))
-    answered(node, first)
+    acknowledge(node, first)
     at_once, later = replayed_hints(node.advance(1)), replayed_hints(node.advance(PAUSE_MS))
 
     assert (len(first), at_once, len(later)) == (2, [], 2)
@@ -111,20 +111,20 @@ def test_the_next_window_waits_for_the_throttle() -> None:
 
 def test_bytes_in_flight_are_bounded() -> None:
     large = record(bytes(WINDOW_BYTES // 2))
-    node = holding(5, record=large)
+    node = fallback_with_hints(5, record=large)
 
     first = replayed_hints(node.advance(0))
-    answered(node, first)
+    acknowledge(node, first)
     next_ = replayed_hints(node.advance(PAUSE_MS))
 
     assert (len(first), len(next_)) == (2, 2)
 
 
 def test_all_hints_drain() -> None:
-    node = holding(3 * WINDOW)
+    node = fallback_with_hints(3 * WINDOW)
 
     for _ in range(10):
-        answered(node, replayed_hints(node.advance(PAUSE_MS)))
+        acknowledge(node, replayed_hints(node.advance(PAUSE_MS)))
 
     assert node.hint_backlog == {}
     assert node.node.counters["hints.replayed"] == 3 * WINDOW
@@ -132,7 +132,7 @@ def test_all_hints_drain() -> None:
 
 
 def test_a_target_that_is_down_is_sent_nothing_until_it_is_back() -> None:
-    node = holding()
+    node = fallback_with_hints()
     node.mark_down(node.others[0])
 
     away = node.advance(AGAIN_MS)
@@ -143,7 +143,7 @@ def test_a_target_that_is_down_is_sent_nothing_until_it_is_back() -> None:
 
 
 def test_a_disconnected_target_is_sent_nothing_until_it_responds() -> None:
-    node = holding()
+    node = fallback_with_hints()
     node.step(PeerUnreachable(node.others[0]))
 
     away = node.advance(AGAIN_MS)
@@ -155,7 +155,7 @@ def test_a_disconnected_target_is_sent_nothing_until_it_responds() -> None:
 
 def test_a_restarted_target_is_sent_nothing_before_its_hello() -> None:
     """The target would drop the message."""
-    node = holding()
+    node = fallback_with_hints()
     seen = node.view
     restarted = tuple(
         type(each)(type(each.record)(**{**_fields(each.record), "generation": 2}), "alive", 0.0)
@@ -173,15 +173,15 @@ def _fields(record: object) -> dict[str, object]:
 
 
 def test_a_record_overwritten_in_flight_is_sent_again() -> None:
-    node = holding()
+    node = fallback_with_hints()
     first = replayed_hints(node.advance(0))
     later = record(b"later", 2)
     node.store_hint(node.others[0], record=later)
 
-    answered(node, first)
+    acknowledge(node, first)
     again = sent_again(node)
     held = node.hint_backlog
-    answered(node, again)
+    acknowledge(node, again)
 
     assert [message.record for message in again] == [later]
     assert held == {node.others[0]: HintBacklog(1, len(later))}
@@ -190,7 +190,7 @@ def test_a_record_overwritten_in_flight_is_sent_again() -> None:
 
 @pytest.mark.parametrize("reason", ["disk", "clock skew", "stale layout"])
 def test_a_rejected_hint_is_retried_after_a_delay(reason: str) -> None:
-    node = holding()
+    node = fallback_with_hints()
     (over,) = replayed_hints(node.advance(0))
 
     node.receive(node.others[0], ReplicaRefused(over.request, reason))
@@ -202,7 +202,7 @@ def test_a_rejected_hint_is_retried_after_a_delay(reason: str) -> None:
 
 
 def test_a_hint_is_retried_after_a_timeout() -> None:
-    node = holding()
+    node = fallback_with_hints()
     node.advance(0)
 
     node.advance(ANSWER_MS)
@@ -214,7 +214,7 @@ def test_a_hint_is_retried_after_a_timeout() -> None:
 
 def test_an_acknowledgement_after_the_timeout_is_ignored() -> None:
     """A restarted target may since have stored an older record."""
-    node = holding()
+    node = fallback_with_hints()
     (over,) = replayed_hints(node.advance(0))
     node.advance(ANSWER_MS)
 
@@ -224,31 +224,31 @@ def test_an_acknowledgement_after_the_timeout_is_ignored() -> None:
 
 
 def test_only_the_target_can_acknowledge_or_reject_a_hint() -> None:
-    node = holding()
+    node = fallback_with_hints()
     (over,) = replayed_hints(node.advance(0))
 
     node.receive(node.others[1], ReplicaStored(over.request))
     node.receive(node.others[1], ReplicaRefused(over.request, "disk"))
     held = node.hint_backlog
-    answered(node, [over])
+    acknowledge(node, [over])
 
     assert held == {node.others[0]: HintBacklog(1, len(RECORD))}
     assert node.hint_backlog == {}
 
 
 def test_a_duplicate_acknowledgement_counts_once() -> None:
-    node = holding(2)
+    node = fallback_with_hints(2)
     over = replayed_hints(node.advance(0))
 
     for _ in range(2):
-        answered(node, over[:1])
+        acknowledge(node, over[:1])
 
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
     assert node.node.counters["hints.replayed"] == 1
 
 
 def test_hints_in_flight_are_sent_again_when_the_target_restarts() -> None:
-    node = holding(3)
+    node = fallback_with_hints(3)
     node.advance(0)
 
     node.mark_down(node.others[0])
@@ -259,7 +259,7 @@ def test_hints_in_flight_are_sent_again_when_the_target_restarts() -> None:
 
 
 def test_a_hint_without_a_record_is_dropped() -> None:
-    node = holding()
+    node = fallback_with_hints()
     node.node.replica.drop(node.key)
     node.store.commit()
 
@@ -319,7 +319,7 @@ def test_a_hint_for_a_former_owner_is_sent_to_all_current_owners() -> None:
 # At the target
 
 
-class Synced(MemoryStore):
+class SyncTrackingStore(MemoryStore):
     """Exposes whether an fsync is pending."""
 
     wanted = 0
@@ -333,7 +333,7 @@ def over_to(node: LoneNode, key: bytes, record: bytes = RECORD, round: int = 0) 
 
 
 def test_the_owner_acknowledges_only_after_an_fsync() -> None:
-    store = Synced()
+    store = SyncTrackingStore()
     node = NodeOfFive(store=store)
 
     effects = node.receive(node.fallbacks[0], over_to(node, node.key))
@@ -376,7 +376,7 @@ def test_a_non_owner_does_not_store_a_replica() -> None:
 
 
 def test_a_hint_is_kept_while_all_owners_of_its_key_are_removed():
-    node = holding()
+    node = fallback_with_hints()
     remaining = "".join(name for name in "bcde" if name not in node.others)
 
     node.step(ViewChanged(view(others=remaining, layout=node.view.layout, number=2)))

@@ -40,7 +40,7 @@ def topology(*members: tuple[str, MemberState], **constants: int) -> Topology:
     return Topology(bytes(16), "cluster", "b", replace(CONSTANTS, **constants), views, LAYOUT, 1, 1)
 
 
-def asked_at(node: Discovery, until_ms: int, every_ms: int = 50) -> list[int]:
+def query_times(node: Discovery, until_ms: int, every_ms: int = 50) -> list[int]:
     return [
         now_ms
         for now_ms in range(0, until_ms, every_ms)
@@ -49,7 +49,7 @@ def asked_at(node: Discovery, until_ms: int, every_ms: int = 50) -> list[int]:
 
 
 def test_seeds_are_queried_immediately_and_then_with_capped_backoff() -> None:
-    times = asked_at(discovery("s:1"), 10_000)
+    times = query_times(discovery("s:1"), 10_000)
 
     assert times == [0, 100, 300, 700, 1500, 3100, 4700, 6300, 7900, 9500]
 

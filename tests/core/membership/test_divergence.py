@@ -26,7 +26,7 @@ BUCKETS_DIFFER = LogEvent("buckets.differ", {**FIELDS, "remedy": BUCKETS_REMEDY}
 VIEWS_DIFFER = LogEvent("views.differ", {**FIELDS, "remedy": VIEWS_REMEDY}, "warning")
 
 
-class WithB(LoneMembership):
+class MembershipWithPeer(LoneMembership):
     """A membership that includes member `b`."""
 
     def __init__(self, buckets_digest: int = MINE) -> None:
@@ -81,7 +81,7 @@ def test_the_end_of_a_persistent_difference_is_logged() -> None:
 
 
 def test_a_persistently_different_member_table_is_flagged_in_the_view() -> None:
-    a = WithB()
+    a = MembershipWithPeer()
 
     told: list[MembershipEffect] = []
     for _ in range(0, VIEWS_GRACE_MS + 1, 200):
@@ -107,7 +107,7 @@ def test_a_notice_names_members_with_a_divergent_view() -> None:
 
 
 def test_a_heartbeat_carries_the_bucket_table_digest() -> None:
-    a = WithB()
+    a = MembershipWithPeer()
     a.ms += 1_000
 
     told = [effect.message for effect in a.step(Tick()) if isinstance(effect, Publish)]
@@ -116,7 +116,7 @@ def test_a_heartbeat_carries_the_bucket_table_digest() -> None:
 
 
 def test_a_member_with_other_buckets_is_logged_once_and_flagged_in_the_view() -> None:
-    a = WithB()
+    a = MembershipWithPeer()
 
     first, second = a.hears_of_buckets(OTHER), a.hears_of_buckets(OTHER)
 
@@ -126,7 +126,7 @@ def test_a_member_with_other_buckets_is_logged_once_and_flagged_in_the_view() ->
 
 
 def test_a_restart_with_matching_buckets_clears_the_flag() -> None:
-    a = WithB()
+    a = MembershipWithPeer()
     a.hears_of_buckets(OTHER)
 
     a.joins(2)
@@ -138,13 +138,13 @@ def test_a_restart_with_matching_buckets_clears_the_flag() -> None:
 
 @pytest.mark.parametrize(("mine", "theirs"), [(MINE, MINE), (MINE, UNKNOWN), (UNKNOWN, OTHER)])
 def test_equal_or_unknown_bucket_digests_are_not_a_difference(mine: int, theirs: int) -> None:
-    a = WithB(mine)
+    a = MembershipWithPeer(mine)
 
     assert a.hears_of_buckets(theirs) == []
 
 
 def test_the_bucket_digest_of_an_earlier_process_is_ignored() -> None:
-    a = WithB()
+    a = MembershipWithPeer()
     a.joins(2)
     a.hears_of_buckets(MINE, generation=2)
 

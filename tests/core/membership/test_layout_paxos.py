@@ -230,7 +230,7 @@ def test_owners_agree_after_two_of_three_have_lost_their_disks_one_after_the_oth
     assert {voters.number(name) for name in "abc"} == {2}
 
 
-def talk_without_gossip(voters, *groups):
+def deliver_without_gossip(voters, *groups):
     """Deliver only Paxos messages, in order, within each group in turn."""
     for names in groups:
         while mail := next((each for each in voters.on_the_way if {*each[:2]} <= {*names}), None):
@@ -252,7 +252,7 @@ def test_a_promise_that_was_lost_with_a_disk_does_not_count(forgets):
     voters.talk("bcde")
 
     voters.propose("d")
-    talk_without_gossip(voters, "bde", "ac", "ace")
+    deliver_without_gossip(voters, "bde", "ac", "ace")
 
     assert voters.number("a") == voters.number("d") == 2
     assert len(voters.decided[2]) == 1
@@ -267,11 +267,11 @@ def test_a_replaced_voter_that_still_runs_does_not_count():
     )
     voters.talk("bcde")
     voters.propose("d")
-    talk_without_gossip(voters, "bde")
+    deliver_without_gossip(voters, "bde")
 
     voters.clusters["b"], voters.agreements["b"] = old
     for _ in range(3):
         voters.propose("a")
-        talk_without_gossip(voters, "abc")
+        deliver_without_gossip(voters, "abc")
 
     assert (voters.number("a"), len(voters.decided[2])) == (1, 1)

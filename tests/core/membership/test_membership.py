@@ -187,12 +187,12 @@ def test_only_the_deciding_node_announces_a_layout() -> None:
     joined = LoneMembership(seeds=("s:1",))
     joined.step(SeedResponded("s:1", cluster_with_data("b", "c", "d")))
 
-    assert layouts_told(a)[-1] == own == numbered(layout_of([a.id, "b"]), 2)
+    assert gossiped_layouts(a)[-1] == own == numbered(layout_of([a.id, "b"]), 2)
     assert a.view.layout.number == 4
-    assert layouts_told(restarted) == layouts_told(joined) == []
+    assert gossiped_layouts(restarted) == gossiped_layouts(joined) == []
 
 
-def layouts_told(node: LoneMembership) -> list[Layout]:
+def gossiped_layouts(node: LoneMembership) -> list[Layout]:
     """Return the layouts published in rumors."""
     rumors = [effect.message for effect in node.effects if isinstance(effect, Publish)]
     return [rumor.layout for rumor in rumors if isinstance(rumor, Rumor) and rumor.layout]

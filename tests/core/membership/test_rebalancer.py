@@ -15,7 +15,7 @@ from zdynamo.protocol.peer import Ping, Pong, Table
 STEP_MS = 50
 
 
-class Founder(LoneMembership):
+class BootstrapNode(LoneMembership):
     """Node `a`, the sole owner, and the only voter until reads move to other members."""
 
     def run(self, for_ms: int, *alive: str, lacking: int = 0, left: int = 0) -> None:
@@ -50,7 +50,7 @@ class Founder(LoneMembership):
 
 
 def test_consecutive_joins_are_combined_into_one_change() -> None:
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"))
     a.run(STABLE_MS // 2, "b")
     a.rumor(member("c"))
@@ -64,7 +64,7 @@ def test_consecutive_joins_are_combined_into_one_change() -> None:
 
 
 def test_a_member_with_pending_cleanup_receives_no_partitions_yet() -> None:
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"))
 
     a.run(3 * STABLE_MS, "b", left=1)
@@ -75,7 +75,7 @@ def test_a_member_with_pending_cleanup_receives_no_partitions_yet() -> None:
 
 
 def test_reads_move_when_the_new_owners_have_all_records() -> None:
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"))
 
     a.run(5 * STABLE_MS, "b", lacking=1)
@@ -86,7 +86,7 @@ def test_reads_move_when_the_new_owners_have_all_records() -> None:
 
 
 def test_a_change_is_rolled_back_when_a_receiver_stays_down() -> None:
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"))
     a.run(3 * STABLE_MS, "b", lacking=1)
 
@@ -97,7 +97,7 @@ def test_a_change_is_rolled_back_when_a_receiver_stays_down() -> None:
 
 
 def test_other_receivers_continue_when_one_stays_down() -> None:
-    a = Founder(n=1)
+    a = BootstrapNode(n=1)
     a.rumor(member("b"), member("c"))
     a.run(3 * STABLE_MS, "b", "c", lacking=1)
     before = {owner for owners in a.view.layout.other_owners for owner in owners}
@@ -109,7 +109,7 @@ def test_other_receivers_continue_when_one_stays_down() -> None:
 
 
 def test_a_down_member_receives_no_partitions() -> None:
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"))
 
     a.run(10 * STABLE_MS)
@@ -118,7 +118,7 @@ def test_a_down_member_receives_no_partitions() -> None:
 
 
 def test_a_change_survives_a_short_outage_of_a_receiver() -> None:
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"), member("c"))
     a.run(3 * STABLE_MS, "b", "c", lacking=1)
 
@@ -128,7 +128,7 @@ def test_a_change_survives_a_short_outage_of_a_receiver() -> None:
 
 
 def test_a_change_is_rolled_back_immediately_if_a_down_receiver_blocks_writes() -> None:
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"))
     a.run(3 * STABLE_MS, "b", lacking=1)
 
@@ -139,7 +139,7 @@ def test_a_change_is_rolled_back_immediately_if_a_down_receiver_blocks_writes() 
 
 def test_a_member_with_a_zero_share_triggers_no_layout_change() -> None:
     """For example, the last member with weights of 1000, 1000, 1000 and 1."""
-    a = Founder(partitions=1, n=1)
+    a = BootstrapNode(partitions=1, n=1)
     a.rumor(member("b"))
 
     a.run(10 * STABLE_MS, "b")
@@ -152,7 +152,7 @@ def test_old_owners_receive_writes_until_those_with_the_old_layout_cannot_form_a
     leaving = with_reads_moved(layout_changing("abc", "abcd"))
     constants = Constants(PARTITIONS, 3, HASH_VERSION, 1)
     records = tuple(member(node) for node in "bcd")
-    a = Founder(SavedMembership("a", "cluster", 1, constants, records, leaving), seeds=("s:1",))
+    a = BootstrapNode(SavedMembership("a", "cluster", 1, constants, records, leaving), seeds=("s:1",))
 
     a.run(5 * STABLE_MS, "d")
     early = a.proposed
@@ -165,7 +165,7 @@ def test_a_member_announces_that_it_has_left_before_it_exits() -> None:
     """Otherwise its peers would wait for it indefinitely."""
     constants = Constants(PARTITIONS, 3, HASH_VERSION, 1)
     records = (member("a", status="leaving"), *(member(node) for node in "bcd"))
-    a = Founder(SavedMembership("a", "cluster", 1, constants, records, layout_of("bcd")), seeds=("s:1",))
+    a = BootstrapNode(SavedMembership("a", "cluster", 1, constants, records, layout_of("bcd")), seeds=("s:1",))
 
     a.run(5_000, *"bcd")
 
@@ -185,7 +185,7 @@ def test_a_node_does_not_busy_loop_while_others_drive_a_change() -> None:
     saved = SavedMembership(
         "z", "cluster", 1, Constants(16, 3, HASH_VERSION, 1), records, layout_changing("bcz", "bcdz")
     )
-    z = Founder(saved, seeds=("s:1",))
+    z = BootstrapNode(saved, seeds=("s:1",))
     z.run(1_000, *"bcd")
 
     wakings, end_ms = 0, z.ms + 1_000
@@ -199,7 +199,7 @@ def test_a_node_does_not_busy_loop_while_others_drive_a_change() -> None:
 
 def test_an_implausibly_high_ballot_is_ignored() -> None:
     """A higher ballot could not be encoded."""
-    a = Founder()
+    a = BootstrapNode()
     a.rumor(member("b"))
 
     a.receive("b", LayoutPrepare(2, Ballot(2**64 - 1, "b")))

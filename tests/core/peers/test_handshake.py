@@ -17,7 +17,7 @@ from zdynamo.protocol.peer import Frame, Hello, IndirectPong, PeerMessage, Ping,
 
 
 @dataclass
-class Heard:
+class HandshakeNode:
     """A node to which the test delivers arbitrary frames."""
 
     node: LoneNode
@@ -34,19 +34,19 @@ class Heard:
         return self.node.step(FromPeer(Frame(cluster, sender, generation, to, to_generation, messages)))
 
 
-def silent_node() -> Heard:
+def silent_node() -> HandshakeNode:
     """Return a node that sent its Hellos long ago and has received none."""
     node = LoneNode(view(me="a", others=""))
     node.view = view()
     node.step(ViewChanged(node.view))
     node.monotonic_ms += HELLO_EVERY_MS
-    return Heard(node)
+    return HandshakeNode(node)
 
 
-def acquainted_node() -> Heard:
+def acquainted_node() -> HandshakeNode:
     node = LoneNode()
     node.monotonic_ms += HELLO_EVERY_MS
-    return Heard(node)
+    return HandshakeNode(node)
 
 
 def hello(node: LoneNode, peer: str = "b", generation: int = 1, **fields: object) -> Hello:
@@ -322,6 +322,6 @@ def test_a_forged_hello_from_a_later_generation_does_not_lock_out_the_real_peer(
     )
     node.step(ViewChanged(replace(node.view, number=2, members=members)))
 
-    Heard(node).frame(replace(node.hello("b"), member=member("b", **forged)), generation=forged["generation"])
+    HandshakeNode(node).frame(replace(node.hello("b"), member=member("b", **forged)), generation=forged["generation"])
 
-    assert sent(Heard(node).frame(Ping(5)), Pong) == [("b", Pong(5))]
+    assert sent(HandshakeNode(node).frame(Ping(5)), Pong) == [("b", Pong(5))]

@@ -8,7 +8,7 @@ from zdynamo.protocol.peer import FetchReplica, PeerMessage, Ping, ReplicaFetche
 TIMEOUT_MS = 100
 
 
-def told(knows: PeerTimeouts, peer: str, *took_ms: int) -> None:
+def report_latency(knows: PeerTimeouts, peer: str, *took_ms: int) -> None:
     """Report latencies as a coordinator does: only those above `quick_ms`."""
     for took in took_ms:
         if took > knows.quick_ms:
@@ -24,7 +24,7 @@ def test_a_new_peer_has_the_configured_timeout() -> None:
 def test_fast_responses_are_not_tracked() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
-    told(knows, "b", *range(TIMEOUT_MS // 2 + 1))
+    report_latency(knows, "b", *range(TIMEOUT_MS // 2 + 1))
 
     assert (knows.timeout_ms(("b",), 0), knows._slowest_ms) == (TIMEOUT_MS, {})
 
@@ -32,7 +32,7 @@ def test_fast_responses_are_not_tracked() -> None:
 def test_the_timeout_of_a_slow_peer_is_twice_its_latency() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
-    told(knows, "b", 180)
+    report_latency(knows, "b", 180)
 
     assert knows.timeout_ms(("b",), 0) == 360
     assert knows.timeout_ms(("c",), 0) == TIMEOUT_MS
@@ -42,18 +42,18 @@ def test_the_timeout_of_a_slow_peer_is_twice_its_latency() -> None:
 def test_the_timeout_is_capped() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
-    told(knows, "b", 60_000)
+    report_latency(knows, "b", 60_000)
 
     assert knows.timeout_ms(("b",), 0) == SLOWEST * TIMEOUT_MS
 
 
 def test_the_timeout_decays_when_a_peer_is_fast_again() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
-    told(knows, "b", 400)
+    report_latency(knows, "b", 400)
 
     waits = []
     for _ in range(300):
-        told(knows, "b", 5)
+        report_latency(knows, "b", 5)
         waits.append(knows.timeout_ms(("b",), 0))
 
     assert waits == sorted(waits, reverse=True)
@@ -63,9 +63,9 @@ def test_the_timeout_decays_when_a_peer_is_fast_again() -> None:
 
 def test_timeouts_are_per_peer() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
-    told(knows, "b", 400)
+    report_latency(knows, "b", 400)
 
-    told(knows, "c", *(5 for _ in range(300)))
+    report_latency(knows, "c", *(5 for _ in range(300)))
 
     assert knows.timeout_ms(("b",), 0) == 800
     assert knows.timeout_ms(("c",), 0) == TIMEOUT_MS

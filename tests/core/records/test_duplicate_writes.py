@@ -18,7 +18,7 @@ def record_of(effects: list[object]) -> bytes:
     return sent(effects, StoreReplica)[0][1].record  # type: ignore[attr-defined, arg-type, no-any-return]
 
 
-def hidden_twin() -> bytes:
+def unreplicated_duplicate() -> bytes:
     """Return the record of a coordinator that crashed before replicating it."""
     return record_of(LoneNode(view(me="b", others="ac")).submit(put(1, KEY, w=1)))
 
@@ -29,7 +29,7 @@ def shown(node: LoneNode) -> set[bytes]:
     return {sibling.value for sibling in answer.siblings} if isinstance(answer, Found) else set()
 
 
-def hears_of(node: LoneNode, record: bytes) -> None:
+def replicate(node: LoneNode, record: bytes) -> None:
     (effect,) = node.receive("b", StoreReplica(7, 1000, 1, 0, node.key(KEY), record))
     assert isinstance(effect.message, ReplicaStored)  # type: ignore[union-attr]
 
@@ -59,26 +59,26 @@ def overwrite_what_was_read(node: LoneNode) -> None:
     ],
 )
 def test_a_late_duplicate_is_not_visible(later: list[Callable[[LoneNode], None]], left: set[bytes]) -> None:
-    twin, node = hidden_twin(), LoneNode()
+    twin, node = unreplicated_duplicate(), LoneNode()
     node.submit(put(1, KEY, attempt=2, w=1))
     for step in later:
         step(node)
         node.monotonic_ms += 1
 
-    hears_of(node, twin)
+    replicate(node, twin)
 
     assert shown(node) == left
 
 
 def test_a_duplicate_stays_hidden_after_a_delete_through_a_lagging_coordinator() -> None:
     """The coordinator of the delete reads the value from another replica."""
-    twin, node, other = hidden_twin(), LoneNode(), LoneNode(view(me="c", others="ab"))
+    twin, node, other = unreplicated_duplicate(), LoneNode(), LoneNode(view(me="c", others="ab"))
     second = record_of(other.submit(put(1, KEY, attempt=2, w=1)))
     begun = node.submit(delete(2, KEY, w=1))
     number = sent(begun, FetchReplica)[0][1].request  # type: ignore[attr-defined]
     node.receive("c", ReplicaFetched(number, True, 0, second))
 
-    hears_of(node, twin)
+    replicate(node, twin)
 
     assert shown(node) == set()
 
@@ -98,16 +98,16 @@ def test_a_value_from_another_request_is_a_sibling() -> None:
     node.submit(put(1, KEY, attempt=2, w=1))
     remove(node)
 
-    hears_of(node, twin)
+    replicate(node, twin)
 
     assert shown(node) == {b"other"}
 
 
 def test_a_record_with_only_a_duplicate_left_is_dead() -> None:
-    twin, node = hidden_twin(), LoneNode()
+    twin, node = unreplicated_duplicate(), LoneNode()
     node.submit(put(1, KEY, attempt=2, w=1))
     remove(node)
-    hears_of(node, twin)
+    replicate(node, twin)
 
     assert isinstance(responses(node.submit(get(99, KEY, r=1)))[0], Absent)
     entries = list(node.node.replica.tombstones.entries(partition_of_storage_key(node.key(KEY)), b""))
@@ -132,7 +132,7 @@ def test_a_delete_reads_from_settled_owners() -> None:
     begun = node.submit(delete(next(numbers), KEY))
     number = sent(begun, FetchReplica)[0][1].request  # type: ignore[attr-defined]
 
-    unsure = node.receive("b", ReplicaFetched(number, False, 0, hidden_twin()))
+    unsure = node.receive("b", ReplicaFetched(number, False, 0, unreplicated_duplicate()))
     sure = node.receive("c", ReplicaFetched(number, True, 0, b""))
 
     assert sent(unsure, StoreReplica) == []

@@ -150,14 +150,14 @@ def test_the_first_hint_wakes_the_replay() -> None:
 # At a node
 
 
-def hold(node: NodeOfFive, *targets: str, number: int = 7, round: int = 0) -> StoreHint:
+def hint_message(node: NodeOfFive, *targets: str, number: int = 7, round: int = 0) -> StoreHint:
     return StoreHint(number, 1000, 1, round, node.key, RECORD, targets)
 
 
 def test_a_fallback_stores_the_record_and_a_hint_for_its_owner() -> None:
     node = NodeOfFive(owning=False)
 
-    effects = node.receive("b", hold(node, node.others[1]))
+    effects = node.receive("b", hint_message(node, node.others[1]))
 
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(7))]
     assert node.store.get(node.key) == bytes(8) + RECORD
@@ -168,7 +168,7 @@ def test_a_hint_without_targets_is_rejected() -> None:
     node = NodeOfFive(owning=False)
 
     for targets in ((), ("a",), ("nobody",), (node.fallbacks[0],), ("",)):
-        effects = node.receive("b", hold(node, *targets))
+        effects = node.receive("b", hint_message(node, *targets))
 
         assert effects == [Send("b", ReplicaRefused(7, "limit"))]
     assert (node.store.get(node.key), node.hint_backlog) == (None, {})
@@ -177,7 +177,7 @@ def test_a_hint_without_targets_is_rejected() -> None:
 def test_only_owners_can_be_hint_targets() -> None:
     node = NodeOfFive(owning=False)
 
-    node.receive("b", hold(node, "a", "nobody", node.fallbacks[0], node.others[0], node.others[0]))
+    node.receive("b", hint_message(node, "a", "nobody", node.fallbacks[0], node.others[0], node.others[0]))
 
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
 
@@ -185,7 +185,7 @@ def test_only_owners_can_be_hint_targets() -> None:
 def test_a_rejected_hint_is_not_acknowledged() -> None:
     node = NodeOfFive(owning=False, limits=NodeLimits(hint_count_max=0))
 
-    effects = node.receive("b", hold(node, node.others[0]))
+    effects = node.receive("b", hint_message(node, node.others[0]))
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "limit"))]
     assert sent(effects, ReplicaStored) == []
@@ -198,7 +198,7 @@ def test_a_hint_stored_for_one_of_two_targets_is_acknowledged_and_delivered() ->
     full, other = node.others[:2]
     node.store_hint(full, key=node.more_keys(1)[0])
 
-    effects = node.receive("b", hold(node, full, other))
+    effects = node.receive("b", hint_message(node, full, other))
 
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(7))]
     assert node.node.replica.hints.targets_of(node.key) == [other]
@@ -208,7 +208,7 @@ def test_a_record_that_is_refused_leaves_no_hint() -> None:
     node = NodeOfFive(owning=False)
     node.node.replica.partitions[node.partition].begin_round(2)
 
-    effects = node.receive("b", hold(node, node.others[0]))
+    effects = node.receive("b", hint_message(node, node.others[0]))
 
     assert sent(effects, ReplicaRefused) == [("b", ReplicaRefused(7, "stale round", 2))]
     assert (node.store.get(node.key), node.hint_backlog) == (None, {})
@@ -217,7 +217,7 @@ def test_a_record_that_is_refused_leaves_no_hint() -> None:
 def test_an_owner_stores_a_hinted_write_as_a_replica() -> None:
     node = NodeOfFive()
 
-    effects = node.receive("b", hold(node, "a"))
+    effects = node.receive("b", hint_message(node, "a"))
 
     assert sent(effects, ReplicaStored) == [("b", ReplicaStored(7))]
     assert (node.store.get(node.key), node.hint_backlog) == (bytes(8) + RECORD, {})

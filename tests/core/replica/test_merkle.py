@@ -25,7 +25,7 @@ from zdynamo.storage.memory import MemoryStore
 KEYS = [storage_key(b"default", b"%d" % number, PARTITIONS) for number in range(40)]
 
 
-class Copies:
+class ReplicaWithTrees:
     """A replica store and its trees, without a node."""
 
     def __init__(self, store: MemoryStore | None = None, owned: range = range(PARTITIONS)) -> None:
@@ -48,9 +48,9 @@ class Copies:
     def merge(self, key: bytes, record: bytes) -> None:
         assert isinstance(self.replica.merge(0, key, record, 0), ReplicaStored)
 
-    def restart(self) -> "Copies":
+    def restart(self) -> "ReplicaWithTrees":
         """Restart from the committed state."""
-        return Copies(self.store)
+        return ReplicaWithTrees(self.store)
 
     def build(self) -> None:
         while self.replica.trees.waiting:
@@ -82,36 +82,36 @@ class Copies:
         return all(array("Q", self.tree(at).encoded) == self.counted(at) for at in range(PARTITIONS))
 
 
-def do_put(copies: Copies, key: bytes, number: int) -> None:
+def do_put(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
     held = copies.replica.load(key)
     copies.replica.stage(key, 1, decode_record(record(counter=number)), held)
 
 
-def do_merge(copies: Copies, key: bytes, number: int) -> None:
+def do_merge(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
     copies.merge(key, record(counter=number, actor=number % 3 + 1))
 
 
-def do_delete(copies: Copies, key: bytes, number: int) -> None:
+def do_delete(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
     copies.merge(key, record(counter=number, tombstone=True))
 
 
-def do_drop(copies: Copies, key: bytes, number: int) -> None:
+def do_drop(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
     copies.replica.drop(key)
 
 
-def do_commit(copies: Copies, key: bytes, number: int) -> None:
+def do_commit(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
     copies.store.commit()
 
 
-def do_build(copies: Copies, key: bytes, number: int) -> None:
+def do_build(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
     copies.replica.trees.build(records_max=number % 4 + 1)
 
 
-def do_quarantine(copies: Copies, key: bytes, number: int) -> None:
+def do_quarantine(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
     copies.replica.partitions.of(key).quarantine(number, "an old copy")
 
 
-Deed = Callable[[Copies, bytes, int], None]
+Deed = Callable[[ReplicaWithTrees, bytes, int], None]
 DEEDS: list[Deed] = [do_put, do_merge, do_delete, do_drop, do_commit, do_build, do_build, do_quarantine]
 STEPS = st.lists(st.tuples(st.sampled_from(DEEDS), st.sampled_from(KEYS), st.integers(1, 50)), max_size=60)
 
@@ -121,7 +121,7 @@ STEPS = st.lists(st.tuples(st.sampled_from(DEEDS), st.sampled_from(KEYS), st.int
 def test_trees_match_the_store_despite_changes_during_the_build(
     before: list[tuple[Deed, bytes, int]], after: list[tuple[Deed, bytes, int]]
 ) -> None:
-    first = Copies()
+    first = ReplicaWithTrees()
     for deed, key, number in before:
         deed(first, key, number)
     first_is_right = first.is_right
@@ -137,7 +137,7 @@ def test_trees_match_the_store_despite_changes_during_the_build(
 
 
 def test_equal_copies_have_equal_trees_in_whatever_order_they_were_written() -> None:
-    one, other = Copies(), Copies()
+    one, other = ReplicaWithTrees(), ReplicaWithTrees()
 
     for number, key in enumerate(KEYS):
         one.merge(key, record(counter=number + 1))
@@ -148,7 +148,7 @@ def test_equal_copies_have_equal_trees_in_whatever_order_they_were_written() -> 
 
 
 def test_a_difference_is_found_at_its_leaf() -> None:
-    one, other = Copies(), Copies()
+    one, other = ReplicaWithTrees(), ReplicaWithTrees()
     for copies in (one, other):
         copies.merge(KEYS[0], record())
 
@@ -160,7 +160,7 @@ def test_a_difference_is_found_at_its_leaf() -> None:
 
 
 def test_the_same_record_under_two_keys_counts_twice() -> None:
-    copies = Copies()
+    copies = ReplicaWithTrees()
 
     copies.merge(KEYS[0], record())
     copies.merge(KEYS[1], record())
@@ -171,11 +171,11 @@ def test_the_same_record_under_two_keys_counts_twice() -> None:
 
 @pytest.mark.parametrize("leaves", [b"", bytes(8), bytes(8 * leaves_of(PARTITIONS) + 1)])
 def test_an_invalid_tree_has_no_differing_leaves(leaves: bytes) -> None:
-    assert Copies().tree(0).differing(leaves) is None
+    assert ReplicaWithTrees().tree(0).differing(leaves) is None
 
 
 def test_tombstones_are_not_hashed() -> None:
-    copies = Copies()
+    copies = ReplicaWithTrees()
     empty = copies.tree_of(KEYS[0]).root
     copies.merge(KEYS[0], record())
 
@@ -185,7 +185,7 @@ def test_tombstones_are_not_hashed() -> None:
 
 
 def test_an_expired_value_counts_until_it_is_removed() -> None:
-    copies = Copies()
+    copies = ReplicaWithTrees()
     empty = copies.tree_of(KEYS[0]).root
 
     copies.merge(KEYS[0], record(expires_ms=1))
@@ -197,11 +197,11 @@ def test_an_expired_value_counts_until_it_is_removed() -> None:
 
 
 def test_an_empty_store_has_its_trees_immediately() -> None:
-    assert Copies().replica.trees.waiting == 0
+    assert ReplicaWithTrees().replica.trees.waiting == 0
 
 
 def test_after_a_start_there_is_no_root_until_all_is_scanned() -> None:
-    first = Copies()
+    first = ReplicaWithTrees()
     for key in KEYS:
         first.merge(key, record())
     first.store.commit()
@@ -215,7 +215,7 @@ def test_after_a_start_there_is_no_root_until_all_is_scanned() -> None:
 
 
 def test_writes_staged_before_the_tree_existed_are_hashed() -> None:
-    copies = Copies(owned=range(0))
+    copies = ReplicaWithTrees(owned=range(0))
     copies.merge(KEYS[0], record())
 
     copies.own(range(PARTITIONS))
@@ -226,7 +226,7 @@ def test_writes_staged_before_the_tree_existed_are_hashed() -> None:
 
 
 def test_only_owned_partitions_have_trees() -> None:
-    copies = Copies(owned=range(4))
+    copies = ReplicaWithTrees(owned=range(4))
 
     copies.own(range(2, 6))
 
@@ -235,7 +235,7 @@ def test_only_owned_partitions_have_trees() -> None:
 
 
 def test_losing_a_partition_cancels_its_tree_build() -> None:
-    first = Copies()
+    first = ReplicaWithTrees()
     first.merge(KEYS[0], record())
     first.store.commit()
     second = first.restart()
@@ -246,7 +246,7 @@ def test_losing_a_partition_cancels_its_tree_build() -> None:
 
 
 def test_a_regained_partition_hashes_remaining_records_even_if_the_store_started_empty() -> None:
-    copies = Copies()
+    copies = ReplicaWithTrees()
     for key in KEYS:
         copies.merge(key, record())
 
@@ -266,10 +266,10 @@ def test_trees_of_all_partitions_take_4_mib_at_most(partitions: int) -> None:
 
 
 def test_a_record_staged_under_a_new_key_is_hashed() -> None:
-    copies = Copies()
+    copies = ReplicaWithTrees()
 
     copies.replica.stage(KEYS[0], 1, decode_record(record()), NO_COPY)
     copies.replica.drop(KEYS[0])
 
-    assert copies.tree_of(KEYS[0]).root == Copies().tree(0).root
+    assert copies.tree_of(KEYS[0]).root == ReplicaWithTrees().tree(0).root
     assert copies.replica.load(KEYS[0]).record is EMPTY

@@ -143,7 +143,7 @@ def test_each_member_shares_partitions_with_all_others() -> None:
         assert max(count for other, count in shares.items() if other != member.id) < 2.5 * 2 * 77 / 9
 
 
-def dues_of(*given: tuple[str, int]) -> list[int]:
+def shares_of(*given: tuple[str, int]) -> list[int]:
     """Return each member's target share for three replicas, in the order given."""
     of = members(*given)
     by_id = {member.id: due for member, due in zip(of, target_shares(of, 240, 3), strict=True)}
@@ -151,16 +151,16 @@ def dues_of(*given: tuple[str, int]) -> list[int]:
 
 
 def test_shares_follow_weights() -> None:
-    assert dues_of(("", 1), ("", 1), ("", 2), ("", 2), ("", 3)) == [80, 80, 160, 160, 240]
+    assert shares_of(("", 1), ("", 1), ("", 2), ("", 2), ("", 3)) == [80, 80, 160, 160, 240]
 
 
 def test_a_member_share_is_capped_at_one_replica_per_partition() -> None:
-    assert dues_of(("", 100), ("", 1), ("", 1), ("", 2)) == [240, 120, 120, 240]
+    assert shares_of(("", 100), ("", 1), ("", 1), ("", 2)) == [240, 120, 120, 240]
 
 
 def test_with_enough_zones_a_zone_share_is_capped_at_one_replica_per_partition() -> None:
-    assert dues_of(("x", 1), ("x", 1), ("x", 1), ("y", 1), ("z", 1)) == [80, 80, 80, 240, 240]
+    assert shares_of(("x", 1), ("x", 1), ("x", 1), ("y", 1), ("z", 1)) == [80, 80, 80, 240, 240]
 
 
 def test_with_fewer_zones_than_replicas_each_zone_gets_every_partition() -> None:
-    assert dues_of(("x", 1), ("y", 1), ("y", 1), ("y", 1), ("y", 1)) == [240, 120, 120, 120, 120]
+    assert shares_of(("x", 1), ("y", 1), ("y", 1), ("y", 1), ("y", 1)) == [240, 120, 120, 120, 120]

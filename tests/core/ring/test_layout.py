@@ -117,12 +117,12 @@ def test_a_layout_round_trips(layout: Layout) -> None:
     assert is_valid_layout(read, CONSTANTS)
 
 
-def owned(*last: int) -> Layout:
+def with_owners(*last: int) -> Layout:
     """Return the first layout with different owners for the last partition."""
     return build_layout(1, "rest", FIRST.members, (*PLACES[:-1], last))
 
 
-def taken(*last: int) -> Layout:
+def with_incoming_owners(*last: int) -> Layout:
     """Return a layout with these incoming owners for the last partition."""
     return build_layout(2, "taking", FIRST.members, PLACES, ((), (), (), last))
 
@@ -138,17 +138,17 @@ def taken(*last: int) -> Layout:
         build_layout(1, "rest", (A, A, C), PLACES),
         build_layout(1, "rest", (replace(A, weight=0), B, C), PLACES),
         build_layout(1, "rest", FIRST.members, PLACES[:-1]),
-        owned(),
-        owned(0, 1, 2),
-        owned(0, 0),
-        owned(0, 3),
-        owned(0, -1),
+        with_owners(),
+        with_owners(0, 1, 2),
+        with_owners(0, 0),
+        with_owners(0, 3),
+        with_owners(0, -1),
         build_layout(2, "rest", FIRST.members, PLACES, ((), (), (), (0, 1))),
         build_layout(2, "taking", FIRST.members, PLACES),
         build_layout(2, "taking", FIRST.members, PLACES, ((0, 1),)),
-        taken(0, 1, 2),
-        taken(0, 0),
-        taken(0, 3),
+        with_incoming_owners(0, 1, 2),
+        with_incoming_owners(0, 0),
+        with_incoming_owners(0, 3),
     ],
     ids=[
         "number", "digest", "step", "number 0", "order", "twice", "weight", "partitions", "no owner", "copies",

@@ -55,7 +55,7 @@ def by_peer(effects: list[Effect]) -> list[Effect]:
     return sorted(effects, key=lambda effect: effect.to if isinstance(effect, Send) else "")
 
 
-def asked(node: LoneNode) -> ReapAsk:
+def start_pass(node: LoneNode) -> ReapAsk:
     """Wait for the next pass, and return its first request."""
     effects = by_peer(until_next_pass(node))
     assert [type(effect.message) for effect in effects if isinstance(effect, Send)] == [ReapAsk, ReapAsk]
@@ -65,7 +65,7 @@ def asked(node: LoneNode) -> ReapAsk:
     return ask.message
 
 
-def both_say(node: LoneNode, message: PeerMessage) -> list[Effect]:
+def both_respond(node: LoneNode, message: PeerMessage) -> list[Effect]:
     """Deliver a response from b, which must have no effect, and then from c. Return the effects."""
     assert node.receive("b", message) == []
     return by_peer(node.receive("c", message))
@@ -77,10 +77,10 @@ def held_by(ask: ReapAsk, *, round: int = 0, blocked: str = "", differs: tuple[i
 
 def proven(node: LoneNode) -> int:
     """Lead a pass up to the removal request, and return the pass number."""
-    ask = asked(node)
-    both_say(node, held_by(ask))
-    both_say(node, RoundBegun(ask.request, PARTITION, 1, ""))
-    effects = both_say(node, RoundBegun(ask.request, PARTITION, 2, ""))
+    ask = start_pass(node)
+    both_respond(node, held_by(ask))
+    both_respond(node, RoundBegun(ask.request, PARTITION, 1, ""))
+    effects = both_respond(node, RoundBegun(ask.request, PARTITION, 2, ""))
     assert effects == to_others(Reap(ask.request, PARTITION, 1, 2, ask.items))
     return ask.request
 
@@ -89,7 +89,7 @@ def has_copy_and_entry(node: LoneNode, key: bytes = KEY) -> tuple[bool, bool]:
     return node.store.get(key) is not None, node.store.get(INDEX + key) is not None
 
 
-def waits(node: LoneNode, key: bytes = KEY) -> str:
+def blocking_reason(node: LoneNode, key: bytes = KEY) -> str:
     """Return the reason why a dead record has not been reaped."""
     return node.inspect(key).waits.partition("; ")[0]
 
@@ -103,10 +103,10 @@ def test_a_pass_asks_every_other_owner_to_confirm_the_dead_records() -> None:
     keys = keys_of(3)
     node = node_with((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE))
 
-    ask = asked(node)
+    ask = start_pass(node)
 
     assert ask == ReapAsk(ask.request, PARTITION, 1, 0, ((keys[0], digest(TOMBSTONE)), (keys[2], digest(TOMBSTONE))))
-    assert waits(node) == "being proven"
+    assert blocking_reason(node) == "being proven"
 
 
 def test_a_node_reports_the_size_of_its_tombstone_index() -> None:
@@ -114,11 +114,11 @@ def test_a_node_reports_the_size_of_its_tombstone_index() -> None:
     node = node_with((keys[0], TOMBSTONE), (keys[1], VALUE), (keys[2], TOMBSTONE), (keys[3], EXPIRING))
     before = entries(node)
 
-    ask = asked(node)
+    ask = start_pass(node)
     meanwhile = entries(node)
     for answer in (held_by(ask), *(RoundBegun(ask.request, PARTITION, round, "") for round in (1, 2))):
-        both_say(node, answer)
-    both_say(node, Reaped(ask.request, PARTITION, ()))
+        both_respond(node, answer)
+    both_respond(node, Reaped(ask.request, PARTITION, ()))
     until_next_pass(node, 30_000)
     after = entries(node)
 
@@ -127,15 +127,15 @@ def test_a_node_reports_the_size_of_its_tombstone_index() -> None:
 
 def test_removal_follows_two_consecutive_round_increments() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
 
-    first = both_say(node, held_by(ask))
+    first = both_respond(node, held_by(ask))
     in_first = node_round(node)
-    second = both_say(node, RoundBegun(ask.request, PARTITION, 1, ""))
+    second = both_respond(node, RoundBegun(ask.request, PARTITION, 1, ""))
     in_second = node_round(node)
-    reap = both_say(node, RoundBegun(ask.request, PARTITION, 2, ""))
+    reap = both_respond(node, RoundBegun(ask.request, PARTITION, 2, ""))
     before = has_copy_and_entry(node)
-    last = both_say(node, Reaped(ask.request, PARTITION, ()))
+    last = both_respond(node, Reaped(ask.request, PARTITION, ()))
 
     assert first == to_others(BeginRound(ask.request, PARTITION, 1, 1))
     assert second == to_others(BeginRound(ask.request, PARTITION, 1, 2))
@@ -148,13 +148,13 @@ def test_removal_follows_two_consecutive_round_increments() -> None:
 
 def test_a_pass_advances_two_rounds_past_the_highest_owner() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
 
     node.receive("b", held_by(ask, round=1))
     begun = by_peer(node.receive("c", held_by(ask, round=0)))
     node.receive("c", RoundBegun(ask.request, PARTITION, 1, ""))
-    both_say(node, RoundBegun(ask.request, PARTITION, 2, ""))
-    reap = both_say(node, RoundBegun(ask.request, PARTITION, 3, ""))
+    both_respond(node, RoundBegun(ask.request, PARTITION, 2, ""))
+    reap = both_respond(node, RoundBegun(ask.request, PARTITION, 3, ""))
 
     assert begun == [Send("c", BeginRound(ask.request, PARTITION, 1, 1))]
     assert reap == to_others(Reap(ask.request, PARTITION, 1, 3, (ITEM,)))
@@ -162,7 +162,7 @@ def test_a_pass_advances_two_rounds_past_the_highest_owner() -> None:
 
 def test_a_write_from_before_the_removal_is_rejected_and_a_later_one_accepted() -> None:
     node = node_with((KEY, TOMBSTONE))
-    both_say(node, Reaped(proven(node), PARTITION, ()))
+    both_respond(node, Reaped(proven(node), PARTITION, ()))
 
     late = node.receive("b", StoreReplica(9, 1000, 1, 0, KEY, VALUE))
     held = node.store.get(KEY)
@@ -176,13 +176,13 @@ def test_a_write_from_before_the_removal_is_rejected_and_a_later_one_accepted() 
 def test_an_unconfirmed_record_stays_and_the_rest_are_reaped() -> None:
     keys = keys_of(3)
     node = node_with(*((key, TOMBSTONE) for key in keys))
-    ask = asked(node)
+    ask = start_pass(node)
 
     node.receive("b", held_by(ask, differs=(1,)))
     node.receive("c", held_by(ask))
-    both_say(node, RoundBegun(ask.request, PARTITION, 1, ""))
-    reap = both_say(node, RoundBegun(ask.request, PARTITION, 2, ""))
-    both_say(node, Reaped(ask.request, PARTITION, ()))
+    both_respond(node, RoundBegun(ask.request, PARTITION, 1, ""))
+    reap = both_respond(node, RoundBegun(ask.request, PARTITION, 2, ""))
+    both_respond(node, Reaped(ask.request, PARTITION, ()))
 
     assert reap == to_others(Reap(ask.request, PARTITION, 1, 2, (ask.items[0], ask.items[2])))
     assert [has_copy_and_entry(node, key) for key in keys] == [(False, False), (True, True), (False, False)]
@@ -190,14 +190,14 @@ def test_an_unconfirmed_record_stays_and_the_rest_are_reaped() -> None:
 
 def test_no_round_begins_if_an_owner_confirms_no_record() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
 
     node.receive("b", held_by(ask))
     last = node.receive("c", held_by(ask, differs=(0,)))
 
     assert sent(last, BeginRound) == []
     assert has_copy_and_entry(node) == (True, True)
-    assert waits(node) == "1 records are being brought to all owners"
+    assert blocking_reason(node) == "1 records are being brought to all owners"
 
 
 def test_no_pass_starts_while_an_owner_is_down() -> None:
@@ -207,7 +207,7 @@ def test_no_pass_starts_while_an_owner_is_down() -> None:
     effects = until_next_pass(node, 300_000)
 
     assert effects == []
-    assert waits(node) == "b is down"
+    assert blocking_reason(node) == "b is down"
     assert node.node.counters["reap.blocked"] > 5
     assert node.next_due_ms is not None and node.next_due_ms - node.monotonic_ms >= LIMITS.reap_interval_ms
 
@@ -219,7 +219,7 @@ def test_reaping_resumes_when_a_down_owner_returns() -> None:
 
     node.step(ViewChanged(view(number=3)))
 
-    assert asked(node).items == (ITEM,)
+    assert start_pass(node).items == (ITEM,)
 
 
 def test_a_pass_ends_when_an_owner_goes_down_in_the_middle() -> None:
@@ -231,42 +231,42 @@ def test_a_pass_ends_when_an_owner_goes_down_in_the_middle() -> None:
 
     assert last == []
     assert has_copy_and_entry(node) == (True, True)
-    assert waits(node) == "b is down"
+    assert blocking_reason(node) == "b is down"
 
 
 @pytest.mark.parametrize("step", ["ask", "begin"])
 def test_a_pass_ends_when_an_owner_objects(step: str) -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
     answer: PeerMessage = held_by(ask, blocked="is recovering")
     if step == "begin":
-        both_say(node, held_by(ask))
+        both_respond(node, held_by(ask))
         answer = RoundBegun(ask.request, PARTITION, 1, "is recovering")
 
     effects = [node.receive("c", answer), node.receive("b", answer)]
 
     assert effects == [[], []]
     assert has_copy_and_entry(node) == (True, True)
-    assert waits(node) == "c is recovering"
+    assert blocking_reason(node) == "c is recovering"
     assert node.node.counters["reap.blocked"] == 1
 
 
 def test_a_pass_ends_when_an_owner_does_not_answer() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
     node.receive("b", held_by(ask))
 
     effects = until_next_pass(node, ANSWER_MS)
     late = node.receive("c", held_by(ask))
 
     assert (effects, late) == ([], [])
-    assert waits(node) == "c did not answer"
-    assert asked(node).request != ask.request
+    assert blocking_reason(node) == "c did not answer"
+    assert start_pass(node).request != ask.request
 
 
 def test_an_owner_that_answers_twice_counts_once() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
 
     twice = [node.receive("b", held_by(ask)) for _ in range(2)]
     node.receive("c", held_by(ask))
@@ -282,7 +282,7 @@ def test_an_owner_that_answers_twice_counts_once() -> None:
 
 def test_a_leader_two_rounds_behind_detects_its_stale_replica() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
 
     effects = node.receive("b", held_by(ask, round=2))
 
@@ -296,13 +296,13 @@ def test_an_owner_far_behind_ends_the_pass_and_is_sent_the_latest_round(leader: 
     """The leader's own round may be too low to reveal the staleness, and then no pass could complete."""
     node = node_with((KEY, TOMBSTONE))
     node.node.replica.partitions[PARTITION].begin_round(leader)
-    ask = asked(node)
+    ask = start_pass(node)
 
     node.receive("b", held_by(ask, round=latest))
     last = node.receive("c", held_by(ask, round=behind))
 
     assert last == [Send("c", ReapAsk(ask.request, PARTITION, ask.layout, latest, ()))]
-    assert waits(node) == "c is behind the others"
+    assert blocking_reason(node) == "c is behind the others"
 
 
 def test_a_clock_that_jumps_ahead_removes_nothing_that_has_not_expired() -> None:
@@ -330,7 +330,7 @@ def test_a_record_changed_on_the_leader_after_confirmation_stays() -> None:
     number = proven(node)
 
     node.receive("b", StoreReplica(0, 1000, 1, 2, KEY, TOMBSTONE_AND_VALUE))
-    both_say(node, Reaped(number, PARTITION, ()))
+    both_respond(node, Reaped(number, PARTITION, ()))
 
     assert node.store.get(KEY) == bytes(8) + TOMBSTONE_AND_VALUE
 
@@ -349,7 +349,7 @@ def test_an_expired_value_is_proposed_once_it_has_expired_by_every_clock() -> No
     node = node_with((KEY, EXPIRING))
 
     early = until_next_pass(node, EXPIRES_MS + LIMITS.clock_skew_ms - 1 - WALL_MS)
-    ask = asked(node)
+    ask = start_pass(node)
 
     assert early == []
     assert ask.items == ((KEY, digest(EXPIRING)),)
@@ -393,7 +393,7 @@ def test_a_node_without_dead_records_is_idle() -> None:
 
 def test_after_everything_is_removed_there_is_nothing_to_do() -> None:
     node = node_with((KEY, TOMBSTONE))
-    both_say(node, Reaped(proven(node), PARTITION, ()))
+    both_respond(node, Reaped(proven(node), PARTITION, ()))
 
     assert until_next_pass(node, 300_000) == []
     assert node.next_due_ms is None
@@ -404,7 +404,7 @@ def test_dead_records_are_found_after_a_restart() -> None:
 
     restarted = LoneNode(limits=LIMITS, store=node.store)
 
-    assert asked(restarted).items == (ITEM,)
+    assert start_pass(restarted).items == (ITEM,)
 
 
 def test_a_sole_owner_reaps_alone_and_advances_its_rounds() -> None:
@@ -426,9 +426,9 @@ def test_a_pass_is_bounded_in_records_and_the_next_follows_soon() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys))
 
     number = proven(node)
-    both_say(node, Reaped(number, PARTITION, ()))
+    both_respond(node, Reaped(number, PARTITION, ()))
     ended_ms = node.monotonic_ms
-    second = asked(node)
+    second = start_pass(node)
 
     assert [item[0] for item in second.items] == keys[KEYS_MAX:]
     assert node.monotonic_ms - ended_ms < 50
@@ -440,7 +440,7 @@ def test_a_scan_loads_a_bounded_number_of_bytes() -> None:
     node = node_with(*((key, large) for key in keys))
     advance_clocks(node, EXPIRES_MS + LIMITS.clock_skew_ms - node.wall_ms)
 
-    assert [item[0] for item in asked(node).items] == keys[:1]
+    assert [item[0] for item in start_pass(node).items] == keys[:1]
 
 
 def test_another_owner_leads_only_if_the_first_has_left_something() -> None:
@@ -450,7 +450,7 @@ def test_another_owner_leads_only_if_the_first_has_left_something() -> None:
     early = until_next_pass(node, LIMITS.reap_interval_ms * 2 - 1)
 
     assert early == []
-    assert asked(node).items == ((key, digest(TOMBSTONE)),)
+    assert start_pass(node).items == ((key, digest(TOMBSTONE)),)
 
 
 def test_a_participant_does_not_start_its_own_pass() -> None:
@@ -460,7 +460,7 @@ def test_a_participant_does_not_start_its_own_pass() -> None:
     for _ in range(20):
         node.receive("b", ReapAsk(1, PARTITION, 1, 0, (ITEM,)))
         assert until_next_pass(node, LIMITS.reap_interval_ms - 1) == []
-    assert waits(node) == "b has asked the owners for proof"
+    assert blocking_reason(node) == "b has asked the owners for proof"
 
 
 def test_a_recovering_leader_starts_no_pass_and_reports_why() -> None:
@@ -470,7 +470,7 @@ def test_a_recovering_leader_starts_no_pass_and_reports_why() -> None:
     effects = until_next_pass(node, 60_000)
 
     assert effects == []
-    assert waits(node).startswith("a is recovering")
+    assert blocking_reason(node).startswith("a is recovering")
 
 
 @pytest.mark.parametrize(
@@ -486,16 +486,16 @@ def test_a_recovering_leader_starts_no_pass_and_reports_why() -> None:
 def test_unsolicited_responses_are_ignored(garbage: PeerMessage) -> None:
     node = node_with((KEY, TOMBSTONE))
     idle = node.receive("b", garbage)
-    ask = asked(node)
+    ask = start_pass(node)
 
     assert idle == []
     assert node.receive("b", garbage) == []
-    assert both_say(node, held_by(ask)) == to_others(BeginRound(ask.request, PARTITION, 1, 1))
+    assert both_respond(node, held_by(ask)) == to_others(BeginRound(ask.request, PARTITION, 1, 1))
 
 
 def test_out_of_range_indexes_are_ignored() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
 
     node.receive("b", held_by(ask, differs=(-1, 1, 2**40)))
     begun = node.receive("c", held_by(ask))
@@ -505,10 +505,10 @@ def test_out_of_range_indexes_are_ignored() -> None:
 
 def test_a_lost_connection_alone_ends_no_pass() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
     node.step(PeerUnreachable("b"))
 
-    assert both_say(node, held_by(ask)) == to_others(BeginRound(ask.request, PARTITION, 1, 1))
+    assert both_respond(node, held_by(ask)) == to_others(BeginRound(ask.request, PARTITION, 1, 1))
 
 
 def test_a_node_that_is_stopping_begins_nothing() -> None:
@@ -531,14 +531,14 @@ def test_a_delete_in_the_same_batch_as_an_empty_scan_is_found_later() -> None:
     node.node.step(FromPeer(Frame(CLUSTER, "b", 1, "a", 1, (stored,))), node.now)
     node.step(Tick())
 
-    assert asked(node).items == ((new, digest(TOMBSTONE)),)
+    assert start_pass(node).items == ((new, digest(TOMBSTONE)),)
 
 
 def test_a_dead_record_after_many_live_entries_is_found() -> None:
     keys = keys_of(ENTRIES_MAX + 2)
     node = node_with(*((key, EXPIRING) for key in keys[:-1]), (keys[-1], TOMBSTONE))
 
-    assert asked(node).items == ((keys[-1], digest(TOMBSTONE)),)
+    assert start_pass(node).items == ((keys[-1], digest(TOMBSTONE)),)
 
 
 def dead_in(count: int, *, each: int = 1, first: str = "abc") -> dict[int, list[bytes]]:
@@ -556,16 +556,16 @@ def dead_in(count: int, *, each: int = 1, first: str = "abc") -> dict[int, list[
     return found
 
 
-def bury(node: LoneNode, keys: dict[int, list[bytes]]) -> None:
+def store_tombstones(node: LoneNode, keys: dict[int, list[bytes]]) -> None:
     """Replicate tombstones for these keys to the node."""
     buried = (key for of_partition in keys.values() for key in of_partition)
     node.receive("b", *(StoreReplica(0, 1000, 1, 0, key, TOMBSTONE) for key in buried))
 
 
-def holding_dead(keys: dict[int, list[bytes]]) -> LoneNode:
+def node_with_tombstones(keys: dict[int, list[bytes]]) -> LoneNode:
     """Return a node with tombstones whose sweeps are all due."""
     node = LoneNode(limits=LIMITS)
-    bury(node, keys)
+    store_tombstones(node, keys)
     while node.node.replica.tombstones.fresh:
         advance_clocks(node, 1_000)
         node.step(Tick())
@@ -579,7 +579,7 @@ def asks(effects: list[Effect], to: str = "b") -> list[ReapAsk]:
 
 def test_passes_over_several_partitions_begin_in_one_step_and_share_its_commit() -> None:
     keys = dead_in(10, each=3)
-    node = holding_dead(keys)
+    node = node_with_tombstones(keys)
 
     begun = asks(node.step(Tick()))
     node.receive("b", *(held_by(ask) for ask in begun))
@@ -593,7 +593,7 @@ def test_passes_over_several_partitions_begin_in_one_step_and_share_its_commit()
 
 
 def test_concurrent_passes_are_independent() -> None:
-    node = holding_dead(dead_in(3))
+    node = node_with_tombstones(dead_in(3))
     blocked, slow, quick = asks(node.step(Tick()))
 
     node.receive("b", held_by(blocked, blocked="is recovering"), held_by(slow), held_by(quick))
@@ -603,20 +603,20 @@ def test_concurrent_passes_are_independent() -> None:
             reap = node.receive(peer, RoundBegun(quick.request, quick.partition, number, ""))
     for peer in "bc":
         node.receive(peer, Reaped(quick.request, quick.partition, ()))
-    silent = waits(node, slow.items[0][0])
+    silent = blocking_reason(node, slow.items[0][0])
     advance_clocks(node, ANSWER_MS)
     node.step(Tick())
 
     assert {message.partition for _, message in sent(reap, Reap) if isinstance(message, Reap)} == {quick.partition}
     assert not has_copy_and_entry(node, quick.items[0][0])[0]
     assert silent == "being proven"
-    reasons = [waits(node, ask.items[0][0]) for ask in (blocked, slow)]
+    reasons = [blocking_reason(node, ask.items[0][0]) for ask in (blocked, slow)]
     assert reasons == ["b is recovering", "c did not answer"]
     assert has_copy_and_entry(node, blocked.items[0][0]) == has_copy_and_entry(node, slow.items[0][0]) == (True, True)
 
 
 def test_an_answer_about_another_partition_counts_for_no_pass() -> None:
-    node = holding_dead(dead_in(2))
+    node = node_with_tombstones(dead_in(2))
     one, other = asks(node.step(Tick()))
 
     for peer in "bc":
@@ -625,8 +625,8 @@ def test_an_answer_about_another_partition_counts_for_no_pass() -> None:
 
 def test_keys_and_passes_in_progress_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "PARTITIONS", 256)
-    node = holding_dead(dead_in(PASSES_MAX * 2, each=2))
-    deep = holding_dead(dead_in(16, each=KEYS_MAX))
+    node = node_with_tombstones(dead_in(PASSES_MAX * 2, each=2))
+    deep = node_with_tombstones(dead_in(16, each=KEYS_MAX))
 
     begun, of_deep = [], []
     for _ in range(50):
@@ -643,7 +643,7 @@ def test_keys_and_passes_in_progress_are_bounded(monkeypatch: pytest.MonkeyPatch
 
 def test_a_completed_pass_frees_capacity_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nodes, "PARTITIONS", 256)
-    node = holding_dead(dead_in(PASSES_MAX + 1))
+    node = node_with_tombstones(dead_in(PASSES_MAX + 1))
     begun = asks(node.step(Tick()))
     advance_clocks(node, 1_000)
     none = asks(node.step(Tick()))
@@ -662,7 +662,7 @@ def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
     monkeypatch.setattr(nodes, "PARTITIONS", 1_024)
     node = LoneNode(view(), limits=LIMITS)
     node.step(ViewChanged(view(number=2, down="c")))
-    bury(node, dead_in(1_024))
+    store_tombstones(node, dead_in(1_024))
     blocked = node.node.counters
     most = steps = 0
     advance_clocks(node, 2_000)
@@ -690,7 +690,7 @@ def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
 
 
 def test_a_step_scans_a_bounded_number_of_keys_and_then_pauses_in_proportion() -> None:
-    node = holding_dead(dead_in(4, each=100))
+    node = node_with_tombstones(dead_in(4, each=100))
 
     found, pauses = [], []
     for _ in range(2):
@@ -705,7 +705,7 @@ def test_a_step_scans_a_bounded_number_of_keys_and_then_pauses_in_proportion() -
 
 
 def test_completed_passes_release_their_key_budget() -> None:
-    node = holding_dead(dead_in(16, each=KEYS_MAX))
+    node = node_with_tombstones(dead_in(16, each=KEYS_MAX))
     begun: list[ReapAsk] = []
     for _ in range(200):
         new = asks(node.step(Tick()))
@@ -720,15 +720,15 @@ def test_completed_passes_release_their_key_budget() -> None:
 def test_after_a_failed_pass_a_small_probe_precedes_a_full_pass() -> None:
     keys = keys_of(2 * KEYS_AFTER_FAILURE + 5)
     node = node_with(*((key, TOMBSTONE) for key in keys))
-    node.receive("b", held_by(asked(node), blocked="is recovering"))
+    node.receive("b", held_by(start_pass(node), blocked="is recovering"))
 
-    few = asked(node)
-    both_say(node, held_by(few))
+    few = start_pass(node)
+    both_respond(node, held_by(few))
     for number in (1, 2):
-        both_say(node, RoundBegun(few.request, PARTITION, number, ""))
-    both_say(node, Reaped(few.request, PARTITION, ()))
+        both_respond(node, RoundBegun(few.request, PARTITION, number, ""))
+    both_respond(node, Reaped(few.request, PARTITION, ()))
     ended_ms = node.monotonic_ms
-    rest = asked(node)
+    rest = start_pass(node)
 
     assert [item[0] for item in few.items] == keys[:KEYS_AFTER_FAILURE]
     assert [item[0] for item in rest.items] == keys[KEYS_AFTER_FAILURE:]
@@ -739,12 +739,12 @@ def test_a_slow_pass_delays_the_next_one() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys_of(2 * KEYS_MAX + 5)))
     rests = []
     for took_ms in (0, 100):
-        ask = asked(node)
-        both_say(node, held_by(ask, round=ask.round))
+        ask = start_pass(node)
+        both_respond(node, held_by(ask, round=ask.round))
         advance_clocks(node, took_ms)
         for number in (1, 2):
-            both_say(node, RoundBegun(ask.request, PARTITION, ask.round + number, ""))
-        both_say(node, Reaped(ask.request, PARTITION, ()))
+            both_respond(node, RoundBegun(ask.request, PARTITION, ask.round + number, ""))
+        both_respond(node, Reaped(ask.request, PARTITION, ()))
         due_ms = node.next_due_ms
         assert due_ms is not None
         rests.append(due_ms - node.monotonic_ms)
@@ -755,12 +755,12 @@ def test_a_slow_pass_delays_the_next_one() -> None:
 
 def test_the_delay_after_a_pass_is_at_most_one_second() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_MAX + 5)))
-    ask = asked(node)
-    both_say(node, held_by(ask))
+    ask = start_pass(node)
+    both_respond(node, held_by(ask))
     advance_clocks(node, ANSWER_MS - 1)
     for number in (1, 2):
-        both_say(node, RoundBegun(ask.request, PARTITION, number, ""))
-    both_say(node, Reaped(ask.request, PARTITION, ()))
+        both_respond(node, RoundBegun(ask.request, PARTITION, number, ""))
+    both_respond(node, Reaped(ask.request, PARTITION, ()))
 
     due_ms = node.next_due_ms
     assert due_ms is not None and due_ms - node.monotonic_ms == SLOW_MS
@@ -768,21 +768,21 @@ def test_the_delay_after_a_pass_is_at_most_one_second() -> None:
 
 def test_a_partition_has_one_pass_at_a_time_however_long_it_takes() -> None:
     node = node_with((KEY, TOMBSTONE))
-    ask = asked(node)
+    ask = start_pass(node)
     effects: list[Effect] = []
     for answer in (held_by(ask), RoundBegun(ask.request, PARTITION, 1, ""), RoundBegun(ask.request, PARTITION, 2, "")):
         for _ in range(5):
             advance_clocks(node, 900)
             effects += node.step(Tick())
-        both_say(node, answer)
+        both_respond(node, answer)
 
     assert effects == []
-    both_say(node, Reaped(ask.request, PARTITION, ()))
+    both_respond(node, Reaped(ask.request, PARTITION, ()))
     assert has_copy_and_entry(node) == (False, False)
 
 
 def test_each_pass_has_its_own_timeout() -> None:
-    node = holding_dead(dead_in(2))
+    node = node_with_tombstones(dead_in(2))
     first, second = asks(node.step(Tick()))
     advance_clocks(node, ANSWER_MS - 1)
     for peer in "bc":
@@ -792,7 +792,7 @@ def test_each_pass_has_its_own_timeout() -> None:
     due_ms = node.next_due_ms
     node.step(Tick())
 
-    reasons = [waits(node, ask.items[0][0]) for ask in (first, second)]
+    reasons = [blocking_reason(node, ask.items[0][0]) for ask in (first, second)]
     assert due_ms == node.monotonic_ms
     assert reasons == ["being proven", "b, c did not answer"]
     assert node.next_due_ms == node.monotonic_ms - 1 + ANSWER_MS
@@ -801,14 +801,14 @@ def test_each_pass_has_its_own_timeout() -> None:
 # With fallbacks
 
 
-def leading() -> NodeOfFive:
+def leader_of_five() -> NodeOfFive:
     """Return an owner with one tombstone in a cluster of five."""
     node = NodeOfFive(limits=LIMITS)
     node.receive(node.others[0], StoreReplica(0, 1000, 1, 0, node.key, TOMBSTONE))
     return node
 
 
-def all_say(
+def all_respond(
     node: NodeOfFive, effects: list[Effect], kind: type, answer: Callable[[PeerMessage], PeerMessage]
 ) -> list[Effect]:
     """Deliver a response from every recipient, and return the effects of the last."""
@@ -828,12 +828,12 @@ def begins(begin: PeerMessage) -> PeerMessage:
 
 
 def test_all_layout_members_advance_their_rounds_and_only_owners_remove() -> None:
-    node = leading()
+    node = leader_of_five()
 
     asks = until_next_pass(node)
-    first = all_say(node, asks, ReapAsk, nothing_differs)
-    second = all_say(node, first, BeginRound, begins)
-    reaps = all_say(node, second, BeginRound, begins)
+    first = all_respond(node, asks, ReapAsk, nothing_differs)
+    second = all_respond(node, first, BeginRound, begins)
+    reaps = all_respond(node, second, BeginRound, begins)
 
     assert sorted(to for to, _ in sent(asks, ReapAsk)) == list("bcde")
     assert sorted(to for to, _ in sent(first, BeginRound)) == list("bcde")
@@ -842,7 +842,7 @@ def test_all_layout_members_advance_their_rounds_and_only_owners_remove() -> Non
 
 
 def test_a_key_that_a_fallback_stores_is_not_reaped() -> None:
-    node = leading()
+    node = leader_of_five()
     asks = until_next_pass(node)
     ask = asks[0].message  # type: ignore[union-attr]
     for peer in (*node.others, node.fallbacks[0]):
@@ -856,7 +856,7 @@ def test_a_key_that_a_fallback_stores_is_not_reaped() -> None:
 
 @pytest.mark.parametrize("silent", [0, 1])
 def test_a_pass_needs_a_response_from_every_fallback(silent: int) -> None:
-    node = leading()
+    node = leader_of_five()
     asks = until_next_pass(node)
 
     effects = [
@@ -870,7 +870,7 @@ def test_a_pass_needs_a_response_from_every_fallback(silent: int) -> None:
 
 def test_no_pass_starts_while_a_fallback_is_down() -> None:
     """The fallback may store the deleted value."""
-    node = leading()
+    node = leader_of_five()
     node.mark_down(node.fallbacks[1])
 
     assert until_next_pass(node) == []
@@ -878,7 +878,7 @@ def test_no_pass_starts_while_a_fallback_is_down() -> None:
 
 
 def test_a_pass_ends_when_a_fallback_goes_down_in_the_middle() -> None:
-    node = leading()
+    node = leader_of_five()
     asks = until_next_pass(node)
     node.mark_down(node.fallbacks[1])
 

@@ -263,7 +263,7 @@ def test_owners_that_are_down_are_waited_for_without_a_busy_loop() -> None:
     assert [to for to, _ in fetches(node.tick())] == ["b"]
 
 
-class Stranger(RecoveringNode):
+class NodeWithoutHandshake(RecoveringNode):
     """A node that has received no Hello."""
 
     def hello(self, peer: str) -> Hello:
@@ -272,7 +272,7 @@ class Stranger(RecoveringNode):
 
 def test_a_page_is_requested_only_after_the_handshake() -> None:
     """The peer would drop an earlier request."""
-    node = Stranger()
+    node = NodeWithoutHandshake()
 
     node.receive("c", LoneNode.hello(node, "c"))
     later = node.tick(LINK_MS)
@@ -513,14 +513,14 @@ def test_a_source_recovering_from_a_power_failure_reports_that_its_older_data_is
 OLD, NEW, THIRD = keys_in(0, 3)
 
 
-def old_copy(*, buckets: tuple[Bucket, ...] = ()) -> RecoveringNode:
+def stale_node(*, buckets: tuple[Bucket, ...] = ()) -> RecoveringNode:
     """Return a settled node with a value that its peers, now in round 5, have reaped."""
     node = RecoveringNode(view(), buckets=buckets)
     node.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
     return node
 
 
-def given(
+def serve_partition(
     node: RecoveringNode, records: Records, *, settled: bool = True, durable: bool = False, round: int = 5
 ) -> list[Effect]:
     """Respond to every page request for partition 0."""
@@ -530,7 +530,7 @@ def given(
 
 
 def test_an_owner_two_rounds_behind_stops_serving_the_partition() -> None:
-    node = old_copy()
+    node = stale_node()
 
     effects = node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
@@ -542,7 +542,7 @@ def test_an_owner_two_rounds_behind_stops_serving_the_partition() -> None:
 
 
 def test_one_round_behind_is_not_stale() -> None:
-    node = old_copy()
+    node = stale_node()
 
     node.receive("b", StoreReplica(2, 1000, 1, 1, NEW, record(b"new", actor=8)))
 
@@ -559,10 +559,10 @@ def test_a_higher_round_is_trusted_only_from_owners() -> None:
 
 
 def test_a_stale_replica_does_not_resurrect_a_reaped_key() -> None:
-    node = old_copy()
+    node = stale_node()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
-    given(node, ((NEW, record(b"new", actor=8)),))
+    serve_partition(node, ((NEW, record(b"new", actor=8)),))
 
     assert node.recovering == []
     assert node.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
@@ -571,10 +571,10 @@ def test_a_stale_replica_does_not_resurrect_a_reaped_key() -> None:
 
 
 def test_without_an_authoritative_source_a_stale_replica_is_restored_and_reported() -> None:
-    node = old_copy()
+    node = stale_node()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
-    given(node, (), settled=False)
+    serve_partition(node, (), settled=False)
 
     assert node.fetched(OLD).record == record(b"removed since")
     assert node.fetched(NEW).record == record(b"new", actor=8)
@@ -583,20 +583,20 @@ def test_without_an_authoritative_source_a_stale_replica_is_restored_and_reporte
 
 def test_a_power_failure_of_the_sources_does_not_restore_a_stale_replica() -> None:
     """The sources fsynced its records when they began the later rounds."""
-    node = old_copy()
+    node = stale_node()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
-    given(node, (), settled=False, durable=True)
+    serve_partition(node, (), settled=False, durable=True)
 
     assert node.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
     assert "acknowledged writes may be missing" in node.notices[0]
 
 
 def test_a_source_behind_the_revealing_round_may_have_lost_the_quarantined_records() -> None:
-    node = old_copy()
+    node = stale_node()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
-    given(node, (), settled=False, durable=True, round=4)
+    serve_partition(node, (), settled=False, durable=True, round=4)
 
     assert node.fetched(OLD).record == record(b"removed since")
 
@@ -604,11 +604,11 @@ def test_a_source_behind_the_revealing_round_may_have_lost_the_quarantined_recor
 def test_only_buckets_without_proof_are_restored_from_quarantine() -> None:
     """With W=1, the two other owners may lack a write. With a larger W, one of them has it."""
     (cached,) = keys_in(0, 1, b"cache")
-    node = old_copy(buckets=(Bucket("cache", w=1), Bucket("strict", w=3)))
+    node = stale_node(buckets=(Bucket("cache", w=1), Bucket("strict", w=3)))
     node.receive("b", StoreReplica(1, 1000, 1, 0, cached, record(b"cached")))
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
-    effects = given(node, ((NEW, record(b"new", actor=8)),))
+    effects = serve_partition(node, ((NEW, record(b"new", actor=8)),))
 
     assert node.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
     assert node.fetched(cached).record == record(b"cached")
@@ -629,7 +629,7 @@ ONE, THREE = Bucket("one", w=1), Bucket("three", w=3)
     ],
 )
 def test_a_node_reports_buckets_settled_without_proof(sure: str, buckets: tuple[Bucket, ...], told: str) -> None:
-    node = old_copy(buckets=buckets)
+    node = stale_node(buckets=buckets)
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     node.gets_all(
@@ -640,7 +640,7 @@ def test_a_node_reports_buckets_settled_without_proof(sure: str, buckets: tuple[
 
 
 def test_staleness_is_detected_from_a_page_a_request_a_rejection_or_a_read() -> None:
-    by_page, by_question, by_refusal, by_read = RecoveringNode(), old_copy(), old_copy(), old_copy()
+    by_page, by_question, by_refusal, by_read = RecoveringNode(), stale_node(), stale_node(), stale_node()
     by_page.receive("b", StoreReplica(1, 1000, 1, 0, OLD, record(b"removed since")))
 
     by_page.gets(round=5)
@@ -671,12 +671,12 @@ def test_an_empty_recovering_partition_needs_no_quarantine_but_transferred_recor
 
 
 def test_a_new_key_written_by_this_process_is_not_quarantined() -> None:
-    node = old_copy()
+    node = stale_node()
     assert node.key(NEW[10:]) == NEW
     node.submit(put(1, NEW[10:], b"mine", w=1))
 
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
-    given(node, ())
+    serve_partition(node, ())
     found = responses(node.submit(get(2, NEW[10:], r=1)))[0]
 
     assert isinstance(found, Found)
@@ -685,7 +685,7 @@ def test_a_new_key_written_by_this_process_is_not_quarantined() -> None:
 
 def test_a_write_over_a_stale_record_is_written_again_by_a_retry() -> None:
     """The record's clock mixes the stale history with the writer's context, and cannot be separated."""
-    node = old_copy()
+    node = stale_node()
     assert node.key(OLD[10:]) == OLD
     effects = node.submit(put(1, OLD[10:], b"mine"))
     ((_, store), _) = sent(effects, StoreReplica)
@@ -707,7 +707,7 @@ def test_a_write_over_a_stale_record_is_written_again_by_a_retry() -> None:
 
 def test_a_later_write_is_not_mistaken_for_a_quarantined_one() -> None:
     """Otherwise the first write would be acknowledged but stored nowhere."""
-    node = old_copy()
+    node = stale_node()
     effects = node.submit(put(1, OLD[10:], b"mine"))
     ((_, store), _) = sent(effects, StoreReplica)
     refused = ReplicaRefused(store.request, "stale round", 5)  # type: ignore[attr-defined]
@@ -734,25 +734,25 @@ def test_a_write_after_the_first_quarantine_batch_is_treated_as_new() -> None:
     assert node.node.replica.partitions[0].state == "quarantining"
     assert {sibling.value for sibling in node.node.replica.load(first).record.siblings} == {b"first", b"second"}
     assert node.fetched(keys[0]).record == node.fetched(keys[-2]).record == b""
-    given(node, ())
+    serve_partition(node, ())
     assert [key for key, _ in node.store.scan(b"", b"\x80")] == [first, keys[-1]]
 
 
 def test_the_move_to_quarantine_resumes_after_a_restart() -> None:
-    node = old_copy()
+    node = stale_node()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     again = RecoveringNode(view(), store=node.store)
 
     assert again.fetched(OLD) == ReplicaFetched(5, False, 5, b"")
-    given(again, ())
+    serve_partition(again, ())
     assert again.fetched(OLD) == ReplicaFetched(5, True, 5, b"")
 
 
 @pytest.mark.parametrize("settled", [True, False], ids=["others_sure", "others_unsure"])
 def test_a_backup_created_during_a_quarantine_is_entirely_stale(settled: bool) -> None:
     """Its visible records are as stale as the quarantined ones, even under keys that were already moved."""
-    node = old_copy()
+    node = stale_node()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
     node.tick()
     assert node.node.replica.partitions[0].state == "quarantined"
@@ -773,7 +773,7 @@ def test_a_backup_created_during_a_quarantine_is_entirely_stale(settled: bool) -
 
 
 def test_no_pages_are_served_during_the_move_to_quarantine() -> None:
-    node = old_copy()
+    node = stale_node()
     node.receive("b", StoreReplica(2, 1000, 1, 5, NEW, record(b"new", actor=8)))
 
     assert page_of(node, FetchPartition(7, 0, b"", PAGE_BYTES, 5, 1)) == PartitionPage(
@@ -784,7 +784,7 @@ def test_no_pages_are_served_during_the_move_to_quarantine() -> None:
 # Stale hints
 
 
-def stand_in(round: int = 0, **of: MemoryStore) -> NodeOfFive:
+def fallback_with_hint(round: int = 0, **of: MemoryStore) -> NodeOfFive:
     """Return a fallback that stored a hint in this round."""
     node = NodeOfFive(owning=False, **of)
     node.store_hint(node.others[0], round=round)
@@ -801,9 +801,9 @@ def until_settled(node: NodeOfFive) -> None:
 
 def test_a_stale_hinted_record_is_dropped_with_its_hint() -> None:
     """The key may have been reaped since. Dropping the record is equivalent to losing this disk."""
-    node = stand_in()
+    node = fallback_with_hint()
 
-    effects = node.receive(node.others[1], ReplicaRefused(0, "nothing"), _held_elsewhere(node, round=5))
+    effects = node.receive(node.others[1], ReplicaRefused(0, "nothing"), _hint_for_another_key(node, round=5))
     until_settled(node)
 
     assert "partition.quarantined" in names_noted(effects)
@@ -814,14 +814,14 @@ def test_a_stale_hinted_record_is_dropped_with_its_hint() -> None:
     assert node.node.replica.hints.targets_of(node.key) == []
 
 
-def _held_elsewhere(node: NodeOfFive, round: int) -> StoreHint:
+def _hint_for_another_key(node: NodeOfFive, round: int) -> StoreHint:
     """Return a hint for another key of the partition, sent in this round."""
     return StoreHint(3, 1000, 1, round, node.more_keys(1)[0], record(b"new", actor=8), (node.others[0],))
 
 
 def test_a_hint_from_the_new_round_is_kept() -> None:
-    node = stand_in()
-    later = _held_elsewhere(node, round=5)
+    node = fallback_with_hint()
+    later = _hint_for_another_key(node, round=5)
 
     effects = node.receive(node.others[1], later)
     until_settled(node)
@@ -833,7 +833,7 @@ def test_a_hint_from_the_new_round_is_kept() -> None:
 
 def test_a_stale_record_is_dropped_even_if_it_was_moved_in_the_same_turn() -> None:
     """A page and a tick are processed before any commit."""
-    node = stand_in()
+    node = fallback_with_hint()
     first, second, owner = _owned_behind(node)
     node.receive(owner, StoreReplica(1, 1000, 1, 0, first, record(b"an old one, too")))
     node.receive(owner, StoreReplica(2, 1000, 1, 5, second, record(b"new", actor=8)))
@@ -874,7 +874,7 @@ def test_staleness_is_detected_for_a_record_that_was_just_stored() -> None:
     node = NodeOfFive(owning=False)
     old = StoreHint(2, 1000, 1, 0, node.key, record(b"removed since"), (node.others[0],))
 
-    node.receive(node.others[1], old, _held_elsewhere(node, round=5))
+    node.receive(node.others[1], old, _hint_for_another_key(node, round=5))
     until_settled(node)
 
     assert node.store.get(node.key) is None
@@ -898,7 +898,7 @@ def test_a_fallback_keeps_its_own_writes_when_it_learns_the_round() -> None:
 
 
 def test_a_hint_rejected_for_an_old_round_is_dropped() -> None:
-    node = stand_in()
+    node = fallback_with_hint()
     ((owner, over),) = sent(node.advance(0), ReplayHint)
 
     node.receive(owner, ReplicaRefused(over.request, "stale round", 5))  # type: ignore[attr-defined]
@@ -910,9 +910,9 @@ def test_a_hint_rejected_for_an_old_round_is_dropped() -> None:
 
 
 def test_a_hint_one_round_behind_is_not_stale() -> None:
-    node = stand_in()
+    node = fallback_with_hint()
 
-    node.receive(node.others[1], _held_elsewhere(node, round=1))
+    node.receive(node.others[1], _hint_for_another_key(node, round=1))
 
     assert node.node.replica.partitions.recovering == []
     assert node.store.get(node.key) is not None
@@ -922,7 +922,7 @@ def test_an_empty_fallback_adopts_the_round() -> None:
     """Its disk may have been lost."""
     node = NodeOfFive(owning=False)
 
-    node.receive(node.others[1], later := _held_elsewhere(node, round=5))
+    node.receive(node.others[1], later := _hint_for_another_key(node, round=5))
 
     assert node.node.replica.partitions.recovering == []
     assert node.node.replica.partitions[node.partition].round == 5

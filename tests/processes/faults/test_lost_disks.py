@@ -20,7 +20,7 @@ def fill(node: Child) -> None:
             client.put(f"key-{number}", number)
 
 
-def has_all_alone(node: Child) -> bool:
+def has_all_keys_locally(node: Child) -> bool:
     """Return True if the node serves all keys without its peers."""
     with Client(node.address) as client:
         return [client.get(f"key-{number}", r=1).value for number in range(KEYS)] == list(range(KEYS))
@@ -41,7 +41,7 @@ def test_a_wiped_node_recovers_its_data_and_serves_absent_keys(nodes: Nodes, los
     kill(trio[0])
 
     assert not absent.exists
-    assert has_all_alone(trio[2])
+    assert has_all_keys_locally(trio[2])
 
 
 def test_a_replacement_node_receives_the_data_of_a_dead_one(nodes: Nodes) -> None:
@@ -54,7 +54,7 @@ def test_a_replacement_node_receives_the_data_of_a_dead_one(nodes: Nodes) -> Non
     kill(first)
     kill(second)
 
-    assert has_all_alone(fourth)
+    assert has_all_keys_locally(fourth)
 
 
 def test_a_stale_data_directory_receives_later_writes(nodes: Nodes) -> None:
@@ -75,7 +75,7 @@ def test_a_stale_data_directory_receives_later_writes(nodes: Nodes) -> None:
     kill(trio[0])
     kill(trio[1])
 
-    assert has_all_alone(trio[2])
+    assert has_all_keys_locally(trio[2])
 
 
 def test_a_directory_copied_during_the_latest_run_receives_later_writes(
@@ -95,7 +95,7 @@ def test_a_directory_copied_during_the_latest_run_receives_later_writes(
     kill(trio[0])
     kill(trio[1])
 
-    assert has_all_alone(trio[2])
+    assert has_all_keys_locally(trio[2])
 
 
 @pytest.mark.parametrize("end", ["kill -9", "SIGTERM"])
@@ -109,4 +109,4 @@ def test_a_cleanly_stopped_node_skips_recovery(trio: Trio, end: str) -> None:
     described = description_of(trio.third)
     assert described is not None
     assert "partitions.recovering" not in described.counters
-    assert has_all_alone(trio.third)
+    assert has_all_keys_locally(trio.third)

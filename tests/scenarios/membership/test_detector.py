@@ -55,7 +55,7 @@ def run_under_load(simulation: Simulation, for_ms: int) -> None:
         simulation.run(10)
 
 
-class Counting(Simulation):
+class MessageCountingSimulation(Simulation):
     """Counts peer messages by second and type."""
 
     def send(self, sender: str, address: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
@@ -277,7 +277,7 @@ def test_a_node_whose_commit_stalls_marks_no_peer_down_and_serves_queued_request
     assert sorted(type(answer).__name__ for answer in answers) == ["Absent", "Done"]
 
 
-class Stuck(Simulation):
+class StuckNodeSimulation(Simulation):
     """A node that sends heartbeats but processes no other messages, as if only its router thread ran."""
 
     name = ""
@@ -289,7 +289,7 @@ class Stuck(Simulation):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_unanswered_requests_mark_a_heartbeating_node_down_sooner_than_pings(seed: int) -> None:
-    simulation = Stuck(seed, min_members=5)
+    simulation = StuckNodeSimulation(seed, min_members=5)
     for name in FIVE:
         simulation.start(name, *FIVE[: name != "a"])
     simulation.run_until(lambda: simulation.all_see(FIVE), 10_000)
@@ -307,7 +307,7 @@ def test_unanswered_requests_mark_a_heartbeating_node_down_sooner_than_pings(see
 
 
 def test_many_simultaneous_crashes_cause_no_probe_storm() -> None:
-    simulation = Counting(1, min_members=9)
+    simulation = MessageCountingSimulation(1, min_members=9)
     for name in NINE:
         simulation.start(name, *NINE[: name != "a"])
     simulation.run_until(lambda: simulation.all_see(NINE), 10_000)

@@ -22,7 +22,7 @@ RESTS = (
 )
 
 
-def comes_to_rest(simulation: Simulation) -> None:
+def wait_until_balanced(simulation: Simulation) -> None:
     """Wait until every node owns its target share and stores no other partitions."""
     simulation.run_until(lambda: not any(True for audit in RESTS for _ in audit(simulation)))
 
@@ -43,7 +43,7 @@ def test_reads_return_the_latest_write_while_new_members_take_over_partitions(se
         if number >= len(KEYS) and all_own(simulation):
             break
 
-    comes_to_rest(simulation)
+    wait_until_balanced(simulation)
 
 
 def steps(simulation: Simulation) -> set[str]:
@@ -69,7 +69,7 @@ def test_a_join_completes_without_losing_writes_when_another_joiner_crashes(seed
 
     assert [values(get(simulation, "d", key, r=2)) for key in KEYS] == [{b"after"}] * len(KEYS)
     simulation.start("e")
-    comes_to_rest(simulation)
+    wait_until_balanced(simulation)
     assert [values(get(simulation, "e", key, r=3)) for key in KEYS] == [{b"after"}] * len(KEYS)
 
 
@@ -90,7 +90,7 @@ def test_an_owner_that_was_down_during_a_rebalance_reads_later_writes(seed: int)
     simulation.run_until(lambda: not returned.node.clock_monitor.refusal)
 
     assert [values(get(simulation, "c", key)) for key in KEYS] == [{b"after"}] * len(KEYS)
-    comes_to_rest(simulation)
+    wait_until_balanced(simulation)
 
 
 def grown(seed: int, min_members: int) -> tuple[Simulation, Disk]:
@@ -111,7 +111,7 @@ def grown(seed: int, min_members: int) -> tuple[Simulation, Disk]:
     simulation.kill("a")
     simulation.run(500)
     simulation.start("a")
-    comes_to_rest(simulation)
+    wait_until_balanced(simulation)
     return simulation, early
 
 
@@ -130,7 +130,7 @@ def test_a_bootstrap_node_restored_from_the_first_layout_does_not_revert_ownersh
 
     restore(simulation, early)
     simulation.run_until(lambda: simulation.all_see("abcde"))
-    comes_to_rest(simulation)
+    wait_until_balanced(simulation)
 
     assert [node.view.layout for node in simulation.nodes.values() if node.view] == [before] * 5
     assert [key for key in KEYS if values(get(simulation, "a", key)) != {b"value"}] == []

@@ -18,7 +18,7 @@ from zdynamo.server.threads.channels import Socket
 WITHIN_MS = 5_000
 
 
-class Said(Log):
+class RecordingLog(Log):
     """Records log events."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ def limited(most: int, log: Log) -> Iterator[tuple[Socket, ConnectionLimit, int]
 
 
 def test_a_connection_over_the_descriptor_limit_is_closed_and_logged() -> None:
-    log = Said()
+    log = RecordingLog()
     with limited(0, log) as (_, limit, port), socket.create_connection(("127.0.0.1", port), WITHIN_MS) as client:
         assert limit.monitor.poll(WITHIN_MS)
 
@@ -54,7 +54,7 @@ def test_a_connection_over_the_descriptor_limit_is_closed_and_logged() -> None:
 
 
 def test_a_connection_within_the_limit_is_served() -> None:
-    log = Said()
+    log = RecordingLog()
     with limited(2**20, log) as (router, limit, port), leak_checked_context() as context:
         client = context.socket(zmq.DEALER)
         client.connect(f"tcp://127.0.0.1:{port}")

@@ -49,7 +49,7 @@ def test_messages_are_packed_into_frames_and_an_oversized_one_is_sent_alone(mess
     )
 
 
-class Watched(Node):
+class RequestCountingNode(Node):
     """Counts the requests of each turn."""
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ def test_a_turn_handles_a_bounded_number_of_requests() -> None:
     """Otherwise a ping would wait for the whole backlog."""
     frames = 4
     with leak_checked_context() as context:
-        channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
+        channels, node, clients = Channels(context, "a"), RequestCountingNode(), border(context, zmq.ROUTER)
         clients.bind("inproc://clients")
         sources = [channels.source(name) for name in ("drained", "outbox", "news")]
         process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"))
@@ -130,7 +130,7 @@ def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
             monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: real_clock(clock) + 60 * 10**9)
 
     with leak_checked_context() as context:
-        channels, node, clients = Channels(context, "a"), Watched(), border(context, zmq.ROUTER)
+        channels, node, clients = Channels(context, "a"), RequestCountingNode(), border(context, zmq.ROUTER)
         clients.bind("inproc://clients")
         sources = [channels.source(name) for name in ("drained", "outbox", "news")]
         process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=BlockingLog("a"))

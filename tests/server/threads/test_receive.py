@@ -17,7 +17,7 @@ WITHIN_MS = 2_000
 _numbers = itertools.count()
 
 
-class Pumped:
+class PumpHarness:
     """An external ROUTER socket whose messages are forwarded to a channel."""
 
     def __init__(self, context: zmq.Context[Any]) -> None:
@@ -41,8 +41,8 @@ class Pumped:
 
 
 @contextmanager
-def pumped(context: zmq.Context[Any]) -> Iterator[Pumped]:
-    each = Pumped(context)
+def pumped(context: zmq.Context[Any]) -> Iterator[PumpHarness]:
+    each = PumpHarness(context)
     try:
         yield each
     finally:

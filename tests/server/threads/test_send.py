@@ -28,7 +28,7 @@ NO_ADDRESSES = [
 ]
 
 
-class Sending:
+class SenderHarness:
     def __init__(self, context: zmq.Context[Any], resolver: NameResolver) -> None:
         channels = Channels(context, "a")
         self.outbox, self.evidence = channels.sink("outbox"), channels.source("evidence")
@@ -50,8 +50,8 @@ class Sending:
 
 
 @contextmanager
-def sending(context: zmq.Context[Any], look_up: LookUp | None = None, source: str = "") -> Iterator[Sending]:
-    each = Sending(context, NameResolver(look_up or FakeDns({}), source=source))
+def sending(context: zmq.Context[Any], look_up: LookUp | None = None, source: str = "") -> Iterator[SenderHarness]:
+    each = SenderHarness(context, NameResolver(look_up or FakeDns({}), source=source))
     try:
         yield each
     finally:

@@ -14,7 +14,7 @@ TIMING = MembershipTiming()
 NOBODY, ONE = Relays(0, 0), Relays(1, 1)
 
 
-class Watched:
+class MonitoredMember:
     """A monitored member, checked whenever its timer is due. It responds to pings while `answers` is True."""
 
     def __init__(self, *, relays: Relays = NOBODY, answers: bool = True, multiplier: float = 1.0) -> None:
@@ -30,7 +30,7 @@ class Watched:
         self.states: list[tuple[int, MemberState]] = []
         self._beat_ms = 0
 
-    def run(self, for_ms: int) -> "Watched":
+    def run(self, for_ms: int) -> "MonitoredMember":
         end_ms = self.ms + for_ms
         while True:
             if self.beats and self.ms >= self._beat_ms:
@@ -78,7 +78,7 @@ class Watched:
         for relay, outcome in zip(relays, outcomes, strict=True):
             probe.on_response(relay, 1, outcome)
 
-    def falls_silent(self) -> "Watched":
+    def falls_silent(self) -> "MonitoredMember":
         self.beats = self.answers = False
         return self
 
@@ -98,9 +98,9 @@ class Watched:
         return self.liveness.state
 
 
-def alive(**options: object) -> Watched:
+def alive(**options: object) -> MonitoredMember:
     """Return a member that has been alive for ten seconds."""
-    watched = Watched(**options).run(10_000)  # type: ignore[arg-type]
+    watched = MonitoredMember(**options).run(10_000)  # type: ignore[arg-type]
     assert watched.states == [(0, "alive")]
     watched.states.clear()
     watched.pings.clear()
@@ -108,7 +108,7 @@ def alive(**options: object) -> Watched:
 
 
 def test_a_member_is_suspect_until_it_answers_its_first_ping() -> None:
-    watched = Watched(answers=False)
+    watched = MonitoredMember(answers=False)
 
     watched.tick()
     before = watched.state
@@ -118,7 +118,7 @@ def test_a_member_is_suspect_until_it_answers_its_first_ping() -> None:
 
 
 def test_a_member_that_never_responds_has_a_grace_period_with_indirect_pings() -> None:
-    watched = Watched(answers=False, relays=ONE)
+    watched = MonitoredMember(answers=False, relays=ONE)
 
     watched.run(FIRST_CONTACT_MS // 2)
     watched.relays_say("missed", wait_ms=2_000)
