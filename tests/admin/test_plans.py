@@ -1,4 +1,4 @@
-"""What a change of members would move, before it is made."""
+"""Estimates of the data that a membership change would move."""
 
 import pytest
 import typer
@@ -29,13 +29,13 @@ def test_a_fourth_node_takes_a_quarter_and_the_estimate_follows() -> None:
     assert (plan.before.fullest, plan.after.fullest) == (1.0, 1.0)
 
 
-def test_a_node_less_than_n_leaves_fewer_copies() -> None:
+def test_shrinking_below_n_leaves_fewer_replicas() -> None:
     plan = planned("leave", "c")
 
     assert (plan.copies, plan.before.copies, plan.after.copies) == (0, 3, 2)
 
 
-def test_who_has_no_room_for_what_it_would_take_over_is_marked() -> None:
+def test_a_receiver_without_enough_space_is_flagged() -> None:
     nodes = [description("a"), description("b", free_bytes=1_000), description("c")]
     seen = snapshot(*nodes)
     alone = replace(seen.topology, layout=layout_changing("a", "a"))
@@ -45,7 +45,7 @@ def test_who_has_no_room_for_what_it_would_take_over_is_marked() -> None:
     assert [(share.name, share.has_room) for share in plan.members] == [("a", True), ("b", False), ("c", True)]
 
 
-def test_without_a_wish_it_is_the_change_that_is_under_way() -> None:
+def test_without_a_requested_change_the_plan_is_the_change_in_progress() -> None:
     taking = layout_changing("ab", "abc")
     for layout in (taking, with_reads_moved(taking)):
         plan = plan_of(THREE._replace(topology=replace(THREE.topology, layout=layout)))
@@ -58,11 +58,11 @@ def test_without_a_wish_it_is_the_change_that_is_under_way() -> None:
 @pytest.mark.parametrize(
     "change", [("grow", "a"), ("leave",), ("leave", "nobody"), ("join", "0"), ("join", "7" * 5_000)]
 )
-def test_what_cannot_be_planned_is_wrong_usage(change: tuple[str, ...]) -> None:
+def test_an_impossible_plan_is_a_usage_error(change: tuple[str, ...]) -> None:
     with pytest.raises(typer.BadParameter):
         planned(*change)
 
 
-def test_somebody_has_to_be_left() -> None:
+def test_at_least_one_member_must_remain() -> None:
     with pytest.raises(Refused, match="no node would remain"):
         planned("remove", "a", "b", "c")

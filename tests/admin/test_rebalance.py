@@ -1,4 +1,4 @@
-"""What is said of members that come and go, from what nodes tell."""
+"""Rebalancing progress, computed from node descriptions."""
 
 from msgspec.structs import replace
 from support.nodes import layout_changing, layout_of, member
@@ -16,7 +16,7 @@ LEAVING = layout_changing("abcd", "abc")  # a, b and c take 4 over each
 
 
 def seen(layout: Layout, *told: NodeDescription, down: str = "", **statuses: MemberStatus) -> ClusterSnapshot:
-    """Members a to d; who does not tell anything is silent, unless it is down."""
+    """Return a snapshot of members a to d. A member without a description is unresponsive or down."""
     members = tuple(
         MemberView(member(name, status=statuses.get(name, "member")), "down" if name in down else "alive", 0.0)
         for name in "abcd"
@@ -28,7 +28,7 @@ def seen(layout: Layout, *told: NodeDescription, down: str = "", **statuses: Mem
 
 
 def node(name: str, layout: Layout, held: tuple[HintsHeld, ...] = (), **counters: int) -> NodeDescription:
-    """That has adopted this layout."""
+    """Return the description of a node that has adopted this layout."""
     told = description(name, held=held, **counters)
     digests = replace(told.statistics.digests, layout=layout.digest)
     return replace(told, statistics=replace(told.statistics, digests=digests))
@@ -43,13 +43,13 @@ def all_of(layout: Layout, **of_d: int) -> list[NodeDescription]:
     return [*(node(name, layout) for name in "abc"), node("d", layout, **of_d)]
 
 
-def test_nothing_is_under_way_when_everybody_owns_what_it_should() -> None:
+def test_a_balanced_cluster_has_no_change_in_progress() -> None:
     layout = layout_of("abcd")
 
     assert change_of(seen(layout, *all_of(layout))) is None
 
 
-def test_of_a_node_that_joins_it_is_counted_what_it_has_taken_over() -> None:
+def test_join_progress_counts_transferred_partitions() -> None:
     layout = layout_of("abc")
     moved = with_reads_moved(JOINING)
 
@@ -62,7 +62,7 @@ def test_of_a_node_that_joins_it_is_counted_what_it_has_taken_over() -> None:
     assert said(seen(moved, *all_of(moved))) == "12 of 12 partition replicas transferred; receiving: d"
 
 
-def test_who_leaves_is_there_until_it_has_brought_home_what_it_holds() -> None:
+def test_a_leave_is_in_progress_until_all_records_are_handed_off() -> None:
     taken = "12 of 12 partition replicas transferred; receiving: a, b and c; leaving: d"
     left = "3 partitions and 7 hints left to hand off; leaving: d"
     rest = at_rest(with_reads_moved(LEAVING))
@@ -74,7 +74,7 @@ def test_who_leaves_is_there_until_it_has_brought_home_what_it_holds() -> None:
     assert said(seen(rest, *others[:2], d, d="leaving", down="c")).endswith("; waiting for c (down for 3 min)")
 
 
-def test_who_is_waited_for_is_named_and_who_is_not_is_not() -> None:
+def test_only_blocking_members_are_named() -> None:
     a, b, c, d = all_of(JOINING, partitions__taking_over=5)
 
     assert "waits" not in said(seen(JOINING, a, b, d, down="c"))
@@ -83,7 +83,7 @@ def test_who_is_waited_for_is_named_and_who_is_not_is_not() -> None:
     assert said(seen(JOINING, a, b, c)).endswith("; waiting for d (not responding)")
 
 
-def test_where_all_who_stay_are_needed_for_n_copies_they_are_waited_for() -> None:
+def test_members_needed_for_n_replicas_block_a_leave() -> None:
     layout = layout_of("abcd")
     a, b, _, d = all_of(layout)
 
@@ -92,7 +92,7 @@ def test_where_all_who_stay_are_needed_for_n_copies_they_are_waited_for() -> Non
     )
 
 
-def test_in_the_place_of_a_removed_member_others_take_over() -> None:
+def test_other_members_take_over_from_a_removed_member() -> None:
     *others, _ = all_of(LEAVING)
 
     assert said(seen(LEAVING, *others, d="removed")) == "12 of 12 partition replicas transferred; receiving: a, b and c"

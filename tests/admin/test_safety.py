@@ -1,4 +1,4 @@
-"""Whether the cluster can do without a node."""
+"""Whether a node can safely be stopped or removed."""
 
 from msgspec.structs import replace
 from support.nodes import layout_changing, layout_owned_by, view
@@ -19,7 +19,7 @@ def reasons(loss: str, node: str, seen: ClusterSnapshot) -> list[str]:
     return [danger.reason for danger in dangers(loss, node, seen)]  # type: ignore[arg-type]
 
 
-def test_of_three_nodes_that_are_well_each_may_be_stopped_or_lost() -> None:
+def test_any_of_three_healthy_nodes_may_be_stopped_or_lost() -> None:
     assert [reasons(loss, node, WHOLE) for loss in ("stop", "remove") for node in "abc"] == [[]] * 6
 
 
@@ -34,7 +34,7 @@ def test_with_one_of_three_down_no_other_may_be_stopped_but_it_may_be_removed() 
     assert MAJORITY in reasons("remove", "b", seen)
 
 
-def test_who_gets_back_what_it_missed_does_not_count_for_reads() -> None:
+def test_a_recovering_owner_does_not_count_for_reads() -> None:
     recovering = snapshot(NODES[0], NODES[1], description("c", partitions__recovering=3))
     behind = snapshot(NODES[0], description("b", held=(HintsHeld("c", 1, 10),)), NODES[2])
 
@@ -51,7 +51,7 @@ def test_a_bucket_that_needs_all_owners_is_named() -> None:
     ]
 
 
-def test_while_partitions_change_hands_old_and_new_owners_are_needed() -> None:
+def test_a_moving_partition_needs_both_old_and_new_owners() -> None:
     topology = replace(WHOLE.topology, layout=layout_changing("ab", "bc"))
 
     assert dangers("stop", "c", WHOLE._replace(topology=topology)) == [
@@ -59,7 +59,7 @@ def test_while_partitions_change_hands_old_and_new_owners_are_needed() -> None:
     ]
 
 
-def test_who_owns_nothing_of_a_partition_that_nobody_holds_may_be_removed_all_the_same() -> None:
+def test_a_non_owner_of_an_unavailable_partition_may_be_removed() -> None:
     layout = layout_owned_by("ax", "yz", "be", "fa")
     up = view(others="befxyz", down="xyz", layout=layout)
     topology = replace(WHOLE.topology, members=up.members, layout=layout)

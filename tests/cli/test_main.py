@@ -1,4 +1,4 @@
-"""The program without a cluster: help, usage, exit codes, and one line for every failure."""
+"""The CLI without a cluster: help, usage, exit codes and one-line errors."""
 
 import os
 import re
@@ -57,7 +57,7 @@ NOBODY = "127.0.0.1:9"  # the discard port: nothing listens there
 
 
 def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    """In this process: whatever would become a node is refused before it does."""
+    """Run a command in this process. The arguments must not start a node."""
     return as_text(zdynamo(*arguments, **environment))
 
 
@@ -75,7 +75,7 @@ def assert_one_line(done: subprocess.CompletedProcess[str], code: int) -> None:
 
 
 @pytest.mark.parametrize("verb", COMMANDS)
-def test_every_verb_shows_an_example_and_json_in_its_help(verb: str) -> None:
+def test_the_help_of_every_command_has_an_example_and_the_json_flag(verb: str) -> None:
     done = run(verb, "--help")
 
     assert done.returncode == 0
@@ -84,21 +84,21 @@ def test_every_verb_shows_an_example_and_json_in_its_help(verb: str) -> None:
     assert done.stderr == ""
 
 
-def test_the_examples_of_start_wait_for_three_members_before_it_is_decided_who_owns_the_data() -> None:
+def test_the_start_examples_wait_for_three_members() -> None:
     examples = [line for line in run("start", "--help").stdout.splitlines() if "Example:" in line]
 
     assert len(examples) == 2
     assert all("--min-members 3" in example for example in examples)
 
 
-def test_the_program_alone_shows_its_verbs_and_is_a_usage_error() -> None:
+def test_no_arguments_lists_the_commands_and_is_a_usage_error() -> None:
     done = run()
 
     assert done.returncode == 2
     assert all(f"\n  {verb}" in done.stdout for verb in COMMANDS)
 
 
-def test_the_help_of_the_program_says_where_to_begin_and_cuts_no_line_short() -> None:
+def test_the_main_help_shows_how_to_start_and_truncates_no_line() -> None:
     shown = run("--help").stdout
 
     assert "To begin: zdynamo local" in shown
@@ -106,7 +106,7 @@ def test_the_help_of_the_program_says_where_to_begin_and_cuts_no_line_short() ->
 
 
 @pytest.mark.parametrize("verb", ["get", "keys"])
-def test_who_prints_what_may_have_newlines_says_how_to_keep_it_apart(verb: str) -> None:
+def test_commands_that_may_print_newlines_document_how_to_delimit_output(verb: str) -> None:
     assert "have newlines" in " ".join(run(verb, "--help").stdout.replace("\n", " ").split())
 
 
@@ -160,7 +160,7 @@ def test_explain_explains_its_columns(column: str) -> None:
     ],
     ids=lambda arguments: " ".join(arguments)[:40],
 )
-def test_wrong_usage_is_one_line_and_exit_2(arguments: list[str]) -> None:
+def test_a_usage_error_is_one_line_with_exit_code_2(arguments: list[str]) -> None:
     assert_one_line(run(*arguments), 2)
 
 
@@ -182,7 +182,7 @@ def test_wrong_usage_is_one_line_and_exit_2(arguments: list[str]) -> None:
     ],
     ids=str,
 )
-def test_a_wrong_setting_is_one_line_that_names_it_as_it_was_given_and_exit_2(
+def test_an_invalid_setting_is_named_as_given_with_exit_code_2(
     arguments: list[str], environment: dict[str, str], names: str
 ) -> None:
     done = run(*arguments, **environment)
@@ -208,12 +208,12 @@ def test_a_wrong_setting_is_one_line_that_names_it_as_it_was_given_and_exit_2(
     ],
     ids=str,
 )
-def test_wrong_usage_is_said_in_one_style(arguments: list[str], line: str) -> None:
+def test_usage_errors_have_a_uniform_style(arguments: list[str], line: str) -> None:
     assert run(*arguments).stderr == f"zdynamo: {line}\n"
 
 
 @pytest.mark.parametrize("verb", COMMANDS)
-def test_no_help_shows_a_type_of_python(verb: str) -> None:
+def test_help_shows_no_python_types(verb: str) -> None:
     assert not re.search(r"<\w+\[|<class", run(verb, "--help").stdout)
 
 
@@ -226,7 +226,7 @@ def test_no_help_shows_a_type_of_python(verb: str) -> None:
     ],
     ids=str,
 )
-def test_a_host_that_is_not_known_is_not_blamed_on_the_port(arguments: list[str], blamed: str) -> None:
+def test_an_unknown_host_is_not_reported_as_a_port_error(arguments: list[str], blamed: str) -> None:
     done = run_apart(*arguments, "--insecure")
 
     assert_one_line(done, 1)
@@ -235,7 +235,7 @@ def test_a_host_that_is_not_known_is_not_blamed_on_the_port(arguments: list[str]
 
 @pytest.mark.parametrize("host", ["nope.invalid", ".."], ids=["unknown", "no_name"])
 @pytest.mark.parametrize("verb", [["get", "k"], ["repair"], ["bench"]], ids=lambda verb: verb[0])
-def test_a_host_that_is_not_known_is_said_at_once(verb: list[str], host: str) -> None:
+def test_an_unknown_host_is_reported_immediately(verb: list[str], host: str) -> None:
     done = run(*verb, "--node", f"{host}:7400")
 
     assert_one_line(done, 1)
@@ -275,7 +275,7 @@ def test_an_empty_context_is_refused_since_it_may_be_an_empty_shell_variable(arg
 
 
 def closed(stream: int, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """The program, started with one of its standard streams closed."""
+    """Run the program with one standard stream closed."""
     command = f'exec "$0" -m zdynamo "$@" {stream}>&-'
     return subprocess.run(
         ["sh", "-c", command, sys.executable, *arguments],
@@ -284,28 +284,28 @@ def closed(stream: int, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["status"], ["put", "k", "v"]], ids=" ".join)
-def test_a_closed_standard_output_is_one_line_and_nothing_is_done(arguments: list[str]) -> None:
+def test_a_closed_stdout_is_a_one_line_error_before_any_action(arguments: list[str]) -> None:
     done = closed(1, *arguments)
 
     assert_one_line(done, 1)
     assert "standard output is closed" in done.stderr
 
 
-def test_a_closed_standard_input_is_no_value() -> None:
+def test_a_closed_stdin_is_not_an_empty_value() -> None:
     done = closed(0, "put", "k", "-", "--node", NOBODY, "--timeout-ms", "200")
 
     assert_one_line(done, 2)
     assert "standard input is closed" in done.stderr
 
 
-def test_with_a_closed_standard_error_no_error_is_taken_for_output() -> None:
+def test_with_a_closed_stderr_errors_do_not_go_to_stdout() -> None:
     done = closed(2, "get", "k", "--node", NOBODY, "--timeout-ms", "200")
 
     assert (done.returncode, done.stdout, done.stderr) == (1, "", "")
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no /dev/full")
-def test_an_output_that_takes_nothing_is_one_line() -> None:
+def test_an_unwritable_output_is_a_one_line_error() -> None:
     with open("/dev/full", "w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "zdynamo", "--version"], stdout=full, stderr=subprocess.PIPE, text=True, check=False
@@ -316,18 +316,18 @@ def test_an_output_that_takes_nothing_is_one_line() -> None:
 
 
 @pytest.mark.parametrize("arguments", CLIENT_COMMANDS, ids=" ".join)
-def test_without_a_node_there_every_verb_fails_in_one_line(arguments: list[str]) -> None:
+def test_every_command_reports_an_unreachable_node_in_one_line(arguments: list[str]) -> None:
     assert_one_line(run(*arguments, "--node", NOBODY, "--timeout-ms", "200"), 1)
 
 
-def test_the_address_of_a_node_may_stand_in_the_environment() -> None:
+def test_the_node_address_can_come_from_the_environment() -> None:
     done = run("get", "k", ZDYNAMO_NODES="nowhere:")
 
     assert_one_line(done, 2)
     assert "nowhere:" in done.stderr
 
 
-def test_a_reader_that_leaves_early_is_no_traceback() -> None:
+def test_a_broken_pipe_prints_no_traceback() -> None:
     reader, writer = os.pipe()
     os.close(reader)
 
@@ -340,7 +340,7 @@ def test_a_reader_that_leaves_early_is_no_traceback() -> None:
     assert done.stderr == ""
 
 
-def test_an_interrupt_is_no_traceback() -> None:
+def test_an_interrupt_prints_no_traceback() -> None:
     script = (
         "import sys, zdynamo.cli.main as main\n"
         "main.app.command('wait')(lambda: (_ for _ in ()).throw(KeyboardInterrupt))\n"

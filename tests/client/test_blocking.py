@@ -1,4 +1,4 @@
-"""The blocking client over real sockets, against nodes that do what a script says."""
+"""The blocking client over real sockets, against scripted nodes."""
 
 import gc
 import socket
@@ -33,7 +33,7 @@ def cluster():
 
 
 def silent_on_data(cluster):
-    """Answers questions about the cluster and the node, and nothing else."""
+    """Respond only to cluster and node status requests."""
     described = DescribeCluster | DescribeNode
     return lambda request: cluster.answer(request) if isinstance(request, described) else None
 
@@ -43,7 +43,7 @@ def client_threads():
 
 
 @pytest.mark.parametrize("value", [b"\x00", "text", {"a": [1, 2.5, None, True]}, 7, None])
-def test_what_is_put_is_got_and_deleted(cluster, value):
+def test_put_get_and_delete(cluster, value):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         assert not client.get("key")
 
@@ -71,7 +71,7 @@ def test_options_reach_the_node_and_defaults_are_left_to_it(cluster):
         assert 80 <= min(put.deadline_ms, get.deadline_ms, delete.deadline_ms) <= 90
 
 
-def test_siblings_are_shown_and_asking_for_the_one_value_says_so(cluster):
+def test_siblings_are_exposed_and_reading_a_single_value_raises(cluster):
     siblings = (SiblingValue("text/plain", b"a", 1), SiblingValue("", b"b", 2))
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.script = lambda request: (
@@ -97,7 +97,7 @@ def test_siblings_are_shown_and_asking_for_the_one_value_says_so(cluster):
         (lambda id: b"\xc1 garbage", errors.DeadlineExceeded, "timed out"),
     ],
 )
-def test_each_end_of_a_call_is_an_error_of_its_own(cluster, answer, error, text):
+def test_each_failure_has_its_own_exception_type(cluster, answer, error, text):
     with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=300) as client:
         node.script = lambda request: answer(request.request) if isinstance(request, Put) else cluster.answer(request)
 
@@ -106,7 +106,7 @@ def test_each_end_of_a_call_is_an_error_of_its_own(cluster, answer, error, text)
 
 
 @pytest.mark.parametrize("retry", [True, False])
-def test_a_refusal_says_whether_it_may_pass(cluster, retry):
+def test_a_refusal_indicates_whether_it_is_retryable(cluster, retry):
     with ScriptedNode(cluster) as node, Client(node.address, deadline_ms=100) as client:
         node.script = lambda request: (
             Refused(request.request, "no", retry=retry) if isinstance(request, Put) else cluster.answer(request)
@@ -118,7 +118,7 @@ def test_a_refusal_says_whether_it_may_pass(cluster, retry):
         assert refused.value.retry is retry
 
 
-def test_the_deadline_is_kept_when_nobody_answers(cluster):
+def test_the_deadline_is_honoured_without_a_response(cluster):
     with ScriptedNode(cluster, lambda _: None) as node, Client(node.address) as client:
         began = time.monotonic()
 
@@ -128,7 +128,7 @@ def test_the_deadline_is_kept_when_nobody_answers(cluster):
         assert 0.199 <= time.monotonic() - began < 1.0  # the client counts whole milliseconds
 
 
-def test_addresses_where_nothing_runs_are_unreachable():
+def test_addresses_without_a_listener_are_unreachable():
     with Client("127.0.0.1:1", "127.0.0.1:2") as client:
         with pytest.raises(errors.Unreachable, match=r"127\.0\.0\.1:1, 127\.0\.0\.1:2"):
             client.get("k", deadline_ms=10_000)
@@ -136,8 +136,8 @@ def test_addresses_where_nothing_runs_are_unreachable():
             client.node_status("127.0.0.1:3", deadline_ms=10_000)
 
 
-def test_a_deadline_too_short_to_connect_in_is_told_as_such():
-    with socket.socket() as deaf:  # takes the connection and says nothing
+def test_a_deadline_too_short_to_connect_is_reported_as_a_timeout():
+    with socket.socket() as deaf:  # Accepts the connection and never responds.
         deaf.bind(("127.0.0.1", 0))
         deaf.listen()
         address = "{}:{}".format(*deaf.getsockname())
@@ -145,12 +145,12 @@ def test_a_deadline_too_short_to_connect_in_is_told_as_such():
             client.get("k", deadline_ms=20)
 
 
-def test_when_the_node_that_has_the_call_dies_another_serves_it_at_once(cluster):
+def test_a_call_fails_over_immediately_when_its_node_dies(cluster):
     with ScriptedNode(cluster) as other, Client(other.address, deadline_ms=100_000) as client:
         dying = ScriptedNode(cluster, silent_on_data(cluster))
         cluster.owners = [dying.address]
         wait_until(lambda: len(client.members()) == 2)
-        client.node_status(dying.address)  # it is connected
+        client.node_status(dying.address)  # Ensures that the node is connected.
         with ThreadPoolExecutor(1) as pool:
             putting = pool.submit(client.put, "k", b"v")
             wait_until(lambda: dying.data_requests() or putting.done())
@@ -164,7 +164,7 @@ def test_when_the_node_that_has_the_call_dies_another_serves_it_at_once(cluster)
         assert (first.request, first.attempt, again.attempt) == (again.request, 1, 2)
 
 
-def test_a_paused_node_costs_its_calls_only_the_patience(cluster):
+def test_a_paused_node_delays_calls_only_until_failover(cluster):
     with (
         ScriptedNode(cluster) as other,
         ScriptedNode(cluster, silent_on_data(cluster)) as paused,
@@ -181,7 +181,7 @@ def test_a_paused_node_costs_its_calls_only_the_patience(cluster):
         assert {request.key for request in other.data_requests()} == {b"k", b"l"}
 
 
-def test_a_client_goes_on_when_its_only_node_comes_back_at_the_same_address(cluster):
+def test_a_client_reconnects_when_its_only_node_restarts(cluster):
     node = ScriptedNode(cluster)
     with Client(node.address) as client:
         client.put("k", b"v")
@@ -191,7 +191,7 @@ def test_a_client_goes_on_when_its_only_node_comes_back_at_the_same_address(clus
             assert client.get("k").value == b"v"
 
 
-def test_a_write_that_was_given_up_is_not_carried_out_when_its_node_is_back(cluster):
+def test_a_timed_out_write_is_not_applied_when_its_node_returns(cluster):
     node = ScriptedNode(cluster)
     with Client(node.address) as client:
         client.get("k")
@@ -235,7 +235,7 @@ def test_nodes_are_reached_over_inproc_with_a_shared_context(cluster):
     context.term()
 
 
-def test_a_large_value_goes_and_comes_whole(cluster):
+def test_a_large_value_round_trips(cluster):
     large = bytes(range(256)) * 2**15
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.put("k", large)
@@ -243,7 +243,7 @@ def test_a_large_value_goes_and_comes_whole(cluster):
         assert client.get("k").value == large
 
 
-def test_topology_and_figures_come_from_the_nodes(cluster):
+def test_topology_and_statistics_come_from_the_nodes(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         assert [view.record.addresses.client for view in client.members()] == [node.address]
         assert client.topology().cluster == "one"
@@ -272,7 +272,7 @@ def test_topology_and_figures_come_from_the_nodes(cluster):
         (lambda client: client.get("k", deadline_ms=-5), "the deadline is -5 ms"),
     ],
 )
-def test_what_the_cluster_would_refuse_is_refused_before_it_is_sent(call, text):
+def test_invalid_requests_are_rejected_before_sending(call, text):
     with Client("127.0.0.1:1") as client, pytest.raises(errors.Refused, match=text):
         call(client)
 
@@ -341,7 +341,7 @@ def test_a_client_that_is_dropped_leaves_no_thread(cluster):
         wait_until(lambda: client_threads() == [])
 
 
-def test_an_error_in_the_thread_fails_the_calls_that_wait_and_those_to_come(cluster):
+def test_an_error_in_the_io_thread_fails_pending_and_future_calls(cluster):
     context = zmq.Context()
     with ScriptedNode(cluster, lambda _: None) as node, ThreadPoolExecutor(1) as pool:
         client = Client(node.address, context=context)

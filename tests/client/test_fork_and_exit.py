@@ -1,4 +1,4 @@
-"""Clients where processes begin and end: exit, fork, and threads that are none."""
+"""Clients at interpreter exit, after a fork, and with green threads."""
 
 import subprocess
 import sys
@@ -45,7 +45,7 @@ sys.exit(os.waitstatus_to_exitcode(status))
 
 
 @pytest.mark.parametrize("ending", ["close", "exit"])
-def test_a_fork_opens_anew_and_the_parents_calls_in_flight_go_on(cluster, ending):
+def test_a_forked_child_reconnects_and_the_calls_of_the_parent_continue(cluster, ending):
     with ScriptedNode(cluster) as node:
         node.holds = lambda request: (
             isinstance(request, Get) and request.key == b"slow" and b"child" not in cluster.values
@@ -59,7 +59,7 @@ def test_a_fork_opens_anew_and_the_parents_calls_in_flight_go_on(cluster, ending
         assert (len(slow), len(clients)) == (1, 2)
 
 
-def test_a_program_that_ends_without_closing_its_client_ends_well(cluster):
+def test_a_program_exits_cleanly_without_closing_its_client(cluster):
     program = "import sys; from zdynamo import Client; client = Client(sys.argv[1]); client.put('k', 1)"
     with ScriptedNode(cluster) as node:
         result = run_python(program, node.address)
@@ -121,7 +121,7 @@ for address in sys.argv[1], "127.0.0.1:1":
 
 
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
-def test_a_program_whose_threads_were_replaced_is_told_what_to_do(library):
+def test_monkey_patched_threads_are_reported_with_a_remedy(library):
     program = """
 import _thread, asyncio, sys
 from zdynamo import AsyncClient, Client
@@ -148,7 +148,7 @@ for call in (
     assert lines[0].startswith(f"{library} has monkey-patched threading, but the client needs native threads: call ")
 
 
-def test_importing_the_client_brings_in_nothing_that_is_slow_to_start():
+def test_importing_the_client_loads_no_slow_modules():
     program = """
 import sys
 from zdynamo import Client

@@ -1,4 +1,4 @@
-"""Calls that are ended by exceptions of signal handlers, such as Ctrl-C and the soft time limits of task queues."""
+"""Calls interrupted by exceptions from signal handlers, such as Ctrl-C or a task queue's soft time limit."""
 
 import signal
 import subprocess
@@ -25,12 +25,12 @@ def cluster():
     return ScriptedCluster()
 
 
-def test_wherever_a_call_is_interrupted_the_client_goes_on_for_all_threads(cluster):
+def test_the_client_works_for_all_threads_after_an_interrupt_at_any_step(cluster):
     with ScriptedNode(cluster) as node:
         command = [sys.executable, PROGRAM, node.address]
         result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=100)
 
-        assert result.returncode == 0, result.stdout  # standard error has what Python ignores in finalizers
+        assert result.returncode == 0, result.stdout  # Stderr may contain ignored finalizer exceptions.
         assert "only" not in result.stdout
 
 
@@ -65,7 +65,7 @@ def test_a_finalizer_that_runs_on_the_io_thread_can_use_its_client(cluster):
         wait_until(lambda: b"of the finalizer" in cluster.values)
 
 
-def test_a_future_that_was_left_locked_holds_up_no_other(cluster):
+def test_a_future_left_locked_blocks_no_other(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.holds = lambda _: True
         left, behind = client.submit_get("k"), client.submit_get("l")

@@ -1,4 +1,4 @@
-"""What a get gives: a value that is there or not, siblings, and who may merge them."""
+"""The result of a get: absent keys, values, siblings and their resolution."""
 
 import sys
 import types
@@ -17,7 +17,7 @@ def cluster():
 
 
 def showing(cluster, *texts):
-    """Every get finds these siblings."""
+    """Make every get return these siblings."""
     siblings = tuple(SiblingValue("text/plain", text.encode(), 0) for text in texts)
     return lambda request: (
         Found(request.request, b"all", siblings) if isinstance(request, Get) else cluster.answer(request)
@@ -36,7 +36,7 @@ def test_an_absent_key_is_false_has_no_value_and_gives_a_context(cluster):
 
 
 @pytest.mark.parametrize("value", [0, "", b"", None, False])
-def test_a_value_that_is_false_itself_exists(cluster, value):
+def test_a_falsy_value_exists(cluster, value):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.put("k", value)
 
@@ -46,7 +46,7 @@ def test_a_value_that_is_false_itself_exists(cluster, value):
         assert found.value == value
 
 
-def test_the_resolver_of_the_call_makes_one_value_of_siblings(cluster):
+def test_the_resolver_argument_merges_siblings(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.script = showing(cluster, "a", "b")
 
@@ -64,7 +64,7 @@ def test_a_resolver_is_not_called_for_one_value(cluster):
 
 @pytest.fixture
 def module(monkeypatch):
-    """A module that programs could import."""
+    """Provide an importable module of merge functions."""
     made = types.ModuleType("shop_merges")
     made.longest = merge_function(lambda one, other: max(one, other, key=lambda text: (len(text), text)))
     made.unmarked = lambda one, other: pytest.fail("called")
@@ -72,7 +72,7 @@ def module(monkeypatch):
     return made
 
 
-def test_the_merge_function_of_the_bucket_makes_one_value_of_siblings(cluster, module):
+def test_the_merge_function_of_the_bucket_merges_siblings(cluster, module):
     cluster.buckets = (Bucket("carts", conflict="merge:shop_merges:longest"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.script = showing(cluster, "a", "ccc", "bb")
@@ -92,9 +92,7 @@ def test_the_merge_function_of_the_bucket_makes_one_value_of_siblings(cluster, m
         ("shop_merges:missing", "has no function missing"),
     ],
 )
-def test_a_function_that_may_not_be_called_is_an_error_that_says_why_and_the_siblings_stay(
-    cluster, module, function, problem
-):
+def test_a_forbidden_merge_function_raises_with_the_reason_and_keeps_the_siblings(cluster, module, function, problem):
     cluster.buckets = (Bucket("carts", conflict=f"merge:{function}"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.script = showing(cluster, "a", "b")
@@ -105,7 +103,7 @@ def test_a_function_that_may_not_be_called_is_an_error_that_says_why_and_the_sib
             _ = found.value
 
 
-def test_what_the_merge_function_raises_names_the_bucket_and_the_function(cluster, module):
+def test_a_merge_error_names_the_bucket_and_the_function(cluster, module):
     cluster.buckets = (Bucket("carts", conflict="merge:zdynamo.merge:union"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.script = showing(cluster, "a", "b")
@@ -157,7 +155,7 @@ def test_expiry_and_conditions_reach_the_node(cluster):
         ]
 
 
-def test_a_condition_that_fails_is_an_error_with_the_context_of_what_is_there(cluster):
+def test_a_failed_condition_raises_with_the_current_context(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         node.script = lambda request: (
             ConditionFailed(request.request, b"there") if isinstance(request, Put) else cluster.answer(request)
@@ -177,7 +175,7 @@ def test_a_condition_that_fails_is_an_error_with_the_context_of_what_is_there(cl
         ({"if_context": b"c", "context": b"c"}, "cannot be combined"),
     ],
 )
-def test_conditions_that_do_not_go_together_are_value_errors_of_one_line(options, text):
+def test_conflicting_conditions_raise_a_one_line_value_error(options, text):
     with Client("127.0.0.1:1") as client, pytest.raises(ValueError, match=text) as caught:
         client.put("k", b"v", **options)
 

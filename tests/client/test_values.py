@@ -1,4 +1,4 @@
-"""What users store comes back as what it was."""
+"""Encoding and decoding of values."""
 
 import enum
 from datetime import UTC, datetime, timedelta, timezone
@@ -45,7 +45,7 @@ def test_tuples_come_back_as_lists():
     assert decode_value(*encode_value((1, (2, 3)))) == [1, [2, 3]]
 
 
-def test_a_content_type_of_somebody_else_comes_back_as_bytes():
+def test_an_unknown_content_type_is_returned_as_bytes():
     assert decode_value("image/png", b"\x89PNG") == b"\x89PNG"
 
 
@@ -63,7 +63,7 @@ def test_a_content_type_of_somebody_else_comes_back_as_bytes():
         (["\ud800"], "lone surrogates"),
     ],
 )
-def test_what_could_not_be_read_back_is_a_type_error_of_one_line(value, reason):
+def test_a_value_that_cannot_round_trip_raises_a_one_line_type_error(value, reason):
     with pytest.raises(TypeError, match=reason) as caught:
         encode_value(value)
 
@@ -71,14 +71,14 @@ def test_what_could_not_be_read_back_is_a_type_error_of_one_line(value, reason):
 
 
 def nested(levels):
-    """Lists and dicts by turns, beside something else."""
+    """Return alternately nested lists and dicts, with other items at each level."""
     value = []
     for level in range(levels - 1):
         value = {"a": 1, "b": value} if level % 2 else [0, value]
     return value
 
 
-def test_data_may_be_nested_as_deeply_as_every_reader_can_show():
+def test_data_may_be_nested_up_to_the_limit():
     deepest = nested(NESTED_MAX)
 
     assert decode_value(*encode_value(deepest)) == json_value(deepest) == deepest
@@ -99,20 +99,20 @@ def test_data_nested_more_deeply_is_a_type_error(levels):
         ("application/msgpack", b"\x81\x90\x01"),
     ],
 )
-def test_bytes_that_are_not_what_they_claim_are_malformed(content_type, stored):
+def test_bytes_that_do_not_match_their_content_type_are_malformed(content_type, stored):
     with pytest.raises(Malformed, match=content_type):
         decode_value(content_type, stored)
 
 
 @given(st.binary())
-def test_no_stored_bytes_can_do_worse_than_malformed(stored):
+def test_arbitrary_stored_bytes_raise_only_malformed(stored):
     try:
         decode_value("application/msgpack", stored)
     except Malformed as error:
         assert "\n" not in str(error)
 
 
-def test_a_value_with_siblings_says_what_to_do():
+def test_the_siblings_error_states_the_remedy():
     found = Value(["a", "b"], b"context")
 
     with pytest.raises(SiblingsFound, match=r"2 siblings.*\.siblings"):

@@ -1,4 +1,4 @@
-"""Settings: where they come from, which wins, and one line that names the key when one is wrong."""
+"""Configuration sources, their precedence and validation errors."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ def written(folder: Path, text: str) -> Path:
     return path
 
 
-def test_without_anything_the_defaults_hold() -> None:
+def test_defaults_apply_without_any_source() -> None:
     assert load(None, {}, {}) == Config()
 
 
@@ -28,13 +28,13 @@ def test_bootstrap_can_be_set_under_either_name(key: str, value: str) -> None:
     assert profile_of(config, "a", addresses_of(config)).found == (value == "true")
 
 
-def test_the_file_beats_the_defaults(tmp_path: Path) -> None:
+def test_the_file_overrides_the_defaults(tmp_path: Path) -> None:
     path = written(tmp_path, "[node]\nport = 7500\n")
 
     assert load(path, {}, {}).node.port == 7500
 
 
-def test_the_environment_beats_the_file(tmp_path: Path) -> None:
+def test_the_environment_overrides_the_file(tmp_path: Path) -> None:
     path = written(tmp_path, "[node]\nport = 7500\nzone = 'x'\n")
 
     node = load(path, {"ZDYNAMO_NODE_PORT": "7600"}, {}).node
@@ -42,7 +42,7 @@ def test_the_environment_beats_the_file(tmp_path: Path) -> None:
     assert (node.port, node.zone) == (7600, "x")
 
 
-def test_flags_beat_the_environment_and_none_is_left_out(tmp_path: Path) -> None:
+def test_flags_override_the_environment_unless_none(tmp_path: Path) -> None:
     path = written(tmp_path, "[node]\nport = 7500\n")
 
     node = load(path, {"ZDYNAMO_NODE_PORT": "7600"}, {"node.port": 7700, "node.zone": None}).node
@@ -60,11 +60,11 @@ def test_flags_beat_the_environment_and_none_is_left_out(tmp_path: Path) -> None
         ("ZDYNAMO_LIMITS_KEY_BYTES_MAX", "100", "limits", "key_bytes_max", 100),
     ],
 )
-def test_the_environment_holds_every_kind_of_value(name: str, text: str, section: str, key: str, value: object) -> None:
+def test_the_environment_supports_every_value_type(name: str, text: str, section: str, key: str, value: object) -> None:
     assert getattr(getattr(load(None, {name: text}, {}), section), key) == value
 
 
-def test_what_is_not_for_a_node_in_the_environment_is_left_alone() -> None:
+def test_unrelated_environment_variables_are_ignored() -> None:
     assert load(None, {"ZDYNAMO_NODES": "127.0.0.1:7400", "HOME": "/root"}, {}) == Config()
 
 
@@ -123,7 +123,7 @@ def test_what_is_not_for_a_node_in_the_environment_is_left_alone() -> None:
         ("[node]\nport = 65534", "{path}: node.gossip_port would be 65536 (node.port + 2): set it, or lower node.port"),
     ],
 )
-def test_a_wrong_file_is_one_line_that_names_the_key(tmp_path: Path, text: str, line: str) -> None:
+def test_an_invalid_file_is_a_one_line_error_that_names_the_key(tmp_path: Path, text: str, line: str) -> None:
     path = written(tmp_path, text)
 
     with pytest.raises(ConfigError) as caught:
@@ -132,7 +132,7 @@ def test_a_wrong_file_is_one_line_that_names_the_key(tmp_path: Path, text: str, 
     assert str(caught.value) == line.format(path=path)
 
 
-def test_buckets_have_rules_of_their_own(tmp_path: Path) -> None:
+def test_buckets_have_their_own_settings(tmp_path: Path) -> None:
     path = written(
         tmp_path,
         "[buckets.carts]\nr = 1\nconflict = 'merge:shop.carts:union'\n"
@@ -191,7 +191,7 @@ def test_buckets_have_rules_of_their_own(tmp_path: Path) -> None:
         ('[buckets."a.b"]\nr = 4', '{path}: buckets."a.b".r is 4, more than cluster.n = 3: lower it to at most 3'),
     ],
 )
-def test_a_wrong_bucket_is_one_line_that_names_it(tmp_path: Path, text: str, line: str) -> None:
+def test_an_invalid_bucket_is_named_in_a_one_line_error(tmp_path: Path, text: str, line: str) -> None:
     path = written(tmp_path, text)
 
     with pytest.raises(ConfigError) as caught:
@@ -206,7 +206,7 @@ def test_a_wrong_bucket_is_one_line_that_names_it(tmp_path: Path, text: str, lin
     )
 
 
-def test_there_are_only_so_many_buckets(tmp_path: Path) -> None:
+def test_the_number_of_buckets_is_limited(tmp_path: Path) -> None:
     path = written(tmp_path, "".join(f"[buckets.b{number}]\nr = 1\n" for number in range(1001)))
 
     with pytest.raises(ConfigError, match=r"\[buckets\] has 1001 tables: use at most 1000"):
@@ -215,7 +215,7 @@ def test_there_are_only_so_many_buckets(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("key", ["host", "bind"])
 @pytest.mark.parametrize("host", ["10.0.0.1", "0.0.0.0", "example.org", "::"])
-def test_beyond_loopback_a_node_wants_a_key_or_to_be_told_that_it_needs_none(key: str, host: str) -> None:
+def test_a_non_loopback_address_requires_a_key_or_insecure(key: str, host: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(None, {}, {f"node.{key}": host})
 
@@ -227,12 +227,12 @@ def test_beyond_loopback_a_node_wants_a_key_or_to_be_told_that_it_needs_none(key
     assert load(None, {}, {f"node.{key}": host, "node.http": "off", "security.keys": ["cluster.key"]})
 
 
-def test_beyond_loopback_a_list_of_keys_with_none_is_as_no_key() -> None:
+def test_a_key_list_with_none_counts_as_no_key_on_a_non_loopback_address() -> None:
     with pytest.raises(ConfigError, match="not a loopback address: run zdynamo keygen"):
         load(None, {}, {"node.host": "10.0.0.1", "security.keys": ["cluster.key", "none"]})
 
 
-def test_beyond_loopback_tokens_go_over_http_with_a_certificate_alone() -> None:
+def test_tokens_over_non_loopback_http_require_a_certificate() -> None:
     flags = {"node.host": "10.0.0.1", "security.keys": ["cluster.key"]}
 
     with pytest.raises(ConfigError, match=r"^node\.http would send tokens unencrypted: set security"):
@@ -277,7 +277,7 @@ def test_loopback_needs_no_permission(host: str) -> None:
         ),
     ],
 )
-def test_a_wrong_variable_is_one_line_that_names_it(name: str, text: str, line: str) -> None:
+def test_an_invalid_variable_is_named_in_a_one_line_error(name: str, text: str, line: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(None, {name: text}, {})
 
@@ -293,21 +293,21 @@ def test_a_wrong_flag_is_not_blamed_on_the_file(tmp_path: Path) -> None:
     assert str(caught.value) == "--port is 70000: expected `int` <= 65535, for example 7400"
 
 
-def test_what_a_flag_does_not_go_with_is_said_of_the_flag(tmp_path: Path) -> None:
+def test_a_conflict_caused_by_a_flag_names_the_flag(tmp_path: Path) -> None:
     path = written(tmp_path, "[node]\nname = 'a'\n")
 
     with pytest.raises(ConfigError, match=r"^--host is 10\.0\.0\.1, which is not a loopback address"):
         load(path, {}, {"node.host": "10.0.0.1"}, {"node.host": "--host"})
 
 
-def test_what_does_not_go_with_the_file_is_not_blamed_on_it(tmp_path: Path) -> None:
+def test_an_override_that_conflicts_with_the_file_is_not_blamed_on_the_file(tmp_path: Path) -> None:
     path = written(tmp_path, "[quorum]\nr = 3\n")
 
     with pytest.raises(ConfigError, match=r"^quorum\.r is 3, more than cluster\.n = 2: lower it to at most 2$"):
         load(path, {"ZDYNAMO_CLUSTER_N": "2"}, {})
 
 
-def test_what_is_wrong_in_the_file_does_no_harm_if_a_flag_sets_it_right(tmp_path: Path) -> None:
+def test_a_flag_can_override_an_invalid_value_in_the_file(tmp_path: Path) -> None:
     path = written(tmp_path, "[node]\nhost = '10.0.0.1'\n")
 
     assert load(path, {}, {"node.insecure": True}).node.host == "10.0.0.1"
@@ -322,7 +322,7 @@ def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
         assert str(caught.value) == f"{path} cannot be read ({reason}): pass --config a readable UTF-8 file"
 
 
-def test_a_list_in_the_environment_has_commas_and_nothing_else() -> None:
+def test_a_list_in_the_environment_is_comma_separated() -> None:
     assert load(None, {"ZDYNAMO_SECURITY_REVOKED": "shop, till"}, {}).security.revoked == ["shop", "till"]
     with pytest.raises(ConfigError, match="separate the items with commas, without brackets and quotes"):
         load(None, {"ZDYNAMO_SECURITY_REVOKED": '["shop"]'}, {})

@@ -67,9 +67,7 @@ def leave_siblings(cluster: InProcessCluster, key: str, *values: object) -> None
             client.put(key, value, context=context)
 
 
-def test_what_is_put_is_there_for_all_clients_and_what_is_shown_is_replaced(
-    page: Page, cluster: InProcessCluster
-) -> None:
+def test_a_put_is_visible_to_clients_and_replaces_the_displayed_value(page: Page, cluster: InProcessCluster) -> None:
     put(page, "cart/one", "milk")
     expect(page.locator("article pre")).to_have_text("milk")
     put(page, "cart/one", '{"n":1}', "JSON")
@@ -108,9 +106,7 @@ def test_a_value_that_was_written_meanwhile_is_not_deleted_unseen_and_is_shown(
         assert client.get("late").value == "another's"
 
 
-def test_nothing_is_deleted_before_the_second_press_and_it_may_come_from_the_keyboard(
-    page: Page, cluster: InProcessCluster
-) -> None:
+def test_delete_needs_a_second_press_and_works_from_the_keyboard(page: Page, cluster: InProcessCluster) -> None:
     button = page.locator("[data-do=delete]")
     put(page, "sure", "x")
     expect(page.locator("article pre")).to_have_text("x")
@@ -128,7 +124,7 @@ def test_nothing_is_deleted_before_the_second_press_and_it_may_come_from_the_key
     expect(button).to_be_focused()
 
 
-def test_a_delete_that_is_not_pressed_again_is_forgotten(browser: Browser, place: RunningServer) -> None:
+def test_an_unconfirmed_delete_is_cancelled(browser: Browser, place: RunningServer) -> None:
     with open_page(browser, place.url, clock=True) as made:
         button = made.page.locator("[data-do=delete]")
         ask(made.page, "Delete", "first")
@@ -143,7 +139,7 @@ def test_a_delete_that_is_not_pressed_again_is_forgotten(browser: Browser, place
         expect(button).to_have_text("Delete")
 
 
-def test_siblings_are_side_by_side_and_one_of_them_settles_it(page: Page, cluster: InProcessCluster) -> None:
+def test_siblings_are_shown_side_by_side_and_choosing_one_resolves_them(page: Page, cluster: InProcessCluster) -> None:
     leave_siblings(cluster, "siblings", "milk", "bread")
 
     ask(page, "Get", "siblings")
@@ -160,7 +156,7 @@ def test_siblings_are_side_by_side_and_one_of_them_settles_it(page: Page, cluste
 
 
 def hold(page: Page, key: str, accept: str) -> list[Route]:
-    """Requests for the value of a key in this form, which go on when the test says so."""
+    """Intercept requests for a key's value in this format, until the test releases them."""
     held: list[Route] = []
 
     def met(route: Route) -> None:
@@ -174,13 +170,13 @@ def hold(page: Page, key: str, accept: str) -> list[Route]:
 
 
 def let_go(page: Page, held: Route) -> None:
-    """Until the page has done what it does about the answer."""
+    """Release a request, and wait until the page has handled the response."""
     with page.expect_event("requestfinished", lambda request: request == held.request):
         held.continue_()
     page.evaluate("new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))")
 
 
-def test_an_answer_that_comes_after_that_to_a_later_request_is_dropped(page: Page, cluster: InProcessCluster) -> None:
+def test_an_out_of_order_response_is_dropped(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         client.put_many({"slow": "of slow", "quick": "of quick"})
     held = hold(page, "slow", "application/json")
@@ -196,9 +192,7 @@ def test_an_answer_that_comes_after_that_to_a_later_request_is_dropped(page: Pag
     expect(page.get_by_label("Replace only the version shown")).to_be_enabled()
 
 
-def test_a_sibling_is_kept_under_its_own_key_while_those_of_another_are_on_their_way(
-    page: Page, cluster: InProcessCluster
-) -> None:
+def test_a_sibling_is_saved_under_its_own_key_while_another_key_loads(page: Page, cluster: InProcessCluster) -> None:
     leave_siblings(cluster, "shown", "milk", "bread")
     leave_siblings(cluster, "asked", "ham", "eggs")
     ask(page, "Get", "shown")
@@ -233,7 +227,7 @@ def test_another_key_of_the_list_is_not_deleted_by_the_second_press(page: Page, 
 
 
 @pytest.mark.parametrize("value", [{"rows": [1, 2.5, None, b"\0\xff"]}, b"\r\n--x\0\xff", "žluťoučký\r\n\r\nkůň", ""])
-def test_the_sibling_that_is_kept_stays_what_it_is(page: Page, cluster: InProcessCluster, value: object) -> None:
+def test_the_chosen_sibling_is_stored_unchanged(page: Page, cluster: InProcessCluster, value: object) -> None:
     leave_siblings(cluster, "kept", "the other", value)
     ask(page, "Get", "kept")
     expect(page.get_by_role("article")).to_have_count(2)
@@ -246,7 +240,7 @@ def test_the_sibling_that_is_kept_stays_what_it_is(page: Page, cluster: InProces
 
 
 @pytest.mark.parametrize("value", ['{"n": 12345678901234567890}', "1.0"])
-def test_json_is_never_shown_as_something_else(page: Page, value: str) -> None:
+def test_json_is_displayed_exactly_as_stored(page: Page, value: str) -> None:
     put(page, "exact", value, "JSON")
 
     expect(page.locator("article pre")).to_have_text(value)
@@ -273,7 +267,7 @@ def test_a_key_is_explained_and_its_partition_shown_in_the_ring(page: Page, clus
     expect(page.locator("#partition")).to_contain_text(f"Partition {told.partition}:")
 
 
-def test_what_was_explained_goes_when_another_key_is_shown(page: Page) -> None:
+def test_the_explanation_is_cleared_when_another_key_is_shown(page: Page) -> None:
     put(page, "explained", "x")
     ask(page, "Explain", "explained")
     ask(page, "Get", "explained")
@@ -286,7 +280,7 @@ def test_what_was_explained_goes_when_another_key_is_shown(page: Page) -> None:
     expect(page.locator("#partition")).to_be_empty()
 
 
-def test_a_value_says_when_it_expires(page: Page, cluster: InProcessCluster) -> None:
+def test_a_value_shows_its_expiry(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         client.put("brief", "x", ttl_ms=3_600_000)
 
@@ -310,7 +304,9 @@ def test_a_sibling_that_is_kept_keeps_its_expiry(page: Page, cluster: InProcessC
         assert found.expires_at is not None
 
 
-def test_a_key_that_no_field_can_hold_is_not_taken_for_another(page: Page, cluster: InProcessCluster) -> None:
+def test_a_key_that_the_input_cannot_represent_is_not_mistaken_for_another(
+    page: Page, cluster: InProcessCluster
+) -> None:
     with cluster.client() as client:
         client.put("line\nbreak", "x", bucket="lines")
 
@@ -320,7 +316,7 @@ def test_a_key_that_no_field_can_hold_is_not_taken_for_another(page: Page, clust
     expect(page.get_by_role("group", name="Keys").get_by_role("button")).to_have_count(0)
 
 
-def test_json_that_is_broken_is_not_stored_and_says_where(page: Page) -> None:
+def test_invalid_json_is_rejected_with_its_position(page: Page) -> None:
     put(page, "broken JSON", '{\n "a": 1,\n}', "JSON")
 
     expect(page.locator("#answer").get_by_role("alert")).to_contain_text("(line 3, column 1)")
@@ -329,7 +325,7 @@ def test_json_that_is_broken_is_not_stored_and_says_where(page: Page) -> None:
 
 
 @pytest.mark.parametrize("width", [390, 1280])
-def test_keys_come_first(browser: Browser, place: RunningServer, width: int) -> None:
+def test_the_key_explorer_is_visible_without_scrolling(browser: Browser, place: RunningServer, width: int) -> None:
     with open_page(browser, place.url, width=width) as made:
         get = made.page.get_by_role("button", name="Get", exact=True)
         expect(get).to_be_in_viewport()
@@ -375,9 +371,7 @@ def test_markup_in_keys_and_values_is_text(page: Page, cluster: InProcessCluster
     assert page.evaluate("window.hacked") is None
 
 
-def test_a_page_that_took_text_for_markup_would_be_stopped_by_the_browser(
-    browser: Browser, place: RunningServer
-) -> None:
+def test_the_content_security_policy_blocks_injected_markup(browser: Browser, place: RunningServer) -> None:
     with open_page(browser, place.url) as made:
         stopped = made.page.evaluate("text => { try { document.body.innerHTML = text } catch { return true } }", MARKUP)
 
@@ -385,13 +379,13 @@ def test_a_page_that_took_text_for_markup_would_be_stopped_by_the_browser(
 
 
 @pytest.mark.parametrize(("key", "said"), [("..", "is treated as a relative path"), ("", "Enter a key.")])
-def test_what_a_browser_cannot_ask_for_is_said(page: Page, key: str, said: str) -> None:
+def test_a_key_that_a_browser_cannot_request_is_reported(page: Page, key: str, said: str) -> None:
     ask(page, "Get", key)
 
     expect(page.get_by_role("alert").filter(has_text=said)).to_be_visible()
 
 
-def test_what_the_cluster_refuses_is_said(page: Page) -> None:
+def test_cluster_errors_are_shown(page: Page) -> None:
     ask(page, "Get", "k" * 5000)
 
     expect(page.locator("#answer").get_by_role("alert")).to_be_visible()

@@ -1,4 +1,4 @@
-"""The page itself, in a browser: what it shows of a cluster, and of one in which something is wrong."""
+"""The dashboard in a browser, for healthy and degraded clusters."""
 
 import colorsys
 import json
@@ -70,7 +70,7 @@ def node(name: str, state: str, **more: Any) -> dict[str, Any]:
 
 
 def told(*nodes: dict[str, Any], cluster: str = "c", owners: tuple[tuple[int, ...], ...] = ()) -> str:
-    """A stream: four partitions, each with all nodes as its owners, or with those at these places."""
+    """Return an event stream with four partitions, owned by all nodes or by those at these indexes."""
     ids = [node["id"] for node in nodes]
     layout = {"layout": 1, "partitions": 4, "n": 3, "ids": ids, "owners": owners or [list(range(len(ids)))] * 4}
     seen = {
@@ -91,7 +91,7 @@ def event(name: str, document: dict[str, Any]) -> str:
 
 
 def looked_at(*looks: ClusterSnapshot) -> str:
-    """A stream: what a process tells of these looks, each a second after the one before."""
+    """Return the event stream for these snapshots, one second apart."""
     pairs = zip((None, *looks), looks, strict=False)
     documents = [cluster_document(before, after, 1_000 * at) for at, (before, after) in enumerate(pairs)]
     return "".join(
@@ -100,7 +100,7 @@ def looked_at(*looks: ClusterSnapshot) -> str:
 
 
 def load(**requests: float) -> dict[str, Any]:
-    """Of a node or of all; each kind of request a second, 1 ms half of the time and hardly ever more than 20."""
+    """Return a load with these request rates, a median latency of 1 ms and a tail latency of 20 ms."""
     return {
         "busy": 0.5,
         "requests_per_s": {"put": 0.0, "get": 0.0, "delete": 0.0, **requests},
@@ -118,13 +118,13 @@ def width_of(page: Page) -> int:
     return int(page.evaluate("document.documentElement.scrollWidth"))
 
 
-def test_it_shows_the_cluster_without_a_complaint_and_asks_nobody_else(browser: Browser, place: RunningServer) -> None:
+def test_the_page_loads_without_errors_or_external_requests(browser: Browser, place: RunningServer) -> None:
     with open_page(browser, place.url) as made:
         page = made.page
         expect(page.locator("#connection")).to_have_text("live")
         expect(page.locator("#headline")).to_have_text("3 of 3 nodes alive · layout 2 · all agree")
         expect(page.get_by_role("table", name="Nodes").get_by_role("row")).to_have_count(4)
-        expect(page.locator("[data-node=a] td").nth(3)).to_have_text("0")  # rates, from the second look on
+        expect(page.locator("[data-node=a] td").nth(3)).to_have_text("0")  # Rates need two snapshots.
         expect(page.get_by_text("No pending hints")).to_be_visible()
         expect(page.locator(".chart path.line-0[d*=L]")).not_to_have_count(0)
 
@@ -152,7 +152,7 @@ def test_a_kill_is_shown_within_three_seconds(browser: Browser) -> None:
         assert made.problems == []
 
 
-def test_a_page_whose_node_is_gone_says_so_and_goes_on_when_it_is_back(browser: Browser, nodes: Nodes) -> None:
+def test_the_page_reports_a_lost_node_and_reconnects(browser: Browser, nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found", HTTP)
     wait_until(lambda: is_served(first.http))
     with open_page(browser, first.http) as made:
@@ -168,7 +168,7 @@ def test_a_page_whose_node_is_gone_says_so_and_goes_on_when_it_is_back(browser: 
         expect(page.locator("#banner")).to_be_hidden()
 
 
-def test_where_the_cluster_has_a_key_the_page_lives_by_the_token_that_its_user_gives(
+def test_the_page_of_a_secured_cluster_uses_the_token_of_its_user(
     browser: Browser, nodes: Nodes, tmp_path: Path
 ) -> None:
     path, key = key_file(tmp_path)
@@ -190,7 +190,7 @@ def is_served(url: str) -> bool:
 
 @contextmanager
 def streams_used_up(place: RunningServer) -> Iterator[str]:
-    """Until one more was refused; with the words of the refusal."""
+    """Open streams until one is rejected, and yield the error message."""
     with ExitStack() as streams:
         for _ in range(STREAMS_MAX + 1):
             try:
@@ -202,7 +202,7 @@ def streams_used_up(place: RunningServer) -> Iterator[str]:
         pytest.fail("never refused")
 
 
-def test_a_page_too_many_says_why_and_comes_again_when_it_was_told_to(browser: Browser, place: RunningServer) -> None:
+def test_a_page_over_the_stream_limit_shows_why_and_honours_retry_after(browser: Browser, place: RunningServer) -> None:
     with open_page(browser, "about:blank", clock=True) as made:
         page = made.page
         asked: list[str] = []
@@ -223,9 +223,7 @@ def test_a_page_too_many_says_why_and_comes_again_when_it_was_told_to(browser: B
         expect(page.locator("#banner")).to_be_hidden()
 
 
-def test_fewer_owners_alive_than_a_quorum_needs_are_told_apart_from_one_that_is_missing(
-    browser: Browser, place: RunningServer
-) -> None:
+def test_a_lost_quorum_is_distinguished_from_one_missing_owner(browser: Browser, place: RunningServer) -> None:
     events = told(node("a", "alive"), node("b", "down", error="down"), node("c", "unreachable", error="no response"))
     with open_page(browser, place.url, events=events) as made:
         page = made.page
@@ -275,7 +273,7 @@ def test_partitions_with_the_same_owners_are_one_arc(browser: Browser, place: Ru
         assert [each.get_attribute("d").count("M") for each in arcs.all()] == [1, 1, 1, 1]  # type: ignore[union-attr]
 
 
-def test_names_from_the_cluster_are_text_wherever_they_are_shown(browser: Browser, place: RunningServer) -> None:
+def test_names_from_the_cluster_are_escaped(browser: Browser, place: RunningServer) -> None:
     held = [{"target": HOSTILE, "count": 1, "bytes": 1, "held_ms": 1}]
     bad = node(HOSTILE, HOSTILE, zone=HOSTILE, address=HOSTILE, notices=[HOSTILE], hints=held, uptime_ms=1)
     silent = node("b", "suspect", error=HOSTILE)
@@ -307,7 +305,7 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
         )
 
 
-def test_what_changes_hands_comes_first(browser: Browser, place: RunningServer) -> None:
+def test_rebalancing_is_shown_first(browser: Browser, place: RunningServer) -> None:
     seen = snapshot(*(description(name) for name in "abc"))
     joining = seen._replace(topology=replace(seen.topology, layout=layout_changing("ab", "abc")))
     with open_page(browser, place.url, events=looked_at(joining)) as made:
@@ -316,7 +314,7 @@ def test_what_changes_hands_comes_first(browser: Browser, place: RunningServer) 
         )
 
 
-def test_lines_are_of_all_nodes_or_of_the_one_that_is_chosen(browser: Browser, place: RunningServer) -> None:
+def test_charts_show_all_nodes_or_the_selected_one(browser: Browser, place: RunningServer) -> None:
     looks = [
         snapshot(
             description("a", uptime_ms=1_000 * at, puts_us=(700,) * 10 * at, held=(HintsHeld("b", 5, 10, 1),)),
@@ -342,9 +340,7 @@ def test_lines_are_of_all_nodes_or_of_the_one_that_is_chosen(browser: Browser, p
         expect(held.locator(".line")).to_have_text("hints 0")
 
 
-def test_a_page_out_of_sight_lets_go_of_its_stream_after_half_a_minute_until_it_is_seen(
-    browser: Browser, place: RunningServer
-) -> None:
+def test_a_hidden_page_closes_its_stream_after_30_seconds_until_visible(browser: Browser, place: RunningServer) -> None:
     with open_page(browser, place.url, clock=True) as made:
         page = made.page
         expect(page.locator("#connection")).to_have_text("live")
@@ -365,7 +361,7 @@ def test_a_page_out_of_sight_lets_go_of_its_stream_after_half_a_minute_until_it_
 
 
 def turn(page: Page, *, hidden: bool) -> None:
-    """Out of sight or into it, which a browser without a window never is."""
+    """Simulate a visibility change, which never occurs in a headless browser."""
     page.evaluate(
         "hidden => { Object.defineProperty(document, 'hidden', { value: hidden, configurable: true });"
         " document.dispatchEvent(new Event('visibilitychange')) }",
@@ -373,9 +369,7 @@ def turn(page: Page, *, hidden: bool) -> None:
     )
 
 
-def test_nodes_of_a_zone_have_shades_of_one_hue_and_those_of_another_zone_have_another(
-    browser: Browser, place: RunningServer
-) -> None:
+def test_each_zone_has_its_own_hue(browser: Browser, place: RunningServer) -> None:
     zones = {"a": "eu", "b": "us", "c": "eu", "d": "us", "e": "eu"}
     with open_page(browser, place.url, events=told(*(node(name, "alive", zone=zones[name]) for name in zones))) as made:
         page = made.page
@@ -392,7 +386,7 @@ def colour_of(page: Page, name: str) -> tuple[float, ...]:
     return tuple(int(part) / 255 for part in re.findall(r"\d+", swatch.evaluate("it => it.style.backgroundColor"))[:3])
 
 
-def test_the_name_of_a_node_leads_to_its_own_page_where_it_has_one(browser: Browser, place: RunningServer) -> None:
+def test_a_node_name_links_to_its_dashboard_if_it_has_one(browser: Browser, place: RunningServer) -> None:
     events = told(
         node("tcp", "alive", http="10.0.0.1:7403"),
         node("six", "alive", http="[::1]:7403"),
@@ -408,9 +402,7 @@ def test_the_name_of_a_node_leads_to_its_own_page_where_it_has_one(browser: Brow
 
 
 @pytest.mark.parametrize(("width", "seen"), [(PHONE, False), (990, False), (1010, True), (1500, True)])
-def test_how_much_a_node_owns_is_shown_where_there_is_room(
-    browser: Browser, place: RunningServer, width: int, seen: bool
-) -> None:
+def test_ownership_is_shown_when_it_fits(browser: Browser, place: RunningServer, width: int, seen: bool) -> None:
     store = {"keys": 123_456, "disk_bytes": 2**34, "free_bytes": 1}
     events = told(node("a", "alive", load=load(put=1_234.0, get=56_789.0), hints=[], store=store, uptime_ms=1))
     with open_page(browser, place.url, width=width, events=events) as made:
@@ -450,7 +442,7 @@ def test_light_and_dark_follow_the_system(browser: Browser, place: RunningServer
     assert grounds["dark"] < 128 < 640 < grounds["light"]
 
 
-def test_all_that_can_be_used_has_a_name(browser: Browser, place: RunningServer) -> None:
+def test_every_control_has_an_accessible_name(browser: Browser, place: RunningServer) -> None:
     with open_page(browser, place.url) as made:
         page = made.page
         expect(page.get_by_role("meter")).to_have_count(3)

@@ -1,4 +1,4 @@
-"""What the merge functions that zdynamo brings make of two values; the checker tests that they hold the laws."""
+"""Results of the built-in merge functions. The `check-merge` tests cover their algebraic laws."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -28,7 +28,7 @@ EARLY, LATE = datetime(2026, 1, 1, tzinfo=UTC), datetime(2026, 1, 2, tzinfo=UTC)
         (counts, {"a": 1, "b": 5}, {"b": 2, "c": 3}, {"a": 1, "b": 5, "c": 3}),
     ],
 )
-def test_two_values_become_one_whatever_their_order(function: Any, one: Any, other: Any, merged: Any) -> None:
+def test_two_values_merge_in_either_order(function: Any, one: Any, other: Any, merged: Any) -> None:
     assert function(one, other) == function(other, one) == merged
 
 
@@ -40,11 +40,11 @@ def test_two_values_become_one_whatever_their_order(function: Any, one: Any, oth
         (maximum, {1}, {2}, "set is not a type that clients can store"),
     ],
 )
-def test_what_a_function_is_not_for_is_refused_in_words(function: Any, one: Any, other: Any, line: str) -> None:
+def test_unsupported_values_are_rejected_with_a_message(function: Any, one: Any, other: Any, line: str) -> None:
     with pytest.raises(TypeError, match=line):
         function(one, other)
 
 
 @pytest.mark.parametrize("name", ["union", "maximum", "longest", "counts"])
-def test_clients_may_call_each_of_them(name: str) -> None:
+def test_every_built_in_function_is_marked(name: str) -> None:
     assert load_merge_function(f"zdynamo.merge:{name}")

@@ -1,4 +1,4 @@
-"""Which functions clients may call to merge siblings, and how they are named."""
+"""Marking merge functions and loading them by name."""
 
 import sys
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ number = 1
 
 @pytest.fixture
 def modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder that is importable; what was imported from it is forgotten afterwards."""
+    """Yield a directory on the import path, and unload its modules afterwards."""
     before = set(sys.modules)
     monkeypatch.syspath_prepend(str(tmp_path))
     yield tmp_path
@@ -46,7 +46,7 @@ def test_a_marked_function_is_found_by_its_name(modules: Path) -> None:
     assert load_merge_function("carts_to_load:Carts.union")([1], [2]) == [1, 2]
 
 
-def test_what_nobody_has_marked_is_never_loaded_to_be_called(modules: Path) -> None:
+def test_an_unmarked_function_is_rejected(modules: Path) -> None:
     (modules / "carts_to_load.py").write_text(MODULE)
 
     for reference in ("carts_to_load:unmarked", "os:system", "builtins:exec"):
@@ -75,7 +75,7 @@ def test_what_nobody_has_marked_is_never_loaded_to_be_called(modules: Path) -> N
         ("leaves:f", "leaves:f: the module leaves cannot be imported (SystemExit: 3)"),
     ],
 )
-def test_what_cannot_be_loaded_is_one_line_that_says_why(modules: Path, reference: str, line: str) -> None:
+def test_a_load_failure_is_a_one_line_error_with_the_cause(modules: Path, reference: str, line: str) -> None:
     (modules / "carts_to_load.py").write_text(MODULE)
     (modules / "fails_to_load.py").write_text("{}['x']")
     (modules / "leaves.py").write_text("raise SystemExit(3)")
@@ -86,7 +86,7 @@ def test_what_cannot_be_loaded_is_one_line_that_says_why(modules: Path, referenc
     assert str(caught.value) == line
 
 
-def test_a_mark_is_only_on_what_was_marked() -> None:
+def test_a_mark_applies_only_to_the_marked_object() -> None:
     @merge_function
     def marked(one: object, other: object) -> object:
         return one
@@ -96,6 +96,6 @@ def test_a_mark_is_only_on_what_was_marked() -> None:
     assert not is_merge_function("marked")
 
 
-def test_what_cannot_carry_the_mark_is_refused_with_the_way_out() -> None:
+def test_an_object_that_cannot_be_marked_is_rejected_with_a_remedy() -> None:
     with pytest.raises(TypeError, match="wrap it in a Python function"):
         merge_function(max)

@@ -1,4 +1,4 @@
-"""HTTP from processes of its own: beside nodes, with them from start to end, and as a gateway."""
+"""The lifecycle of HTTP sidecar and gateway processes."""
 
 import json
 import os
@@ -28,7 +28,7 @@ HTTP = "--http=process"
 
 
 def ask(url: str, body: Any = None, method: str | None = None) -> Any:
-    """The JSON that is answered; the status of an error, None if nobody answers."""
+    """Return the JSON response, the status code of an error, or None if the connection fails."""
     data = None if body is None else json.dumps(body).encode()
     try:
         with urllib.request.urlopen(urllib.request.Request(url, data, method=method), timeout=5) as answer:
@@ -41,7 +41,7 @@ def ask(url: str, body: Any = None, method: str | None = None) -> Any:
 
 
 def beside(child: Child) -> psutil.Process:
-    """The process that serves HTTP for a node, once there is one."""
+    """Wait for the node's HTTP sidecar process, and return it."""
     assert child.process
     found: list[psutil.Process] = []
 
@@ -54,7 +54,7 @@ def beside(child: Child) -> psutil.Process:
 
 
 def serving(parent: int) -> list[psutil.Process]:
-    """Its processes that serve HTTP; one that is only just being made does not count yet."""
+    """Return the child processes that serve HTTP, excluding any that are still being spawned."""
     found = []
     for process in psutil.Process(parent).children():
         with suppress(psutil.NoSuchProcess):
@@ -67,13 +67,13 @@ def is_gone(process: psutil.Process) -> bool:
     return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
 
 
-def test_a_script_that_starts_nodes_one_by_one_and_kills_one_sees_what_it_expects(nodes: Nodes) -> None:
+def test_http_reports_membership_as_nodes_join_and_one_is_killed(nodes: Nodes) -> None:
     names = [f"localhost:{nodes.port(place)}" for place in range(3)]
     started: list[Child] = []
     for place, name in enumerate("abc"):
         seeds = [f"--seed={names[0]}"] if place else []
         started.append(nodes.start(name, place, "--host=localhost", HTTP, *seeds))
-        for child in started:  # each of them lists all that have joined
+        for child in started:  # Each node lists all that have joined.
             wait_until(lambda child=child, place=place: ask(f"{child.http}/members") == sorted(names[: place + 1]))
 
     for at, child in enumerate(started):
@@ -98,14 +98,12 @@ def test_a_script_that_starts_nodes_one_by_one_and_kills_one_sees_what_it_expect
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
-def test_a_node_that_is_told_to_end_does_so_in_order_with_the_process_beside_it(
-    nodes: Nodes, number: signal.Signals
-) -> None:
+def test_a_node_and_its_sidecar_stop_gracefully(nodes: Nodes, number: signal.Signals) -> None:
     node = nodes.start("a", 0, "--found", HTTP)
     served = beside(node)
     wait_until(lambda: ask(f"{node.http}/ping") is not None)
 
-    with socket.create_connection(("127.0.0.1", node.port + 3)):  # one that stays
+    with socket.create_connection(("127.0.0.1", node.port + 3)):  # An idle connection.
         code, seconds = terminate(node, number)
 
     assert (code, is_gone(served)) == (0, True)
@@ -113,7 +111,7 @@ def test_a_node_that_is_told_to_end_does_so_in_order_with_the_process_beside_it(
     assert seconds < 4
 
 
-def test_the_process_beside_a_node_ends_when_the_node_is_killed(nodes: Nodes) -> None:
+def test_the_sidecar_exits_when_its_node_is_killed(nodes: Nodes) -> None:
     node = nodes.start("a", 0, "--found", HTTP)
     served = beside(node)
 
@@ -124,7 +122,7 @@ def test_the_process_beside_a_node_ends_when_the_node_is_killed(nodes: Nodes) ->
     wait_until(lambda: ask(f"{again.http}/ping") == {"message": "pong"})
 
 
-def test_the_process_beside_a_node_is_started_again_when_it_dies_and_the_log_says_so(nodes: Nodes) -> None:
+def test_a_crashed_sidecar_is_restarted_and_logged(nodes: Nodes) -> None:
     node = nodes.start("a", 0, "--found", HTTP)
     first = beside(node)
     wait_until(lambda: bool(members_of(node)))
@@ -140,7 +138,7 @@ def test_the_process_beside_a_node_is_started_again_when_it_dies_and_the_log_say
     assert node.ended is None
 
 
-def test_a_node_serves_no_http_if_it_is_told_so(nodes: Nodes) -> None:
+def test_http_can_be_disabled(nodes: Nodes) -> None:
     node = nodes.start("a", 0, "--found")
     wait_until(lambda: bool(members_of(node)))
     assert node.process
@@ -149,7 +147,7 @@ def test_a_node_serves_no_http_if_it_is_told_so(nodes: Nodes) -> None:
     assert ask(f"{node.http}/ping") is None
 
 
-def test_a_local_cluster_is_served_over_http_whatever_modules_lie_in_the_current_folder(tmp_path: Path) -> None:
+def test_the_sidecar_ignores_modules_in_the_working_directory(tmp_path: Path) -> None:
     for module in ("random", "socket", "httptools", "zmq"):
         (tmp_path / f"{module}.py").write_text("raise ImportError('not this one')")
 
@@ -157,7 +155,7 @@ def test_a_local_cluster_is_served_over_http_whatever_modules_lie_in_the_current
         assert ask(f"{cluster.nodes[0]['http']}/members") == cluster.addresses
 
 
-def test_a_local_cluster_without_the_http_that_it_should_have_says_why(tmp_path: Path) -> None:
+def test_local_reports_why_http_is_unavailable(tmp_path: Path) -> None:
     (tmp_path / "httptools.py").write_text("raise ImportError('it is broken')")
 
     with local("--memory", f"--port={free_ports(1)}", nodes=1, http=True, PYTHONPATH=str(tmp_path)) as cluster:
@@ -202,7 +200,7 @@ def test_a_gateway_serves_from_several_processes_and_outlives_its_seed(nodes: No
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL])
-def test_the_workers_of_a_gateway_end_with_it(nodes: Nodes, number: signal.Signals) -> None:
+def test_workers_exit_with_the_gateway(nodes: Nodes, number: signal.Signals) -> None:
     with gateway(nodes.port(6), "--seed=127.0.0.1:9", "--workers=2") as process:
         workers = workers_of(process, 2)
         wait_until(lambda: ask(f"http://127.0.0.1:{nodes.port(6)}/ping") is not None)
@@ -213,7 +211,7 @@ def test_the_workers_of_a_gateway_end_with_it(nodes: Nodes, number: signal.Signa
         wait_until(lambda: all(is_gone(worker) for worker in workers))
 
 
-def test_a_worker_that_dies_is_started_again_while_the_others_serve(nodes: Nodes) -> None:
+def test_a_crashed_worker_is_restarted_while_the_others_serve(nodes: Nodes) -> None:
     with gateway(nodes.port(6), "--seed=127.0.0.1:9", "--workers=2") as process:
         first, second = workers_of(process, 2)
 
@@ -225,7 +223,7 @@ def test_a_worker_that_dies_is_started_again_while_the_others_serve(nodes: Nodes
         wait_until(lambda: ask(f"http://127.0.0.1:{nodes.port(6)}/ping") == {"message": "pong"})
 
 
-def test_a_gateway_whose_seeds_do_not_answer_logs_it(nodes: Nodes) -> None:
+def test_a_gateway_logs_unreachable_seeds(nodes: Nodes) -> None:
     with gateway(nodes.port(6), "--seed=127.0.0.1:9") as process:
         assert process.stderr
         line = next(line for line in process.stderr if "seeds.unanswered" in line)
@@ -235,7 +233,7 @@ def test_a_gateway_whose_seeds_do_not_answer_logs_it(nodes: Nodes) -> None:
     assert said["for_ms"] >= 1000
 
 
-def test_a_gateway_without_a_node_says_so_at_each_request(nodes: Nodes) -> None:
+def test_a_gateway_without_a_reachable_node_returns_an_error_for_each_request(nodes: Nodes) -> None:
     with gateway(nodes.port(6), "--seed=127.0.0.1:9"):
         wait_until(lambda: ask(f"http://127.0.0.1:{nodes.port(6)}/ping") is not None)
 

@@ -1,4 +1,4 @@
-"""Traces as a collector gets them from real processes, and nodes whose collector is not there."""
+"""Trace export from real processes, including to an unavailable collector."""
 
 import json
 import socket
@@ -33,7 +33,7 @@ class Collected(NamedTuple):
 
 
 class Collector(ThreadingHTTPServer):
-    """Takes what is posted to /v1/traces."""
+    """Records the spans posted to /v1/traces."""
 
     daemon_threads = False  # so that closing waits for them
 
@@ -77,7 +77,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Not to the screen."""
+        """Suppress request logging."""
 
 
 @pytest.fixture
@@ -88,7 +88,7 @@ def collector() -> Iterator[Collector]:
 
 
 def trio(nodes: Nodes, monkeypatch: pytest.MonkeyPatch, **settings: str) -> list[Child]:
-    """With HTTP at the first; all trace to where the settings say."""
+    """Start three nodes with these tracing settings. The first serves HTTP."""
     for name, value in settings.items():
         monkeypatch.setenv(name, value)
     first = nodes.start("a", 0, "--found", "--min-members=3", "--http=process", memory=True)
@@ -126,7 +126,7 @@ def test_a_collector_gets_the_whole_trace_of_a_request_over_http(
     assert sorted([put.instance, *(store.instance for store in stores)]) == ["a", "b", "c"]
 
 
-def test_a_collector_that_is_not_there_is_said_once_and_costs_nothing_else(
+def test_an_unreachable_collector_is_logged_once_and_does_not_affect_requests(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trio_ = trio(
@@ -164,7 +164,7 @@ def test_a_node_whose_collector_hangs_serves_and_stops(nodes: Nodes, monkeypatch
     assert code == 0
 
 
-def test_spans_go_to_standard_error_for_trying_it_out(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_spans_can_be_exported_to_stderr(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     first = trio(
         nodes, monkeypatch, ZDYNAMO_TRACING_EXPORTER="console", ZDYNAMO_TRACING_SAMPLE_RATIO="1",
         OTEL_BSP_SCHEDULE_DELAY="20",
@@ -178,7 +178,7 @@ def test_spans_go_to_standard_error_for_trying_it_out(nodes: Nodes, monkeypatch:
     wait_until(lambda: {span["name"] for span in shown()} & {"zdynamo.put", "zdynamo.replica.store"} != set())
 
 
-def test_a_node_without_the_extra_says_what_to_install(
+def test_a_missing_tracing_extra_is_reported_with_the_install_command(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     missing = tmp_path / "missing"
@@ -195,9 +195,7 @@ def test_a_node_without_the_extra_says_what_to_install(
     ]
 
 
-def test_a_variable_of_opentelemetry_that_is_wrong_is_told_in_one_line(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_invalid_opentelemetry_variable_is_a_one_line_error(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "otlp")
     monkeypatch.setenv("OTEL_BSP_MAX_QUEUE_SIZE", "-1")
 

@@ -1,4 +1,4 @@
-"""The cluster key: made once, kept from others, and everything else follows from it."""
+"""Generating, reading and protecting the cluster key, and deriving other keys from it."""
 
 import stat
 from pathlib import Path
@@ -10,7 +10,7 @@ from zdynamo.errors import ConfigError
 from zdynamo.security.keys import ClusterKey, read_keys, write_key
 
 
-def test_a_new_key_is_for_its_owner_alone_and_never_written_over(tmp_path: Path) -> None:
+def test_a_new_key_file_is_private_and_never_overwritten(tmp_path: Path) -> None:
     path, _ = key_file(tmp_path)
     written = Path(path).read_bytes()
 
@@ -21,7 +21,7 @@ def test_a_new_key_is_for_its_owner_alone_and_never_written_over(tmp_path: Path)
     assert Path(path).read_bytes() == written
 
 
-def test_the_same_file_gives_the_same_key_and_another_file_another() -> None:
+def test_the_key_depends_only_on_the_file() -> None:
     same, other = ClusterKey(SECRET), ClusterKey(bytes(32))
 
     assert (same.peers, same.clients, same.signature_of(b"x")) == (KEY.peers, KEY.clients, KEY.signature_of(b"x"))
@@ -29,11 +29,11 @@ def test_the_same_file_gives_the_same_key_and_another_file_another() -> None:
     assert other.signature_of(b"x") != KEY.signature_of(b"x")
 
 
-def test_who_knows_the_key_of_one_kind_of_port_does_not_know_the_others() -> None:
+def test_each_kind_of_port_has_a_distinct_key() -> None:
     assert len({SECRET, KEY.peers.secret, KEY.peers.public, KEY.clients.secret, KEY.clients.public}) == 5
 
 
-def test_no_key_shows_anything_of_itself() -> None:
+def test_the_repr_of_a_key_hides_the_secret() -> None:
     told = f"{KEY!r} {KEY} {KEY.peers!r} {KEY.clients}"
 
     for secret in (SECRET, KEY.peers.secret, KEY.peers.public, KEY.clients.public):
@@ -41,7 +41,7 @@ def test_no_key_shows_anything_of_itself() -> None:
         assert repr(secret)[2:-1] not in told
 
 
-def test_a_list_of_keys_may_have_none_among_them(tmp_path: Path) -> None:
+def test_a_key_list_may_include_none(tmp_path: Path) -> None:
     path, key = key_file(tmp_path)
 
     first, second = read_keys([path, "none"], "--key")
@@ -62,7 +62,7 @@ def test_a_list_of_keys_may_have_none_among_them(tmp_path: Path) -> None:
         ("\u00e9" * 70, "does not contain a cluster key"),
     ],
 )
-def test_a_file_that_is_no_key_is_one_line_that_does_not_show_it(tmp_path: Path, text: str, says: str) -> None:
+def test_an_invalid_key_file_is_a_one_line_error_that_hides_the_content(tmp_path: Path, text: str, says: str) -> None:
     path = tmp_path / "wrong"
     path.write_text(text, encoding="utf-8")
 
@@ -73,7 +73,7 @@ def test_a_file_that_is_no_key_is_one_line_that_does_not_show_it(tmp_path: Path,
     assert not text or text not in str(caught.value)
 
 
-def test_a_key_that_is_not_there_is_one_line(tmp_path: Path) -> None:
+def test_a_missing_key_file_is_a_one_line_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"^--key: .*nowhere cannot be read \(No such file or directory\): specify"):
         read_keys([str(tmp_path / "nowhere")], "--key")
 

@@ -1,4 +1,4 @@
-"""What somebody without the key gets at the ports of a node that has one: nothing, and not for long."""
+"""A node with a cluster key closes unauthenticated connections without revealing data."""
 
 import select
 import socket
@@ -22,13 +22,13 @@ from zdynamo.security.curve import set_curve_client
 from zdynamo.security.keys import ClusterKey
 from zdynamo.security.tokens import Grant, credentials_of, token_for
 
-CLOSED_S = 1.0  # within which a stranger that speaks wrongly is cut off
-SILENT_S = 5.0  # and one that says nothing: after 3 s
+CLOSED_S = 1.0  # Time limit for closing a connection with an invalid handshake.
+SILENT_S = 5.0  # Time limit for closing an idle connection. The node waits 3 s.
 PORTS = {"client": 0, "peer": 1, "gossip": 2}
 
 
 def greeting(mechanism: bytes) -> bytes:
-    """Of ZMTP 3.0 (RFC 23)."""
+    """Return a ZMTP 3.0 greeting (RFC 23)."""
     return b"\xff" + bytes(8) + b"\x7f\x03\x00" + mechanism.ljust(20, b"\0") + bytes(32)
 
 
@@ -56,7 +56,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.mark.parametrize("port", PORTS)
 @pytest.mark.parametrize("said", SAID)
-def test_who_speaks_wrongly_is_cut_off_and_told_nothing(node: str, port: str, said: str) -> None:
+def test_an_invalid_handshake_is_disconnected_without_a_response(node: str, port: str, said: str) -> None:
     host, _, number = node.partition(":")
     began = time.monotonic()
 
@@ -71,7 +71,7 @@ def test_who_speaks_wrongly_is_cut_off_and_told_nothing(node: str, port: str, sa
     assert len(heard) <= len(greeting(b"CURVE"))
 
 
-def test_who_says_nothing_is_cut_off_soon_and_others_are_answered_meanwhile(node: str) -> None:
+def test_an_idle_connection_is_closed_while_other_clients_are_served(node: str) -> None:
     host, _, number = node.partition(":")
     with ExitStack() as stack, Client(node, token=token(reads=("default",)), deadline_ms=1_000) as client:
         silent = [
@@ -86,13 +86,13 @@ def test_who_says_nothing_is_cut_off_soon_and_others_are_answered_meanwhile(node
 
 
 def _ended(connection: socket.socket) -> bool:
-    """Whether the other side has closed; what it said before is thrown away."""
+    """Return True if the peer has closed the connection. Discard any data received."""
     with suppress(ConnectionResetError):
         return connection.recv(4096) == b""
     return True
 
 
-def test_what_was_overheard_can_be_sent_again_and_does_nothing(node: str) -> None:
+def test_replayed_traffic_has_no_effect(node: str) -> None:
     host, _, number = node.partition(":")
     with socket.create_server((host, 0)) as listener:
         heard = Overheard(listener, (host, int(number)))
@@ -112,7 +112,7 @@ def test_what_was_overheard_can_be_sent_again_and_does_nothing(node: str) -> Non
 
 
 class Overheard(threading.Thread):
-    """Between one client and a node: passes everything on, and keeps what the client said."""
+    """A TCP proxy that records the bytes sent by the client."""
 
     def __init__(self, listener: socket.socket, node: tuple[str, int]) -> None:
         super().__init__(daemon=True)
@@ -133,7 +133,7 @@ class Overheard(threading.Thread):
                     (node if ready is client else client).sendall(chunk)
 
 
-def test_a_client_without_a_token_or_with_one_of_another_cluster_reaches_nobody(node: str, tmp_path: Path) -> None:
+def test_a_client_with_a_missing_or_foreign_token_cannot_connect(node: str, tmp_path: Path) -> None:
     _, other = key_file(tmp_path)
     for given in ("", "none", token_of(other)):
         with (
@@ -147,7 +147,7 @@ def token_of(key: ClusterKey) -> str:
     return token_for(key, Grant("x", ("*",), ("*",)))
 
 
-def test_a_token_opens_its_buckets_and_a_revoked_one_nothing(node: str) -> None:
+def test_a_token_grants_access_to_its_buckets_unless_revoked(node: str) -> None:
     with Client(node, token=token(reads=("default",))) as reader:
         assert reader.get("a").value == 1
         with pytest.raises(NotAllowed, match="the token shop may not write to the bucket default"):
@@ -158,7 +158,7 @@ def test_a_token_opens_its_buckets_and_a_revoked_one_nothing(node: str) -> None:
         thief.get("a")
 
 
-def test_who_knows_the_port_of_clients_is_still_a_stranger_to_peers(node: str) -> None:
+def test_client_credentials_do_not_open_the_peer_port(node: str) -> None:
     host, _, number = node.partition(":")
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.linger = 0
@@ -172,7 +172,7 @@ def test_who_knows_the_port_of_clients_is_still_a_stranger_to_peers(node: str) -
     assert int.from_bytes(event[:2], "little") == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
 
 
-def test_connections_that_are_given_up_in_the_middle_of_a_handshake_hold_up_no_others(node: str) -> None:
+def test_abandoned_handshakes_do_not_block_other_connections(node: str) -> None:
     allowed = credentials_of(token())[0]
     with zmq.Context() as context:
         for _ in range(100):
@@ -187,7 +187,7 @@ def test_connections_that_are_given_up_in_the_middle_of_a_handshake_hold_up_no_o
         good.close()
 
 
-def test_a_client_tries_each_of_its_tokens_also_when_the_node_has_another_key_by_now(tmp_path: Path) -> None:
+def test_a_client_tries_each_token_again_after_a_key_rotation(tmp_path: Path) -> None:
     (old_file, old), (new_file, new) = key_file(tmp_path, "old"), key_file(tmp_path, "new")
     port = free_ports(1)
 

@@ -1,4 +1,4 @@
-"""Both engines keep the store protocol; the one on disk keeps it across kills, full disks and damage."""
+"""Both engines implement the store protocol. RocksDB also handles crashes, full disks and corruption."""
 
 import os
 import shutil
@@ -42,10 +42,10 @@ def kept(store: Store) -> list[tuple[bytes, bytes]]:
     return list(store.scan(b"", b"\xff" * 8))
 
 
-# both engines
+# Both engines
 
 
-def test_a_read_sees_what_is_staged(store: Store) -> None:
+def test_a_read_sees_staged_writes(store: Store) -> None:
     store.put(b"cart", b"milk")
     store.put(b"bill", b"1")
     store.commit()
@@ -56,7 +56,7 @@ def test_a_read_sees_what_is_staged(store: Store) -> None:
     assert [store.get(key) for key in (b"cart", b"bill", b"never")] == [b"eggs", None, None]
 
 
-def test_a_read_sees_what_is_committed(store: Store) -> None:
+def test_a_read_sees_committed_writes(store: Store) -> None:
     store.put(b"cart", b"milk")
     store.put(b"empty", b"")
     store.commit()
@@ -67,7 +67,7 @@ def test_a_read_sees_what_is_committed(store: Store) -> None:
     assert [store.get(key) for key in (b"cart", b"empty")] == [None, b""]
 
 
-def test_a_scan_gives_the_pairs_of_its_range_in_order_as_they_will_be_committed(store: Store) -> None:
+def test_a_scan_returns_its_range_in_order_including_staged_writes(store: Store) -> None:
     for key in (b"b", b"\0\xff", b"c", b"\0", b"bb", b"a\xff", b"a"):
         store.put(key, b"of " + key)
     store.commit()
@@ -81,7 +81,7 @@ def test_a_scan_gives_the_pairs_of_its_range_in_order_as_they_will_be_committed(
     assert list(store.scan(b"d", b"e")) == list(store.scan(b"c", b"c")) == []
 
 
-def test_a_scan_goes_on_with_what_was_there_when_it_began(store: Store) -> None:
+def test_a_scan_reads_a_snapshot(store: Store) -> None:
     store.put(b"a", b"old")
     store.put(b"b", b"old")
     store.commit()
@@ -96,7 +96,7 @@ def test_a_scan_goes_on_with_what_was_there_when_it_began(store: Store) -> None:
     assert [first, *scan] == [(b"a", b"old"), (b"b", b"old"), (b"c", b"old")]
 
 
-def test_commits_are_counted_also_those_of_nothing(store: Store) -> None:
+def test_empty_commits_are_counted(store: Store) -> None:
     before = store.commits
 
     store.commit()
@@ -106,7 +106,7 @@ def test_commits_are_counted_also_those_of_nothing(store: Store) -> None:
     assert store.commits == before + 2
 
 
-def test_the_nodes_own_keys_are_no_records(store: Store) -> None:
+def test_metadata_keys_are_not_counted_as_records(store: Store) -> None:
     store.put(OWN_KEYS + b"counter", b"1")
     store.commit()
     before = store.has_records()
@@ -118,14 +118,14 @@ def test_the_nodes_own_keys_are_no_records(store: Store) -> None:
     assert (before, staged, store.has_records()) == (False, True, True)
 
 
-def test_a_sync_of_nothing_may_be_wanted(store: Store) -> None:
+def test_a_sync_can_be_requested_without_writes(store: Store) -> None:
     store.want_sync()
     store.commit()
 
     assert kept(store) == []
 
 
-def test_an_empty_commit_and_a_sync_of_nothing_are_fine(store: Store) -> None:
+def test_an_empty_commit_and_sync_succeed(store: Store) -> None:
     store.commit()
     store.sync()
 
@@ -139,7 +139,7 @@ def test_an_empty_commit_and_a_sync_of_nothing_are_fine(store: Store) -> None:
     )
 )
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=50)
-def test_an_engine_does_what_a_dictionary_does(store: Store, steps: list[tuple[bytes, Any]]) -> None:
+def test_an_engine_behaves_like_a_dictionary(store: Store, steps: list[tuple[bytes, Any]]) -> None:
     for key, _ in kept(store):
         store.delete(key)
     model: dict[bytes, bytes] = {}
@@ -160,7 +160,7 @@ def test_an_engine_does_what_a_dictionary_does(store: Store, steps: list[tuple[b
     assert kept(store) == sorted(model.items())
 
 
-def test_only_the_engine_on_disk_is_durable(tmp_path: Path) -> None:
+def test_only_the_disk_engine_is_durable(tmp_path: Path) -> None:
     memory = open_store(StorageSettings(engine="memory"), tmp_path / "store")
     disk = open_store(StorageSettings(durability="always"), tmp_path / "store")
 
@@ -169,10 +169,10 @@ def test_only_the_engine_on_disk_is_durable(tmp_path: Path) -> None:
     disk.close()
 
 
-# on disk: what outlives the process
+# RocksDB: durability
 
 
-def test_what_is_committed_is_there_after_reopening_and_what_is_staged_is_not(tmp_path: Path) -> None:
+def test_only_committed_writes_survive_reopening(tmp_path: Path) -> None:
     store = on_disk(tmp_path / "store")
     store.put(b"cart", b"milk")
     store.commit()
@@ -222,7 +222,7 @@ def test_a_killed_process_loses_nothing_that_it_committed(tmp_path: Path, durabi
 
 
 class Counting(RocksStore):
-    """Tells how often it has fsynced."""
+    """Counts fsyncs."""
 
     fsyncs = 0
 
@@ -232,7 +232,7 @@ class Counting(RocksStore):
 
 
 @pytest.mark.parametrize("durability", ["interval", "never"])
-def test_a_sync_that_is_wanted_comes_with_the_next_commit_also_of_nothing(tmp_path: Path, durability: str) -> None:
+def test_a_requested_sync_happens_on_the_next_commit_even_if_empty(tmp_path: Path, durability: str) -> None:
     store = Counting(tmp_path / "store", durability=durability, disk_free_min=0)
     store.put(b"key", b"value")
     store.commit()
@@ -249,7 +249,7 @@ def test_a_sync_that_is_wanted_comes_with_the_next_commit_also_of_nothing(tmp_pa
     store.close()
 
 
-def test_a_sync_that_is_wanted_takes_along_what_the_same_commit_holds(tmp_path: Path) -> None:
+def test_a_requested_sync_includes_the_writes_of_its_commit(tmp_path: Path) -> None:
     store = Counting(tmp_path / "store", durability="never", disk_free_min=0)
 
     store.want_sync()
@@ -293,11 +293,11 @@ print("end", flush=True)
         ("never", [0, 1, 0, 0, 0, 0, 1, 0]),
     ],
 )
-def test_commit_and_sync_fsync_as_configured_and_whenever_asked(
-    tmp_path: Path, durability: str, fsyncs: list[int]
-) -> None:
-    """Fsyncs of the log in: a commit, a commit with a synced write, a commit, a sync, a second sync, a commit, and two
-    commits of nothing that are wanted synced: the first fsyncs all up to then.
+def test_commit_and_sync_fsync_as_configured_and_on_request(tmp_path: Path, durability: str, fsyncs: list[int]) -> None:
+    """Count the log fsyncs of each step.
+
+    The steps are a commit, a commit with a synced write, a commit, two syncs, a commit, and two empty commits with a
+    requested sync, the first of which fsyncs all earlier writes.
     """
     trace = tmp_path / "trace"
     command = ["strace", "-f", "-o", str(trace), "-e", "trace=fdatasync,write"]
@@ -312,18 +312,18 @@ def test_commit_and_sync_fsync_as_configured_and_whenever_asked(
         True,
         False,
         False,
-    ]  # handed to the system by each commit
+    ]  # Each commit flushes to the operating system.
 
 
-# on disk: trouble
+# RocksDB: failures
 
 
-def test_a_folder_that_was_taken_away_is_one_line_that_says_what_to_do(tmp_path: Path) -> None:
+def test_a_removed_directory_is_a_one_line_error_with_a_remedy(tmp_path: Path) -> None:
     with pytest.raises(StoreFailed, match=r"store is no longer accessible \(.*\): restore the directory and restart"):
         free_bytes(tmp_path / "store")
 
 
-def test_sizes_are_those_of_the_disk_and_memory_has_none(tmp_path: Path) -> None:
+def test_only_the_disk_engine_reports_sizes(tmp_path: Path) -> None:
     store = on_disk(tmp_path / "store", space=FreeSpace(lambda: 100 * MIB))
     before, free_before = store.sizes()
 
@@ -348,9 +348,7 @@ def test_sizes_are_those_of_the_disk_and_memory_has_none(tmp_path: Path) -> None
         (WRITE_FREE_MIN - 1, "none"),
     ],
 )
-def test_room_is_told_by_the_free_space_and_what_is_committed_is_written_all_the_same(
-    tmp_path: Path, free: int, room: DiskSpace
-) -> None:
+def test_low_free_space_is_reported_but_does_not_block_commits(tmp_path: Path, free: int, room: DiskSpace) -> None:
     store = on_disk(tmp_path / "store", disk_free_min=256 * MIB, space=FreeSpace(lambda: free))
     told = store.room
 
@@ -361,7 +359,7 @@ def test_room_is_told_by_the_free_space_and_what_is_committed_is_written_all_the
     store.close()
 
 
-def test_a_commit_that_takes_the_last_room_is_noticed_at_once(tmp_path: Path) -> None:
+def test_a_commit_that_uses_the_last_free_space_is_detected_immediately(tmp_path: Path) -> None:
     store = on_disk(tmp_path / "store", disk_free_min=100 * MIB, space=FreeSpace(lambda: 101 * MIB))
     store.put(b"key", bytes(2 * MIB))
     before = store.room
@@ -372,7 +370,7 @@ def test_a_commit_that_takes_the_last_room_is_noticed_at_once(tmp_path: Path) ->
     store.close()
 
 
-def test_a_disk_that_others_fill_is_noticed_though_nothing_is_written(tmp_path: Path) -> None:
+def test_a_disk_filled_by_another_process_is_detected_without_writes(tmp_path: Path) -> None:
     free = [200 * MIB]
     space = FreeSpace(lambda: free[0], clock=iter(range(99)).__next__)
     store = on_disk(tmp_path / "store", disk_free_min=100 * MIB, space=space)
@@ -384,7 +382,7 @@ def test_a_disk_that_others_fill_is_noticed_though_nothing_is_written(tmp_path: 
     store.close()
 
 
-def test_free_space_is_measured_once_a_second_and_counted_down_between() -> None:
+def test_free_space_is_measured_every_second_and_estimated_in_between() -> None:
     measures, now = iter([1000, 700]), [0.0]
     space = FreeSpace(measure=lambda: next(measures), clock=lambda: now[0])
 
@@ -419,7 +417,7 @@ store.close()
 
 
 @pytest.mark.parametrize("durability", ["always", "interval"])
-def test_a_disk_that_takes_no_more_fails_the_commit_and_keeps_all_before(tmp_path: Path, durability: str) -> None:
+def test_a_full_disk_fails_the_commit_and_keeps_earlier_commits(tmp_path: Path, durability: str) -> None:
     failed = subprocess.run(
         [sys.executable, "-c", FAILING, tmp_path / "store", durability], capture_output=True, text=True, check=True
     )
@@ -434,7 +432,7 @@ def test_a_disk_that_takes_no_more_fails_the_commit_and_keeps_all_before(tmp_pat
 
 
 def filled(folder: Path) -> Path:
-    """A store with a thousand keys in a table and the next thousand in the write-ahead log."""
+    """Create a store with 1,000 keys in a table and 1,000 more in the write-ahead log."""
     store = on_disk(folder)
     for key in numbered(1000):
         store.put(key, b"x" * 100)
@@ -466,7 +464,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_store_is_not_opened_and_says_how_to_rebuild_it(tmp_path: Path, damage: str) -> None:
+def test_opening_a_damaged_store_fails_with_rebuild_instructions(tmp_path: Path, damage: str) -> None:
     folder = filled(tmp_path / "store")
     DAMAGES[damage](folder)
 
@@ -504,7 +502,7 @@ def test_a_last_write_torn_by_a_kill_is_dropped(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_log_torn_by_a_crash_of_the_machine_is_taken_up_to_the_tear(tmp_path: Path) -> None:
+def test_a_log_torn_by_a_machine_crash_is_replayed_up_to_the_tear(tmp_path: Path) -> None:
     folder = filled(tmp_path / "store")
     overwrite(one(folder, "*.log"), -5000, 100)
     (folder / "BOOT").write_bytes(b"another boot \xff")
@@ -563,7 +561,7 @@ def test_neither_a_checkpoint_nor_a_writer_that_ignores_the_watermark_looks_like
     assert [is_marked(tmp_path / "store"), is_marked(tmp_path / "checkpoint")] == [False, False]
 
 
-def test_a_store_whose_making_was_cut_short_is_made_anew(tmp_path: Path) -> None:
+def test_a_partially_created_store_is_recreated(tmp_path: Path) -> None:
     (tmp_path / "store.new").mkdir()
     (tmp_path / "store.new" / "CURRENT").write_text("half")
 
@@ -574,7 +572,7 @@ def test_a_store_whose_making_was_cut_short_is_made_anew(tmp_path: Path) -> None
     store.close()
 
 
-def test_an_empty_folder_becomes_a_store(tmp_path: Path) -> None:
+def test_an_empty_directory_becomes_a_store(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
 
     store = on_disk(tmp_path / "store")
@@ -583,7 +581,7 @@ def test_an_empty_folder_becomes_a_store(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_folder_that_cannot_be_written_is_one_clear_line(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_a_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
 
     with pytest.raises(ConfigError) as raised:
@@ -594,7 +592,7 @@ def test_a_folder_that_cannot_be_written_is_one_clear_line(tmp_path: Path) -> No
     )
 
 
-def test_a_store_that_is_open_is_not_opened_again(tmp_path: Path) -> None:
+def test_a_store_cannot_be_opened_twice(tmp_path: Path) -> None:
     store = on_disk(tmp_path / "store")
 
     with pytest.raises(ConfigError, match="cannot be used"):
@@ -602,7 +600,7 @@ def test_a_store_that_is_open_is_not_opened_again(tmp_path: Path) -> None:
     store.close()
 
 
-def test_an_existing_store_has_the_cache_that_is_asked_for_now_and_bloom_filters(tmp_path: Path) -> None:
+def test_a_reopened_store_uses_the_configured_cache_and_bloom_filters(tmp_path: Path) -> None:
     folder = tmp_path / "store"
     open_database(folder, 32 * MIB).close()
 

@@ -1,4 +1,4 @@
-"""Where names lead: nobody waits for a name server, and nobody is sent where nobody answers."""
+"""Host name resolution never blocks, and prefers addresses at which a node responds."""
 
 import select
 import socket
@@ -19,7 +19,7 @@ WITHIN_S = 10.0
 
 
 class Clock:
-    """Time as the test says."""
+    """A clock that the test controls."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -34,7 +34,7 @@ def news(resolver: NameResolver) -> list[Resolution]:
 
 
 def looked_up(resolver: NameResolver, address: str) -> tuple[str, ...]:
-    """Where it leads when the next look-up has ended."""
+    """Wait for the next lookup, and return the resolved endpoints."""
     resolver.endpoints(address)
     news(resolver)
     return resolver.endpoints(address)
@@ -44,14 +44,14 @@ def looked_up(resolver: NameResolver, address: str) -> tuple[str, ...]:
 def asking(
     table: dict[str, list[str]], *, clock: Callable[[], float] = time.monotonic, source: str = ""
 ) -> Iterator[tuple[FakeDns, NameResolver]]:
-    """A name server that knows this, and who asks it."""
+    """Yield a fake DNS server with these records, and a resolver that uses it."""
     with FakeDns(table) as server:
         yield server, NameResolver(server, clock=clock, source=source)
 
 
 @contextmanager
 def nodes(*numbers: str) -> Iterator[int]:
-    """Something that speaks ZeroMQ at each of these IP addresses; their one port."""
+    """Listen with ZeroMQ on each IP address, and yield the common port."""
     with zmq.Context() as context:
         sockets, port = [context.socket(zmq.ROUTER) for _ in numbers], 0
         for each, number in zip(sockets, numbers, strict=True):
@@ -64,7 +64,7 @@ def nodes(*numbers: str) -> Iterator[int]:
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", "[::1]:1", "tcp://127.0.0.1:1", "inproc://a", "ipc:///tmp/a"])
-def test_what_has_no_name_leads_where_it_says_and_nobody_is_asked(address: str) -> None:
+def test_a_literal_address_needs_no_lookup(address: str) -> None:
     with asking({}) as (server, resolver):
         found = resolver.endpoints(address)
 
@@ -72,7 +72,7 @@ def test_what_has_no_name_leads_where_it_says_and_nobody_is_asked(address: str) 
         assert (server.lookups, resolver.in_use) == ([], False)
 
 
-def test_a_name_leads_nowhere_until_it_has_been_looked_up() -> None:
+def test_a_name_has_no_endpoints_until_its_lookup_completes() -> None:
     with asking({"a.test": ["127.0.0.2"], "b.test": ["::1"]}) as (_, resolver):
         at_first = resolver.endpoints("a.test:7400")
 
@@ -82,7 +82,7 @@ def test_a_name_leads_nowhere_until_it_has_been_looked_up() -> None:
         assert looked_up(resolver, "tcp://b.test:7400") == ("tcp://[::1]:7400",)
 
 
-def test_a_name_about_which_the_server_is_silent_holds_up_no_other() -> None:
+def test_a_stalled_lookup_does_not_block_others() -> None:
     with asking({"b.test": ["127.0.0.2"]}) as (server, resolver):
         server.stalled = {"a.test"}
 
@@ -90,7 +90,7 @@ def test_a_name_about_which_the_server_is_silent_holds_up_no_other() -> None:
         assert looked_up(resolver, "b.test:1") == ("tcp://127.0.0.2:1",)
 
 
-def test_a_name_is_looked_up_again_after_a_while_and_later_where_somebody_is_reached() -> None:
+def test_a_name_is_refreshed_periodically_and_less_often_while_connected() -> None:
     clock = Clock()
     with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
         looked_up(resolver, "a.test:1")
@@ -108,7 +108,7 @@ def test_a_name_is_looked_up_again_after_a_while_and_later_where_somebody_is_rea
         assert [*asked, len(server.lookups)] == [1, 1, 3]
 
 
-def test_a_name_that_leads_elsewhere_is_followed_when_a_node_answers_there() -> None:
+def test_a_changed_address_is_used_once_a_node_responds_there() -> None:
     clock = Clock()
     with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver), nodes("::1") as port:
         found = [looked_up(resolver, f"a.test:{port}")[0]]
@@ -120,7 +120,7 @@ def test_a_name_that_leads_elsewhere_is_followed_when_a_node_answers_there() -> 
         assert found == [f"tcp://127.0.0.2:{port}", f"tcp://127.0.0.2:{port}", f"tcp://[::1]:{port}"]
 
 
-def test_what_was_known_of_a_name_is_kept_when_it_is_not_known_any_more_and_that_is_news_once() -> None:
+def test_a_failed_lookup_keeps_the_last_addresses_and_is_reported_once() -> None:
     clock = Clock()
     with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
         looked_up(resolver, "a.test:1")
@@ -136,7 +136,7 @@ def test_what_was_known_of_a_name_is_kept_when_it_is_not_known_any_more_and_that
         assert resolver.endpoints("a.test:1") == ("tcp://127.0.0.2:1",)
 
 
-def test_of_several_ip_addresses_one_comes_first_where_a_node_answers() -> None:
+def test_a_responding_address_is_preferred() -> None:
     with (
         nodes("127.0.0.3", "::1") as port,
         socket.create_server(("127.0.0.2", port)) as stranger,
@@ -151,7 +151,7 @@ def test_of_several_ip_addresses_one_comes_first_where_a_node_answers() -> None:
         assert found == tuple(f"tcp://{ip}:{port}" for ip in ("127.0.0.3", "127.0.0.1", "127.0.0.2", "[::1]"))
 
 
-def test_the_ip_address_in_use_stays_first_as_long_as_a_node_answers_there() -> None:
+def test_the_current_address_stays_first_while_it_responds() -> None:
     clock = Clock()
     with (
         nodes("127.0.0.2", "127.0.0.3") as port,
@@ -165,7 +165,7 @@ def test_the_ip_address_in_use_stays_first_as_long_as_a_node_answers_there() -> 
         assert before == after == f"tcp://127.0.0.2:{port}"
 
 
-def test_connections_from_an_address_go_to_addresses_of_its_kind() -> None:
+def test_the_source_address_selects_the_address_family() -> None:
     with (
         asking({"a.test": ["::1", "127.0.0.2"], "b.test": ["::1"]}, source="127.0.0.7") as (_, resolver),
     ):
@@ -179,7 +179,7 @@ def test_connections_from_an_address_go_to_addresses_of_its_kind() -> None:
 
 
 @pytest.mark.parametrize("address", ["", "nonsense", "a.test", "a\x00b:1", "..:1", f"{'a' * 300}:1"])
-def test_what_can_be_no_name_leads_nowhere_and_that_is_said(address: str) -> None:
+def test_an_invalid_name_has_no_endpoints_and_is_reported(address: str) -> None:
     resolver = NameResolver()
     resolver.endpoints(address)
     (found,) = news(resolver)
@@ -187,8 +187,8 @@ def test_what_can_be_no_name_leads_nowhere_and_that_is_said(address: str) -> Non
     assert (found.ip_addresses, bool(found.problem), resolver.endpoints(address)) == ((), True, ())
 
 
-def test_look_ups_and_names_are_bounded() -> None:
-    """The name that was not wanted for longest is forgotten."""
+def test_lookups_and_cached_names_are_bounded() -> None:
+    """The least recently used name is evicted."""
     with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
         looked_up(resolver, "a.test:1")
         hosts = [f"{number}.test" for number in range(NAMES_MAX)]
@@ -201,7 +201,7 @@ def test_look_ups_and_names_are_bounded() -> None:
         assert resolver.endpoints("a.test:1") == ()
 
 
-def test_as_many_names_as_there_is_room_for_are_remembered() -> None:
+def test_the_cache_holds_names_up_to_its_capacity() -> None:
     with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
         looked_up(resolver, "a.test:1")
         hosts = [f"{number}.test" for number in range(NAMES_MAX - 1)]
@@ -212,7 +212,7 @@ def test_as_many_names_as_there_is_room_for_are_remembered() -> None:
         assert resolver.endpoints("a.test:1") == ("tcp://127.0.0.2:1",)
 
 
-def test_a_look_up_may_end_after_everybody_who_wanted_it_and_leaves_nothing_open() -> None:
+def test_a_lookup_that_outlives_its_resolver_leaks_nothing() -> None:
     with FakeDns({"a.test": ["127.0.0.1"]}) as server:
         server.stalled = {"a.test"}
         resolver = NameResolver(server)

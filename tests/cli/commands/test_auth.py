@@ -1,4 +1,4 @@
-"""The verbs `keygen` and `token`: what they print can be used, and what is wrong is said in one line."""
+"""The `keygen` and `token` commands."""
 
 from pathlib import Path
 from subprocess import CompletedProcess
@@ -14,7 +14,7 @@ def run(*arguments: str, **environment: str) -> CompletedProcess[str]:
     return as_text(zdynamo(*arguments, **environment))
 
 
-def test_a_key_makes_tokens_that_say_what_was_asked_for(tmp_path: Path) -> None:
+def test_a_token_has_the_requested_grants(tmp_path: Path) -> None:
     path = tmp_path / "cluster.key"
 
     made = run("keygen", str(path))
@@ -37,7 +37,7 @@ def test_a_key_makes_tokens_that_say_what_was_asked_for(tmp_path: Path) -> None:
         (["shop", "--key", "nowhere", "--read", ""], "must not be empty"),
     ],
 )
-def test_a_token_that_cannot_be_made_is_one_line(arguments: list[str], says: str) -> None:
+def test_invalid_token_arguments_are_a_one_line_error(arguments: list[str], says: str) -> None:
     done = run("token", *arguments)
 
     assert done.returncode == 2
@@ -45,7 +45,7 @@ def test_a_token_that_cannot_be_made_is_one_line(arguments: list[str], says: str
     assert done.stdout == ""
 
 
-def test_a_wrong_token_in_the_environment_is_one_line() -> None:
+def test_an_invalid_token_in_the_environment_is_a_one_line_error() -> None:
     done = run("get", "a", ZDYNAMO_TOKEN="zdynamo-key-secret")
 
     assert done.returncode == 2

@@ -1,4 +1,4 @@
-"""`zdynamo bench`: what it tries first, and how it goes on."""
+"""The `bench` command: validation, warm-up and frame sizes."""
 
 import pytest
 from support.scripted_node import ScriptedCluster, ScriptedNode
@@ -9,7 +9,7 @@ from zdynamo.devtools.load import FILL_IN_FLIGHT, LoadGenerator, WarmUpFailed
 from zdynamo.protocol.client import ClientAnswer, ClientLimits, ClientRequest, Put, Refused
 
 
-def test_values_that_the_cluster_does_not_take_are_wrong_usage_and_not_one_is_sent(
+def test_an_oversized_value_is_a_usage_error_and_nothing_is_sent(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     cluster = ScriptedCluster()
@@ -22,7 +22,7 @@ def test_values_that_the_cluster_does_not_take_are_wrong_usage_and_not_one_is_se
         assert node.data_requests() == []
 
 
-def test_a_warm_up_of_which_all_first_puts_fail_ends_with_why() -> None:
+def test_a_warm_up_whose_first_puts_all_fail_stops_with_the_cause() -> None:
     cluster = ScriptedCluster()
 
     def refuses(request: ClientRequest) -> ClientAnswer:
@@ -52,7 +52,7 @@ def test_a_warm_up_puts_every_key_once(keys: int) -> None:
     assert (len(puts), len(set(puts))) == (keys, keys)
 
 
-def test_large_values_do_not_make_a_frame_larger_than_a_node_takes() -> None:
+def test_frames_with_large_values_stay_within_the_node_limit() -> None:
     frames: list[int] = []
     cluster = ScriptedCluster()
     with ScriptedNode(cluster) as node:

@@ -1,4 +1,4 @@
-"""Merge functions are checked for their laws, and the smallest example that breaks one is shown in words."""
+"""The `check-merge` command checks algebraic laws and reports minimal counterexamples."""
 
 import json
 import os
@@ -33,13 +33,13 @@ def broken(report: Report) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", ["union", "maximum", "longest", "counts"])
-def test_the_functions_that_zdynamo_brings_hold_every_law(name: str) -> None:
+def test_the_built_in_functions_satisfy_every_law(name: str) -> None:
     report = check(getattr(merges, name), name, [], EXAMPLES)
 
     assert laws(report) == HOLD
 
 
-def test_a_set_union_holds_every_law_on_whatever_it_takes() -> None:
+def test_a_set_union_satisfies_every_law_on_all_accepted_inputs() -> None:
     report = checked(lambda a, b: sorted(set(a) | set(b)))
 
     assert laws(report) == HOLD
@@ -47,7 +47,7 @@ def test_a_set_union_holds_every_law_on_whatever_it_takes() -> None:
     assert "int" not in report.values
 
 
-def test_each_broken_law_comes_with_its_smallest_example() -> None:
+def test_each_broken_law_has_a_minimal_counterexample() -> None:
     def subtract(a: Literal[0, 1], b: Literal[0, 1]) -> int:
         return a - b
 
@@ -60,11 +60,11 @@ def test_each_broken_law_comes_with_its_smallest_example() -> None:
     }
 
 
-def test_one_that_keeps_the_first_is_not_commutative() -> None:
+def test_keeping_the_first_value_is_not_commutative() -> None:
     assert set(broken(checked(lambda a, _: a))) == {"commutative"}
 
 
-def test_one_that_joins_lists_is_neither_commutative_nor_idempotent() -> None:
+def test_concatenation_is_neither_commutative_nor_idempotent() -> None:
     def join(a: list[int], b: list[int]) -> list[int]:
         return a + b
 
@@ -74,7 +74,7 @@ def test_one_that_joins_lists_is_neither_commutative_nor_idempotent() -> None:
     assert broken(report)["commutative"] == "merge([0], [1]) returns [0, 1], but merge([1], [0]) returns [1, 0]"
 
 
-def test_one_that_raises_is_reported_with_what_it_was_given() -> None:
+def test_an_exception_is_reported_with_its_inputs() -> None:
     def picky(a: int, b: int) -> int:
         if 7 in (a, b):
             raise ValueError("no sevens,\nplease")
@@ -87,14 +87,14 @@ def test_one_that_raises_is_reported_with_what_it_was_given() -> None:
     assert not report.holds
 
 
-def test_one_that_gives_what_cannot_be_stored_is_not_well_behaved() -> None:
+def test_an_unstorable_result_is_not_well_behaved() -> None:
     def as_set(a: list[int], b: list[int]) -> Any:
         return set(a) | set(b)
 
     assert broken(checked(as_set))["well_behaved"].startswith("merge([], []) returns set(): cannot store this set")
 
 
-def test_one_that_changes_its_arguments_is_not_well_behaved() -> None:
+def test_mutating_arguments_is_not_well_behaved() -> None:
     def grow(a: list[int], b: list[int]) -> list[int]:
         a.extend(element for element in b if element not in a)
         return a
@@ -102,7 +102,7 @@ def test_one_that_changes_its_arguments_is_not_well_behaved() -> None:
     assert broken(checked(grow))["well_behaved"] == "merge([], [0]) modifies its arguments: [] becomes [0]"
 
 
-def test_one_that_answers_by_chance_is_not_well_behaved() -> None:
+def test_a_random_result_is_not_well_behaved() -> None:
     chance = random.Random(1)
 
     def guess(a: int, b: int) -> float:
@@ -112,17 +112,17 @@ def test_one_that_answers_by_chance_is_not_well_behaved() -> None:
 
 
 @pytest.mark.parametrize("function", [lambda siblings: siblings, lambda a, b, c: a, lambda *, a, b: a, lambda: 1])
-def test_one_that_does_not_take_two_values_is_told_how_it_is_called(function: Any) -> None:
+def test_a_wrong_signature_is_reported_with_the_expected_call(function: Any) -> None:
     with pytest.raises(MergeFunctionError, match=r"^merge must accept two values, as in merge\(a, b\): .*$"):
         checked(function)
 
 
 @pytest.mark.parametrize("function", [max, lambda a, b, c=0: max(a, b), lambda *values: max(values)])
-def test_one_that_can_be_called_with_two_values_takes_two(function: Any) -> None:
+def test_any_signature_that_accepts_two_values_is_valid(function: Any) -> None:
     assert laws(checked(function, 1, 2)) == HOLD
 
 
-def test_one_that_is_async_is_refused() -> None:
+def test_an_async_function_is_rejected() -> None:
     async def merge(a: int, b: int) -> int:
         return max(a, b)
 
@@ -135,7 +135,7 @@ def test_one_that_is_async_is_refused() -> None:
             checked(function)
 
 
-def test_one_that_exits_is_reported_as_one_that_raises() -> None:
+def test_an_exit_is_reported_as_an_exception() -> None:
     def leave(a: int, b: int) -> int:
         raise SystemExit(3)
 
@@ -148,14 +148,14 @@ def test_numbers_that_are_equal_but_of_another_type_are_not_the_same() -> None:
     assert "commutative" in broken(report)
 
 
-def test_what_a_tuple_becomes_when_it_is_stored_is_what_counts() -> None:
+def test_a_tuple_is_compared_in_its_stored_form() -> None:
     def pair(a: list[int], b: list[int]) -> Any:
         return max(tuple(a), tuple(b))
 
     assert laws(checked(pair)) == HOLD
 
 
-def test_that_merging_a_value_with_itself_changes_it_is_told_but_breaks_no_law() -> None:
+def test_a_value_changed_by_merging_with_itself_is_reported_but_breaks_no_law() -> None:
     report = checked(lambda a, b: sorted(set(a) | set(b)), [0, 0])
 
     assert laws(report) == HOLD
@@ -168,7 +168,7 @@ class Cart(TypedDict):
     note: str | None
 
 
-def test_annotations_say_what_it_is_tried_on() -> None:
+def test_annotations_determine_the_inputs() -> None:
     seen: list[Any] = []
 
     def newer(a: Cart, b: Cart) -> Cart:
@@ -182,7 +182,7 @@ def test_annotations_say_what_it_is_tried_on() -> None:
     assert {type(cart["note"]) for cart in seen} == {str, type(None)}
 
 
-def test_a_type_that_clients_do_not_store_is_refused_with_the_way_out() -> None:
+def test_an_unstorable_type_is_rejected_with_a_remedy() -> None:
     def merge_sets(a: set[int], b: set[int]) -> set[int]:
         return a | b
 
@@ -190,7 +190,7 @@ def test_a_type_that_clients_do_not_store_is_refused_with_the_way_out() -> None:
         checked(merge_sets)
 
 
-def test_samples_say_what_it_is_tried_on() -> None:
+def test_samples_determine_the_inputs() -> None:
     seen: list[Any] = []
 
     def merge(a: Any, b: Any) -> Any:
@@ -204,7 +204,7 @@ def test_samples_say_what_it_is_tried_on() -> None:
     assert {type(element) for value in seen for element in value.get("tags", ())} == {str}
 
 
-# The verb
+# The command
 
 MODULE = """
 from zdynamo.merge.marking import merge_function
@@ -246,7 +246,7 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def here(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """This process is in the folder; afterwards it does not know any more what it has imported from there."""
+    """Change to the directory, and afterwards unload the modules imported from it."""
     monkeypatch.chdir(folder)
     monkeypatch.setattr(sys, "path", sys.path[:])
     monkeypatch.delitem(sys.modules, "shop", raising=False)
@@ -269,7 +269,7 @@ def check_merge(folder: Path, *arguments: str, **environment: str) -> subprocess
     )
 
 
-def test_a_function_in_the_current_folder_that_holds_the_laws_is_exit_0_and_leaves_nothing_behind(folder: Path) -> None:
+def test_a_valid_function_in_the_working_directory_exits_with_0_and_leaves_no_files(folder: Path) -> None:
     before = sorted(folder.iterdir())
 
     done = check_merge(folder, "shop:larger", "--examples", "50")
@@ -279,14 +279,14 @@ def test_a_function_in_the_current_folder_that_holds_the_laws_is_exit_0_and_leav
     assert sorted(folder.iterdir()) == before
 
 
-def test_a_module_in_the_current_folder_is_never_taken_for_one_of_python(folder: Path) -> None:
+def test_a_module_in_the_working_directory_does_not_shadow_the_standard_library(folder: Path) -> None:
     (folder / "random.py").write_text("raise ImportError('not this one')")
 
     assert check_merge(folder, "shop:larger", "--examples", "10").returncode == 0
 
 
 @pytest.mark.usefixtures("here")
-def test_a_broken_law_is_exit_1_with_the_example_in_words() -> None:
+def test_a_broken_law_exits_with_1_and_prints_the_counterexample() -> None:
     done = check_merge_here("shop:added", "--values", "samples.json", "--examples", "50")
 
     assert done.returncode == 1
@@ -304,7 +304,7 @@ def test_with_json_every_law_has_its_verdict() -> None:
 
 
 @pytest.mark.usefixtures("here")
-def test_one_that_exits_is_exit_1_and_nothing_can_be_said_about_the_other_laws() -> None:
+def test_a_function_that_exits_fails_and_leaves_the_other_laws_undecided() -> None:
     done = check_merge_here("shop:leaves", "--examples", "50", "--json")
 
     (first, *others) = json.loads(done.stdout)["laws"]
@@ -314,7 +314,7 @@ def test_one_that_exits_is_exit_1_and_nothing_can_be_said_about_the_other_laws()
 
 
 @pytest.mark.usefixtures("here")
-def test_what_a_function_prints_is_not_taken_for_the_verdict() -> None:
+def test_output_of_the_function_is_not_mistaken_for_the_verdict() -> None:
     done = check_merge_here("shop:talks", "--examples", "10", "--json")
 
     assert json.loads(done.stdout)["holds"] is True
@@ -322,7 +322,7 @@ def test_what_a_function_prints_is_not_taken_for_the_verdict() -> None:
 
 
 @pytest.mark.usefixtures("here")
-def test_one_that_is_not_marked_is_told_that_clients_do_not_call_it() -> None:
+def test_an_unmarked_function_gets_a_warning() -> None:
     done = check_merge_here("shop:unmarked", "--examples", "50")
 
     assert done.returncode == 0
@@ -347,7 +347,7 @@ def test_one_that_is_not_marked_is_told_that_clients_do_not_call_it() -> None:
     ids=str,
 )
 @pytest.mark.usefixtures("here")
-def test_what_cannot_be_tried_is_one_line_and_exit_2_as_no_law_was_broken(arguments: list[str], says: str) -> None:
+def test_an_uncheckable_function_is_a_one_line_error_with_exit_code_2(arguments: list[str], says: str) -> None:
     done = check_merge_here(*arguments)
 
     assert (done.returncode, done.stdout) == (2, "")
@@ -355,7 +355,7 @@ def test_what_cannot_be_tried_is_one_line_and_exit_2_as_no_law_was_broken(argume
     assert done.stderr.count("\n") == 1
 
 
-def test_without_hypothesis_the_line_says_how_to_install_it(
+def test_missing_hypothesis_is_reported_with_the_install_command(
     folder: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     elsewhere = tmp_path_factory.mktemp("modules")

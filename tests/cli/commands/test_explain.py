@@ -1,4 +1,4 @@
-"""What `explain` makes of an explanation: who differs from whom, what is dead, and what cannot be known."""
+"""The output of the `explain` command."""
 
 import pytest
 from msgspec import to_builtins
@@ -46,7 +46,7 @@ def told(capsys: pytest.CaptureFixture[str], key: str, shown: Explained, layout:
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
 
-def test_each_owner_is_a_line_and_who_cannot_be_reached_differs_from_nobody(
+def test_each_owner_has_a_line_and_unreachable_owners_are_not_marked_as_differing(
     capsys: pytest.CaptureFixture[str], differing: Explained
 ) -> None:
     lines = told(capsys, "cart", differing)
@@ -56,7 +56,7 @@ def test_each_owner_is_a_line_and_who_cannot_be_reached_differs_from_nobody(
     assert "c unreachable - - - - -" in lines
 
 
-def test_each_sibling_is_a_line_that_says_whether_it_is_a_value_expired_or_a_tombstone(
+def test_each_sibling_is_shown_as_a_value_expired_or_a_tombstone(
     capsys: pytest.CaptureFixture[str], differing: Explained
 ) -> None:
     lines = told(capsys, "cart", differing)
@@ -67,13 +67,11 @@ def test_each_sibling_is_a_line_that_says_whether_it_is_a_value_expired_or_a_tom
     assert f"3 abcdef.0.2 value bytes 5 {written} 2255-03-14 16:00:00.000 UTC" in lines
 
 
-def test_what_is_dead_says_what_it_waits_for(capsys: pytest.CaptureFixture[str], differing: Explained) -> None:
+def test_a_dead_record_shows_why_it_is_not_reaped(capsys: pytest.CaptureFixture[str], differing: Explained) -> None:
     assert "b c is down" in told(capsys, "cart", differing)
 
 
-def test_the_place_of_the_key_and_the_rules_of_its_bucket_come_first(
-    capsys: pytest.CaptureFixture[str], differing: Explained
-) -> None:
+def test_the_partition_and_bucket_settings_come_first(capsys: pytest.CaptureFixture[str], differing: Explained) -> None:
     assert told(capsys, "cart", differing)[:4] == [
         "key cart, in partition 17",
         "bucket carts: r=2 w=2 pw=1, values expire after 60000 ms, conflict lww",
@@ -82,7 +80,7 @@ def test_the_place_of_the_key_and_the_rules_of_its_bucket_come_first(
     ]
 
 
-def test_while_a_key_changes_hands_it_says_who_comes_and_who_goes(
+def test_a_moving_key_shows_incoming_and_outgoing_owners(
     capsys: pytest.CaptureFixture[str], differing: Explained
 ) -> None:
     constants = Constants(32, 2, 1, 1)
@@ -95,7 +93,7 @@ def test_while_a_key_changes_hands_it_says_who_comes_and_who_goes(
     )
 
 
-def test_for_scripts_it_says_the_same_with_exact_dots(differing: Explained) -> None:
+def test_json_output_has_the_same_content_with_exact_dots(differing: Explained) -> None:
     shown = to_builtins(explanation(b"cart", differing, topology()))
 
     a, b, c = shown["replicas"]
@@ -107,7 +105,7 @@ def test_for_scripts_it_says_the_same_with_exact_dots(differing: Explained) -> N
     assert shown["fallbacks"] == [{"id": "4", "name": "4"}]
 
 
-def test_a_time_that_no_calendar_has_is_shown_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_out_of_range_timestamp_is_shown_as_a_number(capsys: pytest.CaptureFixture[str]) -> None:
     strange = SiblingState(NEW, 2**60, 0, False, "x/y", 1, REQUEST)
 
     lines = told(capsys, "k", explained(ReplicaState("1", True, True, 0, 1, (NEW,), (), (strange,))))

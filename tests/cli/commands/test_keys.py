@@ -1,4 +1,4 @@
-"""A listing that fails in the middle says how to go on."""
+"""An interrupted listing reports how to resume."""
 
 import json
 from collections.abc import Iterator
@@ -35,7 +35,7 @@ def keys(node: ScriptedNode, *arguments: str) -> CompletedProcess[str]:
     return as_text(zdynamo("keys", "--node", node.address, *arguments))
 
 
-def test_what_was_listed_is_told_with_the_cursor_behind_it_and_the_error_has_its_exit_code(node: ScriptedNode) -> None:
+def test_a_partial_listing_reports_its_keys_cursor_and_exit_code(node: ScriptedNode) -> None:
     done = keys(node, "--json")
 
     *listed, last = [json.loads(line) for line in done.stdout.splitlines()]
@@ -47,7 +47,7 @@ def test_what_was_listed_is_told_with_the_cursor_behind_it_and_the_error_has_its
     assert rest[-1] == {"cursor": None}
 
 
-def test_for_people_the_note_comes_before_the_error(node: ScriptedNode) -> None:
+def test_the_resume_note_precedes_the_error(node: ScriptedNode) -> None:
     done = keys(node)
 
     how, error = done.stderr.splitlines()
@@ -56,7 +56,7 @@ def test_for_people_the_note_comes_before_the_error(node: ScriptedNode) -> None:
     assert error == "zdynamo: quorum not met: needed 2, got 1"
 
 
-def test_one_that_fails_at_once_has_no_cursor(node: ScriptedNode) -> None:
+def test_an_immediate_failure_has_no_cursor(node: ScriptedNode) -> None:
     node.script = lambda request: (
         QuorumNotMet(request.request, 2, 1) if isinstance(request, ListKeys) else node.cluster.answer(request)
     )

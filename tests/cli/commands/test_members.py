@@ -1,4 +1,4 @@
-"""The verbs `join`, `leave`, `remove`, `plan` and `safe` on real nodes."""
+"""The `join`, `leave`, `remove`, `plan` and `safe` commands on real nodes."""
 
 import json
 from typing import Any
@@ -16,11 +16,11 @@ def told(cluster: IpcCluster, *arguments: str) -> Any:
 
 
 def owned(cluster: IpcCluster) -> dict[str, int]:
-    """By name, of how many partitions each member has a copy."""
+    """Return each member's partition count, by name."""
     return {member["name"]: member["owns"] for member in told(cluster, "members")}
 
 
-def test_who_leaves_has_handed_over_what_it_held_when_the_command_ends() -> None:
+def test_leave_returns_after_the_data_is_handed_off() -> None:
     with ipc_cluster(4) as cluster:
         client = cluster.client("a")
         client.put_many(KEYS)
@@ -32,7 +32,7 @@ def test_who_leaves_has_handed_over_what_it_held_when_the_command_ends() -> None
         assert {key: client.get(key, r=3).value for key in KEYS} == KEYS
 
 
-def test_below_n_members_a_leave_has_to_be_meant() -> None:
+def test_leaving_below_n_members_requires_a_flag() -> None:
     with ipc_cluster(3) as cluster:
         refused, done = cluster.run("leave", node="c"), cluster.run("leave", "--fewer-copies", node="c")
 
@@ -42,7 +42,7 @@ def test_below_n_members_a_leave_has_to_be_meant() -> None:
         assert owned(cluster) == {"a": 16, "b": 16}
 
 
-def test_who_is_dead_is_removed_and_others_have_its_copies() -> None:
+def test_removing_a_dead_member_restores_its_replicas_elsewhere() -> None:
     with ipc_cluster(4) as cluster:
         client = cluster.client("a")
         client.put_many(KEYS)
@@ -84,7 +84,7 @@ def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
         cluster.client("a").put("after", 1)
 
 
-def test_a_node_that_waits_owns_data_when_it_is_told_to_join() -> None:
+def test_join_makes_a_waiting_node_an_owner() -> None:
     with ipc_cluster(3) as cluster:
         cluster.auto_join = False
         cluster.join("d")
@@ -98,7 +98,7 @@ def test_a_node_that_waits_owns_data_when_it_is_told_to_join() -> None:
         assert {share["name"]: share["after"] for share in plan["members"]} == owned(cluster)
 
 
-def test_a_script_learns_whether_a_node_may_be_stopped() -> None:
+def test_safe_reports_whether_a_node_may_be_stopped() -> None:
     with ipc_cluster(3) as cluster:
         eventually(lambda: cluster.run("safe", "stop", "b").returncode == 0)
         cluster.kill("c")

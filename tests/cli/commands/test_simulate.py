@@ -1,4 +1,4 @@
-"""The verb `simulate`: which seeds, what is shown, and what a failure tells."""
+"""The `simulate` command: seeds, output and failure reports."""
 
 import json
 import re
@@ -15,7 +15,7 @@ from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.runs import RunPlan, run
 
 
-def test_the_first_seed_is_a_number_or_another_one_each_week() -> None:
+def test_the_first_seed_is_a_number_or_changes_weekly() -> None:
     monday, sunday, next_monday = date(2026, 11, 23), date(2026, 11, 29), date(2026, 11, 30)
 
     assert first_seed("17", monday) == 17
@@ -23,7 +23,7 @@ def test_the_first_seed_is_a_number_or_another_one_each_week() -> None:
     assert first_seed("from-date", next_monday) == 202649000000
 
 
-def test_what_was_done_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_summary_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     code = main(["simulate", "--seeds", "2", "--nodes", "3", "--seconds", "3", "--jobs", "2"])
 
     shown = capsys.readouterr()
@@ -33,7 +33,7 @@ def test_what_was_done_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
     assert shown.err == "zdynamo: seeds 1 to 2\n"
 
 
-def test_scripts_get_a_document(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_is_a_document(capsys: pytest.CaptureFixture[str]) -> None:
     code = main(
         ["simulate", "--seed", "7", "--seeds", "1", "--nodes", "3", "--seconds", "3", "--faults", "kill", "--json"]
     )
@@ -45,7 +45,7 @@ def test_scripts_get_a_document(capsys: pytest.CaptureFixture[str]) -> None:
     assert set(document["faults"]) <= {"kill"}
 
 
-def test_a_failure_is_told_with_seed_promise_story_and_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: pytest.CaptureFixture[str]) -> None:
     result = run(RunPlan(seed=7, nodes=3, faults=(), seconds=2.0))
     result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register-0"))]
 
@@ -69,12 +69,12 @@ def test_a_failure_is_told_with_seed_promise_story_and_command(capsys: pytest.Ca
 def test_the_help_names_every_fault(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["simulate", "--help"]) == 0
 
-    shown = "".join(capsys.readouterr().out.split())  # lines are broken behind hyphens too
+    shown = "".join(capsys.readouterr().out.split())  # Lines also wrap after hyphens.
     assert FAULTS.split(", ") == list(KINDS)
     assert [kind for kind in KINDS if kind not in shown] == []
 
 
-def test_the_documentation_says_what_each_fault_does() -> None:
+def test_every_fault_is_documented() -> None:
     text = (Path(__file__).parents[3] / "docs" / "design" / "verification.md").read_text()
     cells = re.findall(r"^\| ((?:`[a-z-]+` ?)+)\| [^|]+ \|$", text, re.MULTILINE)
 
@@ -92,7 +92,7 @@ def test_the_documentation_says_what_each_fault_does() -> None:
         (["--seed", "x"], "expected an integer or from-date"),
     ],
 )
-def test_what_cannot_be_run_is_refused_in_one_line(
+def test_invalid_arguments_are_a_one_line_error(
     capsys: pytest.CaptureFixture[str], arguments: list[str], complaint: str
 ) -> None:
     code = main(["simulate", *arguments])
@@ -102,7 +102,7 @@ def test_what_cannot_be_run_is_refused_in_one_line(
     assert complaint in told
 
 
-def test_the_command_that_is_told_runs_exactly_that_seed() -> None:
+def test_the_rerun_command_runs_exactly_the_failed_seed() -> None:
     plan = RunPlan(seed=7, nodes=5, faults=("kill", "pause"), seconds=20.0)
 
     assert _command(plan, ["kill,pause"]) == (

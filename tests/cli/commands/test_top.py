@@ -1,4 +1,4 @@
-"""What `zdynamo top` and `zdynamo status` make of what nodes tell."""
+"""The output of `zdynamo top` and `zdynamo status`."""
 
 from msgspec.structs import replace
 from support.snapshots import description, snapshot
@@ -16,7 +16,7 @@ def cells(line: str) -> list[str]:
     return line.split()
 
 
-def test_each_node_is_a_line_and_all_together_another() -> None:
+def test_the_table_has_a_line_per_node_and_a_total() -> None:
     before = snapshot(description("a", uptime_ms=1_000), description("b", uptime_ms=1_000), "down", down="c")
     after = snapshot(
         description("a", uptime_ms=2_000, puts_us=(700,) * 40, busy_us=250_000, held=HELD, notices=("down: c",)),
@@ -49,7 +49,7 @@ def test_each_node_is_a_line_and_all_together_another() -> None:
     assert told == ["a: down: c"]
 
 
-def test_the_table_fits_80_columns_however_much_there_is_to_tell() -> None:
+def test_the_table_always_fits_80_columns() -> None:
     much = {"uptime_ms": 1_000, "puts_us": (300_000, 9_999_999) * 20, "gets_us": (300_000, 9_999_999) * 20}
     before = snapshot(description("a", uptime_ms=0))
     long = description("a", busy_us=999_999, held=(HintsHeld("c", 123_456_789, 1),), repairs__sent=9_999, **much)  # type: ignore[arg-type]
@@ -71,13 +71,13 @@ def named(names: list[str], *told: NodeDescription) -> ClusterSnapshot:
 ADDRESSES = ["node-1.rack-7.example:7400", "node-1.rack-7.example:7410", "node-2.rack-7.example:7400"]
 
 
-def test_names_are_whole_where_there_is_room() -> None:
+def test_names_are_not_truncated_when_they_fit() -> None:
     after = named(ADDRESSES, description("a"), description("b"), description("c"))
 
     assert [line.split()[0] for line in top.lines(None, after, 120)[2:5]] == ADDRESSES
 
 
-def test_names_that_have_to_be_cut_can_be_told_apart() -> None:
+def test_truncated_names_stay_distinct() -> None:
     addresses = ["127.0.0.1:7400", "127.0.0.1:7410", "127.0.0.2:7400"]
     after = named(addresses, description("a"), description("b"), description("c"))
 
@@ -87,7 +87,7 @@ def test_names_that_have_to_be_cut_can_be_told_apart() -> None:
     assert len({line.split()[0] for line in shown[2:5]}) == 3
 
 
-def test_a_low_terminal_shows_some_notices_and_says_how_many_there_are() -> None:
+def test_a_short_terminal_shows_some_notices_and_their_count() -> None:
     from rich.console import Console
 
     noted = snapshot(description("a", notices=tuple(f"notice {number}" for number in range(20))))
@@ -101,7 +101,7 @@ def test_a_low_terminal_shows_some_notices_and_says_how_many_there_are() -> None
     assert shown[-1] == "and 15 more: see zdynamo status"
 
 
-def test_for_scripts_a_node_that_does_not_answer_has_the_same_keys() -> None:
+def test_an_unresponsive_node_has_the_same_json_fields() -> None:
     shown = snapshot(description("a"), "down", down="b")
 
     a, b = (status.document(member, shown) for member in shown.members)
@@ -110,7 +110,7 @@ def test_for_scripts_a_node_that_does_not_answer_has_the_same_keys() -> None:
     assert (b["error"], b["store"], a["error"]) == ("down", None, None)
 
 
-def test_why_a_member_does_not_answer_is_noted_unless_it_is_known_to_be_down() -> None:
+def test_the_error_of_an_unresponsive_member_is_shown_unless_it_is_down() -> None:
     shown = snapshot(description("a"), "silent", "down", down="c")
 
     assert shown.notices(shown.members) == ["b: silent"]

@@ -1,4 +1,4 @@
-"""Many keys in one call, calls without waiting, and listings, against nodes that do what a script says."""
+"""Batch calls, futures and listings, against scripted nodes."""
 
 import pytest
 from support.scripted_node import ScriptedCluster, ScriptedNode
@@ -14,7 +14,7 @@ def cluster():
     return ScriptedCluster()
 
 
-def test_many_keys_are_put_got_and_deleted_with_an_answer_for_each(cluster):
+def test_batch_put_get_and_delete_return_a_result_per_key(cluster):
     with ScriptedNode(cluster) as node, ScriptedNode(cluster), Client(node.address) as client:
         written = client.put_many({"a": 1, b"b": "two"})
         found = client.get_many(["a", b"b", "absent"])
@@ -25,7 +25,7 @@ def test_many_keys_are_put_got_and_deleted_with_an_answer_for_each(cluster):
         assert deleted == {"a": True, "absent": False}
 
 
-def test_more_keys_than_fit_at_once_all_get_their_answer_in_the_order_given(cluster):
+def test_a_batch_larger_than_the_window_returns_all_results_in_order(cluster):
     names = [f"key-{number}" for number in range(3 * WINDOW + 7)]
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.put_many({name: name for name in names})
@@ -35,7 +35,7 @@ def test_more_keys_than_fit_at_once_all_get_their_answer_in_the_order_given(clus
         assert [(key, value.value) for key, value in found.items()] == [(name, name) for name in reversed(names)]
 
 
-def test_requests_of_one_call_travel_in_few_frames(cluster):
+def test_a_batch_is_sent_in_few_frames(cluster):
     frames = []
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.members()
@@ -46,7 +46,7 @@ def test_requests_of_one_call_travel_in_few_frames(cluster):
         assert max(frames) == WINDOW
 
 
-def test_what_fails_for_one_key_is_its_answer_and_the_others_get_theirs(cluster):
+def test_a_failure_affects_only_its_key(cluster):
     def script(request):
         if isinstance(request, Put) and request.key == b"refused":
             return Refused(request.request, "not this one")
@@ -71,7 +71,7 @@ def test_what_fails_for_one_key_is_its_answer_and_the_others_get_theirs(cluster)
         ]
 
 
-def test_options_of_many_keys_reach_the_node(cluster):
+def test_batch_options_reach_the_node(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.put_many({"k": b"v", "l": b"v"}, bucket="b", contexts={"l": b"c"}, w=1, pw=2, ttl_ms=5)
         client.get_many(["k"], bucket="b", r=1, pr=2)
@@ -86,14 +86,14 @@ def test_options_of_many_keys_reach_the_node(cluster):
         assert (delete.bucket, delete.r, delete.w) == ("b", 1, 2)
 
 
-def test_the_contexts_of_many_puts_go_by_the_bytes_of_the_key(cluster):
+def test_batch_contexts_are_matched_by_key_bytes(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         client.put_many({"k": 1, b"l": 2, "m": 3}, contexts={b"k": b"c", "l": b"d"})
 
         assert [put.context for put in node.data_requests()] == [b"c", b"d", b""]
 
 
-def test_a_key_that_is_there_twice_is_refused_before_anything_is_sent(cluster):
+def test_a_duplicate_key_is_rejected_before_sending(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         with pytest.raises(ValueError, match="the dict contains the same key as str and as bytes"):
             client.put_many({"a": 1, b"a": 2})
@@ -108,7 +108,7 @@ def test_a_key_that_is_there_twice_is_refused_before_anything_is_sent(cluster):
         ({"k": b"c", b"k": b"d"}, "as bytes: pass it once"),
     ],
 )
-def test_contexts_that_do_not_go_with_the_values_are_refused_before_anything_is_sent(cluster, contexts, problem):
+def test_mismatched_contexts_are_rejected_before_sending(cluster, contexts, problem):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         with pytest.raises(ValueError, match=problem):
             client.put_many({"k": 1}, contexts=contexts)
@@ -116,13 +116,13 @@ def test_contexts_that_do_not_go_with_the_values_are_refused_before_anything_is_
         assert node.data_requests() == []
 
 
-def test_no_keys_are_no_requests(cluster):
+def test_an_empty_batch_sends_nothing(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         assert (client.get_many([]), client.put_many({}), client.delete_many([])) == ({}, {}, {})
         assert node.received == []
 
 
-def test_a_wrong_type_among_many_is_raised_before_anything_is_sent(cluster):
+def test_a_wrong_type_in_a_batch_raises_before_sending(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         for call in (
             lambda: client.put_many({"a": 1, "b": object()}),
@@ -135,7 +135,7 @@ def test_a_wrong_type_among_many_is_raised_before_anything_is_sent(cluster):
         assert node.data_requests() == []
 
 
-def test_futures_are_answered_while_the_caller_goes_on(cluster):
+def test_futures_complete_in_the_background(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         puts = [client.submit_put(f"key-{number}", number) for number in range(100)]
         contexts = [future.result() for future in puts]
@@ -185,7 +185,7 @@ def test_keys_are_listed_page_by_page_from_every_partition_once(filled):
         assert sorted(client.keys()) == [*NAMES, b"other"]
 
 
-def test_nothing_is_fetched_before_a_key_is_taken_and_then_the_first_keys_of_many_partitions(filled):
+def test_a_listing_starts_lazily_and_then_prefetches_several_partitions(filled):
     with ScriptedNode(filled) as node, Client(node.address) as client:
         keys = client.keys()
         assert node.received == []
@@ -197,7 +197,7 @@ def test_nothing_is_fetched_before_a_key_is_taken_and_then_the_first_keys_of_man
 
 
 @pytest.mark.parametrize("taken", range(32))
-def test_a_cursor_goes_on_behind_the_last_key_in_another_client(filled, taken):
+def test_a_cursor_resumes_after_the_last_key_in_another_client(filled, taken):
     with ScriptedNode(filled) as node, Client(node.address) as first, Client(node.address) as second:
         keys = first.keys()
         before = [key for _, key in zip(range(taken), keys, strict=False)]
@@ -207,7 +207,7 @@ def test_a_cursor_goes_on_behind_the_last_key_in_another_client(filled, taken):
         assert sorted(before + rest) == [*NAMES, b"other"]
 
 
-def test_the_cursor_of_a_listing_that_is_over_gives_nothing_more(filled):
+def test_the_cursor_of_a_finished_listing_returns_no_keys(filled):
     with ScriptedNode(filled) as node, Client(node.address) as client:
         keys = client.keys()
         list(keys)
@@ -238,8 +238,8 @@ def test_a_cursor_that_was_changed_is_refused(filled):
             client.keys(after=b"x")
 
 
-def test_a_listing_goes_on_after_an_error(filled):
-    failures = [3]  # the first while the keys of partition 0 are fetched, when nobody needs to know
+def test_a_listing_resumes_after_an_error(filled):
+    failures = [3]  # The first failure hits a prefetch, so it is not raised.
 
     def script(request):
         if isinstance(request, ListKeys) and request.partition == 1 and failures[0]:
@@ -262,7 +262,7 @@ def _taking(keys, into):
     return []
 
 
-def test_pages_without_keys_are_passed_over_and_one_that_gets_no_further_is_malformed(cluster):
+def test_empty_pages_are_skipped_and_a_page_without_progress_is_malformed(cluster):
     cluster.addresses.append("127.0.0.1:1")
     listing = Listing("default", b"", None, None, 1_000)
     topology = listing.fetch()

@@ -1,4 +1,4 @@
-"""Deleting all keys of a prefix or a bucket: what goes, what stays, and how it goes on after an error."""
+"""Deleting all keys with a prefix or in a bucket."""
 
 import asyncio
 
@@ -11,7 +11,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.simulated import SimulatedCluster
 
 
-def test_only_what_begins_with_the_prefix_goes(zdynamo_simulation: SimulatedCluster) -> None:
+def test_only_keys_with_the_prefix_are_deleted(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     db.put_many({f"old/{number}": number for number in range(1_500)} | {"new/1": 1, "old": 1})
     db.put("old/1", 1, bucket="other")
@@ -26,7 +26,7 @@ def test_only_what_begins_with_the_prefix_goes(zdynamo_simulation: SimulatedClus
     assert list(db.keys(bucket="other")) == [b"old/1"]
 
 
-def test_an_empty_prefix_is_refused_for_it_may_be_a_mistake(zdynamo_simulation: SimulatedCluster) -> None:
+def test_an_empty_prefix_is_rejected(zdynamo_simulation: SimulatedCluster) -> None:
     with pytest.raises(errors.Refused, match="the prefix has 0 bytes"):
         zdynamo_simulation.client().delete_prefix("")
 
@@ -48,7 +48,7 @@ def test_after_an_error_the_same_call_deletes_the_rest() -> None:
         assert client.delete_prefix("k/") == 1
 
 
-def test_asyncio_clears_too(zdynamo_cluster: InProcessCluster) -> None:
+def test_the_async_client_can_clear_a_bucket(zdynamo_cluster: InProcessCluster) -> None:
     async def clears() -> int:
         async with AsyncClient(*zdynamo_cluster.addresses, context=zdynamo_cluster.context) as client:
             await client.put_many({"a": 1, "b": 2})
@@ -57,7 +57,7 @@ def test_asyncio_clears_too(zdynamo_cluster: InProcessCluster) -> None:
     assert asyncio.run(clears()) == 2
 
 
-def test_a_progress_that_cannot_be_called_is_told_before_anything_is_deleted(
+def test_a_non_callable_progress_argument_is_rejected_before_deleting(
     zdynamo_simulation: SimulatedCluster,
 ) -> None:
     db = zdynamo_simulation.client()

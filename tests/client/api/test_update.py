@@ -1,4 +1,4 @@
-"""The steps of an update against one copy of a key in which concurrent writes stay as siblings."""
+"""The steps of `update`, against a model of one key that keeps concurrent writes as siblings."""
 
 from functools import partial
 
@@ -29,7 +29,7 @@ LEFT_MS = 1_000
 
 
 class Register:
-    """One key: a write replaces what its context has seen. A context is the numbers of the writes seen, as bytes."""
+    """One key, where a write supersedes its context. A context lists the observed write numbers as bytes."""
 
     def __init__(self, *values) -> None:
         self.writes = 0
@@ -64,7 +64,7 @@ class Register:
 
 
 class Run:
-    """An update under way: one step at a time."""
+    """An update that the test executes step by step."""
 
     def __init__(self, function, serve, resolver, **options) -> None:
         self.serve = serve
@@ -86,7 +86,7 @@ class Run:
         self.pauses: list[float] = []
 
     def go(self, left_ms: int = LEFT_MS) -> None:
-        """`left_ms`: when the step is over."""
+        """Execute one step, after which `left_ms` remain until the deadline."""
         outcome = None
         if isinstance(self._step, Pause):
             self.pauses.append(self._step.ms)
@@ -133,7 +133,7 @@ def test_siblings_are_merged_before_the_function_sees_them():
 
 @settings(max_examples=100)
 @given(st.lists(st.integers(0, 4), max_size=200))
-def test_whatever_the_order_of_concurrent_updates_each_element_is_there_in_one_value(turns):
+def test_concurrent_updates_in_any_order_merge_into_one_complete_value(turns):
     register = Register()
     runs = [update(adding(f"e{number}"), register.serve) for number in range(5)]
 
@@ -148,7 +148,7 @@ def test_whatever_the_order_of_concurrent_updates_each_element_is_there_in_one_v
 
 @settings(max_examples=100)
 @given(st.lists(st.integers(0, 4), max_size=100))
-def test_without_a_resolver_an_update_begins_again_when_another_wrote_so_that_a_counter_counts(turns):
+def test_without_a_resolver_a_conflicting_update_restarts_and_no_increment_is_lost(turns):
     register = Register()
     runs = [update(lambda count: (count or 0) + 1, register.serve, resolver=None) for _ in range(5)]
 
@@ -170,7 +170,7 @@ def test_without_a_resolver_siblings_are_raised_and_nothing_is_written():
     assert register.writes == 2
 
 
-def test_without_a_resolver_a_write_that_stands_beside_another_says_that_it_is_written():
+def test_without_a_resolver_a_write_that_becomes_a_sibling_is_reported_as_written():
     register = Register(1)
     run = update(lambda count: count + 1, register.serve, resolver=None)
     run.go()
@@ -189,7 +189,7 @@ def test_the_function_may_delete_the_key():
     assert isinstance(register.requests[-1], Delete)
 
 
-def test_a_function_that_forgets_to_return_is_told_and_nothing_is_written():
+def test_a_function_that_returns_none_raises_and_writes_nothing():
     register = Register(["milk"])
 
     with pytest.raises(TypeError, match="the function returned None"):
@@ -198,13 +198,13 @@ def test_a_function_that_forgets_to_return_is_told_and_nothing_is_written():
     assert register.values() == [["milk"]]
 
 
-def test_what_the_function_raises_is_raised():
+def test_an_exception_in_the_function_propagates():
     with pytest.raises(ZeroDivisionError):
         update(lambda _: 1 // 0, Register(1).serve).finish()
 
 
 def failing(register, outcomes):
-    """Writes get these outcomes first."""
+    """Make the first writes return these outcomes."""
 
     def serve(request):
         return outcomes.pop(0) if outcomes and isinstance(request, Put) else register.serve(request)
@@ -212,7 +212,7 @@ def failing(register, outcomes):
     return serve
 
 
-def test_a_write_that_surely_was_not_kept_is_done_again_after_pauses_that_grow():
+def test_a_write_that_definitely_failed_is_retried_with_backoff():
     register = Register(1)
     run = update(lambda count: count + 1, failing(register, [QuorumNotMet(ID, 2, 1)] * 3))
 
@@ -220,7 +220,7 @@ def test_a_write_that_surely_was_not_kept_is_done_again_after_pauses_that_grow()
     assert run.pauses == [5.0, 10.0, 20.0]
 
 
-def test_a_write_that_may_have_been_kept_is_not_done_again():
+def test_a_write_with_an_unknown_outcome_is_not_repeated():
     register = Register(1)
     calls = []
 
@@ -248,7 +248,7 @@ def test_when_time_is_up_before_anything_is_written_the_last_error_is_raised(out
 
 
 @pytest.mark.parametrize("outcome", [DeadlinePassed(1_000, 1, ""), OutcomeUnknown(ID, 2, 1), Refused(ID, "no")])
-def test_once_its_write_is_acknowledged_an_update_succeeds_whatever_becomes_of_the_merging(outcome):
+def test_an_acknowledged_update_succeeds_even_if_its_merge_does_not_complete(outcome):
     register = Register(["milk"])
     run = update(adding("tea"), register.serve)
     run.go()
@@ -272,7 +272,7 @@ def test_an_acknowledged_update_does_not_merge_longer_than_its_deadline():
     assert (run.done, run.value) == (True, ["bread", "milk", "tea"])
 
 
-def test_who_has_read_that_there_never_was_anything_writes_only_if_that_still_holds():
+def test_an_update_of_a_never_written_key_is_conditional_on_its_absence():
     register = Register()
     run = update(
         adding("tea"), lambda request: Absent(ID, b"") if isinstance(request, Get) else register.serve(request)
@@ -285,7 +285,7 @@ def test_who_has_read_that_there_never_was_anything_writes_only_if_that_still_ho
     assert register.values() == [["milk"]]
 
 
-def test_an_update_may_say_how_many_replicas_it_wants_and_when_its_value_expires():
+def test_an_update_accepts_quorums_and_a_ttl():
     register = Register(["milk"])
     run = update(adding("tea"), register.serve, r=3, w=2, ttl_ms=500)
     run.go()
@@ -300,7 +300,7 @@ def test_an_update_may_say_how_many_replicas_it_wants_and_when_its_value_expires
     assert [request.ttl_ms for request in register.requests if isinstance(request, Put)] == [500, 500]
 
 
-def test_options_that_are_wrong_are_told_before_anything_is_read():
+def test_invalid_options_are_rejected_before_reading():
     with pytest.raises(errors.Refused, match="ttl_ms is -1"):
         update(adding("tea"), Register().serve, ttl_ms=-1)
     with pytest.raises(errors.Refused, match="w is 256"):
@@ -317,7 +317,7 @@ class Later:
 
 
 @pytest.mark.parametrize("function", [later, Later(), partial(later)])
-def test_a_coroutine_function_is_refused_in_words(function):
+def test_a_coroutine_function_is_rejected(function):
     with pytest.raises(TypeError, match=r"the function .* is a coroutine function, which is never awaited"):
         update(function, Register().serve)
     with pytest.raises(TypeError, match=r"the resolver .* is a coroutine function"):
@@ -327,7 +327,7 @@ def test_a_coroutine_function_is_refused_in_words(function):
 
 
 def beside_another(resolver, other=("text/plain", b"bread")):
-    """An update whose write is acknowledged, and another one beside it."""
+    """Return an update whose acknowledged write has a concurrent sibling."""
     register = Register(["milk"])
     run = update(adding("tea"), register.serve, resolver=resolver)
     run.go()
@@ -344,17 +344,17 @@ def broken(_):
     ("resolver", "why"),
     [(broken, "RuntimeError: the resolver broke"), (lambda _: object(), "cannot store this object")],
 )
-def test_when_merging_fails_after_the_write_the_error_says_that_the_update_is_written(resolver, why):
+def test_a_merge_error_after_the_write_reports_the_update_as_written(resolver, why):
     with pytest.raises(errors.MergeFunctionError, match=rf"the update was written, but merging failed: .*{why}"):
         beside_another(resolver).finish()
 
 
-def test_when_what_is_beside_a_write_cannot_be_read_the_error_says_that_the_update_is_written():
+def test_an_undecodable_sibling_after_the_write_reports_the_update_as_written():
     with pytest.raises(errors.Malformed, match="the update was written, but the key could not be read back"):
         beside_another(union, ("text/plain", b"\xff")).finish()
 
 
-def test_a_resolver_that_breaks_before_the_write_is_told_as_it_is():
+def test_a_resolver_error_before_the_write_propagates_unchanged():
     register = Register(["milk"], ["bread"])
 
     with pytest.raises(RuntimeError, match="the resolver broke"):

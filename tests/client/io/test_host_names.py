@@ -1,4 +1,4 @@
-"""A client that was given names: it goes where they lead by now, and says so when they are not known."""
+"""A client follows DNS changes and reports unresolvable names."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,7 +18,7 @@ UNKNOWN = "cannot resolve the host a.test (Name or service not known): check the
 
 
 class Watched:
-    """The connections of a client, and all that has happened to them."""
+    """A client's connections and their recorded events."""
 
     def __init__(self, sockets: Sockets) -> None:
         self.sockets = sockets
@@ -39,7 +39,7 @@ def node(number: str, port: str = "*") -> ScriptedNode:
     return ScriptedNode(ScriptedCluster(), bind=f"tcp://{number}:{port}")
 
 
-def test_a_node_is_connected_by_its_name_though_that_of_another_gets_no_answer() -> None:
+def test_a_node_is_connected_by_name_while_another_lookup_stalls() -> None:
     with node("127.0.0.2") as a, FakeDns({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
         server.stalled = {"b.test"}
         address = f"tcp://a.test:{a.address.rpartition(':')[2]}"
@@ -50,7 +50,7 @@ def test_a_node_is_connected_by_its_name_though_that_of_another_gets_no_answer()
         assert client.events == [Connected(address)]
 
 
-def test_a_node_that_has_come_back_elsewhere_is_connected_where_its_name_leads_by_now() -> None:
+def test_a_connection_follows_a_dns_change() -> None:
     with FakeDns({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
         with node("127.0.0.2") as before:
             port = before.address.rpartition(":")[2]
@@ -65,7 +65,7 @@ def test_a_node_that_has_come_back_elsewhere_is_connected_where_its_name_leads_b
             wait_until(lambda: client.sees(Connected(address)))
 
 
-def test_a_name_that_is_not_known_is_said_and_is_used_when_it_is() -> None:
+def test_an_unresolvable_name_is_reported_and_used_once_it_resolves() -> None:
     with node("127.0.0.2") as a, FakeDns({}) as server, watched(server) as client:
         address = f"tcp://a.test:{a.address.rpartition(':')[2]}"
         client.sockets.connect(address)
@@ -75,7 +75,7 @@ def test_a_name_that_is_not_known_is_said_and_is_used_when_it_is() -> None:
         wait_until(lambda: client.sees(Connected(address)))
 
 
-def test_a_node_that_nobody_wants_any_more_is_not_connected_when_its_name_is_known() -> None:
+def test_a_dropped_node_is_not_connected_when_its_name_resolves() -> None:
     with FakeDns({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
         client.sockets.connect("tcp://a.test:1")
         client.sockets.disconnect("tcp://a.test:1")
@@ -84,7 +84,7 @@ def test_a_node_that_nobody_wants_any_more_is_not_connected_when_its_name_is_kno
         assert not client.sockets._connections
 
 
-def test_the_error_says_that_a_name_is_not_known_instead_of_that_nobody_is_there() -> None:
+def test_the_error_distinguishes_an_unresolvable_name_from_an_unreachable_node() -> None:
     with pytest.raises(Unreachable) as raised:
         fail(NoNodeReached(("tcp://a.test:7400",), UNKNOWN))
 

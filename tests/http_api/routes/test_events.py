@@ -1,4 +1,4 @@
-"""What the page is told of the cluster: one look a second for everybody, and none for nobody."""
+"""The event stream: all subscribers share one poll per second, which stops when none remain."""
 
 import asyncio
 import http.client
@@ -30,7 +30,7 @@ def events_in(body: bytes) -> list[Event]:
 
 
 async def heard(subscriber: Subscriber, *names: str) -> Event:
-    """The next event of one of these names."""
+    """Return the next event with one of these names."""
     async with asyncio.timeout(WITHIN_S):
         while True:
             for event in events_in(await anext(subscriber)):
@@ -39,11 +39,11 @@ async def heard(subscriber: Subscriber, *names: str) -> Event:
 
 
 def is_quiet() -> bool:
-    """Nothing else is going on in this loop."""
+    """Return True if the event loop has no other tasks."""
     return asyncio.all_tasks() == {asyncio.current_task()}
 
 
-def test_events_tell_who_owns_what_once_and_each_second_what_nodes_are_like(http: Http) -> None:
+def test_the_stream_sends_the_layout_once_and_node_status_every_second(http: Http) -> None:
     http.ask("POST", "/kvstore", {"Key": "told", "Value": 1})
     topology = http.run(http.client.topology())
 
@@ -61,7 +61,7 @@ def test_events_tell_who_owns_what_once_and_each_second_what_nodes_are_like(http
     assert second.data["nodes"][0]["load"]["busy"] >= 0
 
 
-def test_a_layout_that_follows_another_is_told_then() -> None:
+def test_a_new_layout_is_sent() -> None:
     with InProcessCluster(Shape(nodes=1)) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
 
@@ -79,7 +79,7 @@ def test_a_layout_that_follows_another_is_told_then() -> None:
     assert after.data["layout"] > 1 and len(after.data["ids"]) == 2
 
 
-def test_many_pages_cost_the_cluster_no_more_than_one(http: Http, cluster: InProcessCluster) -> None:
+def test_subscribers_share_one_poll(http: Http, cluster: InProcessCluster) -> None:
     async def taken() -> int:
         return (await http.client.node_status(cluster.address("a"))).counters["requests.taken"]
 
@@ -95,7 +95,7 @@ def test_many_pages_cost_the_cluster_no_more_than_one(http: Http, cluster: InPro
     assert http.run(watch()) < STREAMS_MAX
 
 
-def test_nobody_is_asked_when_the_last_page_is_closed_and_the_next_is_told_at_once(http: Http) -> None:
+def test_polling_stops_with_the_last_subscriber_and_resumes_immediately(http: Http) -> None:
     async def watch() -> Event:
         first, second = http.state.broadcaster.subscribe("10.0.0.1"), http.state.broadcaster.subscribe("10.0.0.1")
         await heard(first, "snapshot")
@@ -112,7 +112,7 @@ def test_nobody_is_asked_when_the_last_page_is_closed_and_the_next_is_told_at_on
     assert http.run(watch()).data["partitions"] == 16
 
 
-def test_who_comes_later_is_told_the_layout_too(http: Http) -> None:
+def test_a_late_subscriber_receives_the_layout(http: Http) -> None:
     async def watch() -> list[Event]:
         first = http.state.broadcaster.subscribe("10.0.0.1")
         await heard(first, "snapshot")
@@ -125,7 +125,7 @@ def test_who_comes_later_is_told_the_layout_too(http: Http) -> None:
     assert [event.name for event in http.run(watch())] == ["layout", "snapshot", "moment"]
 
 
-def test_who_reads_slowly_misses_moments_but_no_layout(http: Http) -> None:
+def test_a_slow_subscriber_skips_status_events_but_no_layout(http: Http) -> None:
     async def read() -> list[bytes]:
         subscriber = Subscriber("10.0.0.1")
         subscriber.offer(b"1", b"layout 1 ")
@@ -138,7 +138,7 @@ def test_who_reads_slowly_misses_moments_but_no_layout(http: Http) -> None:
     assert http.run(read()) == [b"layout 1 2", b"layout 2 4"]
 
 
-def test_one_page_too_many_is_refused_until_another_is_closed(http: Http) -> None:
+def test_a_subscriber_over_the_limit_is_rejected_until_another_leaves(http: Http) -> None:
     async def watch() -> None:
         broadcaster = http.state.broadcaster
         subscribers = [broadcaster.subscribe(f"10.0.0.{number % 2}") for number in range(STREAMS_MAX)]
@@ -152,7 +152,7 @@ def test_one_page_too_many_is_refused_until_another_is_closed(http: Http) -> Non
     http.run(watch())
 
 
-def test_one_address_has_no_more_than_half_of_the_pages(http: Http) -> None:
+def test_one_address_gets_at_most_half_of_the_streams(http: Http) -> None:
     async def watch() -> None:
         broadcaster = http.state.broadcaster
         subscribers = [broadcaster.subscribe("10.0.0.1") for _ in range(PEER_STREAMS_MAX)]
@@ -166,11 +166,11 @@ def test_one_address_has_no_more_than_half_of_the_pages(http: Http) -> None:
 
 
 @pytest.mark.parametrize("headers", [{"origin": "https://evil.example"}, {"sec-fetch-site": "cross-site"}])
-def test_a_page_of_another_site_cannot_listen(http: Http, headers: dict[str, str]) -> None:
+def test_a_cross_site_subscription_is_rejected(http: Http, headers: dict[str, str]) -> None:
     assert http.get("/v1/events", **headers).status_and_code == (403, "cross_origin")
 
 
-def test_it_is_refused_as_an_answer_that_says_when_to_come_again(http: Http) -> None:
+def test_a_rejected_subscription_sets_retry_after(http: Http) -> None:
     async def fill() -> list[Subscriber]:
         return [http.state.broadcaster.subscribe(f"10.0.0.{number % 2}") for number in range(STREAMS_MAX)]
 
@@ -183,7 +183,7 @@ def test_it_is_refused_as_an_answer_that_says_when_to_come_again(http: Http) -> 
     assert answer.headers["retry-after"] == "5"
 
 
-def test_a_reader_who_goes_away_is_forgotten(http: Http) -> None:
+def test_a_disconnected_subscriber_is_removed(http: Http) -> None:
     async def watch() -> None:
         gone = asyncio.Event()
 
@@ -204,13 +204,13 @@ def test_a_reader_who_goes_away_is_forgotten(http: Http) -> None:
     http.run(watch())
 
 
-def test_a_head_of_the_stream_ends(http: Http) -> None:
+def test_a_head_request_for_the_stream_completes(http: Http) -> None:
     answer = http.ask("HEAD", "/v1/events")
 
     assert (answer.status, answer.body) == (200, b"")
 
 
-def test_a_node_that_does_not_answer_is_told_and_so_is_its_return() -> None:
+def test_an_unresponsive_node_and_its_recovery_are_reported() -> None:
     with InProcessCluster(Shape()) as cluster, http_app(cluster) as http:
         cluster.wait_until_ready()
 
@@ -227,7 +227,7 @@ def test_a_node_that_does_not_answer_is_told_and_so_is_its_return() -> None:
         assert http.run(watch()) == ["snapshot", "silent", "snapshot"]
 
 
-def test_a_gateway_goes_on_with_another_node() -> None:
+def test_a_gateway_fails_over_to_another_node() -> None:
     with InProcessCluster(Shape()) as cluster, http_app(cluster, gateway=True) as http:
         cluster.wait_until_ready()
 
@@ -248,7 +248,7 @@ def test_a_gateway_goes_on_with_another_node() -> None:
     assert before != after
 
 
-def test_a_stream_ends_in_order_when_the_process_is_told_to_stop(cluster: InProcessCluster) -> None:
+def test_a_stream_ends_cleanly_on_shutdown(cluster: InProcessCluster) -> None:
     with http_server(cluster) as place:
         connection = http.client.HTTPConnection("127.0.0.1", place.port, timeout=WITHIN_S)
         connection.request("GET", "/v1/events")
@@ -258,12 +258,12 @@ def test_a_stream_ends_in_order_when_the_process_is_told_to_stop(cluster: InProc
 
         place.end()
 
-        stream.read()  # cut off, it would be IncompleteRead
+        stream.read()  # Raises IncompleteRead if the stream was truncated.
         connection.close()
 
 
-def test_an_explanation_is_that_of_the_command_line(http: Http) -> None:
-    http.put("/v1/buckets/default/keys/told%2Fto?w=3", b"x", Content_Type="text/plain")  # so that nothing is on its way
+def test_explain_matches_the_cli(http: Http) -> None:
+    http.put("/v1/buckets/default/keys/told%2Fto?w=3", b"x", Content_Type="text/plain")  # No write remains in flight.
 
     answer = http.get("/v1/buckets/default/explain/told%2Fto")
 

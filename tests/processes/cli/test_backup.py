@@ -1,4 +1,4 @@
-"""Backups of real nodes, and clusters that begin from them."""
+"""Backing up and restoring real nodes."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ RECORDS = 300
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
-    """With as many keys, of which each third was deleted and each fifth written over."""
+    """Yield a cluster in which every third key was deleted and every fifth overwritten."""
     data = tmp_path_factory.mktemp("original")
     with local(f"--data={data}", f"--port={free_ports(3)}") as started:
         lines = [json.dumps({"key": f"key-{number}", "value": number}) for number in range(RECORDS)]
@@ -39,13 +39,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
 
 @pytest.fixture
 def backups(cluster: Local, tmp_path: Path) -> Path:
-    """A folder with one."""
+    """Return a directory that contains one backup."""
     cluster.json("backup", str(tmp_path / "backups"))
     return tmp_path / "backups"
 
 
 def damage(backups: Path) -> Path:
-    """A bit of the records, as a disk does it: nothing tells."""
+    """Flip a bit in the stored records, to simulate silent corruption."""
     records = sorted(backups.glob("*/*/*.sst"))[-1]
     before, damaged = records.stat(), bytearray(records.read_bytes())
     damaged[len(damaged) // 2] ^= 1
@@ -55,12 +55,12 @@ def damage(backups: Path) -> Path:
 
 
 def dumped(cluster: Local) -> list[str]:
-    """All keys with their values."""
+    """Return all keys and their values."""
     lines = map(json.loads, cluster.run("dump", "--full-speed").stdout.splitlines())
     return sorted(json.dumps([line["key"], line.get("value"), line.get("siblings")]) for line in lines)
 
 
-def test_a_cluster_that_begins_from_a_backup_holds_the_same_while_the_old_one_lives_on(
+def test_a_restored_cluster_has_the_same_data_while_the_original_keeps_running(
     cluster: Local, backups: Path, tmp_path: Path
 ) -> None:
     held = dumped(cluster)
@@ -79,7 +79,7 @@ def test_a_cluster_that_begins_from_a_backup_holds_the_same_while_the_old_one_li
     assert cluster.run("get", "only-here").returncode == 3
 
 
-def test_a_backup_copies_what_the_last_one_lacks(cluster: Local, backups: Path) -> None:
+def test_a_backup_is_incremental(cluster: Local, backups: Path) -> None:
     cluster.run("put", "one-more", "x")
 
     again = cluster.json("backup", str(backups), "--keep", "1")
@@ -89,7 +89,7 @@ def test_a_backup_copies_what_the_last_one_lacks(cluster: Local, backups: Path) 
     assert zdynamo("restore", str(backups), "--check").returncode == 0
 
 
-def test_a_backup_that_was_cut_off_is_refused_and_the_next_goes_on_from_there(cluster: Local, tmp_path: Path) -> None:
+def test_an_interrupted_backup_is_rejected_and_the_next_one_resumes_it(cluster: Local, tmp_path: Path) -> None:
     total = 0
 
     def cut_off(**told: int) -> None:
@@ -113,7 +113,7 @@ def test_a_backup_that_was_cut_off_is_refused_and_the_next_goes_on_from_there(cl
     assert zdynamo("restore", str(tmp_path), "--check").returncode == 0
 
 
-def test_what_was_damaged_since_the_last_backup_is_copied_anew(cluster: Local, backups: Path) -> None:
+def test_a_file_damaged_since_the_last_backup_is_copied_again(cluster: Local, backups: Path) -> None:
     damage(backups)
 
     cluster.json("backup", str(backups))
@@ -122,7 +122,7 @@ def test_what_was_damaged_since_the_last_backup_is_copied_anew(cluster: Local, b
 
 
 @pytest.mark.parametrize("name", ["../../outside", "..", "/etc/passwd", ""])
-def test_a_backup_that_leads_out_of_its_folder_is_refused(backups: Path, tmp_path: Path, name: str) -> None:
+def test_a_backup_with_a_path_outside_its_directory_is_rejected(backups: Path, tmp_path: Path, name: str) -> None:
     (file,) = backups.glob("*/manifest.json")
     manifest = json.loads(file.read_text())
     files = next(iter(manifest["files"].values()))
@@ -147,7 +147,7 @@ def test_only_backups_of_the_same_cluster_are_deleted(cluster: Local, backups: P
     assert {path for path in backups.iterdir() if path.is_dir()} == {file.parent, backups / "web", Path(made["backup"])}
 
 
-def test_a_damaged_backup_is_refused_by_the_name_of_the_file_and_nothing_is_lost(backups: Path, tmp_path: Path) -> None:
+def test_restoring_a_damaged_backup_names_the_file_and_loses_nothing(backups: Path, tmp_path: Path) -> None:
     records = damage(backups)
     (tmp_path / "data" / "a" / "store").mkdir(parents=True)
     (tmp_path / "data" / "a" / "store" / "precious").touch()
@@ -162,7 +162,7 @@ def test_a_damaged_backup_is_refused_by_the_name_of_the_file_and_nothing_is_lost
     assert not [*(tmp_path / "data").rglob("*.sst")]
 
 
-def test_what_is_no_backup_is_refused_in_a_line(tmp_path: Path) -> None:
+def test_an_invalid_backup_is_a_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "manifest.json").write_text("{}")
 
     none, damaged = zdynamo("restore", str(tmp_path / "nothing")), zdynamo("restore", str(tmp_path))
@@ -174,7 +174,7 @@ def test_what_is_no_backup_is_refused_in_a_line(tmp_path: Path) -> None:
     assert re.fullmatch(rb"zdynamo: .*manifest.json is damaged .*: restore another backup\n", damaged.stderr)
 
 
-def test_nodes_that_keep_nothing_on_disk_have_no_backup(tmp_path: Path) -> None:
+def test_in_memory_nodes_cannot_be_backed_up(tmp_path: Path) -> None:
     with local("--memory", f"--port={free_ports(1)}", nodes=1) as cluster:
         refused = cluster.run("backup", str(tmp_path))
 
@@ -182,8 +182,8 @@ def test_nodes_that_keep_nothing_on_disk_have_no_backup(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_rejoins_from_a_backup_brings_no_deleted_key_back(nodes: Nodes, tmp_path: Path) -> None:
-    """Its tombstone has been removed meanwhile."""
+def test_a_node_that_rejoins_from_a_backup_resurrects_no_key(nodes: Nodes, tmp_path: Path) -> None:
+    """The tombstone was reaped after the backup."""
     first, _, last = nodes.trio()
     backups, asked = str(tmp_path / "backups"), {"ZDYNAMO_NODES": first.address}
     zdynamo("put", "gone", "x", **asked)

@@ -1,4 +1,4 @@
-"""The command line over a cluster of real processes."""
+"""The CLI against a cluster of real processes."""
 
 import json
 import os
@@ -27,7 +27,7 @@ def cluster() -> Iterator[Local]:
         yield started
 
 
-def test_what_is_put_at_one_node_is_got_at_each(cluster: Local) -> None:
+def test_a_value_put_on_one_node_is_readable_on_all(cluster: Local) -> None:
     put = cluster.run_subprocess("put", "greeting", "hällo", node=0)
 
     assert (put.returncode, put.stdout, put.stderr) == (0, b"OK\n", b"")
@@ -45,7 +45,7 @@ def test_bytes_from_standard_input_come_back_unchanged(cluster: Local) -> None:
     assert set(cluster.json("get", "bytes")["value"]) == {"base64"}
 
 
-def test_what_is_absent_is_exit_3(cluster: Local) -> None:
+def test_an_absent_key_exits_with_3(cluster: Local) -> None:
     got = cluster.run_subprocess("get", "nothing-here")
     shown = cluster.run_subprocess("get", "nothing-here", "--json")
 
@@ -55,7 +55,7 @@ def test_what_is_absent_is_exit_3(cluster: Local) -> None:
     assert (shown.returncode, document["key"], document["found"]) == (3, "nothing-here", False)
 
 
-def test_what_is_deleted_is_absent(cluster: Local) -> None:
+def test_a_deleted_key_is_absent(cluster: Local) -> None:
     cluster.run("put", "short-lived", "x")
 
     deleted = cluster.run("delete", "short-lived")
@@ -71,7 +71,7 @@ def test_buckets_keep_keys_apart(cluster: Local) -> None:
     assert cluster.run("get", "same", "--bucket", "second").returncode == 3
 
 
-def test_two_puts_over_one_context_leave_siblings_until_a_put_settles_them(cluster: Local) -> None:
+def test_two_puts_with_one_context_leave_siblings_until_a_put_resolves_them(cluster: Local) -> None:
     cluster.run("put", "cart", "empty")
     seen = cluster.json("get", "cart")["context"]
 
@@ -91,7 +91,7 @@ def test_two_puts_over_one_context_leave_siblings_until_a_put_settles_them(clust
 
 
 @pytest.mark.parametrize("arguments", [["put", "k", "v", "-w", "4"], ["get", "k", "-r", "4"], ["put", "", "v"]])
-def test_what_cannot_be_is_refused_in_one_line(cluster: Local, arguments: list[str]) -> None:
+def test_an_invalid_request_is_a_one_line_error(cluster: Local, arguments: list[str]) -> None:
     done = cluster.run(*arguments)
 
     assert done.returncode == 1
@@ -134,7 +134,7 @@ def test_the_ring_gives_every_partition_to_all_three(cluster: Local) -> None:
         ("bench", ["--requests=1", "--in-flight=1", "--keys=1", "--node"]),
     ],
 )
-def test_every_key_of_a_document_is_told_in_the_docs(cluster: Local, verb: str, flags: list[str]) -> None:
+def test_every_json_field_is_documented(cluster: Local, verb: str, flags: list[str]) -> None:
     cluster.run("put", "k", "v")
     [row] = re.findall(rf"^\| `{verb}` \| (.*) \|$", COMMAND_LINE.read_text(), re.MULTILINE)
     told = set(re.findall(r"\w+", " ".join(re.findall(r"`([^`]+)`", row)))) | {"name", "id", "address", "state"}
@@ -147,14 +147,14 @@ def test_every_key_of_a_document_is_told_in_the_docs(cluster: Local, verb: str, 
     assert {key for entry in entries for key in entry} - told == set()
 
 
-def test_the_ring_says_in_json_what_its_table_says(cluster: Local) -> None:
+def test_the_json_and_table_output_of_ring_agree(cluster: Local) -> None:
     members = cluster.json("ring")["members"]
 
     assert [(each["zone"], each["weight"], each["share"]) for each in members] == [("", 1, 0.3333)] * 3
     assert sum(each["first_of"] for each in members) == 256
 
 
-def test_status_has_the_statistics_of_each(cluster: Local) -> None:
+def test_status_shows_the_statistics_of_each_node(cluster: Local) -> None:
     status = cluster.json("status")
 
     assert [node["error"] for node in status] == [None] * 3
@@ -165,7 +165,7 @@ def test_status_has_the_statistics_of_each(cluster: Local) -> None:
     assert b"alive" in cluster.run("status").stdout
 
 
-def test_status_of_one_node_has_all_that_it_counts(cluster: Local) -> None:
+def test_status_of_one_node_shows_all_its_counters(cluster: Local) -> None:
     cluster.run("put", "counted", "x")
 
     shown = cluster.run("status", "b")
@@ -185,9 +185,7 @@ def test_top_once_has_a_line_for_each_node(cluster: Local) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_top_on_a_terminal_goes_on_until_it_is_told_to_end_and_gives_the_screen_back(
-    cluster: Local, number: signal.Signals
-) -> None:
+def test_top_runs_until_interrupted_and_restores_the_terminal(cluster: Local, number: signal.Signals) -> None:
     with terminal(cluster.addresses[0], "top", "--interval=0.1") as screen:
         screen.read_until(b"REPAIR/S")
         screen.read_until(b"all agree")
@@ -210,8 +208,8 @@ def test_bench_measures_a_running_cluster_without_errors(cluster: Local) -> None
     assert shown.stderr == b""
 
 
-def test_a_verb_loads_nothing_that_it_does_not_need() -> None:
-    """Which is what makes it start fast."""
+def test_a_command_imports_only_the_modules_it_needs() -> None:
+    """Imports dominate the startup time."""
     program = "import sys; from zdynamo.cli.main import main; main(sys.argv[1:]); print(*sorted(sys.modules))"
     get = ["get", "k", "--node", "127.0.0.1:1", "--timeout-ms", "100"]
     loaded = subprocess.run([sys.executable, "-c", program, *get], capture_output=True, text=True, check=True).stdout
@@ -221,7 +219,7 @@ def test_a_verb_loads_nothing_that_it_does_not_need() -> None:
 
 
 @pytest.mark.slow
-def test_with_two_of_three_down_a_request_is_exit_4_and_local_says_who_is_gone() -> None:
+def test_with_two_of_three_down_a_request_exits_with_4_and_local_names_the_dead_nodes() -> None:
     with local("--memory", f"--port={free_ports(3)}") as cluster:
         cluster.run("put", "k", "v")
         for node in cluster.nodes[1:]:
@@ -241,7 +239,7 @@ def test_with_two_of_three_down_a_request_is_exit_4_and_local_says_who_is_gone()
 
 
 @pytest.mark.slow
-def test_what_is_stored_survives_a_restart_of_all(tmp_path: Path) -> None:
+def test_data_survives_a_full_restart(tmp_path: Path) -> None:
     port = free_ports(3)
     with local("--data", str(tmp_path), f"--port={port}") as cluster:
         cluster.run("put", "kept", "x")
@@ -253,7 +251,7 @@ def test_what_is_stored_survives_a_restart_of_all(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_stopped_local_in_memory_leaves_no_process_and_no_folder(number: signal.Signals) -> None:
+def test_a_stopped_in_memory_local_cluster_leaves_no_process_or_directory(number: signal.Signals) -> None:
     with local("--memory", f"--port={free_ports(2)}", nodes=2) as cluster:
         folder = Path(cluster.nodes[0]["log"]).parent
         assert folder.exists()
@@ -266,7 +264,7 @@ def test_a_stopped_local_in_memory_leaves_no_process_and_no_folder(number: signa
 
 
 @pytest.mark.slow
-def test_a_local_whose_terminal_is_closed_leaves_nothing_though_nobody_reads_its_last_words() -> None:
+def test_local_cleans_up_after_its_terminal_is_closed() -> None:
     with local("--memory", f"--port={free_ports(2)}", nodes=2) as cluster:
         assert cluster.process.stdout and cluster.process.stderr
         cluster.process.stdout.close()
@@ -280,7 +278,7 @@ def test_a_local_whose_terminal_is_closed_leaves_nothing_though_nobody_reads_its
 
 
 @pytest.mark.slow
-def test_a_local_of_which_a_node_died_keeps_the_log_that_says_why() -> None:
+def test_local_keeps_the_log_of_a_crashed_node() -> None:
     with local("--memory", f"--port={free_ports(1)}", nodes=1) as cluster:
         os.kill(cluster.nodes[0]["pid"], signal.SIGKILL)
 
@@ -296,7 +294,7 @@ def test_a_killed_local_leaves_no_process() -> None:
         wait_until(lambda: not any(psutil.pid_exists(node["pid"]) for node in cluster.nodes))
 
 
-def test_a_local_over_the_ports_of_another_never_says_that_it_is_ready(cluster: Local, tmp_path: Path) -> None:
+def test_local_never_reports_ready_on_the_ports_of_another_cluster(cluster: Local, tmp_path: Path) -> None:
     second = cluster.addresses[1].rpartition(":")[2]
 
     done = cluster.run_subprocess("local", "--data", str(tmp_path / "data"), "--nodes", "1", "--port", second)
@@ -310,7 +308,7 @@ def test_a_local_over_the_ports_of_another_never_says_that_it_is_ready(cluster: 
 
 
 @pytest.mark.slow
-def test_a_local_over_the_folder_of_another_starts_nothing_and_leaves_its_logs_alone(tmp_path: Path) -> None:
+def test_local_rejects_the_directory_of_a_running_cluster_and_keeps_its_logs(tmp_path: Path) -> None:
     with local("--data", str(tmp_path), f"--port={free_ports(2)}", nodes=2) as cluster:
         before = [Path(node["log"]).read_text() for node in cluster.nodes]
 
@@ -325,7 +323,7 @@ def test_a_local_over_the_folder_of_another_starts_nothing_and_leaves_its_logs_a
     assert not any("in use" in text for text in after)
 
 
-def test_every_port_that_a_local_needs_has_to_be_free() -> None:
+def test_local_checks_that_all_its_ports_are_free() -> None:
     port = free_ports(1)
     refused = pytest.raises(ClusterFailed, match=f"^port {port + 2} on 127.0.0.1 is in use: ")
     with socket.create_server(("127.0.0.1", port + 2)), refused:
@@ -334,7 +332,7 @@ def test_every_port_that_a_local_needs_has_to_be_free() -> None:
     check_ports(1, port)
 
 
-def test_a_port_in_use_is_one_line_that_names_it(cluster: Local) -> None:
+def test_a_port_in_use_is_named_in_a_one_line_error(cluster: Local) -> None:
     port = cluster.addresses[0].rpartition(":")[2]
 
     done = cluster.run_subprocess("start", "--memory", "--port", port)
@@ -345,7 +343,7 @@ def test_a_port_in_use_is_one_line_that_names_it(cluster: Local) -> None:
 
 
 @pytest.mark.slow
-def test_the_line_that_local_gives_for_a_dead_node_brings_it_back(tmp_path: Path) -> None:
+def test_the_command_that_local_prints_restarts_a_dead_node(tmp_path: Path) -> None:
     with local("--data", str(tmp_path / "my data"), f"--port={free_ports(3)}") as cluster:
         os.kill(cluster.nodes[1]["pid"], signal.SIGKILL)
         assert cluster.process.stderr

@@ -1,4 +1,4 @@
-"""The verbs on keys over a cluster of real processes: contexts, conditions, expiry, siblings, listing, explaining."""
+"""The data commands against real processes: contexts, conditions, expiry, siblings, listing and explain."""
 
 import json
 import os
@@ -39,7 +39,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
 
 
 def failed(done: CompletedProcess[bytes], code: int) -> str:
-    """The one line of a verb that failed."""
+    """Return the one-line error of a failed command."""
     assert (done.returncode, done.stderr.count(b"\n")) == (code, 1), done.stderr
     return done.stderr.decode()
 
@@ -58,7 +58,7 @@ def two_siblings(cluster: Local, key: str, bucket: str = "default") -> None:
 # Conditions
 
 
-def test_if_absent_writes_once_and_then_exits_with_1_and_a_line_that_says_what_to_do(cluster: Local) -> None:
+def test_if_absent_writes_once_and_then_exits_with_1_and_a_remedy(cluster: Local) -> None:
     assert cluster.json("put", "lock", "mine", "--if-absent")["written"] is True
 
     line = failed(cluster.run("put", "lock", "yours", "--if-absent", node=1), 1)
@@ -78,7 +78,7 @@ def test_a_deleted_key_is_absent_for_if_absent(cluster: Local) -> None:
     assert cluster.json("get", "again")["value"] == "two"
 
 
-def test_if_context_writes_only_over_what_that_get_saw_and_gives_the_context_of_what_is_there(cluster: Local) -> None:
+def test_if_context_rejects_a_stale_context_and_returns_the_current_one(cluster: Local) -> None:
     cluster.json("put", "version", "1")
     seen = cluster.json("get", "version")["context"]
     cluster.json("put", "version", "2", "--if-context", seen)
@@ -92,7 +92,7 @@ def test_if_context_writes_only_over_what_that_get_saw_and_gives_the_context_of_
     assert cluster.json("get", "version")["value"] == "3"
 
 
-def test_the_line_of_a_failed_condition_names_the_bucket(cluster: Local) -> None:
+def test_the_error_of_a_failed_condition_names_the_bucket(cluster: Local) -> None:
     cluster.json("put", "k", "v", "--bucket", "last")
 
     assert "`zdynamo get k --json --bucket last`" in failed(
@@ -103,7 +103,7 @@ def test_the_line_of_a_failed_condition_names_the_bucket(cluster: Local) -> None
 # Expiry
 
 
-def test_an_expired_value_is_absent_and_one_with_a_long_ttl_is_there(cluster: Local) -> None:
+def test_an_expired_value_is_absent_and_an_unexpired_one_is_readable(cluster: Local) -> None:
     cluster.json("put", "brief", "x", "--ttl", "1ms")
     cluster.json("put", "long", "x", "--ttl", "7d")
 
@@ -111,7 +111,7 @@ def test_an_expired_value_is_absent_and_one_with_a_long_ttl_is_there(cluster: Lo
     assert cluster.json("get", "long")["value"] == "x"
 
 
-def test_the_expiry_of_the_bucket_holds_unless_the_put_says_never(cluster: Local) -> None:
+def test_the_bucket_ttl_applies_unless_the_put_specifies_never(cluster: Local) -> None:
     cluster.json("put", "by-bucket", "x", "--bucket", "passing")
     cluster.json("put", "for-ever", "x", "--bucket", "passing", "--ttl", "0")
 
@@ -119,7 +119,7 @@ def test_the_expiry_of_the_bucket_holds_unless_the_put_says_never(cluster: Local
     assert cluster.json("get", "for-ever", "--bucket", "passing")["value"] == "x"
 
 
-def test_a_touched_value_lives_longer_and_get_tells_until_when(cluster: Local) -> None:
+def test_touch_extends_the_ttl_and_get_shows_the_expiry(cluster: Local) -> None:
     cluster.json("put", "session", "x", "--ttl", "1h")
     before = cluster.json("get", "session")["expires_ms"]
 
@@ -131,14 +131,14 @@ def test_a_touched_value_lives_longer_and_get_tells_until_when(cluster: Local) -
     assert "expires_ms" not in cluster.json("get", "session")
 
 
-def test_what_is_not_there_cannot_be_touched(cluster: Local) -> None:
+def test_an_absent_key_cannot_be_touched(cluster: Local) -> None:
     assert "no-session was not found in bucket default" in failed(cluster.run("touch", "no-session", "--ttl", "1h"), 3)
 
 
 # Many keys
 
 
-def test_keys_from_standard_input_are_got_and_deleted_in_one_call(cluster: Local) -> None:
+def test_keys_from_standard_input_are_read_and_deleted_in_one_call(cluster: Local) -> None:
     for key in ("in/a", "in/b", "in/{"):
         cluster.json("put", key, f"value of {key}", "--bucket", "many")
     listed = cluster.run("keys", "--bucket", "many")
@@ -155,7 +155,7 @@ def test_keys_from_standard_input_are_got_and_deleted_in_one_call(cluster: Local
 
 
 @pytest.mark.parametrize("listing", [["keys"], ["keys", "--json"]])
-def test_whatever_is_listed_is_got_and_deleted_and_nothing_else(cluster: Local, listing: list[str]) -> None:
+def test_get_and_delete_accept_exactly_the_keys_that_were_listed(cluster: Local, listing: list[str]) -> None:
     odd = ["one\ntwo", "\udcff", '{"key": "other"}', '{"cursor": null}', "{", "end\r"]
     for key in (*odd, "one", "two", "other"):
         cluster.run("put", key, "x", "--bucket", "odd")
@@ -171,13 +171,13 @@ def test_whatever_is_listed_is_got_and_deleted_and_nothing_else(cluster: Local, 
     assert sorted(left.splitlines()) == [b"one", b"other", b"two"]
 
 
-def test_a_line_that_is_no_key_is_told_with_its_number(cluster: Local) -> None:
+def test_an_invalid_key_is_reported_with_its_line_number(cluster: Local) -> None:
     done = cluster.run("delete", "-", stdin=b'fine\n{"key": 5}\n')
 
     assert "line 2 of standard input" in failed(done, 2)
 
 
-def test_all_keys_with_a_prefix_are_deleted_after_their_number_has_been_said(cluster: Local) -> None:
+def test_deleting_a_prefix_reports_the_key_count_first(cluster: Local) -> None:
     for key in ("old/1", "old/2", "new/1"):
         cluster.json("put", key, "x", "--bucket", "tidy")
 
@@ -191,11 +191,11 @@ def test_all_keys_with_a_prefix_are_deleted_after_their_number_has_been_said(clu
 
 
 @pytest.mark.parametrize("arguments", [[], ["k", "--all"], ["--prefix", ""], ["--all", "--context", "x"]])
-def test_what_is_to_be_deleted_is_said_once_and_clearly(cluster: Local, arguments: list[str]) -> None:
+def test_ambiguous_delete_arguments_are_a_usage_error(cluster: Local, arguments: list[str]) -> None:
     assert failed(cluster.run("delete", *arguments), 2)
 
 
-def test_a_benchmark_deletes_what_it_has_put(cluster: Local) -> None:
+def test_bench_deletes_its_keys(cluster: Local) -> None:
     done = cluster.run("bench", "--node", cluster.addresses[0], "--keys", "20", "--requests", "20", "--in-flight", "4")
 
     assert done.returncode == 0
@@ -215,7 +215,7 @@ def test_siblings_are_numbered(cluster: Local) -> None:
     assert b"2 siblings" in got.stderr
 
 
-def test_siblings_of_plain_data_are_settled_as_the_note_of_get_says(cluster: Local) -> None:
+def test_siblings_can_be_resolved_as_get_suggests(cluster: Local) -> None:
     cluster.json("put", "data", "{}", "--as-json", "--bucket", "carts")
     seen = cluster.json("get", "data", "--bucket", "carts")["context"]
     for value in ('{"milk": 1}', '{"bread": [2, null]}'):
@@ -233,7 +233,7 @@ def test_siblings_of_plain_data_are_settled_as_the_note_of_get_says(cluster: Loc
     assert cluster.json("get", "data", "--bucket", "carts")["value"] == {"milk": 1, "bread": [2, None]}
 
 
-def test_a_value_as_json_is_stored_as_the_data_that_it_stands_for(cluster: Local) -> None:
+def test_a_json_value_is_stored_as_structured_data(cluster: Local) -> None:
     for value in ("17", "[1.5, true]", '"text"'):
         cluster.json("put", "plain", value, "--as-json")
 
@@ -241,7 +241,7 @@ def test_a_value_as_json_is_stored_as_the_data_that_it_stands_for(cluster: Local
     assert cluster.run("get", "plain").stdout == b"text\n"
 
 
-def test_in_a_bucket_where_the_last_write_wins_there_is_one_value(cluster: Local) -> None:
+def test_an_lww_bucket_shows_one_value(cluster: Local) -> None:
     two_siblings(cluster, "cart", "last")
 
     assert cluster.json("get", "cart", "--bucket", "last")["value"] == "bread"
@@ -264,7 +264,7 @@ def test_the_context_of_a_deleted_key_is_shown_and_covers_the_delete(cluster: Lo
 # Keys
 
 
-def test_keys_are_listed_once_each_and_only_those_with_a_value_and_the_prefix(cluster: Local) -> None:
+def test_only_live_keys_with_the_prefix_are_listed_once_each(cluster: Local) -> None:
     for name in ("list/a", "list/b", "list/c", "other"):
         cluster.json("put", name, "x")
     cluster.json("delete", "list/b")
@@ -275,7 +275,7 @@ def test_keys_are_listed_once_each_and_only_those_with_a_value_and_the_prefix(cl
     assert sorted(done.stdout.splitlines()) == [b"list/a", b"list/c"]
 
 
-def test_a_listing_stops_at_its_limit_and_goes_on_from_its_cursor_at_any_node(cluster: Local) -> None:
+def test_a_listing_stops_at_its_limit_and_resumes_from_its_cursor_on_any_node(cluster: Local) -> None:
     for number in range(5):
         cluster.json("put", f"page/{number}", "x")
     arguments = ["keys", "--prefix", "page/", "--limit", "2"]
@@ -289,7 +289,7 @@ def test_a_listing_stops_at_its_limit_and_goes_on_from_its_cursor_at_any_node(cl
     assert third[-1] == {"cursor": None}
 
 
-def test_for_people_the_cursor_of_a_listing_that_stopped_is_a_note_beside_the_keys(cluster: Local) -> None:
+def test_human_readable_output_shows_the_cursor_separately_from_the_keys(cluster: Local) -> None:
     cluster.json("put", "noted/1", "x")
 
     done = cluster.run("keys", "--prefix", "noted/", "--limit", "1")
@@ -311,14 +311,14 @@ def test_a_bucket_lists_its_own_keys(cluster: Local) -> None:
     assert cluster.run("keys", "--bucket", "strict").stdout == b"only-here\n"
 
 
-def test_what_is_no_cursor_is_refused(cluster: Local) -> None:
+def test_an_invalid_cursor_is_rejected(cluster: Local) -> None:
     assert "cursor is invalid" in failed(cluster.run("keys", "--after", "AAAA"), 1)
 
 
 # Explain
 
 
-def test_explain_shows_the_owners_by_name_the_rules_and_what_each_holds(cluster: Local) -> None:
+def test_explain_shows_the_owners_their_records_and_the_bucket_settings(cluster: Local) -> None:
     two_siblings(cluster, "explained")
 
     shown = cluster.json("explain", "explained")
@@ -335,14 +335,14 @@ def test_explain_shows_the_owners_by_name_the_rules_and_what_each_holds(cluster:
     ]
 
 
-def test_explain_goes_by_the_rules_of_the_bucket(cluster: Local) -> None:
+def test_explain_uses_the_bucket_settings(cluster: Local) -> None:
     rules = cluster.json("explain", "k", "--bucket", "passing")["rules"]
 
     assert (rules["expiry_ms"], rules["r"]) == (1, 2)
     assert b"r=3 w=3, values do not expire" in cluster.run("explain", "k", "--bucket", "strict").stdout
 
 
-def test_explain_says_what_a_tombstone_waits_for(cluster: Local) -> None:
+def test_explain_shows_why_a_tombstone_is_not_reaped(cluster: Local) -> None:
     cluster.json("put", "dead", "x")
     cluster.json("delete", "dead", "-w", "3")
 
@@ -353,7 +353,7 @@ def test_explain_says_what_a_tombstone_waits_for(cluster: Local) -> None:
 
 
 @pytest.mark.slow
-def test_explain_says_who_is_unreachable_and_who_differs(tmp_path: Path) -> None:
+def test_explain_shows_unreachable_and_divergent_replicas(tmp_path: Path) -> None:
     with local("--data", str(tmp_path), f"--port={free_ports(3)}") as trio:
         trio.json("put", "k", "all have this", "-w", "3")
         os.kill(trio.nodes[2]["pid"], signal.SIGKILL)
@@ -372,7 +372,7 @@ def test_explain_says_who_is_unreachable_and_who_differs(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_nodes_whose_bucket_tables_differ_say_so_in_their_status(tmp_path: Path) -> None:
+def test_status_reports_mismatched_bucket_tables(tmp_path: Path) -> None:
     config = tmp_path / "other.toml"
     config.write_text('[buckets.carts]\nconflict = "lww"\n')
     with local("--memory", f"--port={free_ports(2)}", nodes=2) as pair:

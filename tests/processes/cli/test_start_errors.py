@@ -1,4 +1,4 @@
-"""A node that cannot start says so in one line that names the key or path, and ends with 1; a wrong setting is 2."""
+"""A failed start prints one line that names the option or path. The exit code is 1, or 2 for an invalid setting."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def running(lasting: Nodes) -> Child:
-    """A node of which all ports and the folder are in use."""
+    """Return a running node, whose ports and data directory are therefore in use."""
     started = lasting.start("a", 0, "--found", "--http=process")
     wait_until(lambda: bool(members_of(started)))
     return started
@@ -34,7 +34,7 @@ def test_a_port_in_use_is_named(running: Child, nodes: Nodes, option: str, offse
     assert running.ended is None
 
 
-def test_a_data_folder_in_use_is_named(running: Child, nodes: Nodes) -> None:
+def test_a_data_directory_in_use_is_named(running: Child, nodes: Nodes) -> None:
     code, said = wait_for_exit(nodes.start("b", 1, data=running.data))
 
     assert code == 1
@@ -43,7 +43,7 @@ def test_a_data_folder_in_use_is_named(running: Child, nodes: Nodes) -> None:
     assert running.ended is None
 
 
-def test_a_node_with_data_whose_seed_is_of_another_cluster_runs_and_both_say_why(nodes: Nodes) -> None:
+def test_a_node_with_data_and_a_foreign_seed_keeps_running_and_both_log_why(nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found")
     stranger = nodes.start("x", 1, "--found")
     wait_until(lambda: sees_all_alive(first, [first]) and sees_all_alive(stranger, [stranger]))
@@ -59,9 +59,7 @@ def test_a_node_with_data_whose_seed_is_of_another_cluster_runs_and_both_say_why
         assert client.get("k").value == "v"
 
 
-def test_a_setting_that_is_fixed_and_differs_from_the_folder_is_named_by_a_node_alone_too(
-    nodes: Nodes, tmp_path: Path
-) -> None:
+def test_a_single_node_rejects_a_change_to_an_immutable_setting(nodes: Nodes, tmp_path: Path) -> None:
     first = nodes.start("a", 0, "--found")
     wait_until(lambda: bool(members_of(first)))
     kill(first)
@@ -75,7 +73,7 @@ def test_a_setting_that_is_fixed_and_differs_from_the_folder_is_named_by_a_node_
 
 
 @pytest.mark.parametrize("place", ["file/data", "file"])
-def test_an_unwritable_folder_is_named(nodes: Nodes, tmp_path: Path, place: str) -> None:
+def test_an_unwritable_directory_is_named(nodes: Nodes, tmp_path: Path, place: str) -> None:
     (tmp_path / "file").write_text("not a folder")
 
     code, said = wait_for_exit(nodes.start("a", 0, "--found", data=tmp_path / place))
@@ -99,7 +97,7 @@ def test_a_damaged_identity_is_named_and_left_as_it_is(nodes: Nodes, tmp_path: P
     assert identity.read_bytes() == content
 
 
-def test_an_address_beyond_loopback_needs_insecure(nodes: Nodes) -> None:
+def test_a_non_loopback_address_requires_insecure(nodes: Nodes) -> None:
     code, said = wait_for_exit(nodes.start("a", 0, "--found", "--bind=0.0.0.0", memory=True))
 
     assert code == 2
@@ -107,7 +105,7 @@ def test_an_address_beyond_loopback_needs_insecure(nodes: Nodes) -> None:
     assert said[0].startswith("zdynamo: --bind is 0.0.0.0, which is not a loopback address")
 
 
-def test_records_without_their_identity_are_not_taken_into_another_cluster(nodes: Nodes) -> None:
+def test_records_without_an_identity_cannot_join_another_cluster(nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found")
     wait_until(lambda: bool(members_of(first)))
     with Client(first.address) as client:

@@ -1,4 +1,4 @@
-"""A node that may have few descriptors: it says so, and connections beyond them hurt nobody who is served."""
+"""A node reports a low descriptor limit, and excess connections do not affect connected clients."""
 
 import socket
 import subprocess
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 @contextmanager
 def started(descriptors: int, log: Path) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
-    """A node, and its port."""
+    """Start a node, and yield its process and port."""
     port = free_ports(1)
     node = command("zdynamo", "start", "--memory", "--found", "--http=off", f"--port={port}")
     limited = ["sh", "-c", f'ulimit -n {descriptors} && exec "$@"', "sh", *node]
@@ -31,7 +31,7 @@ def started(descriptors: int, log: Path) -> Iterator[tuple[subprocess.Popen[byte
             process.kill()
 
 
-def test_who_is_served_goes_on_when_others_take_all_descriptors_and_the_next_is_served_when_they_go(
+def test_descriptor_exhaustion_spares_connected_clients_and_is_temporary(
     tmp_path: Path,
 ) -> None:
     log = tmp_path / "log"
@@ -49,7 +49,7 @@ def test_who_is_served_goes_on_when_others_take_all_descriptors_and_the_next_is_
             assert after.get("k").value == 1
 
 
-def test_with_too_few_descriptors_a_node_does_not_start_and_says_what_to_do(tmp_path: Path) -> None:
+def test_too_low_a_descriptor_limit_fails_the_start_with_a_remedy(tmp_path: Path) -> None:
     log = tmp_path / "log"
     with started(100, log) as (process, _):
         assert process.wait(WITHIN_SECONDS) == 1

@@ -1,4 +1,4 @@
-"""The router thread: gossip in and out, views to whoever reads them, whatever strangers say."""
+"""The router thread exchanges gossip, publishes views and tolerates invalid input."""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -33,12 +33,13 @@ from zdynamo.server.threads.channels import CAPACITY, Channels, Socket, offer, w
 from zdynamo.server.threads.router import STOP, Router
 from zdynamo.system.resolver import LookUp, NameResolver
 
-CONSTANTS = Constants(16, 3, HASH_VERSION, min_members=9)  # it goes on forming, and hears of other clusters
+# The cluster stays in the forming state, and so reacts to other clusters.
+CONSTANTS = Constants(16, 3, HASH_VERSION, min_members=9)
 FAST = MembershipTiming(heartbeat_ms=10)
 
 
 class Routing:
-    """A running router thread of a node that founds at once, and a peer's PUB that it listens to."""
+    """The router thread of a bootstrapping node, and a peer's PUB socket to which it subscribes."""
 
     def __init__(
         self, context: zmq.Context[Any], resolver: NameResolver, save: Any = None, log: Log | None = None
@@ -76,7 +77,7 @@ class Routing:
         offer(self.news, [router.NEWS, router.encode_letter(letter)])
 
     def is_alive(self) -> bool:
-        """It still tells its heartbeat."""
+        """Return True if the router still publishes heartbeats."""
         while self.listener.poll(0):
             self.listener.recv()
         return self.listener.poll(int(WITHIN_S * 1000)) > 0
@@ -110,7 +111,7 @@ def names(view: View) -> set[str]:
     return {member.record.name for member in view.members}
 
 
-def test_heartbeats_are_told_to_whoever_listens() -> None:
+def test_heartbeats_are_published_to_subscribers() -> None:
     with leak_checked_context() as context, routing(context) as node:
         told = [codec.decode_gossip(node.listener.recv()) for _ in range(5)]
 
@@ -118,7 +119,7 @@ def test_heartbeats_are_told_to_whoever_listens() -> None:
 
 
 class FullDisk:
-    """Where what is kept of the membership goes, as long as there is room."""
+    """Membership storage that fails while the disk is full."""
 
     def __init__(self) -> None:
         self.saved: list[SavedMembership] = []
@@ -133,7 +134,7 @@ class FullDisk:
         return {record.name for record in self.saved[-1].records} == set(members)
 
 
-def test_a_full_disk_ends_no_node_that_hears_of_a_new_member_and_it_is_kept_when_there_is_room() -> None:
+def test_a_member_discovered_on_a_full_disk_is_saved_when_space_returns() -> None:
     disk = FullDisk()
     with leak_checked_context() as context, routing(context, disk.save) as node:
         disk.full = True
@@ -147,7 +148,7 @@ def test_a_full_disk_ends_no_node_that_hears_of_a_new_member_and_it_is_kept_when
     assert (names(seen), alive, before) == ({"a", "b"}, True, True)
 
 
-def test_a_vote_that_cannot_be_kept_is_given_to_nobody_and_new_members_are_shown_all_the_same() -> None:
+def test_an_unsaved_vote_is_not_sent_but_new_members_are_still_published() -> None:
     disk = FullDisk()
     with leak_checked_context() as context, routing(context, disk.save) as node:
         node.receive(Table((record("b"),), node.layout, answer=False))
@@ -159,12 +160,12 @@ def test_a_vote_that_cannot_be_kept_is_given_to_nobody_and_new_members_are_shown
             seen = node.next_view()
         letters = [router.decode_mail(parts[0]).message for parts in waiting(node.mail, CAPACITY)]
 
-    assert all(member.state != "down" for member in seen.members)  # else it is a later view, shown for that
+    assert all(member.state != "down" for member in seen.members)  # Otherwise a failure triggered this view.
     assert not any(isinstance(letter, LayoutPromise) for letter in letters)
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_what_only_this_node_knows_of_itself_is_not_said_before_it_is_kept() -> None:
+def test_a_change_to_the_own_record_is_not_announced_before_it_is_saved() -> None:
     disk = FullDisk()
     with leak_checked_context() as context, routing(context, disk.save) as node:
         disk.full = True
@@ -175,7 +176,7 @@ def test_what_only_this_node_knows_of_itself_is_not_said_before_it_is_kept() -> 
         assert (node.thread.is_alive(), node.views.poll(0)) == (False, 0)
 
 
-def test_a_member_heard_of_is_listened_to() -> None:
+def test_the_router_subscribes_to_a_discovered_member() -> None:
     with leak_checked_context() as context, routing(context) as node:
         node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         first = node.next_view()
@@ -188,7 +189,7 @@ def test_a_member_heard_of_is_listened_to() -> None:
 
 
 @pytest.mark.parametrize("address", ["", "nonsense", "127.0.0.1x7401", "127.0.0.1:port", "://", "ftp://a:1"])
-def test_members_whose_addresses_are_none_do_not_hurt(address: str) -> None:
+def test_invalid_member_addresses_are_tolerated(address: str) -> None:
     with leak_checked_context() as context, routing(context) as node:
         node.receive(Hello(1, 1, record("bad", gossip=address, client=address), CONSTANTS, 0, ""))
         first = node.next_view()
@@ -201,7 +202,7 @@ def test_members_whose_addresses_are_none_do_not_hurt(address: str) -> None:
         assert node.is_alive()
 
 
-def test_a_member_that_is_gone_from_its_old_address_is_listened_to_at_its_new_one() -> None:
+def test_the_router_subscribes_to_the_new_address_of_a_moved_member() -> None:
     with leak_checked_context() as context, routing(context) as node:
         node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         node.next_view()
@@ -217,7 +218,7 @@ def test_a_member_that_is_gone_from_its_old_address_is_listened_to_at_its_new_on
         assert "c" in names(node.next_view())
 
 
-def test_the_next_process_of_a_member_is_listened_to_at_the_same_inproc_address() -> None:
+def test_the_router_resubscribes_to_a_restarted_member_at_the_same_inproc_address() -> None:
     with leak_checked_context() as context, routing(context) as node:
         node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         node.next_view()
@@ -234,7 +235,7 @@ def test_the_next_process_of_a_member_is_listened_to_at_the_same_inproc_address(
 
 
 def bound(socket: Socket, address: str) -> bool:
-    """A closed socket holds its address for a moment."""
+    """Bind with retries, because a closed socket releases its address asynchronously."""
     try:
         socket.bind(address)
     except zmq.ZMQError:
@@ -242,7 +243,7 @@ def bound(socket: Socket, address: str) -> bool:
     return True
 
 
-def test_a_member_is_listened_to_though_another_that_said_to_be_there_has_moved() -> None:
+def test_a_subscription_survives_when_another_member_moves_from_the_same_address() -> None:
     with leak_checked_context() as context, routing(context) as node:
         for version, gossip in ((1, "inproc://b-gossip"), (2, "inproc://elsewhere")):
             for name in ("b", "c") if version == 1 else ("c",):
@@ -255,7 +256,7 @@ def test_a_member_is_listened_to_though_another_that_said_to_be_there_has_moved(
         assert "d" in names(node.next_view())
 
 
-def test_a_member_is_listened_to_where_its_name_leads_by_now_though_that_of_another_gets_no_answer() -> None:
+def test_a_subscription_follows_a_dns_change_while_another_lookup_stalls() -> None:
     with (
         leak_checked_context() as context,
         FakeDns({"b.test": ["127.0.0.2"]}) as server,
@@ -275,12 +276,12 @@ def test_a_member_is_listened_to_where_its_name_leads_by_now_though_that_of_anot
 
 
 def hears_of(node: Routing, name: str) -> None:
-    """By what a peer publishes."""
+    """Announce members to the router through a peer's gossip."""
     rumor = codec.encode(Rumor(node.cluster, "b", (record(name),), None))
     eventually(lambda: node.peer.send(rumor) or (node.views.poll(10) and name in names(node.next_view())))
 
 
-def test_everybody_is_asked_whom_the_name_of_a_seed_stands_for_as_soon_as_it_is_known() -> None:
+def test_all_addresses_of_a_seed_are_contacted_as_soon_as_its_name_resolves() -> None:
     with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server) as node:
         seeds = [border(context, zmq.ROUTER) for _ in range(2)]
         port = seeds[0].bind_to_random_port("tcp://127.0.0.2")
@@ -297,7 +298,7 @@ def test_everybody_is_asked_whom_the_name_of_a_seed_stands_for_as_soon_as_it_is_
 
 
 class Told(Log):
-    """What has been logged."""
+    """Records log events."""
 
     def __init__(self) -> None:
         super().__init__("a")
@@ -307,7 +308,7 @@ class Told(Log):
         self.events.append((name, fields))
 
 
-def test_a_member_whose_name_is_not_known_is_named_in_the_log_once() -> None:
+def test_an_unresolvable_member_is_logged_once() -> None:
     log = Told()
     with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server, log=log) as node:
         node.receive(Hello(1, 1, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
@@ -319,7 +320,7 @@ def test_a_member_whose_name_is_not_known_is_named_in_the_log_once() -> None:
     ]
 
 
-def test_another_cluster_that_knows_this_address_by_many_names_does_not_make_it_grow() -> None:
+def test_address_aliases_from_another_cluster_use_bounded_memory() -> None:
     with leak_checked_context() as context, routing(context) as node:
         for number in range(500):
             stranger = record("x", client=f"inproc://nobody-{number}")
@@ -330,7 +331,7 @@ def test_another_cluster_that_knows_this_address_by_many_names_does_not_make_it_
         assert [socket.type for socket in open_sockets(context)].count(zmq.DEALER) <= SEEDS_MAX
 
 
-def test_garbage_from_a_member_is_dropped_and_the_router_goes_on() -> None:
+def test_the_router_drops_garbage_from_a_member_and_continues() -> None:
     random = Random(1)
     known = [
         codec.encode(Heartbeat("cluster", "b", "process", 2, 3)),
@@ -358,17 +359,17 @@ def mutated(random: Random, frame: bytes) -> bytes:
     return bytes(changed)
 
 
-def test_letters_for_which_there_is_no_room_are_dropped_and_their_number_is_told_when_there_is_again() -> None:
+def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> None:
     with leak_checked_context() as context, routing(context) as node:
         node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         letter = router.encode_letter(
             ToRouter(node.cluster, "b", Table((), node.layout, answer=True))
-        )  # each is answered
+        )  # Each causes a response.
 
         for _ in range(CAPACITY + 500):
             node.news.send_multipart([router.NEWS, letter])
         node.receive(Hello(1, 1, record("c", client="c:1"), CONSTANTS, 0, ""))
-        eventually(lambda: "c" in names(node.next_view()))  # by then it has heard all of them
+        eventually(lambda: "c" in names(node.next_view()))  # The router has now processed all messages.
         told = eventually(
             lambda: (
                 offer(node.news, [router.NEWS, letter])
@@ -377,4 +378,4 @@ def test_letters_for_which_there_is_no_room_are_dropped_and_their_number_is_told
         )
 
     assert told[0] == b"mail.dropped"
-    assert 500 <= int(told[1]) < CAPACITY  # pings among them, however many were due
+    assert 500 <= int(told[1]) < CAPACITY  # Includes a variable number of pings.
