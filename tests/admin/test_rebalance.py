@@ -15,7 +15,7 @@ JOINING = layout_changing("abc", "abcd")  # d takes 12 partitions over
 LEAVING = layout_changing("abcd", "abc")  # a, b and c take 4 over each
 
 
-def seen(layout: Layout, *told: NodeDescription, down: str = "", **statuses: MemberStatus) -> ClusterSnapshot:
+def snapshot_under(layout: Layout, *told: NodeDescription, down: str = "", **statuses: MemberStatus) -> ClusterSnapshot:
     """Return a snapshot of members a to d. A member without a description is unresponsive or down."""
     members = tuple(
         MemberView(member(name, status=statuses.get(name, "member")), "down" if name in down else "alive", 0.0)
@@ -34,7 +34,7 @@ def node(name: str, layout: Layout, held: tuple[HintsHeld, ...] = (), **counters
     return replace(told, statistics=replace(told.statistics, digests=digests))
 
 
-def said(snapshot: ClusterSnapshot) -> str:
+def progress_text(snapshot: ClusterSnapshot) -> str:
     change = change_of(snapshot)
     return in_words(change) if change else ""
 
@@ -46,20 +46,25 @@ def all_of(layout: Layout, **of_d: int) -> list[NodeDescription]:
 def test_a_balanced_cluster_has_no_change_in_progress() -> None:
     layout = layout_of("abcd")
 
-    assert change_of(seen(layout, *all_of(layout))) is None
+    assert change_of(snapshot_under(layout, *all_of(layout))) is None
 
 
 def test_join_progress_counts_transferred_partitions() -> None:
     layout = layout_of("abc")
     moved = with_reads_moved(JOINING)
 
-    assert said(seen(layout, *all_of(layout))) == "rebalancing is about to start; receiving: d"
-    assert said(seen(JOINING, *all_of(layout))) == "0 of 12 partition replicas transferred; receiving: d"
+    assert progress_text(snapshot_under(layout, *all_of(layout))) == "rebalancing is about to start; receiving: d"
     assert (
-        said(seen(JOINING, *all_of(JOINING, partitions__taking_over=5)))
+        progress_text(snapshot_under(JOINING, *all_of(layout)))
+        == "0 of 12 partition replicas transferred; receiving: d"
+    )
+    assert (
+        progress_text(snapshot_under(JOINING, *all_of(JOINING, partitions__taking_over=5)))
         == "7 of 12 partition replicas transferred; receiving: d"
     )
-    assert said(seen(moved, *all_of(moved))) == "12 of 12 partition replicas transferred; receiving: d"
+    assert (
+        progress_text(snapshot_under(moved, *all_of(moved))) == "12 of 12 partition replicas transferred; receiving: d"
+    )
 
 
 def test_a_leave_is_in_progress_until_all_records_are_handed_off() -> None:
@@ -69,25 +74,27 @@ def test_a_leave_is_in_progress_until_all_records_are_handed_off() -> None:
     *others, d = all_of(rest, partitions__left_over=3)
     d = replace(d, hints=(HintsHeld("c", 7, 100, 185_000),))
 
-    assert said(seen(LEAVING, *all_of(LEAVING), d="leaving")) == taken
-    assert said(seen(rest, *others, d, d="leaving")) == left
-    assert said(seen(rest, *others[:2], d, d="leaving", down="c")).endswith("; waiting for c (down for 3 min)")
+    assert progress_text(snapshot_under(LEAVING, *all_of(LEAVING), d="leaving")) == taken
+    assert progress_text(snapshot_under(rest, *others, d, d="leaving")) == left
+    assert progress_text(snapshot_under(rest, *others[:2], d, d="leaving", down="c")).endswith(
+        "; waiting for c (down for 3 min)"
+    )
 
 
 def test_only_blocking_members_are_named() -> None:
     a, b, c, d = all_of(JOINING, partitions__taking_over=5)
 
-    assert "waits" not in said(seen(JOINING, a, b, d, down="c"))
-    assert said(seen(JOINING, a, d, down="bc")).endswith("; waiting for b (down) and c (down)")
-    assert said(seen(JOINING, a, b, c, down="d")).endswith("; waiting for d (down)")
-    assert said(seen(JOINING, a, b, c)).endswith("; waiting for d (not responding)")
+    assert "waits" not in progress_text(snapshot_under(JOINING, a, b, d, down="c"))
+    assert progress_text(snapshot_under(JOINING, a, d, down="bc")).endswith("; waiting for b (down) and c (down)")
+    assert progress_text(snapshot_under(JOINING, a, b, c, down="d")).endswith("; waiting for d (down)")
+    assert progress_text(snapshot_under(JOINING, a, b, c)).endswith("; waiting for d (not responding)")
 
 
 def test_members_needed_for_n_replicas_block_a_leave() -> None:
     layout = layout_of("abcd")
     a, b, _, d = all_of(layout)
 
-    assert said(seen(layout, a, b, d, down="c", d="leaving")) == (
+    assert progress_text(snapshot_under(layout, a, b, d, down="c", d="leaving")) == (
         "rebalancing is about to start; leaving: d; waiting for c (down)"
     )
 
@@ -95,11 +102,14 @@ def test_members_needed_for_n_replicas_block_a_leave() -> None:
 def test_other_members_take_over_from_a_removed_member() -> None:
     *others, _ = all_of(LEAVING)
 
-    assert said(seen(LEAVING, *others, d="removed")) == "12 of 12 partition replicas transferred; receiving: a, b and c"
-    assert said(seen(layout_of("abcd"), *others, d="removed")) == "rebalancing is about to start"
+    assert (
+        progress_text(snapshot_under(LEAVING, *others, d="removed"))
+        == "12 of 12 partition replicas transferred; receiving: a, b and c"
+    )
+    assert progress_text(snapshot_under(layout_of("abcd"), *others, d="removed")) == "rebalancing is about to start"
 
 
 def test_a_live_receiver_that_is_stuck_is_named_with_the_reason():
     nodes = all_of(JOINING, partitions__taking_over=5, rebalance__lacks_space=1)
 
-    assert said(seen(JOINING, *nodes)).endswith("waiting for d (disk full)")
+    assert progress_text(snapshot_under(JOINING, *nodes)).endswith("waiting for d (disk full)")

@@ -16,7 +16,7 @@ def cluster():
     return ScriptedCluster()
 
 
-def showing(cluster, *texts):
+def serve_siblings(cluster, *texts):
     """Make every get return these siblings."""
     siblings = tuple(SiblingValue("text/plain", text.encode(), 0) for text in texts)
     return lambda request: (
@@ -48,7 +48,7 @@ def test_a_falsy_value_exists(cluster, value):
 
 def test_the_resolver_argument_merges_siblings(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        node.script = showing(cluster, "a", "b")
+        node.script = serve_siblings(cluster, "a", "b")
 
         found = client.get("k", resolver="+".join)
 
@@ -57,7 +57,7 @@ def test_the_resolver_argument_merges_siblings(cluster):
 
 def test_a_resolver_is_not_called_for_one_value(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        node.script = showing(cluster, "a")
+        node.script = serve_siblings(cluster, "a")
 
         assert client.get("k", resolver=lambda _: pytest.fail("called")).value == "a"
 
@@ -75,7 +75,7 @@ def module(monkeypatch):
 def test_the_merge_function_of_the_bucket_merges_siblings(cluster, module):
     cluster.buckets = (Bucket("carts", conflict="merge:shop_merges:longest"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        node.script = showing(cluster, "a", "ccc", "bb")
+        node.script = serve_siblings(cluster, "a", "ccc", "bb")
 
         assert client.get("k", bucket="carts").value == "ccc"
         assert client.get("k", bucket="carts", resolver=min).value == "a"
@@ -95,7 +95,7 @@ def test_the_merge_function_of_the_bucket_merges_siblings(cluster, module):
 def test_a_forbidden_merge_function_raises_with_the_reason_and_keeps_the_siblings(cluster, module, function, problem):
     cluster.buckets = (Bucket("carts", conflict=f"merge:{function}"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        node.script = showing(cluster, "a", "b")
+        node.script = serve_siblings(cluster, "a", "b")
         found = client.get("k", bucket="carts")
 
         assert found.siblings == ["a", "b"]
@@ -106,7 +106,7 @@ def test_a_forbidden_merge_function_raises_with_the_reason_and_keeps_the_sibling
 def test_a_merge_error_names_the_bucket_and_the_function(cluster, module):
     cluster.buckets = (Bucket("carts", conflict="merge:zdynamo.merge:union"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        node.script = showing(cluster, "a", "b")
+        node.script = serve_siblings(cluster, "a", "b")
 
         with pytest.raises(
             errors.MergeFunctionError,
@@ -118,7 +118,7 @@ def test_a_merge_error_names_the_bucket_and_the_function(cluster, module):
 def test_an_update_of_a_bucket_whose_merge_function_cannot_be_used_writes_nothing(cluster, module):
     cluster.buckets = (Bucket("carts", conflict="merge:no_such_module:f"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        node.script = showing(cluster, "a")
+        node.script = serve_siblings(cluster, "a")
 
         with pytest.raises(errors.MergeFunctionError, match="bucket carts: no_such_module:f: the module"):
             client.update("k", lambda text: text + "!", bucket="carts")
@@ -129,7 +129,7 @@ def test_an_update_of_a_bucket_whose_merge_function_cannot_be_used_writes_nothin
 def test_an_update_uses_the_merge_function_of_the_bucket(cluster, module):
     cluster.buckets = (Bucket("carts", conflict="merge:shop_merges:longest"),)
     with ScriptedNode(cluster) as node, Client(node.address) as client:
-        answers = [showing(cluster, "a", "bb"), showing(cluster, "bb!")]
+        answers = [serve_siblings(cluster, "a", "bb"), serve_siblings(cluster, "bb!")]
         node.script = lambda request: (answers.pop(0) if isinstance(request, Get) else cluster.answer)(request)
 
         assert client.update("k", lambda text: text + "!", bucket="carts") == "bb!"

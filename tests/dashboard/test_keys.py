@@ -155,7 +155,7 @@ def test_siblings_are_shown_side_by_side_and_choosing_one_resolves_them(page: Pa
         assert client.get("siblings").value == "bread"
 
 
-def hold(page: Page, key: str, accept: str) -> list[Route]:
+def intercept(page: Page, key: str, accept: str) -> list[Route]:
     """Intercept requests for a key's value in this format, until the test releases them."""
     held: list[Route] = []
 
@@ -169,7 +169,7 @@ def hold(page: Page, key: str, accept: str) -> list[Route]:
     return held
 
 
-def let_go(page: Page, held: Route) -> None:
+def release(page: Page, held: Route) -> None:
     """Release a request, and wait until the page has handled the response."""
     with page.expect_event("requestfinished", lambda request: request == held.request):
         held.continue_()
@@ -179,13 +179,13 @@ def let_go(page: Page, held: Route) -> None:
 def test_an_out_of_order_response_is_dropped(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         client.put_many({"slow": "of slow", "quick": "of quick"})
-    held = hold(page, "slow", "application/json")
+    held = intercept(page, "slow", "application/json")
 
     with page.expect_request("**/keys/slow"):
         ask(page, "Get", "slow")
     ask(page, "Get", "quick")
     expect(page.locator("article h3")).to_have_text("Value of quick")
-    let_go(page, held[0])
+    release(page, held[0])
 
     expect(page.locator("article h3")).to_have_text("Value of quick")
     expect(page.locator("article pre")).to_have_text("of quick")
@@ -198,13 +198,13 @@ def test_a_sibling_is_saved_under_its_own_key_while_another_key_loads(page: Page
     ask(page, "Get", "shown")
     bread = page.get_by_role("article").filter(has_text="bread")
     expect(bread.get_by_role("heading")).to_have_text(re.compile("Sibling [12] of shown"))
-    held = hold(page, "asked", "multipart/mixed")
+    held = intercept(page, "asked", "multipart/mixed")
 
     with page.expect_request(lambda request: request.headers.get("accept") == "multipart/mixed"):
         ask(page, "Get", "asked")
     bread.get_by_role("button", name="Keep this one").click()
     expect(page.get_by_role("article")).to_have_count(1)
-    let_go(page, held[0])
+    release(page, held[0])
 
     expect(page.locator("article h3")).to_have_text("Value of shown")
     expect(page.locator("article pre")).to_have_text("bread")

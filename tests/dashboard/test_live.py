@@ -69,7 +69,7 @@ def node(name: str, state: str, **more: Any) -> dict[str, Any]:
     return {**named, "owns": 4, **more}
 
 
-def told(*nodes: dict[str, Any], cluster: str = "c", owners: tuple[tuple[int, ...], ...] = ()) -> str:
+def event_stream(*nodes: dict[str, Any], cluster: str = "c", owners: tuple[tuple[int, ...], ...] = ()) -> str:
     """Return an event stream with four partitions, owned by all nodes or by those at these indexes."""
     ids = [node["id"] for node in nodes]
     layout = {"layout": 1, "partitions": 4, "n": 3, "ids": ids, "owners": owners or [list(range(len(ids)))] * 4}
@@ -90,7 +90,7 @@ def event(name: str, document: dict[str, Any]) -> str:
     return f"event: {name}\ndata: {json.dumps(document)}\n\n"
 
 
-def looked_at(*looks: ClusterSnapshot) -> str:
+def stream_of_snapshots(*looks: ClusterSnapshot) -> str:
     """Return the event stream for these snapshots, one second apart."""
     pairs = zip((None, *looks), looks, strict=False)
     documents = [cluster_document(before, after, 1_000 * at) for at, (before, after) in enumerate(pairs)]
@@ -224,7 +224,9 @@ def test_a_page_over_the_stream_limit_shows_why_and_honours_retry_after(browser:
 
 
 def test_a_lost_quorum_is_distinguished_from_one_missing_owner(browser: Browser, place: RunningServer) -> None:
-    events = told(node("a", "alive"), node("b", "down", error="down"), node("c", "unreachable", error="no response"))
+    events = event_stream(
+        node("a", "alive"), node("b", "down", error="down"), node("c", "unreachable", error="no response")
+    )
     with open_page(browser, place.url, events=events) as made:
         page = made.page
         expect(page.locator(".ring .few")).to_have_count(1)
@@ -240,7 +242,7 @@ def test_a_lost_quorum_is_distinguished_from_one_missing_owner(browser: Browser,
 
 def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Browser, place: RunningServer) -> None:
     nodes = node("a", "alive", zone="eu"), node("b", "alive", zone="us")
-    events = told(*nodes, owners=((1, 0), (0, 1), (1, 0), (0, 1)))
+    events = event_stream(*nodes, owners=((1, 0), (0, 1), (1, 0), (0, 1)))
     with open_page(browser, place.url, events=events) as made:
         page, ring = made.page, made.page.get_by_role("slider", name="Partition")
         expect(page.get_by_role("group", name="zone eu")).to_have_text("zone eua")
@@ -265,7 +267,7 @@ def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Br
 
 
 def test_partitions_with_the_same_owners_are_one_arc(browser: Browser, place: RunningServer) -> None:
-    events = told(node("a", "alive"), node("b", "alive"), owners=((1, 0), (0, 1), (1, 0), (0, 1)))
+    events = event_stream(node("a", "alive"), node("b", "alive"), owners=((1, 0), (0, 1), (1, 0), (0, 1)))
     with open_page(browser, place.url, events=events) as made:
         arcs = made.page.locator(".ring .arc")
         expect(arcs).to_have_count(4)  # two in each band
@@ -277,7 +279,7 @@ def test_names_from_the_cluster_are_escaped(browser: Browser, place: RunningServ
     held = [{"target": HOSTILE, "count": 1, "bytes": 1, "held_ms": 1}]
     bad = node(HOSTILE, HOSTILE, zone=HOSTILE, address=HOSTILE, notices=[HOSTILE], hints=held, uptime_ms=1)
     silent = node("b", "suspect", error=HOSTILE)
-    with open_page(browser, place.url, events=told(bad, silent, cluster=HOSTILE)) as made:
+    with open_page(browser, place.url, events=event_stream(bad, silent, cluster=HOSTILE)) as made:
         page = made.page
         expect(page.locator("#seen-by")).to_have_text(f"Cluster {HOSTILE}, as {HOSTILE} sees it.")
         for part in ("#nodes", "#legend", "#activity"):
@@ -294,7 +296,7 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
         description("a", uptime_ms=2_000, partitions__recovering=3, transfers__records=40),
         description("b", uptime_ms=2_000, compare__known=1, compare__known_ms=90_000, repairs__sent=2),
     )
-    with open_page(browser, place.url, events=looked_at(before, after)) as made:
+    with open_page(browser, place.url, events=stream_of_snapshots(before, after)) as made:
         expect(made.page.locator("#activity li")).to_have_text(
             [
                 "transfera is copying 3 partitions from the other owners: 40 records/s",
@@ -308,7 +310,7 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
 def test_rebalancing_is_shown_first(browser: Browser, place: RunningServer) -> None:
     seen = snapshot(*(description(name) for name in "abc"))
     joining = seen._replace(topology=replace(seen.topology, layout=layout_changing("ab", "abc")))
-    with open_page(browser, place.url, events=looked_at(joining)) as made:
+    with open_page(browser, place.url, events=stream_of_snapshots(joining)) as made:
         expect(made.page.locator("#activity li").first).to_have_text(
             "change0 of 16 partition replicas transferred; receiving: c"
         )
@@ -322,7 +324,7 @@ def test_charts_show_all_nodes_or_the_selected_one(browser: Browser, place: Runn
         )
         for at in (1, 2, 3, 4)
     ]
-    with open_page(browser, place.url, events=looked_at(*looks)) as made:
+    with open_page(browser, place.url, events=stream_of_snapshots(*looks)) as made:
         page = made.page
         requests, latency, held = (
             page.locator("figure.chart").filter(has_text=title)
@@ -371,7 +373,9 @@ def turn(page: Page, *, hidden: bool) -> None:
 
 def test_each_zone_has_its_own_hue(browser: Browser, place: RunningServer) -> None:
     zones = {"a": "eu", "b": "us", "c": "eu", "d": "us", "e": "eu"}
-    with open_page(browser, place.url, events=told(*(node(name, "alive", zone=zones[name]) for name in zones))) as made:
+    with open_page(
+        browser, place.url, events=event_stream(*(node(name, "alive", zone=zones[name]) for name in zones))
+    ) as made:
         page = made.page
         eu, us = ([colour_of(page, name) for name in zones if zones[name] == zone] for zone in ("eu", "us"))
 
@@ -387,7 +391,7 @@ def colour_of(page: Page, name: str) -> tuple[float, ...]:
 
 
 def test_a_node_name_links_to_its_dashboard_if_it_has_one(browser: Browser, place: RunningServer) -> None:
-    events = told(
+    events = event_stream(
         node("tcp", "alive", http="10.0.0.1:7403"),
         node("six", "alive", http="[::1]:7403"),
         node("inproc", "alive", http="inproc://six-http"),
@@ -404,7 +408,7 @@ def test_a_node_name_links_to_its_dashboard_if_it_has_one(browser: Browser, plac
 @pytest.mark.parametrize(("width", "seen"), [(PHONE, False), (990, False), (1010, True), (1500, True)])
 def test_ownership_is_shown_when_it_fits(browser: Browser, place: RunningServer, width: int, seen: bool) -> None:
     store = {"keys": 123_456, "disk_bytes": 2**34, "free_bytes": 1}
-    events = told(node("a", "alive", load=load(put=1_234.0, get=56_789.0), hints=[], store=store, uptime_ms=1))
+    events = event_stream(node("a", "alive", load=load(put=1_234.0, get=56_789.0), hints=[], store=store, uptime_ms=1))
     with open_page(browser, place.url, width=width, events=events) as made:
         owns = made.page.locator("[data-node=a] [data-title=Owns]")
         expect(owns).to_have_text("4")
@@ -418,7 +422,7 @@ def test_ownership_is_shown_when_it_fits(browser: Browser, place: RunningServer,
 def test_a_phone_never_scrolls_sideways(browser: Browser, place: RunningServer, name: str) -> None:
     hints = [{"target": name, "count": 10**9, "bytes": 10**15, "held_ms": 10**12}]
     other = node("b", "down", error="down")
-    events = told(node(name, "alive", zone=name, address=name, hints=hints, notices=[name], uptime_ms=1), other)
+    events = event_stream(node(name, "alive", zone=name, address=name, hints=hints, notices=[name], uptime_ms=1), other)
     with open_page(browser, place.url, width=PHONE, events=events) as made:
         page = made.page
         expect(page.locator("#activity li")).to_have_count(2)

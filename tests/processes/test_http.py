@@ -40,7 +40,7 @@ def ask(url: str, body: Any = None, method: str | None = None) -> Any:
         return None
 
 
-def beside(child: Child) -> psutil.Process:
+def sidecar_of(child: Child) -> psutil.Process:
     """Wait for the node's HTTP sidecar process, and return it."""
     assert child.process
     found: list[psutil.Process] = []
@@ -100,7 +100,7 @@ def test_http_reports_membership_as_nodes_join_and_one_is_killed(nodes: Nodes) -
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_a_node_and_its_sidecar_stop_gracefully(nodes: Nodes, number: signal.Signals) -> None:
     node = nodes.start("a", 0, "--found", HTTP)
-    served = beside(node)
+    served = sidecar_of(node)
     wait_until(lambda: ask(f"{node.http}/ping") is not None)
 
     with socket.create_connection(("127.0.0.1", node.port + 3)):  # An idle connection.
@@ -113,7 +113,7 @@ def test_a_node_and_its_sidecar_stop_gracefully(nodes: Nodes, number: signal.Sig
 
 def test_the_sidecar_exits_when_its_node_is_killed(nodes: Nodes) -> None:
     node = nodes.start("a", 0, "--found", HTTP)
-    served = beside(node)
+    served = sidecar_of(node)
 
     kill(node)
 
@@ -124,13 +124,13 @@ def test_the_sidecar_exits_when_its_node_is_killed(nodes: Nodes) -> None:
 
 def test_a_crashed_sidecar_is_restarted_and_logged(nodes: Nodes) -> None:
     node = nodes.start("a", 0, "--found", HTTP)
-    first = beside(node)
+    first = sidecar_of(node)
     wait_until(lambda: bool(members_of(node)))
 
     first.kill()
 
     wait_until(lambda: ask(f"{node.http}/ping") == {"message": "pong"})
-    assert beside(node).pid != first.pid
+    assert sidecar_of(node).pid != first.pid
     ended = [json.loads(line) for line in node.log.read_text().splitlines() if '"http.ended"' in line]
     assert [(event["level"], event["how"], event["again_in_ms"]) for event in ended] == [
         ("warning", "killed by SIGKILL", 200)

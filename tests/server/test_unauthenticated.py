@@ -95,7 +95,7 @@ def _ended(connection: socket.socket) -> bool:
 def test_replayed_traffic_has_no_effect(node: str) -> None:
     host, _, number = node.partition(":")
     with socket.create_server((host, 0)) as listener:
-        heard = Overheard(listener, (host, int(number)))
+        heard = RecordingProxy(listener, (host, int(number)))
         heard.start()
         with Client(f"{host}:{listener.getsockname()[1]}", token=token(writes=("*",))) as client:
             client.put("replayed", 1)
@@ -111,7 +111,7 @@ def test_replayed_traffic_has_no_effect(node: str) -> None:
         assert not client.get("replayed").exists
 
 
-class Overheard(threading.Thread):
+class RecordingProxy(threading.Thread):
     """A TCP proxy that records the bytes sent by the client."""
 
     def __init__(self, listener: socket.socket, node: tuple[str, int]) -> None:

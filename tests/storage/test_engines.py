@@ -221,7 +221,7 @@ def test_a_killed_process_loses_nothing_that_it_committed(tmp_path: Path, durabi
     store.close()
 
 
-class Counting(RocksStore):
+class SyncCountingStore(RocksStore):
     """Counts fsyncs."""
 
     fsyncs = 0
@@ -233,7 +233,7 @@ class Counting(RocksStore):
 
 @pytest.mark.parametrize("durability", ["interval", "never"])
 def test_a_requested_sync_happens_on_the_next_commit_even_if_empty(tmp_path: Path, durability: str) -> None:
-    store = Counting(tmp_path / "store", durability=durability, disk_free_min=0)
+    store = SyncCountingStore(tmp_path / "store", durability=durability, disk_free_min=0)
     store.put(b"key", b"value")
     store.commit()
 
@@ -250,7 +250,7 @@ def test_a_requested_sync_happens_on_the_next_commit_even_if_empty(tmp_path: Pat
 
 
 def test_a_requested_sync_includes_the_writes_of_its_commit(tmp_path: Path) -> None:
-    store = Counting(tmp_path / "store", durability="never", disk_free_min=0)
+    store = SyncCountingStore(tmp_path / "store", durability="never", disk_free_min=0)
 
     store.want_sync()
     store.put(b"key", b"value")

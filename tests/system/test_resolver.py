@@ -41,7 +41,7 @@ def looked_up(resolver: NameResolver, address: str) -> tuple[str, ...]:
 
 
 @contextmanager
-def asking(
+def resolver_with(
     table: dict[str, list[str]], *, clock: Callable[[], float] = time.monotonic, source: str = ""
 ) -> Iterator[tuple[FakeDns, NameResolver]]:
     """Yield a fake DNS server with these records, and a resolver that uses it."""
@@ -65,7 +65,7 @@ def nodes(*numbers: str) -> Iterator[int]:
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", "[::1]:1", "tcp://127.0.0.1:1", "inproc://a", "ipc:///tmp/a"])
 def test_a_literal_address_needs_no_lookup(address: str) -> None:
-    with asking({}) as (server, resolver):
+    with resolver_with({}) as (server, resolver):
         found = resolver.endpoints(address)
 
         assert found == (address if "://" in address else f"tcp://{address}",)
@@ -73,7 +73,7 @@ def test_a_literal_address_needs_no_lookup(address: str) -> None:
 
 
 def test_a_name_has_no_endpoints_until_its_lookup_completes() -> None:
-    with asking({"a.test": ["127.0.0.2"], "b.test": ["::1"]}) as (_, resolver):
+    with resolver_with({"a.test": ["127.0.0.2"], "b.test": ["::1"]}) as (_, resolver):
         at_first = resolver.endpoints("a.test:7400")
 
         assert at_first == ()
@@ -83,7 +83,7 @@ def test_a_name_has_no_endpoints_until_its_lookup_completes() -> None:
 
 
 def test_a_stalled_lookup_does_not_block_others() -> None:
-    with asking({"b.test": ["127.0.0.2"]}) as (server, resolver):
+    with resolver_with({"b.test": ["127.0.0.2"]}) as (server, resolver):
         server.stalled = {"a.test"}
 
         assert resolver.endpoints("a.test:1") == ()
@@ -92,7 +92,7 @@ def test_a_stalled_lookup_does_not_block_others() -> None:
 
 def test_a_name_is_refreshed_periodically_and_less_often_while_connected() -> None:
     clock = Clock()
-    with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
+    with resolver_with({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
         looked_up(resolver, "a.test:1")
         resolver.endpoints("a.test:1")
         asked = [len(server.lookups)]
@@ -110,7 +110,7 @@ def test_a_name_is_refreshed_periodically_and_less_often_while_connected() -> No
 
 def test_a_changed_address_is_used_once_a_node_responds_there() -> None:
     clock = Clock()
-    with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver), nodes("::1") as port:
+    with resolver_with({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver), nodes("::1") as port:
         found = [looked_up(resolver, f"a.test:{port}")[0]]
         for number in ("127.0.0.3", "::1"):
             server.table["a.test"] = [number]
@@ -122,7 +122,7 @@ def test_a_changed_address_is_used_once_a_node_responds_there() -> None:
 
 def test_a_failed_lookup_keeps_the_last_addresses_and_is_reported_once() -> None:
     clock = Clock()
-    with asking({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
+    with resolver_with({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
         looked_up(resolver, "a.test:1")
         del server.table["a.test"]
         told = []
@@ -140,7 +140,7 @@ def test_a_responding_address_is_preferred() -> None:
     with (
         nodes("127.0.0.3", "::1") as port,
         socket.create_server(("127.0.0.2", port)) as stranger,
-        asking({"a.test": ["127.0.0.1", "127.0.0.2", "127.0.0.3", "::1"]}) as (_, resolver),
+        resolver_with({"a.test": ["127.0.0.1", "127.0.0.2", "127.0.0.3", "::1"]}) as (_, resolver),
     ):
         resolver.endpoints(f"a.test:{port}")
         with stranger.accept()[0] as connection:
@@ -155,7 +155,7 @@ def test_the_current_address_stays_first_while_it_responds() -> None:
     clock = Clock()
     with (
         nodes("127.0.0.2", "127.0.0.3") as port,
-        asking({"a.test": ["127.0.0.2", "127.0.0.3"]}, clock=clock) as (server, resolver),
+        resolver_with({"a.test": ["127.0.0.2", "127.0.0.3"]}, clock=clock) as (server, resolver),
     ):
         before = looked_up(resolver, f"a.test:{port}")[0]
         server.table["a.test"] = ["127.0.0.3", "127.0.0.2"]
@@ -167,7 +167,7 @@ def test_the_current_address_stays_first_while_it_responds() -> None:
 
 def test_the_source_address_selects_the_address_family() -> None:
     with (
-        asking({"a.test": ["::1", "127.0.0.2"], "b.test": ["::1"]}, source="127.0.0.7") as (_, resolver),
+        resolver_with({"a.test": ["::1", "127.0.0.2"], "b.test": ["::1"]}, source="127.0.0.7") as (_, resolver),
     ):
         assert (
             resolver.endpoints("127.0.0.2:1") == looked_up(resolver, "a.test:1") == ("tcp://127.0.0.7:0;127.0.0.2:1",)
@@ -189,7 +189,7 @@ def test_an_invalid_name_has_no_endpoints_and_is_reported(address: str) -> None:
 
 def test_lookups_and_cached_names_are_bounded() -> None:
     """The least recently used name is evicted."""
-    with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
+    with resolver_with({"a.test": ["127.0.0.2"]}) as (server, resolver):
         looked_up(resolver, "a.test:1")
         hosts = [f"{number}.test" for number in range(NAMES_MAX)]
         server.stalled = set(hosts)
@@ -202,7 +202,7 @@ def test_lookups_and_cached_names_are_bounded() -> None:
 
 
 def test_the_cache_holds_names_up_to_its_capacity() -> None:
-    with asking({"a.test": ["127.0.0.2"]}) as (server, resolver):
+    with resolver_with({"a.test": ["127.0.0.2"]}) as (server, resolver):
         looked_up(resolver, "a.test:1")
         hosts = [f"{number}.test" for number in range(NAMES_MAX - 1)]
         server.stalled = set(hosts)

@@ -41,7 +41,9 @@ def topology(layout: Layout = AT_REST) -> Topology:
     return Topology(REQUEST, "c", "1", Constants(32, 3, 1, 1), members, layout, 1, 0)
 
 
-def told(capsys: pytest.CaptureFixture[str], key: str, shown: Explained, layout: Layout = AT_REST) -> list[str]:
+def rendered_lines(
+    capsys: pytest.CaptureFixture[str], key: str, shown: Explained, layout: Layout = AT_REST
+) -> list[str]:
     show(key, explanation(key.encode(), shown, topology(layout)))
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
@@ -49,7 +51,7 @@ def told(capsys: pytest.CaptureFixture[str], key: str, shown: Explained, layout:
 def test_each_owner_has_a_line_and_unreachable_owners_are_not_marked_as_differing(
     capsys: pytest.CaptureFixture[str], differing: Explained
 ) -> None:
-    lines = told(capsys, "cart", differing)
+    lines = rendered_lines(capsys, "cart", differing)
 
     assert "a settled 2 00000000 3 b abcdef.0.2" in lines
     assert "b recovering 2 00000000 2, 1 a abcdef.0.1 000000.3.1" in lines
@@ -59,7 +61,7 @@ def test_each_owner_has_a_line_and_unreachable_owners_are_not_marked_as_differin
 def test_each_sibling_is_shown_as_a_value_expired_or_a_tombstone(
     capsys: pytest.CaptureFixture[str], differing: Explained
 ) -> None:
-    lines = told(capsys, "cart", differing)
+    lines = rendered_lines(capsys, "cart", differing)
 
     written = "2023-11-14 22:13:20.000 UTC"
     assert f"1 000000.3.1 tombstone - - {written} -" in lines
@@ -68,11 +70,11 @@ def test_each_sibling_is_shown_as_a_value_expired_or_a_tombstone(
 
 
 def test_a_dead_record_shows_why_it_is_not_reaped(capsys: pytest.CaptureFixture[str], differing: Explained) -> None:
-    assert "b c is down" in told(capsys, "cart", differing)
+    assert "b c is down" in rendered_lines(capsys, "cart", differing)
 
 
 def test_the_partition_and_bucket_settings_come_first(capsys: pytest.CaptureFixture[str], differing: Explained) -> None:
-    assert told(capsys, "cart", differing)[:4] == [
+    assert rendered_lines(capsys, "cart", differing)[:4] == [
         "key cart, in partition 17",
         "bucket carts: r=2 w=2 pw=1, values expire after 60000 ms, conflict lww",
         "owners a, b, c",
@@ -86,9 +88,9 @@ def test_a_moving_key_shows_incoming_and_outgoing_owners(
     constants = Constants(32, 2, 1, 1)
     taking = change_to([LayoutMember(id, "", 1) for id in "13"], layout_of("12", 32, 2), constants)
 
-    assert told(capsys, "cart", differing, taking)[3] == "change c becomes an owner, b stops being an owner"
+    assert rendered_lines(capsys, "cart", differing, taking)[3] == "change c becomes an owner, b stops being an owner"
     assert (
-        told(capsys, "cart", differing, with_reads_moved(taking))[3]
+        rendered_lines(capsys, "cart", differing, with_reads_moved(taking))[3]
         == "change c becomes an owner, b stops being an owner"
     )
 
@@ -108,6 +110,6 @@ def test_json_output_has_the_same_content_with_exact_dots(differing: Explained) 
 def test_an_out_of_range_timestamp_is_shown_as_a_number(capsys: pytest.CaptureFixture[str]) -> None:
     strange = SiblingState(NEW, 2**60, 0, False, "x/y", 1, REQUEST)
 
-    lines = told(capsys, "k", explained(ReplicaState("1", True, True, 0, 1, (NEW,), (), (strange,))))
+    lines = rendered_lines(capsys, "k", explained(ReplicaState("1", True, True, 0, 1, (NEW,), (), (strange,))))
 
     assert f"1 abcdef.0.2 value x/y 1 {2**60} ms -" in lines

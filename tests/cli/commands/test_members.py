@@ -9,7 +9,7 @@ from support.ipc_cluster import IpcCluster, ipc_cluster
 KEYS = {f"k{number}": number for number in range(50)}
 
 
-def told(cluster: IpcCluster, *arguments: str) -> Any:
+def json_output(cluster: IpcCluster, *arguments: str) -> Any:
     done = cluster.run(*arguments, "--json")
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
@@ -17,7 +17,7 @@ def told(cluster: IpcCluster, *arguments: str) -> Any:
 
 def owned(cluster: IpcCluster) -> dict[str, int]:
     """Return each member's partition count, by name."""
-    return {member["name"]: member["owns"] for member in told(cluster, "members")}
+    return {member["name"]: member["owns"] for member in json_output(cluster, "members")}
 
 
 def test_leave_returns_after_the_data_is_handed_off() -> None:
@@ -72,7 +72,7 @@ def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
 
         assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
         assert "a majority of the owners must be up" in done.stderr
-        assert {member["name"]: member["status"] for member in told(cluster, "members")}["c"] == "member"
+        assert {member["name"]: member["status"] for member in json_output(cluster, "members")}["c"] == "member"
 
         unconfirmed = cluster.run("remove", "c", "--force")
         first, second = (cluster.run("remove", name, "--force", "--yes") for name in "cb")
@@ -89,7 +89,7 @@ def test_join_makes_a_waiting_node_an_owner() -> None:
         cluster.auto_join = False
         cluster.join("d")
         eventually(lambda: "d" in owned(cluster))
-        waiting, plan = told(cluster, "members")[3], told(cluster, "plan", "join", "d")
+        waiting, plan = json_output(cluster, "members")[3], json_output(cluster, "plan", "join", "d")
 
         done = cluster.run("join", "d")
 
@@ -108,6 +108,6 @@ def test_safe_reports_whether_a_node_may_be_stopped() -> None:
 
         assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
         assert "16 partitions" in done.stderr
-        assert told(cluster, "safe", "remove", "c") == {"safe": True, "dangers": []}
+        assert json_output(cluster, "safe", "remove", "c") == {"safe": True, "dangers": []}
         verdict = cluster.run("safe", "remove", "c").stdout
         assert verdict == "safe to remove c: every partition keeps at least 2 of 3 replicas\n"

@@ -326,7 +326,7 @@ def test_a_coroutine_function_is_rejected(function):
         merge_function(function)
 
 
-def beside_another(resolver, other=("text/plain", b"bread")):
+def update_with_sibling(resolver, other=("text/plain", b"bread")):
     """Return an update whose acknowledged write has a concurrent sibling."""
     register = Register(["milk"])
     run = update(adding("tea"), register.serve, resolver=resolver)
@@ -346,12 +346,12 @@ def broken(_):
 )
 def test_a_merge_error_after_the_write_reports_the_update_as_written(resolver, why):
     with pytest.raises(errors.MergeFunctionError, match=rf"the update was written, but merging failed: .*{why}"):
-        beside_another(resolver).finish()
+        update_with_sibling(resolver).finish()
 
 
 def test_an_undecodable_sibling_after_the_write_reports_the_update_as_written():
     with pytest.raises(errors.Malformed, match="the update was written, but the key could not be read back"):
-        beside_another(union, ("text/plain", b"\xff")).finish()
+        update_with_sibling(union, ("text/plain", b"\xff")).finish()
 
 
 def test_a_resolver_error_before_the_write_propagates_unchanged():

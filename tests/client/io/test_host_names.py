@@ -17,7 +17,7 @@ from zdynamo.errors import Unreachable
 UNKNOWN = "cannot resolve the host a.test (Name or service not known): check the name, or use an IP address"
 
 
-class Watched:
+class RecordedConnections:
     """A client's connections and their recorded events."""
 
     def __init__(self, sockets: Sockets) -> None:
@@ -30,9 +30,9 @@ class Watched:
 
 
 @contextmanager
-def watched(server: FakeDns) -> Iterator[Watched]:
+def watched(server: FakeDns) -> Iterator[RecordedConnections]:
     with zmq.Context() as context, Sockets(context, look_up=server) as sockets:
-        yield Watched(sockets)
+        yield RecordedConnections(sockets)
 
 
 def node(number: str, port: str = "*") -> ScriptedNode:

@@ -29,7 +29,7 @@ def events_in(body: bytes) -> list[Event]:
     return [Event(name.removeprefix("event: "), json.loads(data.removeprefix("data: "))) for name, data in blocks]
 
 
-async def heard(subscriber: Subscriber, *names: str) -> Event:
+async def next_event(subscriber: Subscriber, *names: str) -> Event:
     """Return the next event with one of these names."""
     async with asyncio.timeout(WITHIN_S):
         while True:
@@ -67,9 +67,9 @@ def test_a_new_layout_is_sent() -> None:
 
         async def watch() -> tuple[Event, Event]:
             subscriber = http.state.broadcaster.subscribe("10.0.0.1")
-            before = await heard(subscriber, "layout")
+            before = await next_event(subscriber, "layout")
             cluster.join("b")
-            after = await heard(subscriber, "layout")
+            after = await next_event(subscriber, "layout")
             http.state.broadcaster.unsubscribe(subscriber)
             return before, after
 
@@ -87,7 +87,7 @@ def test_subscribers_share_one_poll(http: Http, cluster: InProcessCluster) -> No
         before = await taken()
         subscribers = [http.state.broadcaster.subscribe(f"10.0.0.{number % 2}") for number in range(STREAMS_MAX)]
         for _ in range(3):
-            await asyncio.gather(*(heard(subscriber, "snapshot") for subscriber in subscribers))
+            await asyncio.gather(*(next_event(subscriber, "snapshot") for subscriber in subscribers))
         for subscriber in subscribers:
             http.state.broadcaster.unsubscribe(subscriber)
         return await taken() - before
@@ -98,14 +98,14 @@ def test_subscribers_share_one_poll(http: Http, cluster: InProcessCluster) -> No
 def test_polling_stops_with_the_last_subscriber_and_resumes_immediately(http: Http) -> None:
     async def watch() -> Event:
         first, second = http.state.broadcaster.subscribe("10.0.0.1"), http.state.broadcaster.subscribe("10.0.0.1")
-        await heard(first, "snapshot")
+        await next_event(first, "snapshot")
         http.state.broadcaster.unsubscribe(first)
         assert not is_quiet()
         http.state.broadcaster.unsubscribe(second)
         await asyncio.sleep(0)
         assert is_quiet()
         third = http.state.broadcaster.subscribe("10.0.0.1")
-        told = await heard(third, "layout")
+        told = await next_event(third, "layout")
         http.state.broadcaster.unsubscribe(third)
         return told
 
@@ -115,7 +115,7 @@ def test_polling_stops_with_the_last_subscriber_and_resumes_immediately(http: Ht
 def test_a_late_subscriber_receives_the_layout(http: Http) -> None:
     async def watch() -> list[Event]:
         first = http.state.broadcaster.subscribe("10.0.0.1")
-        await heard(first, "snapshot")
+        await next_event(first, "snapshot")
         second = http.state.broadcaster.subscribe("10.0.0.1")
         told = events_in(await anext(second))
         for subscriber in (first, second):
@@ -216,11 +216,11 @@ def test_an_unresponsive_node_and_its_recovery_are_reported() -> None:
 
         async def watch() -> list[str]:
             subscriber = http.state.broadcaster.subscribe("10.0.0.1")
-            names = [(await heard(subscriber, "snapshot", "silent")).name]
+            names = [(await next_event(subscriber, "snapshot", "silent")).name]
             await asyncio.to_thread(cluster.stop, "a")
-            names.append((await heard(subscriber, "silent")).name)
+            names.append((await next_event(subscriber, "silent")).name)
             await asyncio.to_thread(cluster.start, "a")
-            names.append((await heard(subscriber, "snapshot")).name)
+            names.append((await next_event(subscriber, "snapshot")).name)
             http.state.broadcaster.unsubscribe(subscriber)
             return names
 
@@ -233,12 +233,12 @@ def test_a_gateway_fails_over_to_another_node() -> None:
 
         async def watch() -> tuple[str, str]:
             subscriber = http.state.broadcaster.subscribe("10.0.0.1")
-            first = await heard(subscriber, "snapshot")
+            first = await next_event(subscriber, "snapshot")
             by = {node["id"]: node["name"] for node in first.data["nodes"]}
             seen_by = by[first.data["seen_by"]]
             await asyncio.to_thread(cluster.stop, seen_by)
             async with asyncio.timeout(WITHIN_S):
-                while (event := await heard(subscriber, "snapshot")).data["seen_by"] == first.data["seen_by"]:
+                while (event := await next_event(subscriber, "snapshot")).data["seen_by"] == first.data["seen_by"]:
                     pass
             http.state.broadcaster.unsubscribe(subscriber)
             return seen_by, by[event.data["seen_by"]]

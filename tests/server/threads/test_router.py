@@ -38,7 +38,7 @@ CONSTANTS = Constants(16, 3, HASH_VERSION, min_members=9)
 FAST = MembershipTiming(heartbeat_ms=10)
 
 
-class Routing:
+class RouterHarness:
     """The router thread of a bootstrapping node, and a peer's PUB socket to which it subscribes."""
 
     def __init__(
@@ -95,8 +95,8 @@ def routing(
     save: Callable[[SavedMembership], None] | None = None,
     look_up: LookUp | None = None,
     log: Log | None = None,
-) -> Iterator[Routing]:
-    each = Routing(context, NameResolver(look_up or FakeDns({})), save, log)
+) -> Iterator[RouterHarness]:
+    each = RouterHarness(context, NameResolver(look_up or FakeDns({})), save, log)
     try:
         yield each
     finally:
@@ -266,16 +266,16 @@ def test_a_subscription_follows_a_dns_change_while_another_lookup_stalls() -> No
         server.stalled = {"c.test"}
         for name in "cb":
             node.receive(Hello(1, 1, record(name, gossip=f"{name}.test:{port}"), CONSTANTS, 0, ""))
-        hears_of(node, "d")
+        gossip_until_known(node, "d")
         node.peer.close(0)
         node.peer = border(context, zmq.PUB)
         node.peer.bind(f"tcp://127.0.0.3:{port}")
         server.table["b.test"] = ["127.0.0.3"]
 
-        hears_of(node, "e")
+        gossip_until_known(node, "e")
 
 
-def hears_of(node: Routing, name: str) -> None:
+def gossip_until_known(node: RouterHarness, name: str) -> None:
     """Announce members to the router through a peer's gossip."""
     rumor = codec.encode(Rumor(node.cluster, "b", (record(name),), None))
     eventually(lambda: node.peer.send(rumor) or (node.views.poll(10) and name in names(node.next_view())))
@@ -297,7 +297,7 @@ def test_all_addresses_of_a_seed_are_contacted_as_soon_as_its_name_resolves() ->
     assert asked == [True, True]
 
 
-class Told(Log):
+class RecordingLog(Log):
     """Records log events."""
 
     def __init__(self) -> None:
@@ -309,7 +309,7 @@ class Told(Log):
 
 
 def test_an_unresolvable_member_is_logged_once() -> None:
-    log = Told()
+    log = RecordingLog()
     with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server, log=log) as node:
         node.receive(Hello(1, 1, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
         eventually(lambda: len(server.lookups) > 1 and node.is_alive())
