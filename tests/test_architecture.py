@@ -40,11 +40,12 @@ ALLOWED = name_sets({
     "simulation": "client core errors keyspace protocol storage system",
     "backup": "admin client compat console core errors keyspace parsing protocol server storage system",
     "devtools": "admin client compat errors keyspace protocol server system",
-    "http": "admin client compat config errors keyspace parsing protocol security server system tracing",
+    "gateway": "client config errors security server system",
+    "http": "admin client compat errors gateway keyspace parsing protocol security system tracing",
     "compat": "admin client config core errors keyspace protocol simulation system",
     "testing": "compat simulation",
     "testkit": "client compat config core errors protocol server simulation storage",
-    "cli": "admin backup client compat config console devtools errors http keyspace merge parsing protocol "
+    "cli": "admin backup client compat config console devtools errors gateway keyspace merge parsing protocol "
         "security server simulation system tracing",
     "pytest_plugin": "testkit",
     "__main__": "cli",

@@ -4,7 +4,7 @@ import asyncio
 
 from support.asgi import Http
 
-from zdynamo.http.stall_guard import StallDetector
+from zdynamo.gateway.stall_guard import StallDetector
 from zdynamo.system.backlog import AFTER_MS
 
 KEY = "/v1/buckets/still/keys/k"

@@ -9,9 +9,9 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.settings import GatewaySettings
 from zdynamo.http.app_state import AppState
 from zdynamo.http.server import Server, own_names
-from zdynamo.http.settings import HttpSettings
 from zdynamo.testkit.cluster import InProcessCluster
 
 WITHIN_S = 10.0
@@ -44,7 +44,7 @@ def http_server(cluster: InProcessCluster, served_by: str = "") -> Iterator[Runn
     async def run() -> None:
         client = LoopClient(*cluster.addresses, deadline_ms=3_000, context=cluster.context)
         await client.topology()
-        settings = HttpSettings(0, (), served_by or f"127.0.0.1:{port}", names=("proxy.example",))
+        settings = GatewaySettings(0, (), served_by or f"127.0.0.1:{port}", names=("proxy.example",))
         state = AppState(client, settings.served_by, names=own_names(settings, listening))
         server = Server(state)
         made.put(RunningServer(port, server, asyncio.get_running_loop()))

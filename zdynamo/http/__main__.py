@@ -2,7 +2,7 @@
 
 import sys
 
+from zdynamo.gateway.settings import parse
 from zdynamo.http.server import serve
-from zdynamo.http.settings import parse
 
 serve(parse(sys.argv[1]))

@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING
 
 from zdynamo.client.engine.limits import DEFAULTS
 from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.stall_guard import StallDetector
+from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.http.broadcaster import Broadcaster
-from zdynamo.http.framework.auth import Callers, token_shown
 from zdynamo.http.framework.problems import busy
-from zdynamo.http.log import ProcessLog
-from zdynamo.http.stall_guard import StallDetector
 
 if TYPE_CHECKING:
     from zdynamo.http.tracing import RequestSpans
@@ -39,9 +39,8 @@ class AppState:
             spans: Creates a span for each data request, if tracing is enabled.
             names: The accepted Host names in addition to IP addresses and localhost. None accepts any name.
         """
-        client.token_shown = token_shown.get
         self.client = client
-        self.callers = Callers(client)
+        self.tokens = TokenVerifier(client)
         self.served_by = served_by
         self.node = node
         self.broadcaster = Broadcaster(client, node)

@@ -12,13 +12,13 @@ from typing import Any
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import ConfigError
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.settings import GatewaySettings
+from zdynamo.gateway.tls import Certificate
+from zdynamo.gateway.tokens import watch_expiry
 from zdynamo.http.app import application
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
 from zdynamo.http.connections import READING_S, Connection
-from zdynamo.http.log import ProcessLog
-from zdynamo.http.settings import HttpSettings
-from zdynamo.http.tls import Certificate
-from zdynamo.http.token_expiry import watch_expiry
 from zdynamo.security.tokens import own_credentials
 from zdynamo.system.processes import collect_seldom, end_with_stdin, ending_signals, files_max
 from zdynamo.tracing.setup import open_export
@@ -85,7 +85,7 @@ class Server:
                 connection.close_if_slow(now, reading_s)
 
 
-def serve(settings: HttpSettings) -> None:
+def serve(settings: GatewaySettings) -> None:
     """Serve HTTP until the parent exits or signals. On a ConfigError, print it and exit with status 1."""
     loops: Any = asyncio
     with contextlib.suppress(ImportError):  # uvloop is not available on every platform.
@@ -98,7 +98,7 @@ def serve(settings: HttpSettings) -> None:
         sys.exit(f"zdynamo: {error}")
 
 
-async def _serve(settings: HttpSettings) -> None:
+async def _serve(settings: GatewaySettings) -> None:
     log = ProcessLog(settings.served_by, settings.log)
     certificate = Certificate(settings.certificate, log) if settings.certificate else None
     export = open_export(settings.tracing, instance=f"{settings.served_by}/http", say=_say_lost)
@@ -112,7 +112,7 @@ async def _serve(settings: HttpSettings) -> None:
     server = Server(AppState(client, settings.served_by, settings.node, spans, own_names(settings, listening), log))
     watchers = [asyncio.create_task(watch_expiry(own_credentials(), log))]
     if certificate:
-        watchers.append(asyncio.create_task(certificate.follow()))
+        watchers.append(asyncio.create_task(certificate.watch()))
     loop = asyncio.get_running_loop()
     for number in ending_signals():
         loop.add_signal_handler(number, server.end)
@@ -127,7 +127,7 @@ async def _serve(settings: HttpSettings) -> None:
             export.close()
 
 
-def own_names(settings: HttpSettings, listening: socket.socket) -> frozenset[str] | None:
+def own_names(settings: GatewaySettings, listening: socket.socket) -> frozenset[str] | None:
     """Return the accepted Host names for a loopback socket. For other sockets return None, which accepts any."""
     if not ipaddress.ip_address(listening.getsockname()[0]).is_loopback:
         return None

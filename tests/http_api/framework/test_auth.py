@@ -13,9 +13,8 @@ from support.asgi import Http, ask, http_app
 from support.secured import secured_node, token
 
 from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.tokens import WARN_S, watch_expiry
 from zdynamo.http.app import OPERATIONS
-from zdynamo.http.framework import auth
-from zdynamo.http.token_expiry import WARN_S, watch_expiry
 from zdynamo.security.tokens import credentials_of
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -95,7 +94,7 @@ def test_requests_that_are_served_at_a_time_keep_their_own_tokens(http: Http) ->
 
 
 def test_a_stream_ends_with_the_token_that_it_was_opened_with(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(auth, "KNOWN_MS", 0)  # the cluster is asked each time
+    monkeypatch.setattr("zdynamo.gateway.tokens.CACHE_MS", 0)  # the cluster is asked each time
     until_s = int(time.time()) + 2
 
     answer = http.ask("GET", "/v1/events?limit=60", headers=bearer(token(until_s=until_s)))

@@ -59,8 +59,8 @@ def gateway(
     """
     from zdynamo.config.checks import is_loopback
     from zdynamo.config.loading import load
-    from zdynamo.http.settings import HttpSettings, command
-    from zdynamo.http.tls import files_of
+    from zdynamo.gateway.settings import GatewaySettings, command
+    from zdynamo.gateway.tls import certificate_files
     from zdynamo.security.tokens import OPEN, VARIABLE, own_credentials
     from zdynamo.server.log import Log, configure
     from zdynamo.server.supervisor import Supervisor, listen
@@ -77,7 +77,7 @@ def gateway(
     with as_usage(ConfigError):
         settings = load(None, os.environ, flags, FLAGS)
         check_installed(settings.tracing)
-        certificate = files_of(settings.security)
+        certificate = certificate_files(settings.security)
         asks_for_tokens = OPEN not in own_credentials()
     if not (insecure or is_loopback(host) or (certificate and asks_for_tokens)):
         remedy = f"set ZDYNAMO_SECURITY_HTTP_CERTIFICATE and {VARIABLE}, or pass --insecure on a trusted network"
@@ -88,7 +88,10 @@ def gateway(
 
     def worker(listening: socket.socket) -> list[str]:
         descriptor, tracing = listening.fileno(), settings.tracing
-        return command(HttpSettings(descriptor, tuple(seed), served_by, "", names, certificate, tracing, settings.log))
+        return command(
+            "zdynamo.http",
+            GatewaySettings(descriptor, tuple(seed), served_by, "", names, certificate, tracing, settings.log),
+        )
 
     with listen("--host", host, "--port", port) as listening:
         log = Log(served_by)

@@ -165,19 +165,19 @@ def _http(config: "Config") -> "Command | None":
     """
     if config.node.http == "off" or "://" in config.node.host:
         return None
-    from zdynamo.http.settings import HttpSettings, command
-    from zdynamo.http.tls import files_of
+    from zdynamo.gateway.settings import GatewaySettings, command
+    from zdynamo.gateway.tls import certificate_files
     from zdynamo.server.settings import addresses_of
     from zdynamo.server.supervisor import reached_at
 
-    certificate = files_of(config.security)
+    certificate = certificate_files(config.security)
     public, names = addresses_of(config).client, tuple(config.node.http_names)
 
     def served(listening: socket.socket) -> list[str]:
         node = joined(reached_at(listening), config.node.port)
-        settings = HttpSettings(
+        settings = GatewaySettings(
             listening.fileno(), (node,), public, node, names, certificate, config.tracing, config.log
         )
-        return command(settings)
+        return command("zdynamo.http", settings)
 
     return served

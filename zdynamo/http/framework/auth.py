@@ -1,50 +1,21 @@
-"""Authentication: an HTTP request's token is forwarded with every cluster call made for that request.
-
-The process's own token can read cluster status but no data. It never replaces a caller's missing token, so the nodes
-still reject a request that this layer fails to check.
-"""
+"""Authentication of HTTP requests by their Authorization header."""
 
 from base64 import b64decode
 from collections.abc import Iterable
-from contextvars import ContextVar
 
-from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.http.framework.problems import denied
 from zdynamo.security.tokens import credentials_of
-from zdynamo.system.monotonic import now_ms
-
-KNOWN_MS = 10_000  # How long an accepted token is cached.
-KNOWN_MAX = 4_096  # The cache is cleared when it has this many tokens.
-ASK_MS = 2_000
 
 Headers = Iterable[tuple[bytes, bytes]]
 
-token_shown: ContextVar[bytes | None] = ContextVar("token_shown", default=None)  # None: the process's token.
 
+async def authenticate(tokens: TokenVerifier, headers: Headers, *, is_open: bool) -> None:
+    """Verify the request's token and use it for the rest of the current task.
 
-class Callers:
-    """Admits requests whose token the cluster accepts, or all requests if the cluster has no key."""
-
-    def __init__(self, client: LoopClient) -> None:
-        self._client = client
-        self._known: dict[bytes, int] = {}  # Accepted tokens and their cache expiry times.
-
-    async def admit(self, headers: Headers, *, is_open: bool) -> None:
-        """Verify the request's token and use it for the rest of the current task.
-
-        If `is_open` is True, no token is required and the process's token is used. Raises: Problem, RequestError.
-        """
-        if is_open or not self._client.has_token:
-            token_shown.set(None)
-            return
-        token = token_in(headers)
-        token_shown.set(token)
-        if self._known.get(token, 0) > now_ms():
-            return
-        await self._client.topology(deadline_ms=ASK_MS)
-        if len(self._known) >= KNOWN_MAX:
-            self._known.clear()
-        self._known[token] = now_ms() + KNOWN_MS
+    If `is_open` is True, no token is required and the process's token is used. Raises: Problem, RequestError.
+    """
+    await tokens.use(token_in(headers) if tokens.is_required and not is_open else None)
 
 
 def token_in(headers: Headers) -> bytes:
@@ -58,4 +29,6 @@ def token_in(headers: Headers) -> bytes:
             raise ValueError
         return credentials_of(word)[0].token
     except ValueError:  # Includes base64 and Unicode errors.
-        raise denied("this is not a token: send one as a bearer, or as the password of any user") from None
+        raise denied(
+            "the Authorization header is not a token: send a Bearer token, or use it as the password"
+        ) from None

@@ -13,6 +13,7 @@ from starlette.types import Receive, Scope, Send
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.errors import ZdynamoError
 from zdynamo.http.app_state import AppState
+from zdynamo.http.framework.auth import authenticate
 from zdynamo.http.framework.csrf import check_host, check_origin
 from zdynamo.http.framework.operation import Operation
 from zdynamo.http.framework.parameters import parse_query, pattern_of
@@ -68,7 +69,7 @@ class Resource(BaseRoute):
         reserved = 0
         try:
             operation = self._operation(request)
-            await self._state.callers.admit(request.headers, is_open=operation.is_open)
+            await authenticate(self._state.tokens, request.headers, is_open=operation.is_open)
             if scope["query_string"]:
                 request.query = parse_query(scope["query_string"], operation.query)
             if request.method not in READING:

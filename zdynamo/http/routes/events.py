@@ -8,6 +8,7 @@ from starlette.types import Receive, Scope, Send
 
 from zdynamo.errors import NotAllowed, RequestError
 from zdynamo.http.broadcaster import Broadcaster, Subscriber
+from zdynamo.http.framework.auth import authenticate
 from zdynamo.http.framework.csrf import check_origin
 from zdynamo.http.framework.operation import Answer, operation
 from zdynamo.http.framework.parameters import Query
@@ -27,7 +28,7 @@ async def events(request: Request) -> Response:
     check_origin(request.headers)
     if request.method == "HEAD":
         return Response(None, 200, HEADERS, EVENTS)
-    admit = partial(request.state.callers.admit, request.headers, is_open=False)
+    admit = partial(authenticate, request.state.tokens, request.headers, is_open=False)
     return EventStream(request.state.broadcaster, request.peer, request.query.get("limit", EVENTS_MAX), admit)
 
 

@@ -1,4 +1,4 @@
-"""The settings of an HTTP process, passed as the JSON argument of `python -m zdynamo.http`."""
+"""The settings of a gateway process, passed as JSON in its only argument."""
 
 import msgspec
 from msgspec import Struct, field
@@ -7,8 +7,8 @@ from zdynamo.config.options import LogSettings, TracingSettings
 from zdynamo.system import processes
 
 
-class HttpSettings(Struct, frozen=True):
-    """The settings that a parent passes to an HTTP process.
+class GatewaySettings(Struct, frozen=True):
+    """The settings that a parent passes to a gateway process.
 
     The process's standard input is a pipe from the parent. The process exits when that pipe closes.
     """
@@ -16,17 +16,17 @@ class HttpSettings(Struct, frozen=True):
     listen: int  # The inherited file descriptor of a listening socket.
     members: tuple[str, ...]  # Bootstrap addresses.
     served_by: str  # The public address that responses report.
-    node: str = ""  # The parent node's address. Empty for a gateway.
+    node: str = ""  # The parent node's address. Empty for a standalone gateway.
     names: tuple[str, ...] = ()  # Accepted Host names, in addition to the host in `served_by`.
-    certificate: tuple[str, ...] = ()  # PEM files for HTTPS.
+    certificate: tuple[str, ...] = ()  # PEM files for TLS.
     tracing: TracingSettings = field(default_factory=TracingSettings)
     log: LogSettings = field(default_factory=LogSettings)
 
 
-def command(settings: HttpSettings) -> list[str]:
-    """Return the command line that starts the process."""
-    return processes.command("zdynamo.http", msgspec.json.encode(settings).decode())
+def command(module: str, settings: GatewaySettings) -> list[str]:
+    """Return the command line that runs `module` with these settings."""
+    return processes.command(module, msgspec.json.encode(settings).decode())
 
 
-def parse(argument: str) -> HttpSettings:
-    return msgspec.json.decode(argument, type=HttpSettings)
+def parse(argument: str) -> GatewaySettings:
+    return msgspec.json.decode(argument, type=GatewaySettings)

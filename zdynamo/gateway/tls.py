@@ -1,4 +1,4 @@
-"""HTTPS: the certificate of this process, which is read again when its files are replaced."""
+"""The TLS certificate of this process, which is read again when its files are replaced."""
 
 import asyncio
 import os
@@ -6,33 +6,33 @@ import ssl
 
 from zdynamo.config.options import SecuritySettings
 from zdynamo.errors import ConfigError
-from zdynamo.http.log import ProcessLog
+from zdynamo.gateway.log import ProcessLog
 
-LOOK_S = 1.0  # Interval between checks for changed files.
+RELOAD_INTERVAL_S = 1.0  # Interval between checks for changed files.
 
 Files = tuple[str, ...]  # PEM paths: the certificate, and optionally a separate private key.
 
 
-def files_of(settings: SecuritySettings) -> Files:
-    """Validate and return the certificate files, or an empty tuple if HTTPS is disabled. Raises: ConfigError."""
+def certificate_files(settings: SecuritySettings) -> Files:
+    """Validate and return the certificate files, or an empty tuple if TLS is disabled. Raises: ConfigError."""
     files = tuple(filter(None, (settings.http_certificate, settings.http_certificate_key)))
     if files:
-        context_of(files)
+        load_context(files)
     return files
 
 
-def context_of(files: Files) -> ssl.SSLContext:
+def load_context(files: Files) -> ssl.SSLContext:
     """Create a TLS server context. Raises: ConfigError if the files cannot be loaded."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         if any(os.path.exists(file) and not os.path.isfile(file) for file in files):
             raise ValueError("not a regular file")  # OpenSSL would block on a pipe.
-        context.load_cert_chain(files[0], files[-1], _refuse)
+        context.load_cert_chain(files[0], files[-1], _reject_passphrase)
     except (OSError, ValueError) as error:  # OSError includes SSLError.
-        why = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
-        remedy = "name PEM files with the certificate and its private key, without a passphrase"
+        reason = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
+        remedy = "specify PEM files with the certificate and its private key, without a passphrase"
         raise ConfigError(
-            f"security.http_certificate: {' and '.join(files)} cannot be used ({why}): {remedy}"
+            f"security.http_certificate: {' and '.join(files)} cannot be used ({reason}): {remedy}"
         ) from None
     return context
 
@@ -50,13 +50,13 @@ class Certificate:
         self._log = log
         self._stamps = _stamps(files)
         self._error = ""
-        self.context = self._latest = context_of(files)
+        self.context = self._latest = load_context(files)
         self.context.sni_callback = self._select  # OpenSSL also calls this if the client sends no server name.
 
-    async def follow(self) -> None:
+    async def watch(self) -> None:
         """Reload the files whenever they change, until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(RELOAD_INTERVAL_S)
             self.reload()
 
     def reload(self) -> None:
@@ -65,7 +65,7 @@ class Certificate:
         if stamps == self._stamps:
             return
         try:
-            self._latest = context_of(self._files)
+            self._latest = load_context(self._files)
         except ConfigError as error:
             if str(error) != self._error:
                 self._log.note("warning", "certificate.reload_failed", {"reason": str(error)})
@@ -85,6 +85,6 @@ def _stamps(files: Files) -> list[tuple[int, int, int]]:
         return []
 
 
-def _refuse() -> str:
+def _reject_passphrase() -> str:
     """Reject an encrypted key instead of prompting for its passphrase."""
-    raise ValueError("it has a passphrase")
+    raise ValueError("the key has a passphrase")

@@ -1,4 +1,4 @@
-"""The log of an HTTP process, in the format and at the level of its parent."""
+"""The log of a gateway process, in the format and at the level of its parent."""
 
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class ProcessLog:
-    """Imports the logging library at the first event. Most HTTP processes never log, and so save its memory."""
+    """Imports the logging library at the first event. Most gateway processes never log, and so save its memory."""
 
     def __init__(self, served_by: str, settings: LogSettings | None = None) -> None:
         """Create the log. Without `settings`, the logging configuration of the process is left as it is."""

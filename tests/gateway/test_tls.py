@@ -12,9 +12,9 @@ from structlog.testing import capture_logs
 
 from zdynamo.config.options import SecuritySettings
 from zdynamo.errors import ConfigError
-from zdynamo.http.log import ProcessLog
-from zdynamo.http.settings import HttpSettings, command
-from zdynamo.http.tls import Certificate, files_of
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.gateway.settings import GatewaySettings, command
+from zdynamo.gateway.tls import Certificate, certificate_files
 
 WITHIN_S = 10.0
 
@@ -47,7 +47,7 @@ def test_connections_after_a_certificate_is_replaced_are_shown_the_new_one(tmp_p
 
     async def replaced() -> None:
         server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0, ssl=context)
-        following = asyncio.create_task(certificate.follow())
+        following = asyncio.create_task(certificate.watch())
         port = server.sockets[0].getsockname()[1]
         first = await serial_at(port, ca)
         Path(files[0]).write_text("half of it")
@@ -77,7 +77,7 @@ def test_a_failed_and_a_successful_reload_are_each_logged_once(tmp_path):
 
 
 def test_without_a_certificate_there_are_no_files() -> None:
-    assert files_of(SecuritySettings()) == ()
+    assert certificate_files(SecuritySettings()) == ()
 
 
 @pytest.mark.parametrize("content", [None, "no certificate"])
@@ -87,19 +87,26 @@ def test_files_that_cannot_be_used_are_one_line(tmp_path: Path, content: str | N
         path.write_text(content)
 
     with pytest.raises(ConfigError) as caught:
-        files_of(SecuritySettings(http_certificate=str(path)))
+        certificate_files(SecuritySettings(http_certificate=str(path)))
 
     assert str(caught.value).startswith(f"security.http_certificate: {path} cannot be used (")
-    assert str(caught.value).endswith("name PEM files with the certificate and its private key, without a passphrase")
+    assert str(caught.value).endswith(
+        "specify PEM files with the certificate and its private key, without a passphrase"
+    )
 
 
 def test_a_process_whose_certificate_has_gone_says_so_in_a_line(tmp_path: Path) -> None:
     """Its parent has looked at the files, and starts it anew when it has ended."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         gone = (str(tmp_path / "gone.pem"),)
-        settings = HttpSettings(listening.fileno(), ("127.0.0.1:9",), "127.0.0.1:9", certificate=gone)
+        settings = GatewaySettings(listening.fileno(), ("127.0.0.1:9",), "127.0.0.1:9", certificate=gone)
         ended = subprocess.run(
-            command(settings), check=False, pass_fds=[listening.fileno()], input="", text=True, capture_output=True
+            command("zdynamo.http", settings),
+            check=False,
+            pass_fds=[listening.fileno()],
+            input="",
+            text=True,
+            capture_output=True,
         )
 
     assert (ended.returncode, ended.stderr.count("\n")) == (1, 1)

@@ -1,0 +1,1 @@
+"""Protocol-independent parts of a process that serves another protocol as a client of the cluster."""

@@ -1,0 +1,65 @@
+"""Forwards each caller's token to the cluster, and warns before the gateway's own token expires.
+
+The process's own token can read cluster status but no data. It never replaces a caller's missing token, so the nodes
+still reject a request that the gateway fails to check.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterable
+from contextvars import ContextVar
+from datetime import UTC, datetime
+
+from zdynamo.client.io.loop import LoopClient
+from zdynamo.gateway.log import ProcessLog
+from zdynamo.security.tokens import Credential, claimed_grant
+from zdynamo.system.monotonic import now_ms
+
+WARN_S = 7 * 24 * 3600  # Warnings start this long before the expiry.
+REPEAT_S = 3600.0
+CACHE_MS = 10_000  # How long an accepted token is cached.
+CACHED_MAX = 4_096  # The cache is cleared when it has this many tokens.
+VERIFY_TIMEOUT_MS = 2_000
+
+_caller_token: ContextVar[bytes | None] = ContextVar("caller_token", default=None)
+
+
+class TokenVerifier:
+    """Verifies callers' tokens with the cluster, and makes the client send the current task's token."""
+
+    def __init__(self, client: LoopClient) -> None:
+        client.token_shown = _caller_token.get
+        self._client = client
+        self._cached_until_ms: dict[bytes, int] = {}
+
+    @property
+    def is_required(self) -> bool:
+        """True if the cluster has a key."""
+        return self._client.has_token
+
+    async def use(self, token: bytes | None) -> None:
+        """Use a token, or the process's own if None, for the rest of the task. Raise RequestError if it is rejected."""
+        _caller_token.set(token)
+        if token is None or self._cached_until_ms.get(token, 0) > now_ms():
+            return
+        await self._client.topology(deadline_ms=VERIFY_TIMEOUT_MS)
+        if len(self._cached_until_ms) >= CACHED_MAX:
+            self._cached_until_ms.clear()
+        self._cached_until_ms[token] = now_ms() + CACHE_MS
+
+
+async def watch_expiry(credentials: Iterable[Credential], log: ProcessLog) -> None:
+    """Log each token that expires soon or has expired, every `REPEAT_S` and at its expiry, until cancelled."""
+    grants = [grant for each in credentials if (grant := claimed_grant(each.token)) and grant.until_s]
+    while grants:
+        now_s, pause_s = time.time(), REPEAT_S
+        for grant in grants:
+            if grant.until_s - now_s > WARN_S:
+                continue
+            expires_at = datetime.fromtimestamp(grant.until_s, UTC).isoformat()
+            if grant.until_s <= now_s:
+                log.note("error", "token.expired", {"name": grant.name, "expires_at": expires_at})
+            else:
+                log.note("warning", "token.expiring", {"name": grant.name, "expires_at": expires_at})
+                pause_s = min(pause_s, max(1.0, grant.until_s - now_s))
+        await asyncio.sleep(pause_s)
