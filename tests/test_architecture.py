@@ -68,7 +68,7 @@ ALLOWED_IN_CORE = name_sets({
     "context": "buckets component coordinator replica settings throttle timers",
     "anti_entropy": "component context events records replica ring throttle timers",
     "tombstone_gc": "component context events records replica ring timers",
-    "admin": "buckets component context coordinator events peers records replica ring store timers",
+    "admin": "buckets component congestion context coordinator events peers records replica ring store timers",
     "transfer": "component context coordinator events records replica ring throttle timers",
     "handoff": "component context coordinator events peers replica ring throttle timers transfer",
     "node": "admin anti_entropy buckets component congestion context coordinator events handoff peers records "

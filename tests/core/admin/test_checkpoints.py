@@ -1,11 +1,17 @@
 """Backup checkpoints: a record that moves between two nodes is in at least one of their checkpoints."""
 
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
 from support.fallbacks import RECORD, NodeOfFive, replayed_hints
-from support.nodes import LoneNode, put, request_id, sent
+from support.nodes import LoneNode, put, request_id, responses, sent
 from support.tombstones import KEY, PARTITION, TOMBSTONE, digest, until_next_pass
 from support.tombstones import node_with as holding_dead
 
-from zdynamo.core.admin.checkpoints import HELD_MS, UNREAD_MS
+from zdynamo.config.options import StorageSettings
+from zdynamo.core.admin.checkpoints import BUSY_MS, HELD_MS, UNREAD_MS
+from zdynamo.core.congestion import CONNECTION_BYTES_MAX
 from zdynamo.core.events import Reply, Send, Tick
 from zdynamo.core.handoff.replay import AGAIN_MS
 from zdynamo.core.tombstone_gc.participant import BACKED_UP
@@ -15,11 +21,14 @@ from zdynamo.protocol.client import (
     CheckpointPart,
     CheckpointStepped,
     ClientAnswer,
+    Overloaded,
     ReadCheckpoint,
     Refused,
 )
 from zdynamo.protocol.peer import ReplicaStored
 from zdynamo.simulation.disk import SimulatedStore
+from zdynamo.storage import open_store
+from zdynamo.storage.rocksdb import PART_BYTES
 
 
 def checkpoint_response(node: LoneNode, step: str, backup: str = "first") -> ClientAnswer:
@@ -125,6 +134,34 @@ def test_a_checkpoint_is_discarded_if_the_store_turns_out_to_be_stale() -> None:
     refused = checkpoint_response(node, "make")
 
     assert isinstance(refused, Refused)
-    assert "turned out to be an old copy" in refused.reason
+    assert "found to be stale" in refused.reason
     assert isinstance(checkpoint_response(node, "hold", "second"), CheckpointStepped)
     assert isinstance(checkpoint_response(node, "make", "second"), CheckpointStepped)
+
+
+def test_a_second_backup_cannot_replace_a_checkpoint_that_was_just_created() -> None:
+    node = LoneNode(store=SimulatedStore())
+    checkpoint_response(node, "hold")
+    node.monotonic_ms += BUSY_MS - 1
+    checkpoint_response(node, "make")
+    node.monotonic_ms += BUSY_MS - 1
+
+    second = checkpoint_response(node, "hold", "second")
+    (part,) = responses(node.submit(ReadCheckpoint(request_id(1), "", "first", "records", 0)))
+
+    assert (type(second), type(part)) == (Refused, CheckpointPart)
+
+
+def test_checkpoint_reads_beyond_the_response_budget_are_shed_and_can_be_retried(tmp_path: Path) -> None:
+    with closing(open_store(StorageSettings(), tmp_path / "store")) as store:
+        node, fitting = LoneNode(store=store), CONNECTION_BYTES_MAX // PART_BYTES
+        node.submit(put(1, b"k", Random(1).randbytes(2 * PART_BYTES), w=1))
+        checkpoint_response(node, "hold")
+        file = max(checkpoint_response(node, "make").files, key=lambda file: file.size)
+        reads = [ReadCheckpoint(request_id(number), "", "first", file.name, 0) for number in range(fitting + 3)]
+
+        burst = responses(node.submit(*reads))
+        retried = responses(node.submit(*reads[fitting:]))
+
+    assert list(map(type, burst)) == [CheckpointPart] * fitting + [Overloaded] * 3
+    assert list(map(type, retried)) == [CheckpointPart] * 3

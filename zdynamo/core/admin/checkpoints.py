@@ -10,6 +10,7 @@ moment.
 """
 
 from zdynamo.core.component import Handlers
+from zdynamo.core.congestion import RETRY_READ_MS
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.replica import partitions, startup_check
@@ -20,16 +21,19 @@ from zdynamo.errors import CheckpointFailed
 from zdynamo.protocol.client import (
     Checkpoint,
     CheckpointPart,
-    CheckpointRequest,
     CheckpointStepped,
+    ClientAnswer,
+    Overloaded,
     ReadCheckpoint,
     Refused,
 )
 
 HELD_MS = 60_000  # Maximum time between the "hold" and "make" steps.
 BUSY_MS = 30_000  # Idle time after which another backup may replace the current one.
-OLD = "what this node holds has turned out to be an old copy since the backup began: make it once more"
 UNREAD_MS = 600_000  # Idle time after which a checkpoint is deleted.
+BUSY = "another backup is in progress: wait for it to finish"
+STALE = "this node's replica was found to be stale after the backup began: repeat the backup"
+GONE = "the checkpoint has expired, the node has restarted or another backup has begun: repeat the backup"
 
 
 class Checkpoints(Service):
@@ -40,73 +44,76 @@ class Checkpoints(Service):
         self._timer = context.timers.add(self.on_timeout)
         self._backup = ""
         self._busy_until_ms = 0
-        self._old = 0  # The count of stale partitions when the backup began.
+        self._stale_count = 0  # The count of stale partitions when the backup began.
         self._store.drop_checkpoint()  # The previous process may have left one.
 
     def handlers(self) -> Handlers:
         return {Checkpoint: self.on_step, ReadCheckpoint: self.on_read}
 
     def on_step(self, client: bytes, request: Checkpoint, placement: Placement, now: Now) -> list[Effect]:
-        if request.step == "hold" and request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
-            return [Reply(client, Refused(request.request, "another backup is being made: wait for it"))]
-        if request.step == "hold":
-            self._backup = request.backup
-            self._old = self._partitions.old
-            self._replica.keeps_all = True
-            self._store.begin_checkpoint()
-            self._timer.set(now.monotonic_ms + HELD_MS)
-            self._busy_until_ms = now.monotonic_ms + BUSY_MS
-        elif request.backup != self._backup:
-            return [_refused(client, request)]
-        elif request.step == "drop":
-            self._end()
-        elif self._partitions.old > self._old:
-            self._end()
-            return [Reply(client, Refused(request.request, OLD))]
-        elif self._replica.keeps_all:
-            return self._make(client, request, now)
-        else:
-            return [_refused(client, request)]
-        return [Reply(client, CheckpointStepped(request.request))]
+        return [Reply(client, self._step(request, now))]
 
     def on_read(self, client: bytes, request: ReadCheckpoint, placement: Placement, now: Now) -> list[Effect]:
+        """Reply with part of a file, within the same response budget as gets."""
         if request.backup != self._backup:
-            return [_refused(client, request)]
-        self._timer.set(now.monotonic_ms + UNREAD_MS)
-        self._busy_until_ms = now.monotonic_ms + BUSY_MS
-        try:
-            data = self._store.read_checkpoint(request.file, request.offset)
-        except CheckpointFailed as error:
-            return [Reply(client, Refused(request.request, str(error)))]
-        return [Reply(client, CheckpointPart(request.request, data))]
+            return [Reply(client, Refused(request.request, GONE))]
+        self._keep_alive(UNREAD_MS, now)
+        budget = self._congestion.clients
+        if client not in budget.exhausted:
+            try:
+                data = self._store.read_checkpoint(request.file, request.offset)
+            except CheckpointFailed as error:
+                return [Reply(client, Refused(request.request, str(error)))]
+            if budget.reserve(client, len(data), self._limits.in_flight_bytes_max):
+                return [Reply(client, CheckpointPart(request.request, data))]
+        self._counters["requests.overloaded"] += 1
+        return [Reply(client, Overloaded(request.request, RETRY_READ_MS))]
 
     def on_timeout(self, placement: Placement, now: Now) -> list[Effect]:
         """Abandon a backup whose client has timed out."""
         self._end()
         return []
 
-    def _make(self, client: bytes, request: CheckpointRequest, now: Now) -> list[Effect]:
+    def _step(self, request: Checkpoint, now: Now) -> ClientAnswer:
+        if request.step == "hold":
+            if request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
+                return Refused(request.request, BUSY)
+            self._backup, self._stale_count = request.backup, self._partitions.old
+            self._replica.keeps_all = True
+            self._store.begin_checkpoint()
+            self._keep_alive(HELD_MS, now)
+        elif request.backup != self._backup:
+            return Refused(request.request, GONE)
+        elif request.step == "make":
+            return self._create(request, now)
+        else:
+            self._end()
+        return CheckpointStepped(request.request)
+
+    def _create(self, request: Checkpoint, now: Now) -> ClientAnswer:
+        if self._partitions.old > self._stale_count:
+            self._end()
+            return Refused(request.request, STALE)
+        if not self._replica.keeps_all:
+            return Refused(request.request, GONE)
         try:
             files = self._store.make_checkpoint()
         except CheckpointFailed as error:
             self._end()
-            return [Reply(client, Refused(request.request, str(error)))]
+            return Refused(request.request, str(error))
         self._replica.keeps_all = False
-        self._timer.set(now.monotonic_ms + UNREAD_MS)
-        return [Reply(client, CheckpointStepped(request.request, files))]
+        self._keep_alive(UNREAD_MS, now)
+        return CheckpointStepped(request.request, files)
+
+    def _keep_alive(self, timeout_ms: int, now: Now) -> None:
+        """Restart the backup's timeout, and the period in which no other backup may replace it."""
+        self._timer.set(now.monotonic_ms + timeout_ms)
+        self._busy_until_ms = now.monotonic_ms + BUSY_MS
 
     def _end(self) -> None:
         self._backup, self._busy_until_ms, self._replica.keeps_all = "", 0, False
         self._store.drop_checkpoint()
         self._timer.set(NEVER)
-
-
-def _refused(client: bytes, request: CheckpointRequest) -> Reply:
-    """Return the refusal for a backup that timed out, was replaced, or began before a restart."""
-    gone = (
-        "its checkpoint for this backup is gone: it was started again, or another backup has begun; make it once more"
-    )
-    return Reply(client, Refused(request.request, gone))
 
 
 def begin_anew(store: Store, cluster: str) -> None:
