@@ -1,4 +1,4 @@
-"""Writes that were given up while the HTTP process stood still."""
+"""Rejecting writes that may have timed out while the HTTP process was paused."""
 
 import asyncio
 
@@ -19,13 +19,13 @@ class Clock:
 
 
 async def watched(stalls: StallDetector) -> None:
-    """It begins to watch, and does not come to it again."""
+    """Return a guard that has run one check and then stalls."""
     watching = asyncio.create_task(stalls.watch())
     await asyncio.sleep(0)
     watching.cancel()
 
 
-def test_after_a_standstill_writes_that_may_be_as_old_as_their_deadline_are_refused_for_a_moment(http: Http) -> None:
+def test_after_a_stall_possibly_expired_writes_are_briefly_rejected(http: Http) -> None:
     http.put(KEY, b"before")
     clock = Clock()
     http.state.stalls = StallDetector(clock)
@@ -35,7 +35,7 @@ def test_after_a_standstill_writes_that_may_be_as_old_as_their_deadline_are_refu
     given_up = [http.ask("DELETE", KEY), http.put(KEY, b"late"), http.ask("POST", "/kvstore", b'{"Key":"k","Value":1}')]
     read = http.get(KEY)
     patient = http.put(f"{KEY}2?timeout_ms=60000", b"waits longer")
-    for _ in range(4):  # it looks all the time again
+    for _ in range(4):  # Regular checks resume.
         clock.ms += AFTER_MS // 4
         http.run(watched(http.state.stalls))
     later = http.ask("DELETE", KEY)

@@ -1,4 +1,4 @@
-"""Who gets in over HTTP where the cluster has a key."""
+"""HTTP authentication in a cluster with a key."""
 
 import asyncio
 import base64
@@ -28,7 +28,7 @@ BODIES = {
 
 @pytest.fixture(scope="module")
 def http(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Http]:
-    """Beside a node with a key; as the process that a node starts, it has no rights of its own."""
+    """Yield the sidecar application of a secured node. The application itself has no permissions."""
     with secured_node(tmp_path_factory.mktemp("node")) as address, asyncio.Runner() as runner:
         client = LoopClient(address, deadline_ms=3_000, token=token("http"))
         try:
@@ -53,7 +53,7 @@ def path_of(template: str) -> str:
 
 @pytest.mark.parametrize(("method", "path"), ROUTES, ids=str)
 @pytest.mark.parametrize("headers", [{}, bearer(token()[:-4] + "AAAA"), bearer("x"), {"authorization": "Digest x"}])
-def test_every_route_but_those_for_probes_wants_a_token(
+def test_every_route_except_the_probes_requires_a_token(
     http: Http, method: str, path: str, headers: dict[str, str]
 ) -> None:
     answer = http.ask(method, path_of(path), BODIES.get(path, b""), headers)
@@ -66,7 +66,7 @@ def test_every_route_but_those_for_probes_wants_a_token(
 
 
 @pytest.mark.parametrize(("method", "path"), ROUTES, ids=str)
-def test_no_route_gives_data_to_who_has_no_right_to_it(http: Http, method: str, path: str) -> None:
+def test_no_route_returns_data_without_permission(http: Http, method: str, path: str) -> None:
     query = "?limit=1" if path == "/v1/events" else ""
     answer = http.ask(method, path_of(path) + query, BODIES.get(path, b""), bearer(token()))
 
@@ -76,7 +76,7 @@ def test_no_route_gives_data_to_who_has_no_right_to_it(http: Http, method: str, 
 
 
 @pytest.mark.parametrize("way", [bearer, basic])
-def test_a_token_is_taken_as_a_bearer_and_as_the_password_of_any_user(http: Http, way: object) -> None:
+def test_a_token_is_accepted_as_a_bearer_token_or_basic_password(http: Http, way: object) -> None:
     headers = way(token(reads=("default",)))  # type: ignore[operator]
 
     assert http.ask("GET", "/v1/buckets/default/keys/a", headers=headers).body == b"secret"
@@ -84,7 +84,7 @@ def test_a_token_is_taken_as_a_bearer_and_as_the_password_of_any_user(http: Http
     assert http.ask("GET", "/v1/buckets/others/keys/a", headers=headers).status_and_code == (403, "rights")
 
 
-def test_requests_that_are_served_at_a_time_keep_their_own_tokens(http: Http) -> None:
+def test_concurrent_requests_keep_their_own_tokens(http: Http) -> None:
     async def both() -> list[int]:
         headers = [bearer(token(reads=("default",))), bearer(token("other"))] * 20
         tasks = [asyncio.create_task(ask(http.app, "GET", "/v1/buckets/default/keys/a", b"", each)) for each in headers]
@@ -93,8 +93,8 @@ def test_requests_that_are_served_at_a_time_keep_their_own_tokens(http: Http) ->
     assert http.run(both()) == [200, 403] * 20
 
 
-def test_a_stream_ends_with_the_token_that_it_was_opened_with(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zdynamo.gateway.tokens.CACHE_MS", 0)  # the cluster is asked each time
+def test_a_stream_ends_when_its_token_expires(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zdynamo.gateway.tokens.CACHE_MS", 0)  # Disable the token cache.
     until_s = int(time.time()) + 2
 
     answer = http.ask("GET", "/v1/events?limit=60", headers=bearer(token(until_s=until_s)))
@@ -103,7 +103,7 @@ def test_a_stream_ends_with_the_token_that_it_was_opened_with(http: Http, monkey
     assert 1 <= answer.body.count(b"event: snapshot") <= 4
 
 
-def test_the_document_says_how_to_get_in(http: Http) -> None:
+def test_the_openapi_document_describes_authentication(http: Http) -> None:
     described = json.loads(http.ask("GET", "/openapi.json", headers=bearer(token())).body)
 
     assert "token" in described["paths"]["/members"]["get"]["responses"]["401"]["description"]
@@ -111,7 +111,7 @@ def test_the_document_says_how_to_get_in(http: Http) -> None:
 
 @contextmanager
 def beside(address: str, text: str) -> Iterator[Http]:
-    """A process that was given this token, or several."""
+    """Yield an application that is configured with these tokens."""
     with asyncio.Runner() as runner:
         client = LoopClient(address, deadline_ms=1_000, token=text)
         try:
@@ -130,12 +130,12 @@ def test_a_request_without_a_token_never_gets_the_rights_of_the_process(http: Ht
         )
 
 
-def test_a_token_that_the_cluster_cannot_be_asked_about_lets_nobody_in() -> None:
+def test_a_token_that_cannot_be_verified_is_rejected() -> None:
     with beside("127.0.0.1:9", token()) as gateway:
         assert gateway.ask("GET", "/v1/events", headers=bearer(token("forged"))).status_and_code == (503, "unreachable")
 
 
-def test_without_a_key_nobody_is_asked_who_he_is(cluster: InProcessCluster) -> None:
+def test_without_a_key_no_authentication_is_required(cluster: InProcessCluster) -> None:
     with http_app(cluster) as open_to_all:
         answer = open_to_all.ask("GET", "/members", headers={"authorization": "Basic bm9ib2R5OnBhc3N3b3Jk"})
 
