@@ -197,6 +197,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         """Connect one client to every member that is not down."""
         routes = Routes(())
         routes.learn(topology)
+        routes.last_read_bytes = len(self._value)
         for link in routes.unopened():
             dealer = self._dealers[link] = self._context.socket(zmq.DEALER)
             dealer.sndhwm = dealer.rcvhwm = 0  # The number of requests in flight bounds the queues.

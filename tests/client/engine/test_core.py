@@ -19,6 +19,7 @@ from zdynamo.client.engine.events import (
     Tick,
 )
 from zdynamo.client.engine.outcomes import FULL, DeadlinePassed, NoNodeReached, raw_outcome
+from zdynamo.client.engine.routing import RUN_BYTES_MAX, RUN_REQUESTS_MAX
 from zdynamo.protocol.client import (
     Absent,
     ClientRequest,
@@ -26,6 +27,7 @@ from zdynamo.protocol.client import (
     DescribeCluster,
     DescribeNode,
     Done,
+    Found,
     Get,
     ListKeys,
     OutcomeUnknown,
@@ -33,6 +35,7 @@ from zdynamo.protocol.client import (
     Put,
     QuorumNotMet,
     Refused,
+    SiblingValue,
     Topology,
 )
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord, MemberView
@@ -143,15 +146,39 @@ def test_a_put_and_a_get_go_to_an_owner():
     assert core.step(get := call(GET, 100), 0) == [sent(B, get, left_ms=90)]
 
 
-def test_calls_are_balanced_over_owners_by_outstanding_requests():
+def targets(core: ClientCore, request: ClientRequest, count: int) -> list[str]:
+    """Submit the request `count` times, and return the nodes that receive it."""
+    return [core.step(call(request, 1_000), 0)[0].address for _ in range(count)]
+
+
+def test_concurrent_calls_go_to_one_owner_and_then_to_the_least_busy():
     core = core_that_knows(A, B, C)
 
-    puts = [call(PUT, 1_000) for _ in range(4)]
-    effects = [core.step(put, 0) for put in puts]
-    core.step(Answered(B, Done(puts[1].id, b"")), 1)
+    assert targets(core, PUT, 2 * RUN_REQUESTS_MAX + 1) == [A] * RUN_REQUESTS_MAX + [B] * RUN_REQUESTS_MAX + [C]
 
-    assert [effect.address for [effect] in effects] == [A, B, C, A]
-    assert core.step(put := call(PUT, 1_000, at_ms=1), 1) == [sent(B, put, left_ms=950)]
+
+def test_an_idle_client_returns_to_the_first_owner():
+    core = core_that_knows(A, B, C)
+    for put in [submitted(core, PUT, 1_000) for _ in range(RUN_REQUESTS_MAX + 1)]:
+        core.step(Answered(put.link.address, Done(put.id, b"")), 0)
+
+    assert targets(core, PUT, 1) == [A]
+
+
+def test_large_puts_and_gets_are_spread_over_the_owners():
+    writer, reader, value = core_that_knows(A, B, C), core_that_knows(A, B, C), bytes(RUN_BYTES_MAX // 2)
+    reader.step(Answered(A, Found(submitted(reader, GET, 1_000).id, b"", (SiblingValue("", value, 0),))), 0)
+
+    assert targets(writer, replace(PUT, value=value), 5) == targets(reader, GET, 5) == [A, A, B, B, C]
+
+
+def test_a_run_ends_when_its_owner_becomes_suspect():
+    core = core_that_knows(A, B, C)
+    submitted(core, PUT, 1_000)
+
+    core.step(Answered(A, topology(question(2), A, B, C, a="suspect")), 0)
+
+    assert targets(core, PUT, 2) == [B, B]
 
 
 def test_conditional_puts_go_to_the_first_healthy_owner():

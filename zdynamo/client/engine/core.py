@@ -36,6 +36,7 @@ from zdynamo.protocol.client import (
     ClientRequest,
     DescribeCluster,
     DescribeNode,
+    Found,
     Get,
     OutcomeUnknown,
     Overloaded,
@@ -199,6 +200,8 @@ class ClientCore:
         if isinstance(answer, Topology):
             link.cluster = answer.cluster
             return self._learned(answer, call, now_ms)
+        if type(answer) is Found and answer.siblings:
+            self._routes.last_read_bytes = len(answer.siblings[0].value)
         if type(answer) in SUCCESS_RESPONSES:
             return self._finish(call, answer) if call else []
         if call is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:

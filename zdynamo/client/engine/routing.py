@@ -1,6 +1,9 @@
 """Client-driven routing: prefer a responsive owner of the key, and otherwise use any node (paper 4.5).
 
 The observed state of a connection takes precedence over the member state in the topology.
+
+Routing is sticky: a *run* of concurrent requests goes to one owner, which replicates them as one batch. An idle client
+always chooses the key's first owner, so that the blind puts of different clients rarely become siblings.
 """
 
 from collections.abc import Collection, Iterable
@@ -12,6 +15,10 @@ from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Put, Topology
 from zdynamo.protocol.cluster import MemberState
 from zdynamo.system.addresses import endpoint
+
+# At either limit, a new run starts at the least busy owner, so a slow node cannot attract all requests.
+RUN_REQUESTS_MAX = 128
+RUN_BYTES_MAX = 256 * 2**10
 
 
 class Link(Struct, eq=False):
@@ -28,6 +35,8 @@ class Link(Struct, eq=False):
     cluster: str = ""  # The cluster ID that the node has reported on the current connection.
     heard_at_ms: int = -1
     progressed_at_ms: int = -1  # When a piece was last transferred.
+    run_requests_left: int = 0
+    run_bytes_left: int = 0
     outstanding: dict[bytes, int] = {}  # Start times of unanswered requests, including unsent ones bound to this node.
 
     @property
@@ -43,6 +52,7 @@ class Routes:
         self.partitions: tuple[tuple[Link, ...], ...] = ()  # The owners of each partition.
         self._informants = 0  # Round-robin counter for topology requests.
         self.topology: Topology | None = None
+        self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
 
     def at(self, address: str) -> Link:
         """Return the link to an address, creating it if necessary."""
@@ -69,18 +79,18 @@ class Routes:
         ]
 
     def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
-        """Return the least busy healthy owner not yet tried, else the best other node, or None if none is connected.
+        """Return a healthy owner not yet tried, else the best other node, or None if none is connected.
 
         Every client sends conditional puts to the first healthy owner, so that one node serializes them. A caller
         that has already looked up the `owners` can pass them.
         """
-        owners, best = owners or self.owners(request), None
-        for link in owners:
-            is_less_busy = best is None or len(link.outstanding) < len(best.outstanding)
-            if is_less_busy and link not in tried and link.good:
-                best = link
-                if type(request) is Put and request.condition:
-                    break
+        owners = owners or self.owners(request)
+        if type(request) is Put and request.condition:
+            best = next((link for link in owners if link.good and link not in tried), None)
+        elif tried or type(request) is ListKeys:
+            best = _least_busy(owners, tried)
+        else:
+            best = _extend_run(owners, len(request.value) if type(request) is Put else self.last_read_bytes)
         return best or self._pick_any(owners, list(tried))
 
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:
@@ -136,3 +146,28 @@ class Routes:
             return link.silent, tried_at, link.member != "alive", link not in owners, len(link.outstanding)
 
         return min(self.up(), key=preference, default=None)
+
+
+def _extend_run(owners: tuple[Link, ...], size: int) -> Link | None:
+    """Add a request of `size` bytes to the longest open run among the owners, or start a run. Return its owner."""
+    best = None
+    for link in owners:
+        is_open = link.outstanding and link.run_requests_left and link.run_bytes_left >= size and link.good
+        if is_open and (best is None or link.run_requests_left < best.run_requests_left):
+            best = link
+    if best is None:
+        best = _least_busy(owners, ())
+        if best is None:
+            return None
+        best.run_requests_left, best.run_bytes_left = RUN_REQUESTS_MAX, RUN_BYTES_MAX
+    best.run_requests_left -= 1
+    best.run_bytes_left -= size
+    return best
+
+
+def _least_busy(owners: tuple[Link, ...], tried: Collection[Link]) -> Link | None:
+    best = None
+    for link in owners:
+        if (best is None or len(link.outstanding) < len(best.outstanding)) and link not in tried and link.good:
+            best = link
+    return best
