@@ -59,7 +59,7 @@ ALLOWED_IN_CORE = name_sets({
     "congestion": "",
     "throttle": "",
     "component": "events ring",
-    "buckets": "settings",
+    "buckets": "records settings",
     "membership": "events ring settings",
     "records": "events store",
     "peers": "component events membership records ring",

@@ -4,6 +4,7 @@ import pytest
 from support.nodes import LoneNode, delete, get, put, responses, sent, view
 
 from zdynamo.core.buckets.catalog import Buckets, table_digest
+from zdynamo.core.buckets.types import LAST_WRITE_WINS
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Delete, Done, Get, Put, QuorumNotMet, Refused
@@ -132,8 +133,8 @@ def test_only_the_keys_of_lww_buckets_are_lww() -> None:
     node = LoneNode()
     buckets = Buckets((Bucket("last", conflict="lww"), ONE), LIMITS)
 
-    assert buckets.is_lww(node.key(b"k", "last"))
-    assert not any(buckets.is_lww(node.key(b"last", name)) for name in ("one", "other", "las"))
+    assert buckets.type_of_key(node.key(b"k", "last")) is LAST_WRITE_WINS
+    assert not any(buckets.type_of_key(node.key(b"last", name)) is LAST_WRITE_WINS for name in ("one", "other", "las"))
 
 
 def test_a_bucket_that_the_table_lacks_is_told_of_after_a_put_and_for_a_while() -> None:

@@ -15,7 +15,7 @@ from support.nodes import (
     view,
 )
 
-from zdynamo.core.coordinator.batch import GROUP_BYTES_MAX
+from zdynamo.core.coordinator.batch import BATCH_BYTES_MAX
 from zdynamo.core.events import Effect, PeerUnreachable, Send, Tick, ViewChanged
 from zdynamo.core.records.record import EMPTY, Record, Sibling, decode_record, digest_of, encode_record, write
 from zdynamo.core.settings import NodeLimits
@@ -122,14 +122,13 @@ def test_a_request_that_comes_twice_is_written_once() -> None:
     assert node.record(node.key(b"one")) == before
 
 
-def test_a_late_put_leaves_no_group_behind() -> None:
-    """Its client has written later: it goes alone, and beside that."""
+def test_a_delayed_put_in_a_batch_keeps_a_later_write_of_its_client() -> None:
     node = LoneNode()
     node.submit(put(7, b"one", b"later"))
 
     begun = node.submit(put(3, b"one", b"late"), put(ANOTHER_CLIENT, b"two"))
 
-    assert (sent(begun, StoreReplicas), len(sent(begun, StoreReplica))) == ([], 4)
+    assert {sibling.value for sibling in decode_record(grouped(begun).group[0].record).siblings} == {b"later", b"late"}
 
 
 def test_puts_with_other_quorums_travel_apart() -> None:
@@ -305,7 +304,7 @@ def test_many_puts_are_several_groups_and_all_have_their_own_deadline() -> None:
     node.monotonic_ms += 60
     late = node.step(Tick())
 
-    assert len(sizes) > 1 and max(sizes) < GROUP_BYTES_MAX + 2**14
+    assert len(sizes) > 1 and max(sizes) < BATCH_BYTES_MAX + 2**14
     assert told(late) == dict.fromkeys(range(89, 100), OutcomeUnknown)
 
 

@@ -16,6 +16,8 @@ from support.nodes import (
 )
 from support.records import merged
 
+from zdynamo.core.buckets.types import LAST_WRITE_WINS, SIBLINGS
+from zdynamo.core.coordinator.mutations import is_satisfied
 from zdynamo.core.events import Effect, Tick
 from zdynamo.core.records.context import clock_in, encode_context
 from zdynamo.core.records.record import (
@@ -27,7 +29,6 @@ from zdynamo.core.records.record import (
     covers,
     decode_record,
     encode_record,
-    holds,
 )
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (
@@ -101,21 +102,21 @@ HOLDS = [
 
 @pytest.mark.parametrize(("condition", "record", "seen", "expected"), HOLDS)
 def test_what_is_there_decides(condition: str, record: Record, seen: Clock, expected: bool) -> None:
-    assert holds(condition, record, seen, LATER, WALL_MS, lww=False) is expected  # type: ignore[arg-type]
+    assert is_satisfied(condition, record, seen, LATER, WALL_MS, SIBLINGS) is expected
 
 
 def test_in_an_lww_bucket_a_key_is_absent_if_its_last_write_is_a_delete() -> None:
     record = merged(sibling(1), sibling(2, 2, tombstone=True))
 
-    assert holds("absent", record, NOTHING_SEEN, LATER, WALL_MS, lww=True)
-    assert not holds("absent", record, NOTHING_SEEN, LATER, WALL_MS, lww=False)
+    assert is_satisfied("absent", record, NOTHING_SEEN, LATER, WALL_MS, LAST_WRITE_WINS)
+    assert not is_satisfied("absent", record, NOTHING_SEEN, LATER, WALL_MS, SIBLINGS)
 
 
 def test_an_attempt_that_its_client_has_written_over_since_comes_late() -> None:
     deleted_since = merged(sibling(1, tombstone=True, number=7))
 
-    assert not holds("absent", deleted_since, NOTHING_SEEN, sibling(2, number=6), WALL_MS, lww=False)
-    assert holds("absent", deleted_since, NOTHING_SEEN, sibling(2, number=8), WALL_MS, lww=False)
+    assert not is_satisfied("absent", deleted_since, NOTHING_SEEN, sibling(2, number=6), WALL_MS, SIBLINGS)
+    assert is_satisfied("absent", deleted_since, NOTHING_SEEN, sibling(2, number=8), WALL_MS, SIBLINGS)
 
 
 def test_if_r_replicas_have_nothing_the_value_is_written_to_w() -> None:
@@ -250,10 +251,10 @@ def test_a_conditional_put_is_not_written_over_what_other_replicas_hold_beyond_i
 @pytest.mark.parametrize(
     ("request_", "reason"),
     [
-        (put(1, condition="unchanged"), "a put that wants nothing to have changed needs the context of a read"),
+        (put(1, condition="unchanged"), "the condition 'unchanged' requires the context of a read"),
         (
             if_absent(1, context=encode_context(NOTHING_SEEN, KEY)),
-            "a put that wants the key to be absent has a context: leave it out, or want *unchanged* instead",
+            "the condition 'absent' does not accept a context: omit the context or use 'unchanged'",
         ),
     ],
 )

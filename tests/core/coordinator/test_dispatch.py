@@ -189,7 +189,7 @@ def test_a_request_is_forwarded_no_further_than_the_limit() -> None:
     assert beyond == [
         Send(
             "b",
-            Forwarded(8, Refused(request_id(2), "the nodes do not agree yet on who owns the key", retry=True)),
+            Forwarded(8, Refused(request_id(2), "the nodes do not agree yet on the key's owners: retry", retry=True)),
         )
     ]
 

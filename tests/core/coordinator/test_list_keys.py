@@ -263,7 +263,7 @@ def test_with_too_few_settled_owners_there_is_no_list() -> None:
     lost = node.receive("b", listed(number_of(begun), settled=False))
 
     assert responses(begun) == []
-    reason = "2 replicas have lost their copies and do not know"
+    reason = "2 replicas are recovering or stale"
     assert responses(lost) == [QuorumNotMet(request_id(1), 2, 0, reason)]
 
 
@@ -603,7 +603,7 @@ REFUSALS = [
     ({"prefix": b"k" * 11}, "prefix has 11 bytes: use at most 10"),
     ({"after": b"k" * 11}, "after has 11 bytes: use at most 10"),
     ({"bucket": ""}, "the bucket's name has 0 bytes: use 1 to 255"),
-    ({"r": 4}, "r is 4: use 1 to 3, the number of copies, or 0 for the default"),
+    ({"r": 4}, "r is 4: use 1 to 3, the replication factor, or 0 for the default"),
     ({"deadline_ms": 0}, "the deadline is 0 ms: use 1 to 1000"),
     ({"cluster": "other"}, "this node is of cluster cluster-of-tests, the other of other: check the address"),
 ]

@@ -483,4 +483,4 @@ def test_a_context_of_somebodys_making_does_not_eat_what_is_written_with_it() ->
 def test_a_context_longer_than_any_read_gives_is_refused() -> None:
     (refused,) = responses(LoneNode().submit(put(1, context=bytes(100_000))))
 
-    assert refused == Refused(request_id(1), "the context has 100000 bytes: pass on what a get or put gave")
+    assert refused == Refused(request_id(1), "the context has 100000 bytes: pass a context returned by a get or put")

@@ -3,8 +3,9 @@
 import pytest
 from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
 
+from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.admission import LATE, WRITE_WAIT_MS_MAX
-from zdynamo.core.records.record import GONE_MAX, decode_record, shown
+from zdynamo.core.records.record import GONE_MAX, decode_record
 from zdynamo.protocol.client import Absent, Done, OutcomeUnknown, Refused
 from zdynamo.protocol.peer import ReplicaStored, StoreReplica
 
@@ -27,7 +28,7 @@ def advance(ms, *nodes):
 
 
 def values(node):
-    return {sibling.value for sibling in shown(decode_record(node.record(node.key(b"k"))), node.wall_ms)}
+    return {sibling.value for sibling in SIBLINGS.visible(decode_record(node.record(node.key(b"k"))), node.wall_ms)}
 
 
 def replicate(effects, a, b):

@@ -5,12 +5,12 @@ from support.fallbacks import LIMITS, RECORD, NodeOfFive, path_losses
 from support.nodes import delete, get, put, request_id, responses, sent
 from support.records import record
 
+from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.get import LINGER
 from zdynamo.core.events import Effect, PeerUnreachable
 from zdynamo.core.peers.timeouts import SAVED_MAX, TIMEOUTS
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
-from zdynamo.core.replica.tombstones import ends_ms
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Delete, Done, Found, QuorumNotMet
 from zdynamo.protocol.internal import PathLost
@@ -157,7 +157,7 @@ def test_fallbacks_without_the_key_do_not_make_it_absent() -> None:
 
     effects = [node.told(fallback, settled=False) for fallback in node.fallbacks]
 
-    reason = "2 replicas do not know: they stand in, or may have lost what they held"
+    reason = "2 replicas are fallbacks or recovering, and may lack the key"
     assert [responses(each) for each in effects] == [[], [QuorumNotMet(request_id(1), 2, 1, reason)]]
 
 
@@ -339,7 +339,7 @@ def test_a_delete_with_a_context_needs_no_owner() -> None:
     (deleted,) = responses(node.submit(delete(2, node.name, context=done.context)))
 
     assert isinstance(deleted, Done)
-    assert ends_ms(decode_record((node.store.get(node.key) or b"")[BIRTH_BYTES:]), lww=False) == 0
+    assert SIBLINGS.dead_at_ms(decode_record((node.store.get(node.key) or b"")[BIRTH_BYTES:])) == 0
 
 
 # What a peer is told

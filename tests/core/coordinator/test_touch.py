@@ -123,7 +123,7 @@ def test_a_touch_without_a_span_needs_a_bucket_whose_values_expire() -> None:
     (refused,) = responses(node.submit(touch(2, r=1, w=1)))
 
     assert isinstance(refused, Refused)
-    assert "say how long" in refused.reason
+    assert "specify a TTL" in refused.reason
     assert [each.expires_ms for each in held(node).siblings] == [WALL_MS + 5_000]
 
 

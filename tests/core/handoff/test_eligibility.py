@@ -78,7 +78,7 @@ def test_it_coordinates_nothing_in_their_place_either() -> None:
     node.receive(node.others[0], told(node))
     after = node.submit(put(2, node.name, w=2))
 
-    assert isinstance(before, Refused) and before.retry and "has not heard from an owner" in before.reason
+    assert isinstance(before, Refused) and before.retry and "cannot be a fallback" in before.reason
     assert set(hint_targets(after)) == set(node.fallbacks)
 
 

@@ -3,9 +3,9 @@
 import pytest
 from support.nodes import WALL_MS, LoneNode, delete, get, put, responses, sent
 
+from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.records.context import clock_in
 from zdynamo.core.records.record import covers, decode_record
-from zdynamo.core.replica.tombstones import is_dead
 from zdynamo.protocol.client import Absent, Done, Found
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import StoreReplica
@@ -126,7 +126,7 @@ def test_a_put_over_what_has_expired_replaces_it() -> None:
     record = decode_record(sent(node.submit(put(2, value=b"new", w=1)), StoreReplica)[0][1].record)  # type: ignore[attr-defined]
 
     assert [sibling.value for sibling in record.siblings] == [b"new"]
-    assert not is_dead(record, node.wall_ms, lww=False)
+    assert not SIBLINGS.is_dead(record, node.wall_ms)
 
 
 def test_a_retried_put_keeps_the_expiry_of_its_first_attempt() -> None:

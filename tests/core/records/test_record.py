@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.records.record import (
     EMPTY,
     NOTHING_SEEN,
@@ -14,10 +15,9 @@ from zdynamo.core.records.record import (
     current,
     decode_record,
     encode_record,
+    extend_ttl,
     join,
     merge,
-    prolonged,
-    shown,
     with_dots,
     write,
 )
@@ -133,14 +133,14 @@ def test_of_two_copies_of_a_sibling_the_one_that_lives_longer_stays(one: Record,
 
 @given(records, records, st.sampled_from((0, 7, 20)))
 def test_what_is_prolonged_competes_with_nothing(record: Record, other: Record, expires_ms: int) -> None:
-    longer = prolonged(record, expires_ms, 6, lww=False)
+    longer = extend_ttl(record, SIBLINGS.candidates(record), expires_ms, 6)
 
     assert dots_of(merge(longer, other)) == dots_of(merge(record, other))
     assert merge(longer, record) == longer
     assert dots_of(longer) == dots_of(record)
-    lasting = {each.dot for each in shown(record, 6)}
-    assert {each.dot for each in shown(longer, 19)} >= (lasting if expires_ms in (0, 20) else set())
-    assert {each.dot for each in shown(longer, 6)} == lasting  # what has expired does not come back
+    lasting = {each.dot for each in SIBLINGS.visible(record, 6)}
+    assert {each.dot for each in SIBLINGS.visible(longer, 19)} >= (lasting if expires_ms in (0, 20) else set())
+    assert {each.dot for each in SIBLINGS.visible(longer, 6)} == lasting  # what has expired does not come back
 
 
 @given(records)
@@ -288,8 +288,8 @@ def test_a_reader_is_shown_values_only_and_none_that_has_expired() -> None:
     siblings = (sibling((1, 1, 1)), sibling((1, 1, 2), tombstone=True), sibling((1, 1, 3), expires_ms=500))
     record = Record(Clock(((1, 1, 3),)), siblings)
 
-    assert [one.dot for one in shown(record, 499)] == [(1, 1, 1), (1, 1, 3)]
-    assert [one.dot for one in shown(record, 500)] == [(1, 1, 1)]
+    assert [one.dot for one in SIBLINGS.visible(record, 499)] == [(1, 1, 1), (1, 1, 3)]
+    assert [one.dot for one in SIBLINGS.visible(record, 500)] == [(1, 1, 1)]
 
 
 def test_one_request_that_two_coordinators_minted_is_shown_once() -> None:
@@ -299,7 +299,7 @@ def test_one_request_that_two_coordinators_minted_is_shown_once() -> None:
     )
 
     assert len(record.siblings) == 2
-    assert [one.dot for one in shown(record, 0)] == [(1, 1, 1)]
+    assert [one.dot for one in SIBLINGS.visible(record, 0)] == [(1, 1, 1)]
 
 
 @st.composite

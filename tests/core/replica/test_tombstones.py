@@ -5,8 +5,9 @@ from support.records import sibling
 from support.tombstones import EXPIRES_MS
 
 from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.types import LAST_WRITE_WINS, SIBLINGS
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Record
-from zdynamo.core.replica.tombstones import Tombstones, ends_ms, is_dead
+from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.timers import Timers
 from zdynamo.keyspace import storage_key
@@ -47,15 +48,15 @@ def record(*siblings: object) -> Record:
     ],
 )
 def test_a_record_ends_with_its_last_value(siblings: tuple[object, ...], ends: int | None) -> None:
-    assert ends_ms(record(*siblings), lww=False) == ends
+    assert SIBLINGS.dead_at_ms(record(*siblings)) == ends
 
 
 def test_a_record_is_dead_from_its_end_on() -> None:
     both = record(TOMBSTONE, EXPIRING)
-    assert [is_dead(both, EXPIRES_MS + late, lww=False) for late in (-1, 0, 1)] == [False, True, True]
-    assert is_dead(record(TOMBSTONE), 0, lww=False)
-    assert not is_dead(record(VALUE, TOMBSTONE), LATER_MS, lww=False)
-    assert is_dead(EMPTY, 0, lww=False)
+    assert [SIBLINGS.is_dead(both, EXPIRES_MS + late) for late in (-1, 0, 1)] == [False, True, True]
+    assert SIBLINGS.is_dead(record(TOMBSTONE), 0)
+    assert not SIBLINGS.is_dead(record(VALUE, TOMBSTONE), LATER_MS)
+    assert SIBLINGS.is_dead(EMPTY, 0)
 
 
 @pytest.mark.parametrize(
@@ -71,8 +72,8 @@ def test_a_record_is_dead_from_its_end_on() -> None:
     ],
 )
 def test_where_the_last_write_wins_a_record_ends_with_that(siblings: tuple[object, ...], ends: int | None) -> None:
-    assert ends_ms(record(*siblings), lww=True) == ends
-    late = [is_dead(record(*siblings), EXPIRES_MS + late, lww=True) for late in (-1, 0)]
+    assert LAST_WRITE_WINS.dead_at_ms(record(*siblings)) == ends
+    late = [LAST_WRITE_WINS.is_dead(record(*siblings), EXPIRES_MS + late) for late in (-1, 0)]
     assert late == [ends == 0, ends is not None]
 
 

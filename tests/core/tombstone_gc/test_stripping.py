@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, delete, get, responses, view
 from support.records import merged, record, sibling
 
+from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.events import Tick, ViewChanged
-from zdynamo.core.records.record import decode_record, merge, shown, strip_expired
+from zdynamo.core.records.record import decode_record, merge, strip_expired
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol.client import Absent
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
@@ -95,7 +96,7 @@ def test_a_touched_copy_restores_a_stripped_value_unless_the_key_was_deleted(is_
 
     node.node.replica.merge(0, key, TOUCHED, 0)
 
-    assert [each.value for each in shown(decode_record(node.record(key)), node.wall_ms)] == expected
+    assert [each.value for each in SIBLINGS.visible(decode_record(node.record(key)), node.wall_ms)] == expected
 
 
 def test_full_and_stripped_copies_converge_in_any_order():

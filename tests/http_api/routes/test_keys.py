@@ -232,7 +232,7 @@ def test_quorums_and_deadlines_are_taken_from_the_query(http: Http) -> None:
 def test_no_quorum_is_the_default_as_what_refuses_too_many_says(http: Http) -> None:
     refused = http.get(f"{KEYS}/q?r=9")
 
-    assert refused.error["message"] == "r is 9: use 1 to 3, the number of copies, or 0 for the default"
+    assert refused.error["message"] == "r is 9: use 1 to 3, the replication factor, or 0 for the default"
     assert http.put(f"{KEYS}/q?w=0&pw=0", b"1").status == 204
     assert http.get(f"{KEYS}/q?r=0&pr=0").status == 200
     assert http.ask("DELETE", f"{KEYS}/q?r=0&w=0").status == 204

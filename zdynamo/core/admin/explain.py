@@ -67,7 +67,7 @@ class Explanations(Service):
     def on_response(
         self, sender: NodeId, message: Inspected, operation: Explanation, placement: Placement, now: Now
     ) -> list[Effect]:
-        if not self._pending.counted(operation, sender):
+        if not self._pending.stop_waiting(operation, sender):
             return []
         operation.states[sender] = replace(message.state, node=sender, reachable=True)
         return [] if operation.waiting else self._conclude(operation)

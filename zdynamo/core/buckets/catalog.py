@@ -5,11 +5,11 @@ from collections.abc import Iterable
 import xxhash
 from msgspec import msgpack
 
+from zdynamo.core.buckets.types import SIBLINGS, BucketType, type_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import DEFAULT_BUCKET, split_storage_key
 from zdynamo.protocol.cluster import Bucket
 
-SIBLINGS, LWW = "siblings", "lww"
 STRANGERS_MAX = 8  # Maximum number of unconfigured bucket names to remember.
 REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
 
@@ -24,7 +24,7 @@ class Buckets:
         self._default = self._filled(Bucket(""))
         self._named = {DEFAULT_BUCKET, *self._rules}
         self._strangers: dict[str, int] = {}  # Time of the last put to each unconfigured bucket, oldest first.
-        self._lww = frozenset(bucket.name.encode() for bucket in self.table if bucket.conflict == LWW)
+        self._types = {bucket.name.encode(): type_of(bucket) for bucket in self.table}
 
     def of(self, name: str) -> Bucket:
         """Return a bucket's settings. `r` and `w` are never 0."""
@@ -34,9 +34,9 @@ class Buckets:
         """Return the settings of a storage key's bucket."""
         return self.of(split_storage_key(key)[1].decode(errors="replace"))
 
-    def is_lww(self, key: bytes) -> bool:
-        """Return True if a storage key's bucket uses last-write-wins."""
-        return bool(self._lww) and split_storage_key(key)[1] in self._lww
+    def type_of_key(self, key: bytes) -> BucketType:
+        """Return the type of a storage key's bucket."""
+        return self._types.get(split_storage_key(key)[1], SIBLINGS) if self._types else SIBLINGS
 
     def against(self, name: str, now_ms: int) -> str:
         """Return the reason why a bucket refuses puts, or "" if it accepts them.

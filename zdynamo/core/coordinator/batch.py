@@ -1,232 +1,219 @@
-"""Batching of one step's requests for the same owners, with one message to each owner and one response from each.
+"""Batches: client requests that share one message to each replica, one response from each, and one quorum tracker.
 
-Only simple puts and gets whose owners are all up are batched. A request is *detached*, and continues as an individual
-operation with its progress so far, if a replica returns more than a plain acknowledgement, a peer is lost or times out,
-or ownership changes. A batch of one request is sent as an individual operation.
+Every read and write is a batch, and a single request is a batch of one. Requests of the same step share a batch if they
+have the same owners, all of which are up, and the same quorum. An entry is *split off* into a batch of one if a replica
+returns more than a plain acknowledgement for it, a peer fails or times out, or the layout changes. Fallbacks, rewrites
+and read repair therefore only handle batches of one.
 """
 
-from abc import ABC, abstractmethod
-from collections.abc import Iterable
-from typing import Any, Generic, TypeVar
+from copy import copy
+from typing import Any, Generic, Protocol, Self, TypeVar
 
-from zdynamo.core.coordinator.pending import DataOperation, Handler, Operation, Pending
-from zdynamo.core.events import Effect, Now, Send
+from msgspec import Struct
+
+from zdynamo.core.buckets.types import BucketType
+from zdynamo.core.coordinator.pending import Handler, Operation, Origin, Pending, answer
+from zdynamo.core.coordinator.quorum import Nodes, Quorum
+from zdynamo.core.events import Effect, Now
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import OutcomeUnknown
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import FetchReplicas, ReplicaFetched, ReplicasAgreed, ReplicaStored, StoreReplicas
+from zdynamo.protocol.peer import DataAnswer, ReplicasAgreed
 
-GROUP_MAX = 128  # Maximum number of requests in a batch.
-GROUP_BYTES_MAX = 2**18  # Once a batch reaches this size, the next request starts a new batch.
-
-Member = TypeVar("Member")  # The state of one request in a batch.
+BATCH_ENTRIES_MAX = 128  # Once a batch reaches either limit, the next request starts a new batch.
+BATCH_BYTES_MAX = 2**18
 
 
-class Batch(Operation, Generic[Member]):
-    """Requests that wait for the same peers. `got` includes this node.
+class Entry(Struct):
+    """One client request in a batch."""
 
-    A detached request has the operation number `number + 1 + index`, where `index` is its position in `members`.
-    """
+    origin: Origin
+    request: bytes  # The client's request ID.
+    key: bytes
+    deadline_at_ms: int
+    quorum: Quorum
+    bucket_type: BucketType
+    may_be_stored: bool = False  # An earlier attempt of the client's write may have been stored.
+    is_batchable: bool = False  # The request may share its batch with others.
+    size: int = 0  # Bytes sent to each replica. Reads count their responses instead.
 
-    answer_type = ReplicasAgreed
-    held = 0  # Bytes of records retained until the batch completes.
-
-    def __init__(self, peers: tuple[NodeId, ...], needed: int, due_ms: int, size_max: int) -> None:
-        super().__init__(peers)
-        self.peers = peers
-        self.needed = needed
-        self.got = 1
-        self.due_ms = due_ms
-        self.last_due_ms = due_ms  # The latest deadline of any member.
-        self.size_max = size_max
-        self.agreed: tuple[NodeId, ...] = ()
-        self.members: list[Member | None] = []  # None marks a detached request.
-
-    @property
-    def is_full(self) -> bool:
-        return self.size >= self.size_max or len(self.members) >= GROUP_MAX
-
-    @property
-    def together(self) -> list[Member]:
-        return [member for member in self.members if member is not None]
+    def reject(self, refusal: DataAnswer) -> list[Effect]:
+        """Respond with `refusal`, or with `OutcomeUnknown` if an earlier attempt may have been stored."""
+        unknown = OutcomeUnknown(self.request, self.quorum.needed, 0)
+        return [answer(self.origin, unknown if self.may_be_stored else refusal)]
 
 
-class Batches(ABC, Generic[Member]):
-    """Collects, sends and tracks the batches for one kind of request."""
+E = TypeVar("E", bound=Entry)
 
-    def __init__(self, pending: Pending, handler: Handler, *, limits: NodeLimits, peer_timeouts: PeerTimeouts) -> None:
-        """Create a batcher whose detached requests are passed to `handler`."""
+
+class Batch(Operation, Generic[E]):
+    """Requests that wait for the same replicas. `key` is set only in a batch of one."""
+
+    quorum: Any
+    peers: Nodes = ()  # The other owners, if further requests may join the batch.
+    size_max = 0
+
+    def __init__(self, entry: E) -> None:
+        self.entry = entry  # The first entry, which is the only one in a batch of one.
+        self.entries: dict[int, E] = {}  # By index in the message.
+        self.parts: dict[int, Self] = {}  # The entries that were split off, by their former index.
+        self.deadline_at_ms = self.last_deadline_at_ms = entry.deadline_at_ms  # The earliest and latest of any entry.
+
+    def split(self, index: int) -> Self:
+        """Move an entry to a batch of one with the same progress, under the number that replicas use for the entry."""
+        entry = self.entries.pop(index)
+        self.requests -= 1
+        self.size -= entry.size
+        part = self.parts[index] = copy(self)
+        part.entry, part.entries, part.parts, part.requests = entry, {0: entry}, {}, 1
+        part.number, part.answer_type = self.number + 1 + index, type(self).answer_type
+        part.key, part.size = entry.key, entry.size
+        part.deadline_at_ms = part.last_deadline_at_ms = entry.deadline_at_ms
+        part.quorum, part.waiting = copy(self.quorum), set(self.waiting)
+        return part
+
+
+class Coordinator(Handler, Protocol):
+    """The state machine of reads or writes. The `Handler` methods receive only batches of one."""
+
+    def send(self, batch: Any, placement: Placement, now: Now, /) -> list[Effect]:
+        """Send a complete batch to its replicas."""
+        ...
+
+    def on_agreed(self, replica: NodeId, batch: Any, placement: Placement, now: Now, /) -> list[Effect]:
+        """Count a replica's plain acknowledgement of all entries of a batch."""
+        ...
+
+
+B = TypeVar("B", bound=Batch[Any])
+
+
+class Batcher(Generic[B]):
+    """Collects one kind of request into batches, and splits those whose entries need different treatment."""
+
+    def __init__(
+        self, kind: type[B], coordinator: Coordinator, pending: Pending, limits: NodeLimits, timeouts: PeerTimeouts
+    ) -> None:
+        self._kind = kind
+        self._coordinator = coordinator
         self._pending = pending
-        self._handler = handler
         self._limits = limits
-        self._peer_timeouts = peer_timeouts
-        self.gathering = False  # True while this step has several requests, so batching is worthwhile.
-        self._open: dict[tuple[NodeId, ...], Batch[Member]] = {}  # The batch that accepts members, by set of peers.
-        self._gathered: list[Batch[Member]] = []
+        self._lost = timeouts.lost
+        self.is_collecting = False  # This step has several requests, and ends with a call to `flush`.
+        self._open: dict[Nodes, B] = {}  # Only the newest batch for a set of peers grows, so writes stay in order.
+        self._unsent: list[B] = []
 
-    @abstractmethod
-    def _question(self, group: Batch[Member], deadline_ms: int, placement: Placement) -> StoreReplicas | FetchReplicas:
-        """Return the request to send to the batch's peers."""
+    def batch_for(self, entry: Entry, placement: Placement) -> B:
+        """Return the open batch that an entry can join, or else a new batch."""
+        can_share = entry.is_batchable and self.is_collecting and not self._lost
+        peers = placement.peers[entry.key[0] << 8 | entry.key[1]] if can_share else ()
+        batch = self._open.get(peers)
+        if batch is not None and batch.entry.quorum == entry.quorum:
+            return batch
+        batch = self._kind(entry)
+        if peers:
+            backlog = max(map(self._pending.bytes_to.__getitem__, peers)) + sum([each.size for each in self._unsent])
+            if backlog < self._limits.peer_bytes_max:
+                batch.peers, batch.size_max = peers, min(BATCH_BYTES_MAX, self._limits.peer_bytes_max - backlog)
+        return batch
 
-    @abstractmethod
-    def _begin_alone(self, member: Member, placement: Placement, now: Now) -> list[Effect]:
-        """Start the only member of a batch as an individual operation."""
+    def submit(self, batch: B, entry: Entry, placement: Placement, now: Now) -> list[Effect]:
+        """Add an entry to its batch. Send the batch now if no other request can join, or else in `flush`."""
+        index = len(batch.entries)
+        batch.entries[index] = entry
+        batch.size += entry.size
+        if not batch.peers:
+            return self._coordinator.send(batch, placement, now)
+        if not index:
+            self._open[batch.peers] = batch
+            self._unsent.append(batch)
+        elif entry.deadline_at_ms < batch.deadline_at_ms:
+            batch.deadline_at_ms = entry.deadline_at_ms
+        elif entry.deadline_at_ms > batch.last_deadline_at_ms:
+            batch.last_deadline_at_ms = entry.deadline_at_ms
+        if batch.size >= batch.size_max or index + 1 >= BATCH_ENTRIES_MAX:
+            del self._open[batch.peers]
+        self._pending.unanswered += 1  # Unsent requests count against the admission limits.
+        self._pending.bytes_in_flight += entry.size
+        return []
 
-    @abstractmethod
-    def _alone(self, member: Member, group: Batch[Member], placement: Placement) -> DataOperation:
-        """Return an individual operation for a member, with the batch's progress so far."""
-
-    @abstractmethod
-    def _agreement(self, operation: Any) -> ReplicaStored | ReplicaFetched:
-        """Return the individual response that a peer's batch acknowledgement implies for a detached operation."""
-
-    @abstractmethod
-    def _answers(self, members: Iterable[Member]) -> list[Effect]:
-        """Return the client responses for members that have reached their quorum."""
-
-    def _prepare(self, group: Batch[Member], effects: list[Effect]) -> list[Member]:
-        """Return the members to send. An override may remove members, and appends their responses to `effects`."""
-        return list(filter(None, group.members))
-
-    def send(self, placement: Placement, now: Now) -> list[Effect]:
+    def flush(self, placement: Placement, now: Now) -> list[Effect]:
         """Send the collected batches."""
-        if not self._gathered:
-            return []
         effects: list[Effect] = []
-        gathered, self._gathered = self._gathered, []
-        self._open.clear()
-        for group in gathered:
-            self._pending.expect(-len(group.members), -group.size)
-            members = self._prepare(group, effects)
-            if len(members) == 1:
-                effects += self._begin_alone(members[0], placement, now)
-            elif members:
-                effects += self._begin(group, placement, now)
+        unsent, self._unsent, self._open = self._unsent, [], {}
+        for batch in unsent:
+            self._pending.unanswered -= len(batch.entries)
+            self._pending.bytes_in_flight -= batch.size
+            effects += self._coordinator.send(batch, placement, now)
         return effects
 
+    def track(self, batch: B, timeout_at_ms: int) -> None:
+        """Assign a number to a batch that is about to be sent, and start its timeout."""
+        batch.requests, batch.due_ms = len(batch.entries), min(batch.deadline_at_ms, timeout_at_ms)
+        if batch.requests > 1:
+            batch.answer_type = ReplicasAgreed
+            self._pending.add(batch, self)
+        else:
+            entry = batch.entry
+            batch.key, batch.deadline_at_ms = entry.key, entry.deadline_at_ms
+            batch.requester = entry.origin, entry.request
+            self._pending.add(batch, self._coordinator)
+
     def on_response(
-        self, replica: NodeId, message: ReplicasAgreed, group: Batch[Member], placement: Placement, now: Now
+        self, replica: NodeId, message: ReplicasAgreed, batch: B, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Count a peer's acknowledgement, and detach the members whose individual responses will follow."""
-        for place in message.apart:
-            if 0 <= place < len(group.members):
-                self._part(group, place, placement)
-        effects = self._tell_parted(replica, message, group, placement, now)
-        if not self._pending.counted(group, replica):
-            return effects
-        took_ms = now.monotonic_ms - group.began_ms
-        if took_ms > self._peer_timeouts.quick_ms:
-            self._peer_timeouts.answered(replica, took_ms)
-        group.agreed += (replica,)
-        if group.serves and group.got >= group.needed and not group.answered:
-            effects += self._conclude(group, now)
-        if not group.waiting:
-            self._end(group)
+        """Split off the entries whose individual responses follow, and count the acknowledgement for all others."""
+        for index in message.apart:
+            if index in batch.entries:
+                self._pending.add_part(batch.split(index), self._coordinator)
+        effects: list[Effect] = []
+        for index, part in batch.parts.items():
+            if index not in message.apart and self._pending.get(part.number):
+                effects += self._coordinator.on_agreed(replica, part, placement, now)
+        if batch.entries:
+            return effects + self._coordinator.on_agreed(replica, batch, placement, now)
+        self._stop_waiting(batch, replica)
         return effects
 
     def on_failure(
-        self, replica: NodeId, group: Batch[Member], placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, batch: B, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """Detach all members and report the replica's failure to each."""
+        """Split a batch and report the replica's failure to each part."""
         effects: list[Effect] = []
-        for operation in self._dissolve(group, placement):
-            effects += self._handler.on_failure(replica, operation, placement, now, gone=gone)
-        self._pending.gave_up(group, replica)
-        if not group.waiting:
-            self._end(group)
+        for part in self.split(batch):
+            effects += self._coordinator.on_failure(replica, part, placement, now, gone=gone)
+        self._stop_waiting(batch, replica)
         return effects
 
-    def on_timeout(self, group: Batch[Member], placement: Placement, now: Now) -> list[Effect]:
-        """Detach and time out all members. Keep accepting late responses while a detached operation is waiting."""
+    def on_timeout(self, batch: B, placement: Placement, now: Now) -> list[Effect]:
+        """Split a batch and time out each part."""
         effects: list[Effect] = []
-        for operation in self._dissolve(group, placement):
-            effects += self._handler.on_timeout(operation, placement, now)
-        if now.monotonic_ms >= group.last_due_ms or not self._parted(group):
-            self._end(group)
+        for part in self.split(batch):
+            effects += self._coordinator.on_timeout(part, placement, now)
+        has_parts = any(self._pending.get(part.number) for part in batch.parts.values())
+        if has_parts and now.monotonic_ms < batch.last_deadline_at_ms:
+            self._pending.reschedule(batch, batch.last_deadline_at_ms)
         else:
-            group.due_ms = group.last_due_ms
-            self._pending.postpone(group)
+            self._pending.drop(batch)
         return effects
 
-    def dissolve_all(self, placement: Placement) -> None:
-        """Detach every request that has not been answered yet."""
-        for group in self._pending.of_kind(Batch):
-            if group.handler is self and not group.answered:
-                self._dissolve(group, placement)
+    def split(self, batch: B) -> list[B]:
+        """Split off all entries. The empty batch stays pending to pass late acknowledgements to its parts."""
+        parts = [batch.split(index) for index in list(batch.entries)]
+        for part in parts:
+            self._pending.add_part(part, self._coordinator)
+        return parts
 
-    def _group(self, peers: tuple[NodeId, ...], needed: int, due_ms: int) -> Batch[Member] | None:
-        """Return the batch to join, or None if a peer's backlog is full.
+    def split_unanswered(self) -> list[B]:
+        """Return every unanswered request as a batch of one, splitting larger batches."""
+        for batch in self._pending.unanswered_of(self._kind):
+            if not batch.key:
+                self.split(batch)
+        return [batch for batch in self._pending.unanswered_of(self._kind) if batch.key]
 
-        Only the newest batch for these peers accepts members, so that writes arrive in order.
-        """
-        needed = min(needed, len(peers) + 1)
-        group = self._open.get(peers)
-        if group is None or group.needed != needed or group.is_full:
-            busiest = max(self._pending.bytes_to[peer] for peer in peers) + sum(each.size for each in self._gathered)
-            left = self._limits.peer_bytes_max - busiest
-            if left <= 0:
-                return None
-            group = self._open[peers] = Batch(peers, needed, due_ms, min(GROUP_BYTES_MAX, left))
-            self._gathered.append(group)
-        elif due_ms < group.due_ms:
-            group.due_ms = due_ms
-        elif due_ms > group.last_due_ms:
-            group.last_due_ms = due_ms
-        return group
-
-    def _join(self, group: Batch[Member], member: Member, size: int) -> None:
-        """Add a member that sends `size` bytes, and count it as in progress."""
-        group.members.append(member)
-        group.size += size
-        self._pending.expect(1, size)
-
-    def _begin(self, group: Batch[Member], placement: Placement, now: Now) -> list[Effect]:
-        group.serves = len(group.members)
-        group.due_ms = min(group.due_ms, now.monotonic_ms + self._limits.replica_timeout_ms)
-        self._pending.add(group, self)
-        question = self._question(group, group.last_due_ms - now.monotonic_ms, placement)
-        effects: list[Effect] = [Send(peer, question) for peer in group.peers]
-        return effects if group.got < group.needed else effects + self._conclude(group, now)
-
-    def _dissolve(self, group: Batch[Member], placement: Placement) -> list[DataOperation]:
-        """Detach all remaining members and return their operations."""
-        parted = [self._part(group, place, placement) for place in range(len(group.members))]
-        return [operation for operation in parted if operation is not None]
-
-    def _part(self, group: Batch[Member], place: int, placement: Placement) -> DataOperation | None:
-        """Detach the member at index `place` and return its operation, or None if it is already detached."""
-        member = group.members[place]
-        if member is None:
-            return None
-        group.members[place] = None
-        operation = self._alone(member, group, placement)
-        self._pending.part(group, place, operation, self._handler)
-        return operation
-
-    def _parted(self, group: Batch[Member]) -> dict[int, Operation]:
-        """Return, by index, the detached operations that are still pending under their original numbers."""
-        if group.serves == len(group.members):
-            return {}
-        numbers = {place: group.number + 1 + place for place, member in enumerate(group.members) if member is None}
-        return {place: found for place, number in numbers.items() if (found := self._pending.get(number)) is not None}
-
-    def _tell_parted(
-        self, replica: NodeId, message: ReplicasAgreed, group: Batch[Member], placement: Placement, now: Now
-    ) -> list[Effect]:
-        """Pass a peer's acknowledgement to the detached operations, except those it responds to individually."""
-        effects: list[Effect] = []
-        for place, operation in self._parted(group).items():
-            if place not in message.apart:
-                effects += self._handler.on_response(replica, self._agreement(operation), operation, placement, now)
-        return effects
-
-    def _conclude(self, group: Batch[Member], now: Now) -> list[Effect]:
-        self._pending.succeeded(group)
-        return self._answers(group.together)
-
-    def _end(self, group: Batch[Member]) -> None:
-        """Drop the batch and release its bytes."""
-        self._pending.expect(0, -group.held)
-        group.held = 0
-        self._pending.drop(group)
+    def _stop_waiting(self, empty: B, replica: NodeId) -> None:
+        empty.waiting.discard(replica)
+        if not empty.waiting:
+            self._pending.drop(empty)

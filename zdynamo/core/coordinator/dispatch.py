@@ -5,19 +5,16 @@ coordinated by the node that receives it. A conditional put is coordinated by th
 puts are checked against one copy.
 """
 
-from zdynamo.core.buckets.catalog import LWW, Buckets
-from zdynamo.core.congestion import SMALL_BYTES
+from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.types import type_of
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
-from zdynamo.core.coordinator.get import Read, Reads
-from zdynamo.core.coordinator.get_batch import BatchedGet, GetBatches
+from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
 from zdynamo.core.coordinator.mutations import Mutations
-from zdynamo.core.coordinator.pending import Origin, Pending, answer, quorum_of
+from zdynamo.core.coordinator.pending import Origin, Pending, answer
 from zdynamo.core.coordinator.preference_list import PreferenceList
-from zdynamo.core.coordinator.put import Writes
-from zdynamo.core.coordinator.put_batch import PutBatches
-from zdynamo.core.coordinator.put_state import Write
-from zdynamo.core.coordinator.read_repair import ReadRepair
+from zdynamo.core.coordinator.put import Write, Writes
+from zdynamo.core.coordinator.quorum import quorum_of
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.peers.timeouts import PeerTimeouts
@@ -33,7 +30,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused
 from zdynamo.protocol.traces import is_sampled
 
-NOT_THERE = ("disk", "limit", "stale layout", "recovering")  # Refusals after which a fallback may be used.
+UNAVAILABLE = ("disk", "limit", "stale layout", "recovering")  # Refusals after which a fallback may be used.
 
 
 class Dispatcher:
@@ -58,23 +55,18 @@ class Dispatcher:
         self._peer_timeouts = peer_timeouts
         self._counters = counters
         self._heard_round = heard_round
-        chosen = PreferenceList(peer_timeouts, pending.bytes_to, limits.peer_bytes_max)
-        repairs = ReadRepair(replica, pending, limits, counters)
-        self._reads = Reads(
-            pending, chosen, repairs,
-            clock=clock, limits=limits, peer_timeouts=peer_timeouts, counters=counters,
-        )  # fmt: skip
+        preference_list = PreferenceList(peer_timeouts, pending.bytes_to, limits.peer_bytes_max)
         self._writes = Writes(
-            replica, pending, chosen,
-            dots=dots, clock=clock, limits=limits, peer_timeouts=peer_timeouts, counters=counters,
-        )  # fmt: skip
-        self._read_groups = GetBatches(replica, pending, self._reads, limits=limits, peer_timeouts=peer_timeouts)
-        self._write_groups = PutBatches(replica, pending, self._writes, limits=limits, peer_timeouts=peer_timeouts)
-        self._client_writes = Mutations(
-            replica, self._reads, self._writes, self._write_groups, buckets=buckets, clock=clock, counters=counters
+            replica, pending, preference_list, dots=dots, limits=limits, peer_timeouts=peer_timeouts, counters=counters
         )
+        self._reads = Reads(
+            replica, pending, preference_list,
+            flush_writes=self._writes.batcher.flush, limits=limits, peer_timeouts=peer_timeouts, counters=counters,
+        )  # fmt: skip
+        self.heal = self._reads.heal
+        self._mutations = Mutations(replica, self._reads, self._writes, buckets, counters)
         self._forwards = Forwards(
-            pending, peer_timeouts, replica_timeout_ms=limits.replica_timeout_ms, stand_in=self._stand_in
+            pending, peer_timeouts, replica_timeout_ms=limits.replica_timeout_ms, coordinate=self._take_over
         )
         self._arrivals = Arrivals()
         self.admission = Admission(pending, limits, counters)
@@ -90,28 +82,41 @@ class Dispatcher:
             return [answer(origin, due_ms)]
         if placement.forming:
             return [answer(origin, Refused(message.request, placement.forming, retry=True))]
-        return self._coordinate(origin, message, hops, due_ms, placement, now)
+        self._peer_timeouts.requests += 1
+        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        if isinstance(message, Get):
+            return self._get(origin, message, key, due_ms, placement, now)
+        owners = placement.readers[key[0] << 8 | key[1]]
+        if placement.me not in owners:
+            gone = self._are_unreachable(owners, placement)
+            if not gone or placement.me not in placement.layout_members:
+                to = (*owners, *placement.fallbacks_of(key)) if gone else owners
+                return self._forward(Forwarding(origin, message, hops, due_ms), to, placement, now)
+        elif not hops and type(message) is Put and message.condition:  # A forwarding node has already chosen in order.
+            preceding = owners[: owners.index(placement.me)]
+            if not self._are_unreachable(preceding, placement):
+                to = (*preceding, placement.me)
+                return self._forward(Forwarding(origin, message, hops, due_ms), to, placement, now)
+        return self._mutations.begin(origin, message, key, due_ms, placement, now)
 
     def gather(self, count: int, waited_ms: int) -> None:
         """Prepare for `count` client requests. If there are several, batch the eligible ones until `send_gathered`."""
-        self._write_groups.gathering = self._read_groups.gathering = count > 1
+        self._writes.batcher.is_collecting = self._reads.batcher.is_collecting = count > 1
         self._pending.waited_ms = waited_ms
 
     def send_gathered(self, placement: Placement, now: Now) -> list[Effect]:
         """Send the collected batches and stop batching."""
-        effects = self._write_groups.send(placement, now) + self._read_groups.send(placement, now)
+        effects = self._writes.batcher.flush(placement, now) + self._reads.batcher.flush(placement, now)
         self.gather(0, 0)
         return effects
 
     def owners_changed(self, placement: Placement, now: Now) -> list[Effect]:
         """Restart the reads and writes that the new layout affects."""
-        self._separate(placement)
         effects: list[Effect] = []
-        for write in self._pending.outdated(Write, placement):
-            effects += self._writes.begin_again(write, placement, now)
-        for read in self._pending.outdated(Read, placement):
-            local = self._replica.own_answer(read.key, placement)
-            effects += self._reads.begin_again(read, local, placement, now)
+        for write in self._writes.batcher.split_unanswered():
+            effects += self._writes.restart(write, placement, now) if write.needs_restart(placement) else []
+        for read in self._reads.batcher.split_unanswered():
+            effects += self._reads.restart(read, placement, now) if read.needs_restart(placement) else []
         return effects
 
     def fetched(self, replica: NodeId, message: ReplicaFetched, placement: Placement, now: Now) -> list[Effect]:
@@ -120,10 +125,10 @@ class Dispatcher:
         if operation is None or operation.answer_type is not ReplicaFetched:
             return []
         partition = self._replica.partitions[operation.key[0] << 8 | operation.key[1]]
-        noted: list[Effect] = []
+        effects: list[Effect] = []
         if message.round > partition.round + 1 and isinstance(operation, Read):  # Listings just skip stale copies.
-            noted = self._heard_round(replica, partition.number, message.round, placement)
-        return noted + operation.handler.on_response(replica, message, operation, placement, now)
+            effects = self._heard_round(replica, partition.number, message.round, placement)
+        return effects + operation.handler.on_response(replica, message, operation, placement, now)
 
     def refused(self, replica: NodeId, message: ReplicaRefused, placement: Placement, now: Now) -> list[Effect]:
         """Handle a replica's refusal by waiting for a newer layout, resending, or counting the replica as failed."""
@@ -134,13 +139,13 @@ class Dispatcher:
         if message.reason == "stale layout" and message.layout > placement.layout:
             operation.is_outdated = True
             return [outdated(replica, placement)]  # The operation restarts once this node adopts that layout.
-        noted: list[Effect] = []
+        effects: list[Effect] = []
         if operation.key:
-            noted = self._heard_round(replica, partition_of_storage_key(operation.key), message.round, placement)
-        if isinstance(operation, Write) and message.reason == "stale round":
-            return noted + self._writes.outdated(replica, operation, placement, now)
-        gone = message.reason in NOT_THERE
-        return noted + operation.handler.on_failure(replica, operation, placement, now, gone=gone)
+            effects = self._heard_round(replica, partition_of_storage_key(operation.key), message.round, placement)
+            if isinstance(operation, Write) and message.reason == "stale round":
+                return effects + self._writes.on_stale_round(replica, operation, placement, now)
+        gone = message.reason in UNAVAILABLE
+        return effects + operation.handler.on_failure(replica, operation, placement, now, gone=gone)
 
     def missing(self, replica: NodeId, placement: Placement, now: Now, *, gone: bool) -> list[Effect]:
         """Report a replica's failure to all operations waiting for it. If `gone` is set, fallbacks may replace it."""
@@ -151,18 +156,11 @@ class Dispatcher:
 
     def restarted(self, replica: NodeId, placement: Placement, now: Now) -> list[Effect]:
         """Resend unanswered writes to a replica that has restarted or is down, because it may have lost them."""
-        self.ended(replica, placement)
-        return self._writes.ask_again(replica, placement, now)
+        return self._writes.on_peer_restarted(replica, placement, now)
 
     def ended(self, replica: NodeId, placement: Placement) -> None:
         """Discard a stopped replica process's acknowledgements of writes that are still unanswered."""
-        self._separate(placement)
-        self._writes.ended(replica)
-
-    def _separate(self, placement: Placement) -> None:
-        """Detach all batched requests, before an event that may affect them differently."""
-        self._write_groups.dissolve_all(placement)
-        self._read_groups.dissolve_all(placement)
+        self._writes.on_peer_stopped(replica)
 
     @property
     def idle(self) -> bool:
@@ -173,74 +171,41 @@ class Dispatcher:
         """Return the current usage of each bounded resource."""
         return self._pending.in_progress() | self._reads.in_progress()
 
-    def heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
-        """Read a storage key from all live owners and repair them with the merged record.
+    def _get(self, origin: Origin, get: Get, key: bytes, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+        bucket = self._buckets.of(get.bucket)
+        quorum = quorum_of(get.r or bucket.r, get.pr or bucket.pr)
+        entry = ReadEntry(origin, get.request, key, due_ms, quorum, type_of(bucket))
+        if origin in self._pending.congestion.clients.exhausted:
+            return self._reads.shed(entry)
+        self._counters["gets"] += 1
+        entry.is_batchable = not (get.trace and is_sampled(get.trace))
+        return self._reads.begin(entry, placement, now)
 
-        Unlike a normal read repair, this also sends a dead record to owners without a copy. There is no client
-        response, and the repair may be skipped under load.
-        """
-        return self._reads.heal(key, self._replica.own_answer(key, placement), placement, now)
-
-    def _coordinate(
-        self, origin: Origin, message: DataRequest, hops: int, due_ms: int, placement: Placement, now: Now
-    ) -> list[Effect]:
-        self._peer_timeouts.requests += 1
-        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
-        if isinstance(message, Get):
-            if origin in self._pending.congestion.clients.exhausted:
-                return self._reads.shed(origin, message.request)
-            self._counters["gets"] += 1
-            rules = self._buckets.of(message.bucket)
-            quorum, lww = quorum_of(message.r or rules.r, message.pr or rules.pr), rules.conflict == LWW
-            if self._read_groups.gathering and not is_sampled(message.trace):
-                get = BatchedGet(origin, message.request, key, due_ms, quorum, lww)
-                if self._read_groups.take(get, placement):
-                    return []
-            read = Read(origin, message.request, key, due_ms)
-            read.lww = lww
-            before = self._write_groups.send(placement, now) if quorum.needed > 1 else []  # Send earlier puts first.
-            local = self._replica.own_answer(key, placement)
-            if local and len(local.record) > SMALL_BYTES and not self._reads.reserve(origin, len(local.record)):
-                return before + self._reads.shed(origin, message.request)
-            return before + self._reads.begin(read, quorum, local, placement, now)
-        owners = placement.readers[key[0] << 8 | key[1]]
-        if placement.me not in owners:
-            gone = self._all_gone(owners, placement)
-            if not gone or placement.me not in placement.layout_members:
-                to = (*owners, *placement.fallbacks_of(key)) if gone else owners
-                return self._hand_on(Forwarding(origin, message, hops, due_ms), to, placement, now)
-        elif not hops and type(message) is Put and message.condition:  # A forwarding node has already chosen in order.
-            preceding = owners[: owners.index(placement.me)]
-            if not self._all_gone(preceding, placement):
-                to = (*preceding, placement.me)
-                return self._hand_on(Forwarding(origin, message, hops, due_ms), to, placement, now)
-        return self._client_writes.begin(origin, message, key, due_ms, placement, now)
-
-    def _stand_in(self, handed_on: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+    def _take_over(self, forward: Forwarding, placement: Placement, now: Now) -> list[Effect]:
         """Coordinate a forwarded write on this node, because no other candidate has completed it."""
-        message = handed_on.message
+        message = forward.message
         assert not isinstance(message, Get)
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
-        return self._client_writes.begin(
-            handed_on.origin, message, key, handed_on.deadline_at_ms, placement, now, unsure=handed_on.unsure
+        return self._mutations.begin(
+            forward.origin, message, key, forward.deadline_at_ms, placement, now, may_be_stored=forward.may_be_stored
         )
 
-    def _all_gone(self, owners: tuple[NodeId, ...], placement: Placement) -> bool:
+    def _are_unreachable(self, owners: tuple[NodeId, ...], placement: Placement) -> bool:
         """Return True if none of the owners is reachable."""
         lost = self._peer_timeouts.lost
         return all(placement.is_down(owner) or owner in lost for owner in owners)
 
-    def _hand_on(self, operation: Forwarding, to: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:
+    def _forward(self, operation: Forwarding, to: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:
         """Forward a request to the live members of `to`, rotating the first choice except for conditional puts."""
         message, hops = operation.message, operation.hops
         up = [node for node in to if not placement.is_down(node)]
         if hops >= HOPS_MAX or not up:
-            reason = f"nobody who could coordinate it can be reached; down: {placement.names(to)}"
+            reason = f"no coordinator is reachable; down: {placement.names(to)}"
             if hops >= HOPS_MAX:
-                reason = "the nodes do not agree yet on who owns the key"
+                reason = "the nodes do not agree yet on the key's owners: retry"
             return [answer(operation.origin, Refused(message.request, reason, retry=True))]
         self._counters["requests.forwarded"] += 1
         start = 0 if operation.is_conditional else self._counters["requests.forwarded"] % len(up)
         candidates = sorted(up[start:] + up[:start], key=self._peer_timeouts.lost.__contains__)
-        operation.stands_in = not isinstance(message, Get) and placement.me in placement.layout_members
+        operation.can_take_over = not isinstance(message, Get) and placement.me in placement.layout_members
         return self._forwards.begin(operation, candidates, placement, now)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from zdynamo.core.coordinator.pending import DataOperation, Origin, Pending, answer
+from zdynamo.core.coordinator.pending import Operation, Origin, Pending, answer
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
@@ -35,16 +35,18 @@ PATIENCE = 3  # Delay before the next candidate is also tried, as a multiple of 
 CONDITIONAL_PATIENCE = 2  # A conditional put waits this many times longer: a second coordinator allows two winners.
 
 
-class Forwarding(DataOperation):
+class Forwarding(Operation):
     """A request that another node coordinates."""
 
     answer_type = Forwarded
-    stands_in = False  # This node coordinates the request if no candidate does.
+    may_be_stored = False  # An earlier candidate may have stored the write.
+    can_take_over = False  # This node coordinates the request if no candidate does.
 
     def __init__(self, origin: Origin, message: DataRequest, hops: int, deadline_at_ms: int) -> None:
         super().__init__()
         self.origin = origin
         self.request = message.request
+        self.requester = origin, message.request
         self.message = message
         self.hops = hops
         self.is_conditional = isinstance(message, Put) and bool(message.condition)
@@ -54,7 +56,7 @@ class Forwarding(DataOperation):
         self.size = len(message.value) if isinstance(message, Put) else 0
 
 
-StandIn = Callable[[Forwarding, Placement, Now], list[Effect]]  # Coordinates a request on this node instead.
+Coordinate = Callable[[Forwarding, Placement, Now], list[Effect]]  # Coordinates a request on this node instead.
 
 
 class Arrivals:
@@ -62,14 +64,14 @@ class Arrivals:
 
     def __init__(self) -> None:
         self._latest: set[Origin] = set()
-        self._before: set[Origin] = set()
+        self._previous: set[Origin] = set()
 
     def is_new(self, origin: Origin) -> bool:
         """Record an arrival and return True unless it is a duplicate. Call once per arrival."""
-        if origin in self._latest or origin in self._before:
+        if origin in self._latest or origin in self._previous:
             return False
         if len(self._latest) >= REMEMBERED:
-            self._before, self._latest = self._latest, set()
+            self._previous, self._latest = self._latest, set()
         self._latest.add(origin)
         return True
 
@@ -78,36 +80,36 @@ class Forwards:
     """The requests that this node has forwarded."""
 
     def __init__(
-        self, pending: Pending, peer_timeouts: PeerTimeouts, *, replica_timeout_ms: int, stand_in: StandIn
+        self, pending: Pending, peer_timeouts: PeerTimeouts, *, replica_timeout_ms: int, coordinate: Coordinate
     ) -> None:
-        self._stand_in = stand_in
+        self._coordinate = coordinate
         self._pending = pending
         self._peer_timeouts = peer_timeouts
-        self._patience_ms = PATIENCE * replica_timeout_ms
+        self._timeout_ms = PATIENCE * replica_timeout_ms
 
     def begin(self, operation: Forwarding, candidates: list[NodeId], placement: Placement, now: Now) -> list[Effect]:
         """Forward the request to the first of `candidates`, which must not be empty."""
         operation.candidates = candidates
         self._pending.add(operation, self)
-        return self._ask_next(operation, placement, now)
+        return self._try_next(operation, placement, now)
 
     def on_response(
         self, node: NodeId, forwarded: Forwarded, operation: Forwarding, placement: Placement, now: Now
     ) -> list[Effect]:
         """Relay a success immediately, and a failure once no other candidate can succeed."""
         message = forwarded.answer
-        self._pending.gave_up(operation, node)
+        self._pending.stop_waiting(operation, node)
         if isinstance(message, Done | Found | Absent):
             self._pending.drop(operation)
             return [answer(operation.origin, message)]
         if isinstance(message, OutcomeUnknown):
-            operation.unsure = True
+            operation.may_be_stored = True
         if operation.waiting:
             return []
         if operation.candidates and _should_try_next(operation, message):
-            return self._ask_next(operation, placement, now)
-        if operation.unsure and not isinstance(message, OutcomeUnknown):
-            return self._give_up(operation)
+            return self._try_next(operation, placement, now)
+        if operation.may_be_stored and not isinstance(message, OutcomeUnknown):
+            return self._fail(operation)
         self._pending.drop(operation)
         return [answer(operation.origin, message)]
 
@@ -115,70 +117,67 @@ class Forwards:
         self, replica: NodeId, operation: Forwarding, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
         """Handle an unreachable candidate by trying the next one, coordinating locally, or failing the request."""
-        if replica not in operation.waiting:
+        if not self._pending.stop_waiting(operation, replica):
             return []
-        self._pending.gave_up(operation, replica)
-        operation.unsure = True
+        operation.may_be_stored = True
         if operation.waiting or operation.candidates:
-            return self._ask_next(operation, placement, now) if operation.candidates else []
-        if operation.stands_in and gone:
+            return self._try_next(operation, placement, now) if operation.candidates else []
+        if operation.can_take_over and gone:
             return self._take_over(operation, placement, now)
-        return self._give_up(operation)
+        return self._fail(operation)
 
     def on_timeout(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
         """Try the next candidate or coordinate locally. Fail the request at its deadline."""
         if now.monotonic_ms >= operation.deadline_at_ms:
-            return self._give_up(operation)
-        operation.unsure = True
+            return self._fail(operation)
+        operation.may_be_stored = True
         if operation.candidates:
-            return self._ask_next(operation, placement, now)
+            return self._try_next(operation, placement, now)
         suspect = not operation.waiting.isdisjoint(placement.suspects)
-        if operation.stands_in and self._peer_timeouts.may_replace(suspect=suspect):
+        if operation.can_take_over and self._peer_timeouts.may_replace(suspect=suspect):
             return self._take_over(operation, placement, now)
-        operation.due_ms = operation.deadline_at_ms
-        self._pending.postpone(operation)
+        self._pending.reschedule(operation, operation.deadline_at_ms)
         return []
 
-    def _ask_next(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+    def _try_next(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
         node = operation.candidates.pop(0)
         if node == placement.me:
             return self._take_over(operation, placement, now)
-        self._pending.asked(operation, node)
-        left_ms, patience_ms = operation.deadline_at_ms - now.monotonic_ms, self._patience_ms
+        self._pending.wait_for(operation, node)
+        remaining_ms, timeout_ms = operation.deadline_at_ms - now.monotonic_ms, self._timeout_ms
         if operation.is_conditional:
-            patience_ms = min(CONDITIONAL_PATIENCE * patience_ms, left_ms // 2)
-        operation.due_ms = min(operation.deadline_at_ms, now.monotonic_ms + patience_ms)
-        self._pending.postpone(operation)
-        self._raise_attempt(operation, now)
+            timeout_ms = min(CONDITIONAL_PATIENCE * timeout_ms, remaining_ms // 2)
+        self._pending.reschedule(operation, min(operation.deadline_at_ms, now.monotonic_ms + timeout_ms))
+        self._mark_as_retry(operation, now)
         message = replace(operation.message, token=b"")  # This node has already authorized the request.
-        forward = Forward(operation.number, left_ms, operation.hops + 1, message)
+        forward = Forward(operation.number, remaining_ms, operation.hops + 1, message)
         return [Send(node, forward)]
 
     def _take_over(self, operation: Forwarding, placement: Placement, now: Now) -> list[Effect]:
         """Coordinate the write on this node, as the next owner or as a fallback (paper 4.6)."""
         if now.monotonic_ms >= operation.deadline_at_ms:
-            return self._give_up(operation)
+            return self._fail(operation)
         self._pending.drop(operation)
-        self._raise_attempt(operation, now)
-        return self._stand_in(operation, placement, now)
+        self._mark_as_retry(operation, now)
+        return self._coordinate(operation, placement, now)
 
-    def _raise_attempt(self, operation: Forwarding, now: Now) -> None:
+    def _mark_as_retry(self, operation: Forwarding, now: Now) -> None:
         """Turn a write into a retry, as its client would, if an earlier candidate may have stored it."""
         message = operation.message
-        if not operation.unsure or isinstance(message, Get):
+        if not operation.may_be_stored or isinstance(message, Get):
             return
-        left_ms = max(1, operation.deadline_at_ms - now.monotonic_ms)
+        remaining_ms = max(1, operation.deadline_at_ms - now.monotonic_ms)
         if isinstance(message, Put) and message.attempt == 1:
-            elapsed_ms = message.deadline_ms - left_ms
+            elapsed_ms = message.deadline_ms - remaining_ms
             message = replace(message, started_at_ms=now.wall_ms - elapsed_ms, elapsed_ms=elapsed_ms)
-        operation.message = replace(message, attempt=message.attempt + 1, deadline_ms=left_ms)
+        operation.message = replace(message, attempt=message.attempt + 1, deadline_ms=remaining_ms)
 
-    def _give_up(self, operation: Forwarding) -> list[Effect]:
+    def _fail(self, operation: Forwarding) -> list[Effect]:
         self._pending.drop(operation)
-        told: QuorumNotMet | OutcomeUnknown = OutcomeUnknown(operation.request, 1, 0)
+        failure: QuorumNotMet | OutcomeUnknown = OutcomeUnknown(operation.request, 1, 0)
         if isinstance(operation.message, Get):
-            told = QuorumNotMet(operation.request, 1, 0, "no node that could coordinate has answered")
-        return [answer(operation.origin, told)]
+            failure = QuorumNotMet(operation.request, 1, 0, "no coordinator responded")
+        return [answer(operation.origin, failure)]
 
 
 def _should_try_next(operation: Forwarding, failure: DataAnswer) -> bool:

@@ -10,12 +10,13 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.types import BucketType
 from zdynamo.core.coordinator.admission import PAGE_KEYS_MAX, Admission
-from zdynamo.core.coordinator.pending import Operation, Pending, answer, drop_old_copies
+from zdynamo.core.coordinator.pending import Operation, Pending, answer, drop_stale_replicas
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.hybrid_clock import HybridClock
-from zdynamo.core.records.record import EMPTY, Record, decode_record, digest_of, merge, shown
+from zdynamo.core.records.record import EMPTY, Record, decode_record, digest_of, merge
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS
@@ -43,37 +44,38 @@ def range_of(bucket: bytes, partition: int, *, prefix: bytes = b"", after: bytes
     """Return the range of a bucket's keys in a partition that start with `prefix` and are greater than `after`."""
     first = partition.to_bytes(PREFIX_BYTES, "big") + bytes((len(bucket),)) + bucket
     start = first + prefix
-    return KeyRange(max(start, first + after + b"\x00") if after else start, _behind_all(start))
+    return KeyRange(max(start, first + after + b"\x00") if after else start, _prefix_end(start))
 
 
-def shown_keys(
-    replica: Replica, range: KeyRange, limit: int, *, lww: bool
+def visible_keys(
+    replica: Replica, range: KeyRange, limit: int, bucket_type: BucketType
 ) -> tuple[tuple[tuple[bytes, int], ...], bytes, bool]:
     """Return the visible keys with their digests, the last key scanned, and whether the scan completed the range.
 
     Dead records are omitted. If another replica lists such a key, the lists differ and the key is read. Only records in
-    the tombstone index are checked, except with `lww`, because the bucket may have had another setting when they were
-    stored.
+    the tombstone index are checked, except under last-write-wins, because the bucket may have had another type when
+    they were stored.
     """
-    marks = replica.tombstones.between(*range)
-    marked = next(marks, NO_ENTRY)
+    tombstones = replica.tombstones.between(*range)
+    tombstone = next(tombstones, NO_ENTRY)
     entries: list[tuple[bytes, int]] = []
     reached = b""
     size = 0
-    for looked, (key, stored) in enumerate(replica.store.scan(*range)):
-        if len(entries) == limit or looked == SCAN_RECORDS or size >= SCAN_BYTES:
+    for scanned, (key, stored) in enumerate(replica.store.scan(*range)):
+        if len(entries) == limit or scanned == SCAN_RECORDS or size >= SCAN_BYTES:
             return tuple(entries), reached, False
         encoded = stored[BIRTH_BYTES:]
-        while marked[0] < key:
-            marked = next(marks, NO_ENTRY)
-        if not (lww or marked[0] == key) or not replica.is_dead(key, decode_record(encoded)):
+        while tombstone[0] < key:
+            tombstone = next(tombstones, NO_ENTRY)
+        may_be_dead = bucket_type.discards_conflicts or tombstone[0] == key
+        if not may_be_dead or not replica.is_dead(key, decode_record(encoded)):
             entries.append((key, digest_of(encoded)))
         reached = key
         size += len(key) + len(stored)
     return tuple(entries), reached, True
 
 
-def is_answer(message: ReplicaListed, range: KeyRange, limit: int) -> bool:
+def is_valid_page(message: ReplicaListed, range: KeyRange, limit: int) -> bool:
     """Return True if a peer's response is sorted and consistent with the requested range and limit."""
     keys = [key for key, _ in message.entries]
     return (
@@ -84,7 +86,7 @@ def is_answer(message: ReplicaListed, range: KeyRange, limit: int) -> bool:
     )
 
 
-def _behind_all(prefix: bytes) -> bytes:
+def _prefix_end(prefix: bytes) -> bytes:
     """Return the smallest byte string above all that start with `prefix`, which must not consist only of 0xff."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,))
@@ -104,25 +106,26 @@ class Listing(Operation):
     """A request for one page of keys, in progress."""
 
     answer_type = ReplicaListed
+    needed = 0  # R, capped at the number of owners.
 
-    def __init__(self, client: bytes, request: ListKeys, keys_in: KeyRange, due_ms: int) -> None:
+    def __init__(self, client: bytes, request: ListKeys, key_range: KeyRange, due_ms: int) -> None:
         super().__init__()
         self.client = client
         self.request = request
-        self.range = keys_in
-        self.key = keys_in.start
+        self.range = key_range
+        self.key = key_range.start
         self.due_ms = due_ms
-        self.held: dict[NodeId, ReplicaListed] = {}  # Responses from settled owners.
-        self.unknown = 0  # Number of recovering or stale owners that responded.
+        self.responses: dict[NodeId, ReplicaListed] = {}  # Responses from settled owners.
+        self.unsettled = 0  # Number of recovering or stale owners that responded.
         self.keys: list[bytes] = []  # The page's storage keys, unsorted.
         self.reads: list[KeyRead] = []  # Reads in progress.
         self.last = b""  # The last storage key that the page spans, or b"" if there is none.
         self.more = False
 
     @property
-    def lost(self) -> bool:
+    def has_failed(self) -> bool:
         """True if R settled owners can no longer respond."""
-        return len(self.held) + len(self.waiting) < self.needed
+        return len(self.responses) + len(self.waiting) < self.needed
 
 
 class KeyRead(Operation):
@@ -130,22 +133,22 @@ class KeyRead(Operation):
 
     answer_type = ReplicaFetched
 
-    def __init__(self, listing: Listing, key: bytes, asked: Iterable[NodeId]) -> None:
-        super().__init__(asked)
+    def __init__(self, listing: Listing, key: bytes, owners: Iterable[NodeId]) -> None:
+        super().__init__(owners)
         self.listing = listing
         self.key = key
         self.due_ms = listing.due_ms
-        self.held: dict[NodeId, KnownRecord] = {}  # Responses from settled owners.
+        self.responses: dict[NodeId, KnownRecord] = {}  # Responses from settled owners.
 
     @property
-    def lost(self) -> bool:
+    def has_failed(self) -> bool:
         """True if R settled owners can no longer respond."""
-        return len(self.held) + len(self.waiting) < self.listing.needed
+        return len(self.responses) + len(self.waiting) < self.listing.needed
 
 
 def compare(listing: Listing) -> list[bytes]:
     """Set the page's end and add the keys on which all lists agree. Return the keys on which they differ."""
-    lists = listing.held.values()
+    lists = listing.responses.values()
     differing: list[bytes] = []
     digests: dict[bytes, list[int]] = {}
     for listed in lists:
@@ -193,24 +196,25 @@ class Listings:
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Start a listing for an admitted request."""
         bucket = request.bucket.encode()
-        keys_in = range_of(bucket, request.partition, prefix=request.prefix, after=request.after)
+        key_range = range_of(bucket, request.partition, prefix=request.prefix, after=request.after)
         if placement.forming:
             return [answer(client, Refused(request.request, placement.forming, retry=True))]
-        if keys_in.start >= keys_in.end:
+        if key_range.start >= key_range.end:
             return [answer(client, KeysListed(request.request, (), request.after, more=False))]
         if self._in_progress >= LISTINGS_MAX:
             return [answer(client, self._admission.overloaded(request.request))]
         self._counters["listings"] += 1
-        operation = Listing(client, request, keys_in, due_ms)
-        return self._ask(operation, placement, now)
+        operation = Listing(client, request, key_range, due_ms)
+        return self._query(operation, placement, now)
 
     def owners_changed(self, placement: Placement, now: Now) -> list[Effect]:
         """Restart the listings that the new layout affects."""
         effects: list[Effect] = []
-        for listing in self._pending.outdated(Listing, placement):
-            self._drop(listing)
-            again = Listing(listing.client, listing.request, listing.range, listing.due_ms)
-            effects += self._ask(again, placement, now)
+        for listing in self._pending.unanswered_of(Listing):
+            if listing.needs_restart(placement):
+                self._drop(listing)
+                restarted = Listing(listing.client, listing.request, listing.range, listing.due_ms)
+                effects += self._query(restarted, placement, now)
         return effects
 
     def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
@@ -221,8 +225,8 @@ class Listings:
             partition, bucket = -1, b""
         if not bucket or not 0 <= partition < len(placement.readers) or not 1 <= message.limit <= PAGE_KEYS_MAX:
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
-        keys_in = KeyRange(message.start, min(message.end, range_of(bucket, partition).end))
-        listed = self._local(message.request, keys_in, message.limit, placement)
+        key_range = KeyRange(message.start, min(message.end, range_of(bucket, partition).end))
+        listed = self._list_locally(message.request, key_range, message.limit, placement)
         return [Send(sender, listed)]
 
     def on_response(
@@ -231,10 +235,10 @@ class Listings:
         if replica not in operation.waiting:
             return []
         if isinstance(operation, KeyRead):
-            return self._fetched(replica, message, operation, placement, now)
-        if not is_answer(message, operation.range, operation.request.limit):
+            return self._on_fetched(replica, message, operation, placement, now)
+        if not is_valid_page(message, operation.range, operation.request.limit):
             return self.on_failure(replica, operation, placement, now)
-        return self._listed(replica, message, operation, placement, now)
+        return self._on_listed(replica, message, operation, placement, now)
 
     def on_failure(
         self, replica: NodeId, operation: Listing | KeyRead, placement: Placement, now: Now, *, gone: bool = False
@@ -242,64 +246,66 @@ class Listings:
         """Stop waiting for a replica, and fail the listing if its quorum is no longer reachable."""
         listing = operation if isinstance(operation, Listing) else operation.listing
         operation.waiting.discard(replica)
-        return self._give_up(listing) if operation.lost and not listing.answered else []
+        return self._fail(listing) if operation.has_failed and not listing.answered else []
 
     def on_timeout(self, operation: Listing | KeyRead, placement: Placement, now: Now) -> list[Effect]:
         """Fail the listing at its deadline."""
         listing = operation if isinstance(operation, Listing) else operation.listing
-        return [] if listing.answered else self._give_up(listing)
+        return [] if listing.answered else self._fail(listing)
 
-    def _ask(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
+    def _query(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
         """Request the page from every live owner, counting the local copy first."""
-        request, keys_in = listing.request, listing.range
-        number, me = partition_of_storage_key(keys_in.start), placement.me
+        request, key_range = listing.request, listing.range
+        number, me = partition_of_storage_key(key_range.start), placement.me
         owners, others = placement.readers[number], placement.readers_up[number]
-        rules = self._buckets.of(request.bucket)
-        listing.needed = min(request.r or max(rules.r, rules.pr), len(owners))
+        bucket = self._buckets.of(request.bucket)
+        listing.needed = min(request.r or max(bucket.r, bucket.pr), len(owners))
         listing.waiting = {me, *others} if me in owners else set(others)
-        asked = len(listing.waiting)
-        if asked < listing.needed:
+        available = len(listing.waiting)
+        if available < listing.needed:
             reason = f"down: {placement.names_of_down(owners)}"
-            return [answer(listing.client, QuorumNotMet(request.request, listing.needed, asked, reason))]
+            return [answer(listing.client, QuorumNotMet(request.request, listing.needed, available, reason))]
         self._pending.add(listing, self)
         self._in_progress += 1
         effects: list[Effect] = []
         if me in owners:
-            local = self._local(listing.number, keys_in, request.limit, placement)
-            effects = self._listed(me, local, listing, placement, now)
+            local = self._list_locally(listing.number, key_range, request.limit, placement)
+            effects = self._on_listed(me, local, listing, placement, now)
             if listing.answered:
                 return effects
-        left_ms = listing.due_ms - now.monotonic_ms
-        message = ListReplica(listing.number, left_ms, keys_in.start, keys_in.end, request.limit, placement.layout)
+        remaining_ms = listing.due_ms - now.monotonic_ms
+        message = ListReplica(
+            listing.number, remaining_ms, key_range.start, key_range.end, request.limit, placement.layout
+        )
         return [*effects, *(Send(owner, message) for owner in others)]
 
-    def _local(self, number: int, keys_in: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
+    def _list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
         """List the visible local keys in a range. The response is empty unless this node is a settled reader."""
-        partition, lww = self._replica.partitions.of(keys_in.start), self._buckets.is_lww(keys_in.start)
+        partition = self._replica.partitions.of(key_range.start)
         if partition.number not in placement.read_here or not partition.is_settled:
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
-        found = shown_keys(self._replica, keys_in, limit, lww=lww)
+        found = visible_keys(self._replica, key_range, limit, self._buckets.type_of_key(key_range.start))
         return ReplicaListed(number, True, partition.round, *found)
 
-    def _listed(
+    def _on_listed(
         self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
     ) -> list[Effect]:
         """Record an owner's list, and compare the lists once R settled owners have responded."""
         listing.waiting.discard(replica)
         if message.settled:
-            listing.held[replica] = message
-            listing.unknown += drop_old_copies(listing.held)
+            listing.responses[replica] = message
+            listing.unsettled += drop_stale_replicas(listing.responses)
         else:
-            listing.unknown += 1
-        if len(listing.held) < listing.needed:
-            return self._give_up(listing) if listing.lost else []
+            listing.unsettled += 1
+        if len(listing.responses) < listing.needed:
+            return self._fail(listing) if listing.has_failed else []
         listing.waiting.clear()
         differing = compare(listing)
-        return self._read(listing, differing, placement, now) if differing else self._conclude(listing)
+        return self._read(listing, differing, placement, now) if differing else self._respond(listing)
 
     def _read(self, listing: Listing, keys: list[bytes], placement: Placement, now: Now) -> list[Effect]:
         """Read the keys on which the lists differ from all live owners."""
-        me, left_ms = placement.me, listing.due_ms - now.monotonic_ms
+        me, remaining_ms = placement.me, listing.due_ms - now.monotonic_ms
         effects: list[Effect] = []
         for key in keys:
             number = partition_of_storage_key(key)
@@ -308,17 +314,17 @@ class Listings:
             listing.reads.append(read)
             self._pending.add(read, self)
             self._pending.mark_answered(read)  # Only the listing counts as a client request.
-            message = FetchReplica(read.number, left_ms, placement.layout, key)
+            message = FetchReplica(read.number, remaining_ms, placement.layout, key)
             effects += [Send(owner, message) for owner in others]
         for read in listing.reads[:]:
             if me in read.waiting:
                 local = self._replica.answer_read(read.number, read.key)
-                effects += self._fetched(me, local, read, placement, now)
-            elif read.lost and not listing.answered:
-                effects += self._give_up(listing)
+                effects += self._on_fetched(me, local, read, placement, now)
+            elif read.has_failed and not listing.answered:
+                effects += self._fail(listing)
         return effects
 
-    def _fetched(
+    def _on_fetched(
         self, replica: NodeId, message: ReplicaFetched, read: KeyRead, placement: Placement, now: Now
     ) -> list[Effect]:
         """Record an owner's copy of a differing key, and resolve the key once R settled owners have responded."""
@@ -331,33 +337,33 @@ class Listings:
                 record = decode_record(message.record) if message.record else EMPTY
             except Malformed:
                 return self.on_failure(replica, read, placement, now)
-            read.held[replica] = KnownRecord(message.round, record)
-            drop_old_copies(read.held)
-        if len(read.held) < listing.needed:
-            return self._give_up(listing) if read.lost else []
+            read.responses[replica] = KnownRecord(message.round, record)
+            drop_stale_replicas(read.responses)
+        if len(read.responses) < listing.needed:
+            return self._fail(listing) if read.has_failed else []
         self._pending.drop(read)
         listing.reads.remove(read)
         merged = EMPTY
-        for held in read.held.values():
-            merged = merge(merged, held.record)
-        if shown(merged, self._clock.wall_ms, lww=self._buckets.is_lww(read.key)):
+        for response in read.responses.values():
+            merged = merge(merged, response.record)
+        if not self._replica.is_dead(read.key, merged):
             listing.keys.append(read.key)
-        return [] if listing.reads else self._conclude(listing)
+        return [] if listing.reads else self._respond(listing)
 
-    def _conclude(self, listing: Listing) -> list[Effect]:
-        named = PREFIX_BYTES + 1 + len(listing.request.bucket.encode())
-        keys = tuple(key[named:] for key in sorted(listing.keys))
-        last = listing.last[named:] if listing.last else listing.request.after
+    def _respond(self, listing: Listing) -> list[Effect]:
+        prefix_bytes = PREFIX_BYTES + 1 + len(listing.request.bucket.encode())
+        keys = tuple(key[prefix_bytes:] for key in sorted(listing.keys))
+        last = listing.last[prefix_bytes:] if listing.last else listing.request.after
         return self._finish(listing, KeysListed(listing.request.request, keys, last, listing.more))
 
-    def _give_up(self, listing: Listing) -> list[Effect]:
-        got = min((len(read.held) for read in listing.reads), default=len(listing.held))
-        reason = f"{listing.unknown} replicas have lost their copies and do not know" if listing.unknown else ""
+    def _fail(self, listing: Listing) -> list[Effect]:
+        got = min((len(read.responses) for read in listing.reads), default=len(listing.responses))
+        reason = f"{listing.unsettled} replicas are recovering or stale" if listing.unsettled else ""
         return self._finish(listing, QuorumNotMet(listing.request.request, listing.needed, got, reason))
 
-    def _finish(self, listing: Listing, told: KeysListed | QuorumNotMet | Refused) -> list[Effect]:
+    def _finish(self, listing: Listing, response: KeysListed | QuorumNotMet | Refused) -> list[Effect]:
         self._drop(listing)
-        return [answer(listing.client, told)]
+        return [answer(listing.client, response)]
 
     def _drop(self, listing: Listing) -> None:
         self._in_progress -= 1

@@ -5,32 +5,17 @@ A touch, a conditional put and a delete without a context first read from R repl
 
 from functools import partial
 
-from zdynamo.core.buckets.catalog import LWW, Buckets
-from zdynamo.core.coordinator.get import Read, ReadResult, Reads, Then
-from zdynamo.core.coordinator.pending import Origin, Quorum, answer, quorum_of, turned_down
-from zdynamo.core.coordinator.put import Writes
-from zdynamo.core.coordinator.put_batch import BatchedPut, PutBatches
-from zdynamo.core.coordinator.put_state import Write, context_after
+from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.types import BucketType, type_of
+from zdynamo.core.coordinator.get import Continuation, ReadEntry, ReadResult, Reads
+from zdynamo.core.coordinator.pending import Origin, answer
+from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes, context_after
+from zdynamo.core.coordinator.quorum import Quorum, quorum_of
 from zdynamo.core.coordinator.retries import call_start_ms
 from zdynamo.core.events import Effect, Now
+from zdynamo.core.records import record as records
 from zdynamo.core.records.context import decode_context, encode_context
-from zdynamo.core.records.hybrid_clock import HybridClock
-from zdynamo.core.records.record import (
-    NOTHING_SEEN,
-    Clock,
-    Condition,
-    Record,
-    Sibling,
-    carrying,
-    covers,
-    holds,
-    is_deleted,
-    join,
-    merge,
-    prolonged,
-    shown,
-    written_by,
-)
+from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Clock, Record, Sibling, covers
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
@@ -38,31 +23,23 @@ from zdynamo.protocol.client import ConditionFailed, Delete, Done, OutcomeUnknow
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.traces import is_sampled
 
-NO_DOT = (0, 0, 0)
-NO_EXPIRY = "its bucket has no expiry: say how long the value is to live, or 0 for ever"
-NEARLY_FULL = "the disk is nearly full (storage.disk_free_min): free some room"
+BATCHED_VALUE_BYTES_MAX = 2**14  # Larger values do not benefit from batching.
+NO_EXPIRY = "the bucket has no expiry: specify a TTL, or 0 to never expire"
+NEARLY_FULL = "the disk is nearly full (storage.disk_free_min): free disk space"
+STALE_READ = "tombstones were reaped while the key was being read: retry"
 
 
 class Mutations:
     """The puts, deletes and touches that this node coordinates."""
 
     def __init__(
-        self,
-        replica: Replica,
-        reads: Reads,
-        writes: Writes,
-        groups: PutBatches,
-        *,
-        buckets: Buckets,
-        clock: HybridClock,
-        counters: dict[str, int],
+        self, replica: Replica, reads: Reads, writes: Writes, buckets: Buckets, counters: dict[str, int]
     ) -> None:
         self._replica = replica
         self._reads = reads
         self._writes = writes
-        self._groups = groups
         self._buckets = buckets
-        self._clock = clock
+        self._clock = replica.clock
         self._counters = counters
 
     def begin(
@@ -74,182 +51,153 @@ class Mutations:
         placement: Placement,
         now: Now,
         *,
-        unsure: bool = False,
+        may_be_stored: bool = False,
     ) -> list[Effect]:
-        """Coordinate a write request on this node. `unsure` means that an earlier attempt may have been stored."""
-        seen = _seen(message, key)
-        if isinstance(seen, Refused):
-            return [answer(origin, seen)]
+        """Coordinate a write request on this node. `may_be_stored` refers to an earlier, forwarded attempt."""
+        try:
+            seen = decode_context(message.context, key) if message.context else None
+        except Malformed as error:
+            return [answer(origin, Refused(message.request, str(error)))]
+        bucket = self._buckets.of(message.bucket)
+        quorum = quorum_of(message.w or bucket.w, (type(message) is Put and message.pw) or bucket.pw)
+        entry = WriteEntry(origin, message.request, key, due_ms, quorum, type_of(bucket), may_be_stored)
+        entry.is_retry = message.attempt > 1
         if isinstance(message, Put):
-            self._counters["puts"] += 1
-            if self._joins_others(origin, message, key, due_ms, seen, placement, now):
-                return []
-        rules = self._buckets.of(message.bucket)
-        before = self._groups.send(placement, now)  # Send earlier batched puts first, to preserve the order.
-        lww, again = rules.conflict == LWW, message.attempt > 1
-        operation = Write(origin, message.request, key, due_ms, lww=lww, again=again)
-        operation.unsure = unsure
+            return self._put(entry, message, seen, bucket, placement, now)
         if isinstance(message, Touch):
-            self._counters["touches"] += 1
-            return before + self._touch(operation, message, seen if message.context else None, rules, placement, now)
-        if isinstance(message, Put):
-            return before + self._put(operation, message, seen, rules, placement, now)
-        self._counters["deletes"] += 1
-        return before + self._delete(operation, message, seen, rules, placement, now)
-
-    def _joins_others(
-        self, origin: Origin, message: Put, key: bytes, due_ms: int, seen: Clock | None, placement: Placement, now: Now
-    ) -> bool:
-        """Add a put to one of this turn's batches. Return False if it must run individually."""
-        if not self._groups.gathering or message.attempt > 1 or message.condition or is_sampled(message.trace):
-            return False
-        if self._replica.store.room != "enough" or self._buckets.against(message.bucket, now.monotonic_ms):
-            return False
-        rules = self._buckets.of(message.bucket)
-        quorum, lww = quorum_of(message.w or rules.w, message.pw or rules.pw), rules.conflict == LWW
-        put = BatchedPut(origin, key, due_ms, quorum, lww, seen, self._draft(message, rules))
-        return self._groups.take(put, placement)
-
-    def _draft(self, message: Put, rules: Bucket) -> Sibling:
-        """Return the sibling for a put, without its dot and timestamp."""
-        request = message.request
-        gone = (request,) if message.attempt > 1 else ()  # An earlier attempt may have left an undiscovered twin.
-        expires_ms = self._expires_ms(message, rules)
-        return Sibling(NO_DOT, 0, expires_ms, False, message.content_type, message.value, request, gone)
+            return self._touch(entry, message, seen, bucket, placement, now)
+        return self._delete(entry, message, seen, bucket, placement, now)
 
     def _put(
-        self, operation: Write, message: Put, seen: Clock | None, rules: Bucket, placement: Placement, now: Now
+        self, entry: WriteEntry, message: Put, seen: Clock | None, bucket: Bucket, placement: Placement, now: Now
     ) -> list[Effect]:
+        self._counters["puts"] += 1
+        request = message.request
         if self._replica.store.room != "enough":
-            return turned_down(operation, Refused(message.request, NEARLY_FULL, retry=True))
-        if against := self._buckets.against(message.bucket, now.monotonic_ms):
-            return turned_down(operation, Refused(message.request, against))
-        sibling = self._draft(message, rules)
-        operation.want(quorum_of(message.w or rules.w, message.pw or rules.pw))
-        if not message.condition:
-            if operation.again and not message.context:
-                operation.started_at_ms = call_start_ms(message, self._clock.wall_ms)
-            return self._writes.begin(operation, sibling, seen, placement, now)
-        then = partial(self._put_if, operation, message.condition, sibling, seen or NOTHING_SEEN)
-        return self._read_first(operation, max(rules.r, rules.pr), then, placement, now)
+            return entry.reject(Refused(request, NEARLY_FULL, retry=True))
+        if reason := self._buckets.against(message.bucket, now.monotonic_ms):
+            return entry.reject(Refused(request, reason))
+        gone = (request,) if entry.is_retry else ()  # An earlier attempt may have left an undiscovered twin.
+        expires_ms = self._expires_ms(message, bucket)
+        entry.draft = Sibling(NO_DOT, 0, expires_ms, False, message.content_type, message.value, request, gone)
+        if message.condition:
+            continuation = partial(self._put_if, entry, message.condition, seen or NOTHING_SEEN)
+            return self._read_first(entry, max(bucket.r, bucket.pr), continuation, placement, now)
+        if not entry.is_retry:
+            is_traced = message.trace and is_sampled(message.trace)
+            entry.is_batchable = len(message.value) <= BATCHED_VALUE_BYTES_MAX and not is_traced
+        elif seen is None:  # Unlike a first attempt, a retry must not supersede the whole local copy.
+            seen, entry.started_at_ms = NOTHING_SEEN, call_start_ms(message, self._clock.wall_ms)
+        return self._writes.begin(entry, seen, placement, now)
 
     def _put_if(
-        self,
-        operation: Write,
-        condition: Condition,
-        sibling: Sibling,
-        seen: Clock,
-        read: ReadResult,
-        placement: Placement,
-        now: Now,
+        self, entry: WriteEntry, condition: str, seen: Clock, read: ReadResult, placement: Placement, now: Now
     ) -> list[Effect]:
         """Overwrite the merge of the read result and the current local copy, if it satisfies the condition."""
-        record = merge(read.record, self._replica.load(operation.key).record)
-        held = written_by(record, operation.request)
-        if held is not None:
-            context = context_after(record, held, seen, operation.request)
-            return self._settle(operation, record, context, read.round, placement, now)
-        if holds(condition, record, seen, sibling, self._clock.wall_ms, lww=operation.lww):
-            covering = carrying(sibling, record.siblings)
-            return self._writes.begin(operation, covering, join(seen, record.clock), placement, now)
+        record = records.merge(read.record, self._replica.load(entry.key).record)
+        if attempt := records.written_by(record, entry.request):
+            entry.context = context_after(record, attempt, seen, entry.request)
+            return self._write_back(entry, record, read.round, placement, now)
+        if is_satisfied(condition, record, seen, entry.draft, self._clock.wall_ms, entry.bucket_type):
+            entry.draft = records.carrying(entry.draft, record.siblings)
+            return self._writes.begin(entry, records.join(seen, record.clock), placement, now)
         self._counters["conditions.failed"] += 1
-        if operation.again:  # An earlier attempt may have succeeded and then been overwritten.
-            return [answer(operation.origin, OutcomeUnknown(operation.request, operation.needed, 0))]
-        told = ConditionFailed(operation.request, encode_context(record.clock, operation.key))
-        return [answer(operation.origin, told)]
+        if entry.is_retry:  # An earlier attempt may have succeeded and then been overwritten.
+            return [answer(entry.origin, OutcomeUnknown(entry.request, entry.quorum.needed, 0))]
+        return [answer(entry.origin, ConditionFailed(entry.request, encode_context(record.clock, entry.key)))]
 
     def _delete(
-        self, operation: Write, message: Delete, seen: Clock | None, rules: Bucket, placement: Placement, now: Now
+        self, entry: WriteEntry, message: Delete, seen: Clock | None, bucket: Bucket, placement: Placement, now: Now
     ) -> list[Effect]:
         """Write a tombstone over the versions in the context or, without a context, those read from R replicas."""
-        operation.want(quorum_of(message.w or rules.w, rules.pw))
-        tombstone = Sibling(NO_DOT, 0, 0, True, "", b"", message.request, (message.request,))
-        if message.context:
-            return self._writes.begin(operation, tombstone, seen, placement, now)
-        then = partial(self._delete_read, operation, tombstone)
-        return self._read_first(operation, max(message.r or rules.r, rules.pr), then, placement, now)
+        self._counters["deletes"] += 1
+        entry.draft = Sibling(NO_DOT, 0, 0, True, "", b"", message.request, (message.request,))
+        if seen is not None:
+            return self._writes.begin(entry, seen, placement, now)
+        continuation = partial(self._delete_read, entry)
+        return self._read_first(entry, max(message.r or bucket.r, bucket.pr), continuation, placement, now)
 
-    def _delete_read(
-        self, operation: Write, tombstone: Sibling, read: ReadResult, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def _delete_read(self, entry: WriteEntry, read: ReadResult, placement: Placement, now: Now) -> list[Effect]:
         """Write a tombstone over the versions that were read.
 
         A first attempt leaves an absent key alone. A retry always writes its tombstone, which stops a delayed earlier
         attempt from deleting a later value.
         """
-        record, request = read.record, operation.request
-        if not record.siblings and not operation.again:
-            return [answer(operation.origin, Done(request, b"", changed=False))]
-        held = written_by(record, request)
-        operation.changed = held is not None or bool(shown(record, self._clock.wall_ms, lww=operation.lww))
-        if held is not None:
-            context = context_after(record, held, NOTHING_SEEN, request)
-            return self._settle(operation, record, context, read.round, placement, now)
+        record = read.record
+        if not record.siblings and not entry.is_retry:
+            return [answer(entry.origin, Done(entry.request, b"", changed=False))]
+        if attempt := records.written_by(record, entry.request):
+            entry.context = context_after(record, attempt, NOTHING_SEEN, entry.request)
+            return self._write_back(entry, record, read.round, placement, now)
+        entry.changed = not entry.bucket_type.is_dead(record, self._clock.wall_ms)
         # Expired values, and values that the last write hides, still need a tombstone.
-        if is_deleted(record) and not operation.again:
-            return self._settle(operation, record, record.clock, read.round, placement, now)
-        covering = carrying(tombstone, record.siblings)
-        return self._writes.begin(operation, covering, record.clock, placement, now)
+        if records.is_deleted(record) and not entry.is_retry:
+            entry.context = record.clock
+            return self._write_back(entry, record, read.round, placement, now)
+        entry.draft = records.carrying(entry.draft, record.siblings)
+        return self._writes.begin(entry, record.clock, placement, now)
 
     def _touch(
-        self, operation: Write, message: Touch, seen: Clock | None, rules: Bucket, placement: Placement, now: Now
+        self, entry: WriteEntry, message: Touch, seen: Clock | None, bucket: Bucket, placement: Placement, now: Now
     ) -> list[Effect]:
         """Read from R replicas and extend the TTL on W. The siblings keep their dots, so contexts remain valid."""
+        self._counters["touches"] += 1
         if self._replica.store.room != "enough":
-            return turned_down(operation, Refused(message.request, NEARLY_FULL, retry=True))
-        if message.ttl_ms < 0 and not rules.expiry_ms:
-            return turned_down(operation, Refused(message.request, NO_EXPIRY))
-        operation.want(quorum_of(message.w or rules.w, rules.pw))
-        operation.prolongs = True
-        then = partial(self._prolong, operation, self._expires_ms(message, rules), seen)
-        return self._read_first(operation, max(message.r or rules.r, rules.pr), then, placement, now)
+            return entry.reject(Refused(message.request, NEARLY_FULL, retry=True))
+        if message.ttl_ms < 0 and not bucket.expiry_ms:
+            return entry.reject(Refused(message.request, NO_EXPIRY))
+        entry.is_touch = True
+        continuation = partial(self._extend_ttl, entry, self._expires_ms(message, bucket), seen)
+        return self._read_first(entry, max(message.r or bucket.r, bucket.pr), continuation, placement, now)
 
-    def _prolong(
-        self,
-        operation: Write,
-        expires_ms: int,
-        seen: Clock | None,
-        read: ReadResult,
-        placement: Placement,
-        now: Now,
+    def _extend_ttl(
+        self, entry: WriteEntry, expires_ms: int, seen: Clock | None, read: ReadResult, placement: Placement, now: Now
     ) -> list[Effect]:
         """Extend the TTL of the values read. Skip later writes, and values that may have expired on any node."""
         record, wall_ms = read.record, self._clock.wall_ms + self._clock.skew_ms
-        is_other = seen is not None and not all(covers(seen, sibling.dot) for sibling in record.siblings)
-        if is_other or not shown(record, wall_ms, lww=operation.lww):
-            return [answer(operation.origin, Done(operation.request, b"", changed=False))]
-        held = self._replica.load(operation.key).record
-        operation.changed = all(covers(record.clock, sibling.dot) for sibling in held.siblings)
-        longer = prolonged(record, expires_ms, wall_ms, lww=operation.lww)
-        return self._settle(operation, longer, NOTHING_SEEN, read.round, placement, now)
+        has_changed = seen is not None and not all(covers(seen, sibling.dot) for sibling in record.siblings)
+        if has_changed or entry.bucket_type.is_dead(record, wall_ms):
+            return [answer(entry.origin, Done(entry.request, b"", changed=False))]
+        local = self._replica.load(entry.key).record
+        entry.changed = all(covers(record.clock, sibling.dot) for sibling in local.siblings)
+        extended = records.extend_ttl(record, entry.bucket_type.candidates(record), expires_ms, wall_ms)
+        return self._write_back(entry, extended, read.round, placement, now)
 
-    def _expires_ms(self, message: Put | Touch, rules: Bucket) -> int:
+    def _expires_ms(self, message: Put | Touch, bucket: Bucket) -> int:
         """Return the wall time at which the value expires, or 0 if it never does."""
-        ttl_ms = rules.expiry_ms if message.ttl_ms < 0 else message.ttl_ms
+        ttl_ms = bucket.expiry_ms if message.ttl_ms < 0 else message.ttl_ms
         return self._clock.latest_wall_ms + ttl_ms if ttl_ms else 0
 
-    def _read_first(self, operation: Write, r: int, then: Then, placement: Placement, now: Now) -> list[Effect]:
-        """Read the key and call `then`. Only settled owners count, so that no acknowledged write is missed."""
-        read = Read(operation.origin, operation.request, operation.key, operation.due_ms)
-        read.then, read.unsure = then, operation.unsure
-        return self._reads.begin(read, Quorum(r, r), self._replica.own_answer(operation.key, placement), placement, now)
+    def _read_first(
+        self, write: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Read the key before a write. Only settled owners count, so that no acknowledged write is missed."""
+        read = ReadEntry(write.origin, write.request, write.key, write.deadline_at_ms, Quorum(r, r), write.bucket_type)
+        read.continuation, read.may_be_stored = continuation, write.may_be_stored
+        return self._reads.begin(read, placement, now)
 
-    def _settle(
-        self, operation: Write, record: Record, context: Clock, round: int, placement: Placement, now: Now
+    def _write_back(
+        self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now
     ) -> list[Effect]:
         """Replicate a record that was read to W replicas, unless a tombstone may have been reaped since the read."""
-        if self._replica.partitions.of(operation.key).is_straggler(round):
-            reason = "what was read is out of date by now: ask again"
-            return turned_down(operation, Refused(operation.request, reason, retry=True))
-        operation.context = context
-        return self._writes.settle(operation, record, round, placement, now)
+        if self._replica.partitions.of(entry.key).is_straggler(round):
+            return entry.reject(Refused(entry.request, STALE_READ, retry=True))
+        return self._writes.write_back(entry, record, round, placement, now)
 
 
-def _seen(message: WriteRequest, key: bytes) -> Clock | Refused | None:
-    """Decode the request's context. Return None for a first attempt without one, which supersedes the local copy."""
-    if not message.context:
-        return None if message.attempt == 1 else NOTHING_SEEN
-    try:
-        return decode_context(message.context, key)
-    except Malformed as error:
-        return Refused(message.request, str(error))
+def is_satisfied(
+    condition: str, record: Record, seen: Clock, draft: Sibling, wall_ms: int, bucket_type: BucketType
+) -> bool:
+    """Return True if a put's condition holds for the record merged from R replicas.
+
+    *absent* requires that no value is visible. *unchanged* requires that `seen` covers every sibling, and fails if the
+    record that the writer saw has been reaped. Both fail for a delayed attempt whose client has written again since.
+    The check is optimistic: two concurrent puts may both pass.
+    """
+    if any(records.is_later(old, draft) for old in record.siblings):
+        return False
+    if condition == "absent":
+        return bucket_type.is_dead(record, wall_ms)
+    if record == EMPTY:
+        return seen == NOTHING_SEEN
+    return all(covers(seen, old.dot) for old in record.siblings)

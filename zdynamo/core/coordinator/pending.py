@@ -8,8 +8,6 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any, Protocol, TypeVar
 
-from msgspec import Struct
-
 from zdynamo.core.congestion import LARGE_BYTES, Congestion
 from zdynamo.core.events import Effect, Now, Reply, Send
 from zdynamo.core.ring.placement import Placement
@@ -17,7 +15,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.client import Explained, KeysListed, OutcomeUnknown
+from zdynamo.protocol.client import Explained, KeysListed
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, Forwarded
 
@@ -25,34 +23,22 @@ Origin = bytes | tuple[NodeId, int]  # A client connection, or a forwarding peer
 LocalAnswer = KeysListed | Explained  # Responses to requests that are never forwarded.
 
 
-class Quorum(Struct, frozen=True):
-    """The number of replica responses that a request requires."""
-
-    needed: int
-    primary: int = 0  # How many must come from owners. If nonzero for a read, all must come from settled owners.
-
-
-def quorum_of(needed: int, primary: int) -> Quorum:
-    """Return a quorum in which `needed` is at least `primary`."""
-    return Quorum(needed if needed > primary else primary, primary)
-
-
 class Handler(Protocol):
     """The callbacks of the component that coordinates one kind of operation."""
 
     def on_response(
-        self, replica: NodeId, message: Any, operation: Any, placement: Placement, now: Now
+        self, replica: NodeId, message: Any, operation: Any, /, placement: Placement, now: Now
     ) -> list[Effect]:
         """Handle a peer's response, which has the type `Operation.answer_type`."""
         ...
 
     def on_failure(
-        self, replica: NodeId, operation: Any, placement: Placement, now: Now, *, gone: bool = False
+        self, replica: NodeId, operation: Any, /, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
         """Handle a replica's failure. `gone` means that it is unreachable or unwritable, so a fallback may be used."""
         ...
 
-    def on_timeout(self, operation: Any, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, operation: Any, /, placement: Placement, now: Now) -> list[Effect]:
         """Handle an operation whose `due_ms` has passed."""
         ...
 
@@ -71,32 +57,27 @@ class Operation:
     deadline_at_ms = NEVER  # The deadline of the client's request, if there is one.
     is_outdated = False  # A replica has refused the operation because it has a newer layout.
     answered = False  # No client is waiting for a response.
-    needed = 0
-    got = 0
-    serves = 1  # The number of client requests in the operation.
+    requester: tuple[Origin, bytes] | None = None  # The origin and ID of its only client request, for tracing.
+    requests = 1  # The number of client requests in the operation.
 
-    def __init__(self, asked: Iterable[NodeId] = ()) -> None:
-        self.waiting = set(asked)  # Peers that have not responded yet.
+    def __init__(self, peers: Iterable[NodeId] = ()) -> None:
+        self.waiting = set(peers)  # Peers that have not responded yet.
 
-
-class DataOperation(Operation):
-    """An operation started by a client's get, put, delete or touch."""
-
-    origin: Origin
-    request: bytes  # The client's request ID.
-    unsure = False  # An earlier attempt may have been stored.
+    def needs_restart(self, placement: Placement) -> bool:
+        """Return True if the key moves in this layout, or a replica has refused the operation for a stale layout."""
+        return self.is_outdated or placement.fences[partition_of_storage_key(self.key)] == placement.layout
 
 
-def drop_old_copies(answers: dict[NodeId, Any]) -> int:
+def drop_stale_replicas(responses: dict[NodeId, Any]) -> int:
     """Remove the responses whose `round` is more than one behind the newest, and return their number.
 
     Those replicas missed a whole reaping round, so they may return values whose tombstones have been reaped.
     """
-    newest = max(answer.round for answer in answers.values())
-    old = [node for node, answer in answers.items() if answer.round + 1 < newest]
-    for node in old:
-        del answers[node]
-    return len(old)
+    newest = max(response.round for response in responses.values())
+    stale = [node for node, response in responses.items() if response.round + 1 < newest]
+    for node in stale:
+        del responses[node]
+    return len(stale)
 
 
 def answer(origin: Origin, message: DataAnswer | LocalAnswer) -> Effect:
@@ -106,12 +87,6 @@ def answer(origin: Origin, message: DataAnswer | LocalAnswer) -> Effect:
     peer, number = origin
     assert not isinstance(message, LocalAnswer)
     return Send(peer, Forwarded(number, message))
-
-
-def turned_down(operation: DataOperation, refusal: DataAnswer) -> list[Effect]:
-    """Respond with `refusal`, or with `OutcomeUnknown` if an earlier attempt may have been stored."""
-    unknown = OutcomeUnknown(operation.request, operation.needed, 0)
-    return [answer(operation.origin, unknown if operation.unsure else refusal)]
 
 
 Kind = TypeVar("Kind", bound=Operation)
@@ -139,9 +114,9 @@ class Pending:
         self.bytes_to: defaultdict[NodeId, int] = defaultdict(int)
 
     def asked_by(self, number: int) -> tuple[Origin, bytes] | None:
-        """Return an operation's origin and client request ID, or None if it has completed or is no `DataOperation`."""
+        """Return an operation's origin and client request ID, or None if it has completed or has none."""
         operation = self._operations.get(number)
-        return (operation.origin, operation.request) if isinstance(operation, DataOperation) else None
+        return operation.requester if operation else None
 
     def add(self, operation: Operation, handler: Handler) -> None:
         """Assign a number to an operation and start tracking it."""
@@ -149,29 +124,21 @@ class Pending:
         operation.number, operation.handler = self._number, handler
         self._operations[self._number] = operation
         operation.began_ms = self.now_ms - self.waited_ms
-        self.unanswered += operation.serves
+        self.unanswered += operation.requests
         size = operation.size
         if size:
             self.bytes_in_flight += size
             for peer in operation.waiting:
                 self.bytes_to[peer] += size
         if operation.due_ms < self._timer.due_ms:
-            self.postpone(operation)
-        if operation.serves > 1:
-            self._number += operation.serves  # Reserve a number for each batch member, in case it is detached.
+            self.reschedule(operation, operation.due_ms)
+        if operation.requests > 1:
+            self._number += operation.requests  # Reserve a number for each entry, in case it is split off.
 
-    def expect(self, requests: int, size: int) -> None:
-        """Count requests and bytes against the limits outside of `add`. Negative values release them."""
-        self.unanswered += requests
-        self.bytes_in_flight += size
-
-    def part(self, group: Operation, place: int, operation: Operation, handler: Handler) -> None:
-        """Track an operation detached from a batch, under the number reserved for it."""
-        group.serves -= 1
-        group.size -= operation.size
-        operation.number, operation.handler, operation.began_ms = group.number + 1 + place, handler, group.began_ms
-        operation.due_ms, operation.answered, operation.is_outdated = group.due_ms, group.answered, group.is_outdated
-        self._operations[operation.number] = operation
+    def add_part(self, part: Operation, handler: Handler) -> None:
+        """Track an entry that was split off a batch. It already has a number and counts against the limits."""
+        part.handler = handler
+        self._operations[part.number] = part
 
     def on_response(self, replica: NodeId, message: Any, placement: Placement, now: Now) -> list[Effect]:
         """Pass a response to its operation's handler. Ignore it if the operation is gone or expects another type."""
@@ -180,60 +147,50 @@ class Pending:
             return []
         return operation.handler.on_response(replica, message, operation, placement, now)
 
-    def asked(self, operation: Operation, peer: NodeId) -> None:
+    def wait_for(self, operation: Operation, peer: NodeId) -> None:
         """Record that the operation was sent to an additional peer."""
         operation.waiting.add(peer)
         self.bytes_to[peer] += operation.size
 
-    def postpone(self, operation: Operation) -> None:
-        """Update the timer after a change to the operation's `due_ms`."""
-        self._timer.by(max(operation.due_ms, self._scanned_ms + SCAN_MS))
+    def reschedule(self, operation: Operation, due_ms: int) -> None:
+        """Set the time of an operation's next timeout."""
+        operation.due_ms = due_ms
+        self._timer.by(max(due_ms, self._scanned_ms + SCAN_MS))
 
     def is_full(self, limits: NodeLimits) -> bool:
         """Return True if the node has reached its limit on requests or bytes in flight."""
         return self.unanswered >= limits.requests_max or self.bytes_in_flight >= limits.in_flight_bytes_max
 
-    def waits(self, operation: Operation, until_ms: int, deadline_at_ms: int) -> bool:
+    def wait_until(self, operation: Operation, until_ms: int) -> bool:
         """Reschedule an operation, and return True if `until_ms` is in the future.
 
         In that case the operation is due at `until_ms`, capped at its deadline. Otherwise it is due at its deadline.
         """
-        waits = self.now_ms < until_ms
-        operation.due_ms = until_ms if waits and until_ms < deadline_at_ms else deadline_at_ms
-        self.postpone(operation)
-        return waits
+        is_future = self.now_ms < until_ms
+        self.reschedule(operation, min(until_ms if is_future else NEVER, operation.deadline_at_ms))
+        return is_future
 
-    def counted(self, operation: Operation, peer: NodeId) -> bool:
-        """Count a peer's acknowledgement. Return False if the operation was not waiting for the peer."""
+    def stop_waiting(self, operation: Operation, peer: NodeId) -> bool:
+        """Stop waiting for a peer, or return False if it was not awaited. The last peer ends an answered operation."""
         if peer not in operation.waiting:
             return False
         operation.waiting.remove(peer)
-        operation.got += 1
         self.bytes_to[peer] -= operation.size
+        if operation.answered and not operation.waiting:
+            self._operations.pop(operation.number, None)
         return True
 
-    def gave_up(self, operation: Operation, peer: NodeId) -> None:
-        """Stop waiting for a peer, and subtract the operation's bytes from the peer's backlog."""
-        if peer in operation.waiting:
-            operation.waiting.remove(peer)
-            self.bytes_to[peer] -= operation.size
-
-    def succeeded(self, operation: Operation) -> None:
+    def mark_succeeded(self, operation: Operation) -> None:
         """Mark a successful operation as answered and report its latency to the throttle. Call once."""
-        self._throttle.answered(self.now_ms - operation.began_ms, self.now_ms, operation.serves)
+        self._throttle.answered(self.now_ms - operation.began_ms, self.now_ms, operation.requests)
         self.mark_answered(operation)
 
     def mark_answered(self, operation: Operation) -> None:
         """Release an operation's share of the admission limits, and forget it if no peer is pending. Call once."""
         operation.answered = True
-        self.unanswered -= operation.serves
+        self.unanswered -= operation.requests
         self.bytes_in_flight -= operation.size
         if not operation.waiting:
-            self._operations.pop(operation.number, None)
-
-    def forget_if_over(self, operation: Operation) -> None:
-        """Forget an answered operation that has no pending peers."""
-        if operation.answered and not operation.waiting:
             self._operations.pop(operation.number, None)
 
     def drop(self, operation: Operation) -> None:
@@ -244,17 +201,8 @@ class Pending:
         for peer in operation.waiting:
             self.bytes_to[peer] -= operation.size
 
-    def of_kind(self, kind: type[Kind]) -> list[Kind]:
-        return [operation for operation in self._operations.values() if isinstance(operation, kind)]
-
-    def outdated(self, kind: type[Kind], placement: Placement) -> list[Kind]:
-        """Return the unanswered operations whose keys move in this layout, or that were refused for a stale layout."""
-        return [
-            operation
-            for operation in self.of_kind(kind)
-            if not operation.answered
-            and (operation.is_outdated or placement.fences[partition_of_storage_key(operation.key)] == placement.layout)
-        ]
+    def unanswered_of(self, kind: type[Kind]) -> list[Kind]:
+        return [each for each in self._operations.values() if isinstance(each, kind) and not each.answered]
 
     def waiting_for(self, peer: NodeId) -> list[Operation]:
         return [operation for operation in self._operations.values() if peer in operation.waiting]

@@ -21,7 +21,7 @@ class WriteTargets(Struct, frozen=True):
     owners: list[NodeId]
     hints: dict[NodeId, tuple[NodeId, ...]]  # The owners for which each fallback stores hints.
     own_hints: tuple[NodeId, ...]  # The owners for which the coordinator stores hints.
-    behind: bool  # Some owners were skipped because their backlog is full.
+    is_backlogged: bool  # Some owners were skipped because their backlog is full.
 
 
 class PreferenceList:
@@ -35,46 +35,46 @@ class PreferenceList:
 
     def write_targets(self, key: bytes, placement: Placement) -> WriteTargets:
         """Return the owners and fallbacks that should receive a write of a storage key."""
-        number, most, bytes_to, lost = partition_of_storage_key(key), self._peer_bytes_max, self._bytes_to, self._lost
+        number, limit, bytes_to, lost = partition_of_storage_key(key), self._peer_bytes_max, self._bytes_to, self._lost
         owners, up = placement.writers[number], placement.writers_up[number]
-        owning = placement.me in owners
-        reached = [owner for owner in up if owner not in lost]
-        asked = [owner for owner in reached if bytes_to[owner] < most]
-        if owning and len(reached) + 1 == len(owners):
-            return WriteTargets(asked, {}, (), len(asked) < len(reached))
-        missing = [owner for owner in owners if owner != placement.me and owner not in reached]
-        fallbacks = [node for node in placement.fallbacks_of(key) if node not in lost and bytes_to[node] < most]
-        if owning and not fallbacks:
-            asked += [owner for owner in up if owner in lost and bytes_to[owner] < most]  # They may reconnect soon.
-            return WriteTargets(asked, {}, tuple(owner for owner in missing if owner not in up), len(asked) < len(up))
+        is_owner = placement.me in owners
+        reachable = [owner for owner in up if owner not in lost]
+        chosen = [owner for owner in reachable if bytes_to[owner] < limit]
+        if is_owner and len(reachable) + 1 == len(owners):
+            return WriteTargets(chosen, {}, (), len(chosen) < len(reachable))
+        missing = [owner for owner in owners if owner != placement.me and owner not in reachable]
+        fallbacks = [node for node in placement.fallbacks_of(key) if node not in lost and bytes_to[node] < limit]
+        if is_owner and not fallbacks:
+            chosen += [owner for owner in up if owner in lost and bytes_to[owner] < limit]  # They may reconnect soon.
+            return WriteTargets(chosen, {}, tuple(owner for owner in missing if owner not in up), len(chosen) < len(up))
         if not missing:  # All owners are up, but none responded to the forwarded request.
-            return WriteTargets(asked, {}, owners, len(asked) < len(reached))
-        hints = _shared_out(missing, fallbacks if owning else [placement.me, *fallbacks])
+            return WriteTargets(chosen, {}, owners, len(chosen) < len(reachable))
+        hints = _assign_hints(missing, fallbacks if is_owner else [placement.me, *fallbacks])
         own_hints = hints.pop(placement.me, ())
-        return WriteTargets(asked, hints, own_hints, len(asked) < len(reached))
+        return WriteTargets(chosen, hints, own_hints, len(chosen) < len(reachable))
 
     def read_targets(self, key: bytes, placement: Placement) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
         """Return the other reachable owners of a storage key, and a fallback for each unavailable owner."""
         number = partition_of_storage_key(key)
         owners, up, lost = placement.readers[number], placement.readers_up[number], self._lost
-        reached = tuple(owner for owner in up if owner not in lost)
-        missing = len(owners) - (placement.me in owners) - len(reached)
+        reachable = tuple(owner for owner in up if owner not in lost)
+        missing = len(owners) - (placement.me in owners) - len(reachable)
         if not missing:
-            return reached, ()
+            return reachable, ()
         fallbacks = tuple(node for node in placement.fallbacks_of(key) if node not in lost)[:missing]
-        return reached if fallbacks else up, fallbacks
+        return reachable if fallbacks else up, fallbacks
 
-    def next_fallback(self, key: bytes, placement: Placement, asked: Container[NodeId]) -> NodeId | None:
-        """Return the first reachable fallback that has capacity and is not in `asked`, or None."""
+    def next_fallback(self, key: bytes, placement: Placement, chosen: Container[NodeId]) -> NodeId | None:
+        """Return the first reachable fallback that has capacity and is not in `chosen`, or None."""
         for node in placement.fallbacks_of(key):
-            if node not in asked and node not in self._lost and self._bytes_to[node] < self._peer_bytes_max:
+            if node not in chosen and node not in self._lost and self._bytes_to[node] < self._peer_bytes_max:
                 return node
         return None
 
 
-def _shared_out(missing: list[NodeId], holders: list[NodeId]) -> dict[NodeId, tuple[NodeId, ...]]:
+def _assign_hints(missing: list[NodeId], fallbacks: list[NodeId]) -> dict[NodeId, tuple[NodeId, ...]]:
     hints: dict[NodeId, tuple[NodeId, ...]] = {}
-    for place, owner in enumerate(missing):
-        node = holders[place % len(holders)]
+    for index, owner in enumerate(missing):
+        node = fallbacks[index % len(fallbacks)]
         hints[node] = (*hints.get(node, ()), owner)
     return hints

@@ -1,10 +1,10 @@
 """Read repair: send the merged record to the replicas that returned an outdated one (paper 4.4, 5).
 
-A dead record is not sent to replicas without a copy unless the read sets `everywhere`. They may have reaped it, and
+A dead record is not sent to replicas without a copy unless `spread_dead` is set. They may have reaped it, and
 tombstones would otherwise circulate indefinitely.
 """
 
-from typing import Protocol
+from collections.abc import Mapping
 
 from zdynamo.core.coordinator.pending import Operation, Pending
 from zdynamo.core.events import Effect, Now, Send
@@ -17,16 +17,7 @@ from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored,
 
 REPAIRS_MAX = 256  # Repairs in flight. Further ones are skipped, and the next read finds the difference again.
 REPAIR_BYTES_MAX = 16 * 2**20  # Bytes in flight. The last admitted repair may exceed the limit.
-WAIT = 10  # Read-repair timeout, as a multiple of `replica_timeout_ms`.
-
-
-class FinishedRead(Protocol):
-    """A read that has stopped waiting for replicas."""
-
-    key: bytes
-    record: Record  # The merge of all responses.
-    answers: dict[NodeId, ReplicaFetched]
-    everywhere: bool  # Also send a dead record to replicas without a copy.
+TIMEOUT_FACTOR = 10  # Read-repair timeout, as a multiple of `replica_timeout_ms`.
 
 
 class RecordRepair(Operation):
@@ -48,36 +39,44 @@ class ReadRepair:
         self._replica = replica
         self._counters = counters
         self._pending = pending
-        self._wait_ms = WAIT * limits.replica_timeout_ms
+        self._timeout_ms = TIMEOUT_FACTOR * limits.replica_timeout_ms
         self._in_flight = 0
         self._bytes_in_flight = 0
 
-    def begin(self, read: FinishedRead, placement: Placement, now: Now) -> list[Effect]:
+    def begin(
+        self,
+        key: bytes,
+        record: Record,
+        responses: Mapping[NodeId, ReplicaFetched],
+        placement: Placement,
+        now: Now,
+        *,
+        spread_dead: bool,
+    ) -> list[Effect]:
         """Send the merged record to the owners whose responses differ from it."""
-        if not read.record.siblings:
+        if not record.siblings:
             return []
-        key, answers, encoded = read.key, read.answers, encode_record(read.record)
-        writers = placement.writers_of(key)
-        with_nothing = read.everywhere or not self._replica.is_dead(key, read.record)
-        less = [
+        encoded, writers = encode_record(record), placement.writers_of(key)
+        includes_missing = spread_dead or not self._replica.is_dead(key, record)
+        outdated = [
             replica
-            for replica, answer in answers.items()
-            if replica in writers and answer.record != encoded and (answer.record or with_nothing)
+            for replica, response in responses.items()
+            if replica in writers and response.record != encoded and (response.record or includes_missing)
         ]
-        if not less:
+        if not outdated:
             return []
-        least = min(answer.round for answer in answers.values())
+        round = min(response.round for response in responses.values())
         if self._in_flight >= REPAIRS_MAX or self._bytes_in_flight >= REPAIR_BYTES_MAX:
-            self._counters["repairs.skipped"] += len(less)
+            self._counters["repairs.skipped"] += len(outdated)
             return []
-        if placement.me in less:
-            less.remove(placement.me)
-            mine = self._replica.merge(0, key, encoded, least)
-            if isinstance(mine, ReplicaRefused) and mine.reason != "disk":  # Peers would refuse it too.
-                self._counters["repairs.skipped"] += len(less) + 1
+        if placement.me in outdated:
+            outdated.remove(placement.me)
+            local = self._replica.merge(0, key, encoded, round)
+            if isinstance(local, ReplicaRefused) and local.reason != "disk":  # Peers would refuse it too.
+                self._counters["repairs.skipped"] += len(outdated) + 1
                 return []
-            self._counters["repairs.skipped" if isinstance(mine, ReplicaRefused) else "repairs.sent"] += 1
-        return self._send(key, encoded, least, less, placement, now) if less else []
+            self._counters["repairs.skipped" if isinstance(local, ReplicaRefused) else "repairs.sent"] += 1
+        return self._send(key, encoded, round, outdated, placement, now) if outdated else []
 
     def on_response(
         self, replica: NodeId, message: ReplicaStored, operation: RecordRepair, placement: Placement, now: Now
@@ -88,7 +87,7 @@ class ReadRepair:
         self, replica: NodeId, operation: RecordRepair, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
         """Stop waiting for a replica. A failed repair is left to the next read."""
-        self._pending.gave_up(operation, replica)
+        self._pending.stop_waiting(operation, replica)
         return [] if operation.waiting else self.on_timeout(operation, placement, now)
 
     def on_timeout(self, operation: RecordRepair, placement: Placement, now: Now) -> list[Effect]:
@@ -99,13 +98,13 @@ class ReadRepair:
         return []
 
     def _send(
-        self, key: bytes, encoded: bytes, least: int, to: list[NodeId], placement: Placement, now: Now
+        self, key: bytes, encoded: bytes, round: int, to: list[NodeId], placement: Placement, now: Now
     ) -> list[Effect]:
-        operation = RecordRepair(now.monotonic_ms + self._wait_ms, len(encoded), to)
+        operation = RecordRepair(now.monotonic_ms + self._timeout_ms, len(encoded), to)
         self._pending.add(operation, self)
         self._pending.mark_answered(operation)
         self._in_flight += 1
         self._bytes_in_flight += operation.bytes
         self._counters["repairs.sent"] += len(to)
-        message = StoreReplica(operation.number, self._wait_ms, placement.layout, least, key, encoded)
+        message = StoreReplica(operation.number, self._timeout_ms, placement.layout, round, key, encoded)
         return [Send(replica, message) for replica in to]

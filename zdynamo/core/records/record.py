@@ -15,7 +15,6 @@ Siblings written by different attempts of one client request are *twins*. Reader
 from collections.abc import Iterable
 from itertools import pairwise
 from operator import attrgetter
-from typing import Literal
 
 import msgspec
 import xxhash
@@ -216,27 +215,6 @@ def is_later(one: Sibling, other: Sibling) -> bool:
     return one.request > other.request and one.request[:CLIENT_BYTES] == other.request[:CLIENT_BYTES]
 
 
-def shown(record: Record, wall_ms: int, *, lww: bool = False) -> list[Sibling]:
-    """Return the siblings that a reader sees: one per client request, without tombstones and expired values.
-
-    With `lww`, only the last written sibling is considered, so the result is empty if that is deleted or expired.
-    """
-    siblings = deciding(record, lww=lww)
-    if len(siblings) == 1:
-        return [] if has_ended(siblings[0], wall_ms) else [siblings[0]]
-    by_request: dict[bytes, Sibling] = {}
-    for sibling in siblings:
-        if not has_ended(sibling, wall_ms):
-            by_request.setdefault(sibling.request, sibling)
-    return list(by_request.values())
-
-
-def deciding(record: Record, *, lww: bool) -> tuple[Sibling, ...]:
-    """Return the siblings that decide whether the key has a value: all current ones, or with `lww` the last written."""
-    siblings = current(record)
-    return (last_written(record),) if lww and len(siblings) > 1 else siblings
-
-
 def has_ended(sibling: Sibling, wall_ms: int) -> bool:
     """Return True if the sibling is a tombstone or has expired by that time."""
     return sibling.tombstone or 0 < sibling.expires_ms <= wall_ms
@@ -257,9 +235,9 @@ def strip_expired(record: Record, wall_ms: int) -> Record:
     return Record(record.clock, tuple(strip(each) if has_ended(each, wall_ms) else each for each in record.siblings))
 
 
-def prolonged(record: Record, expires_ms: int, wall_ms: int, *, lww: bool) -> Record:
-    """Return the record with the values visible at `wall_ms` expiring no sooner than `expires_ms` (0 means never)."""
-    alive = {sibling.dot for sibling in deciding(record, lww=lww) if not has_ended(sibling, wall_ms)}
+def extend_ttl(record: Record, candidates: Iterable[Sibling], expires_ms: int, wall_ms: int) -> Record:
+    """Return the record with the candidates alive at `wall_ms` expiring no sooner than `expires_ms` (0 is never)."""
+    alive = {sibling.dot for sibling in candidates if not has_ended(sibling, wall_ms)}
     siblings = [
         _longest(sibling, msgspec.structs.replace(sibling, expires_ms=expires_ms)) if sibling.dot in alive else sibling
         for sibling in record.siblings
@@ -329,22 +307,3 @@ def _check_canonical(record: Record) -> None:
 
 def _by_time(sibling: Sibling) -> tuple[int, Dot]:
     return sibling.time, sibling.dot
-
-
-Condition = Literal["", "absent", "unchanged"]
-
-
-def holds(condition: Condition, record: Record, seen: Clock, sibling: Sibling, wall_ms: int, *, lww: bool) -> bool:
-    """Return True if a put's condition holds for the record merged from R replicas.
-
-    *absent* requires that no value is visible. *unchanged* requires that `seen` covers every sibling, and fails if the
-    record that the writer saw has been reaped. Both fail for a delayed attempt whose client has written again since.
-    The check is optimistic: two concurrent puts may both pass.
-    """
-    if any(is_later(old, sibling) for old in record.siblings):
-        return False
-    if condition == "absent":
-        return not shown(record, wall_ms, lww=lww)
-    if record == EMPTY:
-        return seen == NOTHING_SEEN
-    return all(covers(seen, old.dot) for old in record.siblings)

@@ -11,6 +11,7 @@ from zdynamo.keyspace import is_storage_key, looks_like_storage_key
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import (
     BatchedKey,
+    BatchedRecord,
     FetchReplica,
     FetchReplicas,
     ReplayHint,
@@ -23,6 +24,7 @@ from zdynamo.protocol.peer import (
     StoreReplicas,
 )
 
+OwnedRecord = StoreReplica | ReplayHint | BatchedRecord
 HeardRound = Callable[[NodeId, int, int, Placement], list[Effect]]  # Reports a peer's reaping round of a partition.
 
 
@@ -38,52 +40,37 @@ class ReplicaHandlers:
         self._heard_round = heard_round
 
     def store(self, sender: NodeId, message: StoreReplica | ReplayHint, placement: Placement, now: Now) -> list[Effect]:
-        """Store a record as an owner. A non-owner refuses, because a record without a hint would never be removed."""
-        key = message.key
-        if not is_storage_key(key, placement.partitions):
-            return [Send(sender, ReplicaRefused(message.request, "malformed"))]
-        partition = self._replica.partitions[key[0] << 8 | key[1]]
-        if not partition.owned:
-            return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
-        if message.round > partition.round + 1:
-            noted = self._heard_round(sender, partition.number, message.round, placement)
-            return noted + self._answer(sender, message, placement)
-        return self._answer(sender, message, placement)
+        effects: list[Effect] = []
+        response = self._store_entry(sender, message.request, message, placement, effects)
+        return [*effects, Send(sender, response)]
 
     def store_all(self, sender: NodeId, message: StoreReplicas, placement: Placement, now: Now) -> list[Effect]:
         """Store a batch of records. Any result other than a plain acknowledgement gets an individual response."""
-        partitions, merge = self._replica.partitions, self._replica.merge
-        apart = []
-        for place, one in enumerate(message.group):
-            key = one.key
-            if is_storage_key(key, placement.partitions):
-                partition = partitions[key[0] << 8 | key[1]]
-                if partition.owned and one.round <= partition.round + 1:
-                    answer = merge(message.request, key, one.record, one.round)
-                    if type(answer) is ReplicaStored and not answer.beyond:
-                        continue
-            apart.append(place)
-        effects: list[Effect] = [Send(sender, ReplicasAgreed(message.request, tuple(apart)))]
-        for place in apart:  # Merging is idempotent, so repeating it is safe.
-            effects += self.store(sender, message.alone(place), placement, now)
-        return effects
+        apart: list[int] = []
+        effects: list[Effect] = []
+        for index, entry in enumerate(message.group):
+            response = self._store_entry(sender, message.request + 1 + index, entry, placement, effects)
+            if type(response) is not ReplicaStored or response.beyond:
+                apart.append(index)
+                effects.append(Send(sender, response))
+        return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]
 
     def compare_all(self, sender: NodeId, message: FetchReplicas, placement: Placement, now: Now) -> list[Effect]:
         """Confirm the records that match the coordinator's, and respond to the others individually, as `fetch` does."""
         apart: list[int] = []
-        answers: list[Effect] = []
-        for place, one in enumerate(message.group):
-            held = self._fetched(message.request + 1 + place, one.key, one.known, placement)
-            if not _agrees(held, one):
-                apart.append(place)
-                answers += self._send_or_defer(sender, message.alone(place), held, now)
-        return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *answers]
+        effects: list[Effect] = []
+        for index, entry in enumerate(message.group):
+            response = self._read_entry(message.request + 1 + index, entry.key, entry.known, placement)
+            if not _agrees(response, entry):
+                apart.append(index)
+                effects += self._send_or_defer(sender, message.alone(index), response, now)
+        return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]
 
     def fetch(self, sender: NodeId, message: FetchReplica, placement: Placement, now: Now) -> list[Effect]:
-        held = self._fetched(message.request, message.key, message.known, placement)
-        if type(held) is ReplicaFetched and held.record:
-            return self._send_or_defer(sender, message, held, now)
-        return [Send(sender, held)]
+        response = self._read_entry(message.request, message.key, message.known, placement)
+        if type(response) is ReplicaFetched and response.record:
+            return self._send_or_defer(sender, message, response, now)
+        return [Send(sender, response)]
 
     def replay(self, sender: NodeId, message: ReplayHint, placement: Placement, now: Now) -> list[Effect]:
         """Store a replayed hint. Fsync even if the record was already here, because the sender then drops its hint."""
@@ -100,16 +87,40 @@ class ReplicaHandlers:
         writers = placement.writers[partition.number]
         others = [node for node in message.targets if node in writers and node != placement.me]
         targets = [node for node in others if hints.has_room(node, key)]
-        leaves = placement.view.me.status == "leaving"  # A leaving node could stop before the handoff.
-        if not partition.owned and not (targets and known and not leaves):
+        is_leaving = placement.view.me.status == "leaving"  # A leaving node could stop before the handoff.
+        if not partition.owned and not (targets and known and not is_leaving):
             self._counters["hints.refused"] += 1
             return [Send(sender, ReplicaRefused(message.request, "limit" if known else "recovering"))]
-        noted = self._heard_round(sender, partition.number, message.round, placement)
-        effects = self._answer(sender, message, placement)
-        if isinstance(effects[-1], Send) and isinstance(effects[-1].message, ReplicaStored):
+        effects = self._heard_round(sender, partition.number, message.round, placement)
+        response = self._replica.merge(message.request, key, message.record, message.round)
+        if isinstance(response, ReplicaRefused):
+            effects += self._report_refusal(sender, response, placement)
+        else:
             for target in targets:
                 hints.add(target, key, len(message.record))
-        return noted + effects
+        return [*effects, Send(sender, response)]
+
+    def _store_entry(
+        self, sender: NodeId, request: int, entry: OwnedRecord, placement: Placement, effects: list[Effect]
+    ) -> ReplicaStored | ReplicaRefused:
+        """Merge a record as an owner and return the response. Append any other effects to `effects`."""
+        if not is_storage_key(entry.key, placement.partitions):
+            return ReplicaRefused(request, "malformed")
+        partition = self._replica.partitions[entry.key[0] << 8 | entry.key[1]]
+        if not partition.owned:  # A record without a hint would never be removed from a non-owner.
+            return ReplicaRefused(request, "stale layout", layout=placement.layout)
+        if entry.round > partition.round + 1:
+            effects += self._heard_round(sender, partition.number, entry.round, placement)
+        response = self._replica.merge(request, entry.key, entry.record, entry.round)
+        if type(response) is ReplicaRefused:
+            effects += self._report_refusal(sender, response, placement)
+        return response
+
+    def _report_refusal(self, sender: NodeId, refusal: ReplicaRefused, placement: Placement) -> list[Effect]:
+        self._counters["replica.refused"] += 1
+        if refusal.reason == "disk":  # A full disk is logged once, not for each record.
+            return []
+        return [LogEvent("record.refused", {"peer": placement.name_of(sender), "reason": refusal.reason}, "warning")]
 
     def _send_or_defer(
         self, peer: NodeId, request: FetchReplica, response: ReplicaFetched | ReplicaRefused, now: Now
@@ -120,27 +131,16 @@ class ReplicaHandlers:
         self._deferred.add(peer, request, now)
         return []
 
-    def _fetched(self, request: int, key: bytes, known: int, placement: Placement) -> ReplicaFetched | ReplicaRefused:
+    def _read_entry(
+        self, request: int, key: bytes, known: int, placement: Placement
+    ) -> ReplicaFetched | ReplicaRefused:
         if not looks_like_storage_key(key, placement.partitions):
             return ReplicaRefused(request, "malformed")
         return self._replica.answer_read(request, key, known)
 
-    def _answer(
-        self, sender: NodeId, message: StoreReplica | StoreHint | ReplayHint, placement: Placement
-    ) -> list[Effect]:
-        """Merge the record into the local copy. The response is the last of the returned effects."""
-        answer = self._replica.merge(message.request, message.key, message.record, message.round)
-        if isinstance(answer, ReplicaStored):
-            return [Send(sender, answer)]
-        self._counters["replica.refused"] += 1
-        if answer.reason == "disk":  # A full disk is logged once, not for each record.
-            return [Send(sender, answer)]
-        fields: dict[str, object] = {"peer": placement.name_of(sender), "reason": answer.reason}
-        return [LogEvent("record.refused", fields, "warning"), Send(sender, answer)]
 
-
-def _agrees(held: ReplicaFetched | ReplicaRefused, asked: BatchedKey) -> bool:
+def _agrees(response: ReplicaFetched | ReplicaRefused, entry: BatchedKey) -> bool:
     """Return True if this replica is settled, in the same round, and has the same record or likewise none."""
-    if type(held) is not ReplicaFetched or not held.settled or held.round != asked.round:
+    if type(response) is not ReplicaFetched or not response.settled or response.round != entry.round:
         return False
-    return held.same or not (held.record or asked.known)
+    return response.same or not (response.record or entry.known)

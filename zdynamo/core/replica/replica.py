@@ -27,7 +27,7 @@ from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import TreeBuilder
 from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.replica.quarantine import Quarantine
-from zdynamo.core.replica.tombstones import Tombstones, is_dead
+from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
@@ -113,12 +113,12 @@ class Replica:
         """
         partition = self.partitions[key[0] << 8 | key[1]]
         settled = partition.state == "settled" and partition.owned
-        record = self.fetch(key)
+        record = (self._stored(key) or b"")[BIRTH_BYTES:]
         if known and digest_of(record) == known:
             return ReplicaFetched(request, settled, partition.round, b"", same=True)
         return ReplicaFetched(request, settled, partition.round, record)
 
-    def own_answer(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
+    def read_as_coordinator(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
         """Return the local response to a read coordinated here, or None if this node is no reader and has no hint."""
         partition = self.partitions[key[0] << 8 | key[1]]
         if partition.number in placement.read_here:
@@ -129,7 +129,7 @@ class Replica:
 
     def is_dead(self, key: bytes, record: Record, *, at_ms: int | None = None) -> bool:
         """Return True if a record has no visible value in its bucket at wall time `at_ms`, which defaults to now."""
-        return is_dead(record, self.clock.wall_ms if at_ms is None else at_ms, lww=self._buckets.is_lww(key))
+        return self._buckets.type_of_key(key).is_dead(record, self.clock.wall_ms if at_ms is None else at_ms)
 
     @property
     def keys(self) -> int:

@@ -15,7 +15,7 @@ last-write-wins, so hidden values reappear if the bucket is switched back to sib
 from collections.abc import Iterator
 
 from zdynamo.core.buckets.catalog import Buckets
-from zdynamo.core.records.record import Record, deciding, has_ended
+from zdynamo.core.records.record import Record
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
@@ -41,14 +41,14 @@ class Tombstones:
 
     def note(self, key: bytes, record: Record) -> None:
         """Stage an entry for a record that is being stored, if it is dead or will expire."""
-        due_ms = ends_ms(record, lww=self._buckets.is_lww(key))
+        due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
         if due_ms is not None:
             self._stage(key, due_ms)
 
     def found(self, key: bytes, record: Record) -> None:
-        """Index a record found by the Merkle tree scan, in case its bucket changed to `lww` after it was stored."""
-        if len(record.siblings) > 1 and self._buckets.is_lww(key):
-            due_ms = ends_ms(record, lww=True)
+        """Index a record found by the Merkle tree scan, in case its bucket's type changed after it was stored."""
+        if len(record.siblings) > 1:
+            due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
             if due_ms is not None and self._store.get(KEY + key) != due_ms.to_bytes(8, "big"):
                 self._stage(key, due_ms)
 
@@ -64,7 +64,7 @@ class Tombstones:
 
     def renew(self, key: bytes, record: Record) -> None:
         """Update or remove an entry to match the current record."""
-        if ends_ms(record, lww=self._buckets.is_lww(key)) is None:
+        if self._buckets.type_of_key(key).dead_at_ms(record) is None:
             self.forget(key)
         else:
             self.note(key, record)
@@ -79,27 +79,11 @@ class Tombstones:
             self.expiring[partition] = due_ms
 
     def entries(self, partition: int, after: bytes) -> Iterator[tuple[bytes, int]]:
-        """Iterate in order over a partition's (storage key, `ends_ms`) entries with keys greater than `after`."""
+        """Iterate in order over a partition's (storage key, `dead_at_ms`) entries with keys greater than `after`."""
         start = after + b"\0" if after else partition.to_bytes(PREFIX_BYTES, "big")
         return self.between(start, (partition + 1).to_bytes(PREFIX_BYTES, "big"))
 
     def between(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, int]]:
-        """Yield the (storage key, `ends_ms`) entries with start <= key < end, in order."""
+        """Yield the (storage key, `dead_at_ms`) entries with start <= key < end, in order."""
         for key, due in self._store.scan(KEY + start, KEY + end):
             yield key[len(KEY) :], int.from_bytes(due, "big")
-
-
-def ends_ms(record: Record, *, lww: bool) -> int | None:
-    """Return the wall time from which a record has no visible value: 0 if it is deleted, None if it never expires."""
-    ends = 0
-    for sibling in deciding(record, lww=lww):
-        if not sibling.tombstone:
-            if sibling.expires_ms <= 0:
-                return None
-            ends = max(ends, sibling.expires_ms)
-    return ends
-
-
-def is_dead(record: Record, wall_ms: int, *, lww: bool) -> bool:
-    """Return True if a record has no visible value from `wall_ms` on. `lww` is the setting of its bucket."""
-    return all(has_ended(sibling, wall_ms) for sibling in deciding(record, lww=lww))

@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable, Iterator
 from msgspec.structs import replace
 
 from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.get import HEALS_MAX, LINGERING_MAX
 from zdynamo.core.coordinator.read_repair import REPAIRS_MAX
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.record import Sibling, decode_record, shown, strip
+from zdynamo.core.records.record import Sibling, decode_record, strip
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.tombstones import KEY as INDEX
-from zdynamo.core.replica.tombstones import is_dead
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
@@ -251,11 +251,11 @@ def _certainly_past_ms(simulation: Simulation) -> int:
 def _dead_predicate(simulation: Simulation) -> Callable[[bytes, bytes], bool]:
     """Return a predicate that tests if a (storage key, record) pair has no visible value under its bucket settings."""
     wall_ms, buckets = _certainly_past_ms(simulation), Buckets(simulation.buckets, simulation.limits)
-    return lambda key, encoded: is_dead(decode_record(encoded), wall_ms, lww=buckets.is_lww(key))
+    return lambda key, encoded: buckets.type_of_key(key).is_dead(decode_record(encoded), wall_ms)
 
 
 def _values(encoded: bytes, wall_ms: int) -> tuple[bytes, ...]:
-    return tuple(sibling.value for sibling in shown(decode_record(encoded), wall_ms)) if encoded else ()
+    return tuple(sibling.value for sibling in SIBLINGS.visible(decode_record(encoded), wall_ms)) if encoded else ()
 
 
 assert OWN_KEYS > RECORDS_END

@@ -1,0 +1,49 @@
+"""Quorum counting for writes and reads."""
+
+import pytest
+
+from zdynamo.core.coordinator.quorum import ReadQuorum, WriteQuorum
+from zdynamo.protocol.peer import ReplicaFetched
+
+OWNERS = ("a", "b", "c")
+SETTLED, EMPTY_FALLBACK = ReplicaFetched(1, True, 0, b"record"), ReplicaFetched(1, False, 0, b"")
+
+
+@pytest.mark.parametrize(
+    ("stored", "hints", "copies"),
+    [
+        pytest.param("ab", {}, 2, id="owners"),
+        pytest.param("ad", {"d": "b"}, 2, id="a fallback"),
+        pytest.param("abd", {"d": "b"}, 2, id="an owner and its fallback"),
+        pytest.param("ad", {"d": "bc"}, 2, id="one fallback for two owners"),
+        pytest.param("a", {"a": "b"}, 1, id="a hint on an owner"),
+        pytest.param("de", {"d": "abc", "e": "a"}, 2, id="overlapping hints"),
+    ],
+)
+def test_each_node_counts_for_at_most_one_distinct_owner(stored: str, hints: dict[str, str], copies: int) -> None:
+    targets = {node: tuple(owners) for node, owners in hints.items()}
+
+    enough, short = (WriteQuorum(w, 0, (OWNERS,), tuple(stored), targets) for w in (copies, copies + 1))
+
+    assert (enough.copies, enough.is_reached(), short.is_reached()) == (copies, True, False)
+
+
+def test_only_owners_count_toward_pw() -> None:
+    quorum = WriteQuorum(2, 2, (OWNERS,), ("a", "d"), {"d": ("b",)})
+
+    assert (quorum.is_reached(), quorum.is_reached(assuming="c")) == (False, True)
+
+
+def test_a_moving_key_needs_a_quorum_of_the_old_and_of_the_new_owners() -> None:
+    quorum = WriteQuorum(2, 0, (OWNERS, ("a", "b", "d")), ("a",))
+
+    assert [quorum.is_reached(assuming=nodes) for nodes in ("c", "d", "cd", "b")] == [False, False, True, True]
+
+
+def test_an_empty_fallback_counts_only_with_a_value_and_without_a_pending_owner() -> None:
+    responses = {"a": SETTLED, "d": EMPTY_FALLBACK}
+
+    found, absent = (ReadQuorum(2, fallbacks=("d",), responses=responses, has_value=each) for each in (True, False))
+
+    assert (found.votes({"b"}), found.votes(set()), absent.votes(set())) == (1, 2, 1)
+    assert (absent.is_reachable({"b"}), absent.is_reachable(set())) == (True, False)

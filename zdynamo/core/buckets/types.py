@@ -1,0 +1,52 @@
+"""Bucket types, which define the value that a record's siblings represent.
+
+A type only interprets records. Merging and Merkle hashes never depend on it, because nodes may disagree on a bucket's
+settings for a while.
+"""
+
+from zdynamo.core.records.record import Record, Sibling, current, has_ended, last_written
+from zdynamo.protocol.cluster import Bucket
+
+
+class BucketType:
+    """The default type, in which readers receive all concurrent values."""
+
+    discards_conflicts = False  # If true, a sibling can hide concurrent ones, and a write supersedes them unread.
+
+    def candidates(self, record: Record) -> tuple[Sibling, ...]:
+        """Return the siblings that determine the key's value, including tombstones and expired values."""
+        return current(record) if len(record.siblings) > 1 else record.siblings
+
+    def visible(self, record: Record, wall_ms: int) -> list[Sibling]:
+        """Return the siblings that a reader sees: one per client request, without tombstones and expired values."""
+        by_request: dict[bytes, Sibling] = {}
+        for sibling in self.candidates(record):
+            if not has_ended(sibling, wall_ms):
+                by_request.setdefault(sibling.request, sibling)
+        return list(by_request.values())
+
+    def is_dead(self, record: Record, wall_ms: int) -> bool:
+        """Return True if the record has no visible value from `wall_ms` on."""
+        return not self.visible(record, wall_ms)
+
+    def dead_at_ms(self, record: Record) -> int | None:
+        """Return the wall time from which the record is dead: 0 if it is deleted, None if it never expires."""
+        expiries = [sibling.expires_ms for sibling in self.candidates(record) if not sibling.tombstone]
+        return None if expiries and min(expiries) <= 0 else max(expiries, default=0)
+
+
+class LastWriteWins(BucketType):
+    """Only the last written sibling counts. If that sibling is deleted or expired, the key is absent."""
+
+    discards_conflicts = True
+
+    def candidates(self, record: Record) -> tuple[Sibling, ...]:
+        return (last_written(record),) if len(record.siblings) > 1 else record.siblings
+
+
+SIBLINGS, LAST_WRITE_WINS = BucketType(), LastWriteWins()
+
+
+def type_of(bucket: Bucket) -> BucketType:
+    """Return a bucket's type. A bucket with a merge function stores siblings, which its clients merge."""
+    return LAST_WRITE_WINS if bucket.conflict == "lww" else SIBLINGS

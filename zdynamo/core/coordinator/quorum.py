@@ -1,0 +1,93 @@
+"""Quorum counting: which replica responses are enough for a write or a read (paper 4.5, 4.6).
+
+The trackers replace their containers instead of modifying them, so a shallow copy is independent of the original.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
+
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import ReplicaFetched
+
+Nodes = tuple[NodeId, ...]
+
+
+class Quorum(Struct, frozen=True):
+    """The number of replica responses that a request requires."""
+
+    needed: int
+    primary: int = 0  # How many must come from owners. If nonzero for a read, all must come from settled owners.
+
+
+def quorum_of(needed: int, primary: int) -> Quorum:
+    """Return a quorum in which `needed` is at least `primary`."""
+    return Quorum(needed if needed > primary else primary, primary)
+
+
+class WriteQuorum(Struct):
+    """Counts the owners that have a write or will receive it from a hint. An owner and its fallback count once."""
+
+    needed: int  # W, capped at the number of owners.
+    primary: int  # PW, the number of copies that must be on owners.
+    replica_sets: tuple[Nodes, ...]  # The owners. A moving key has an old and a new set, and each needs a quorum.
+    stored: Nodes  # The coordinator and the replicas that have acknowledged.
+    hints: Mapping[NodeId, Nodes] = {}  # The owners for which each node stores hints.
+
+    @property
+    def copies(self) -> int:
+        """The number of copies in the replica set that has the fewest."""
+        return min(self._count(self.stored, owners)[0] for owners in self.replica_sets)
+
+    def is_reached(self, *, assuming: Iterable[NodeId] = ()) -> bool:
+        """Return True if enough copies are stored, or would be if the nodes in `assuming` also acknowledged."""
+        nodes = (*self.stored, *assuming)
+        if not self.hints and len(self.replica_sets) == 1:  # The common case: every node is an owner.
+            return len(nodes) >= self.needed
+        for owners in self.replica_sets:
+            copies, on_owners = self._count(nodes, owners)
+            if copies < min(self.needed, len(owners)) or on_owners < min(self.primary, len(owners)):
+                return False
+        return True
+
+    def _count(self, nodes: Nodes, owners: Nodes) -> tuple[int, int]:
+        """Return how many of the owners these nodes represent, and how many of the nodes are owners."""
+        missing = set(owners).difference(nodes)
+        on_owners = len(owners) - len(missing)
+        # Each fallback represents one missing owner. Fallbacks with fewer targets choose first.
+        for targets in sorted((self.hints.get(node, ()) for node in nodes if node not in owners), key=len):
+            missing.discard(min(missing.intersection(targets), default=""))
+        return len(owners) - len(missing), on_owners
+
+
+class ReadQuorum(Struct):
+    """Counts the responses to a read.
+
+    *Absent* requires R owners that are settled for the partition, even if some responses contain a tombstone. A
+    recovering owner may have lost the last write, and a fallback may never have received it. An empty response from
+    either counts only if another replica returned a value and no owner is still within its timeout.
+    """
+
+    needed: int  # R, capped at the number of owners.
+    is_strict: bool = False  # Only settled owners count (PR > 0).
+    fallbacks: Nodes = ()  # The nodes queried in place of unavailable owners.
+    agreed: Nodes = ()  # The settled owners that have the coordinator's record.
+    responses: Mapping[NodeId, ReplicaFetched] = {}  # Replaces `agreed` after the first other response.
+    has_value: bool = False  # The merge of `responses` has a visible value.
+    has_timed_out: bool = False  # The owners have exceeded their replica timeout.
+
+    def votes(self, waiting: set[NodeId]) -> int:
+        """Return the number of responses that count while the replicas in `waiting` have not responded."""
+        if not self.responses:
+            return len(self.agreed)
+        if self.is_strict or not self.has_value:
+            return sum(response.settled for response in self.responses.values())
+        if self.has_timed_out or waiting.issubset(self.fallbacks):
+            return len(self.responses)
+        return sum(response.settled or bool(response.record) for response in self.responses.values())
+
+    def is_reachable(self, waiting: set[NodeId]) -> bool:
+        """Return True if the quorum can still be reached with responses from the replicas in `waiting`."""
+        if self.is_strict or not waiting:
+            return self.votes(waiting) + len(waiting.difference(self.fallbacks)) >= self.needed
+        return len(self.responses or self.agreed) + len(waiting) >= self.needed
