@@ -15,23 +15,25 @@ JOINING = layout_changing("abc", "abcd")  # d takes 12 partitions over
 LEAVING = layout_changing("abcd", "abc")  # a, b and c take 4 over each
 
 
-def snapshot_under(layout: Layout, *told: NodeDescription, down: str = "", **statuses: MemberStatus) -> ClusterSnapshot:
+def snapshot_under(
+    layout: Layout, *described: NodeDescription, down: str = "", **statuses: MemberStatus
+) -> ClusterSnapshot:
     """Return a snapshot of members a to d. A member without a description is unresponsive or down."""
     members = tuple(
         MemberView(member(name, status=statuses.get(name, "member")), "down" if name in down else "alive", 0.0)
         for name in "abcd"
         if statuses.get(name) != "removed"
     )
-    by_name = {node.name: node for node in told}
+    by_name = {node.name: node for node in described}
     answers = [by_name.get(each.record.name, "down" if each.state == "down" else "silent") for each in members]
     return snapshot_of(Topology(bytes(16), "c", "a", CONSTANTS, members, layout, 1, 0), answers)
 
 
 def node(name: str, layout: Layout, held: tuple[HintsHeld, ...] = (), **counters: int) -> NodeDescription:
     """Return the description of a node that has adopted this layout."""
-    told = description(name, held=held, **counters)
-    digests = replace(told.statistics.digests, layout=layout.digest)
-    return replace(told, statistics=replace(told.statistics, digests=digests))
+    described = description(name, held=held, **counters)
+    digests = replace(described.statistics.digests, layout=layout.digest)
+    return replace(described, statistics=replace(described.statistics, digests=digests))
 
 
 def progress_text(snapshot: ClusterSnapshot) -> str:

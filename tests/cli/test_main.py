@@ -259,7 +259,7 @@ def test_the_range_of_a_flag_is_that_of_its_setting(option: Any, section: str, k
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "message"),
     [
         (["put", "k", "v", "--context", ""], "omit --context to write unconditionally"),
         (["delete", "k", "--context", ""], "omit --context to delete unconditionally"),
@@ -267,11 +267,13 @@ def test_the_range_of_a_flag_is_that_of_its_setting(option: Any, section: str, k
     ],
     ids=str,
 )
-def test_an_empty_context_is_refused_since_it_may_be_an_empty_shell_variable(arguments: list[str], says: str) -> None:
+def test_an_empty_context_is_refused_since_it_may_be_an_empty_shell_variable(
+    arguments: list[str], message: str
+) -> None:
     done = run(*arguments, "--node", NOBODY, "--timeout-ms", "200")
 
     assert_one_line(done, 2)
-    assert says in done.stderr
+    assert message in done.stderr
 
 
 def closed(stream: int, *arguments: str) -> subprocess.CompletedProcess[str]:

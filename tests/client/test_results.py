@@ -65,11 +65,11 @@ def test_a_resolver_is_not_called_for_one_value(cluster):
 @pytest.fixture
 def module(monkeypatch):
     """Provide an importable module of merge functions."""
-    made = types.ModuleType("shop_merges")
-    made.longest = merge_function(lambda one, other: max(one, other, key=lambda text: (len(text), text)))
-    made.unmarked = lambda one, other: pytest.fail("called")
-    monkeypatch.setitem(sys.modules, "shop_merges", made)
-    return made
+    module = types.ModuleType("shop_merges")
+    module.longest = merge_function(lambda one, other: max(one, other, key=lambda text: (len(text), text)))
+    module.unmarked = lambda one, other: pytest.fail("called")
+    monkeypatch.setitem(sys.modules, "shop_merges", module)
+    return module
 
 
 def test_the_merge_function_of_the_bucket_merges_siblings(cluster, module):

@@ -68,10 +68,10 @@ def test_the_backup_unit_writes_to_a_writable_directory() -> None:
     parser.read_string((DEPLOY / "zdynamo-backup.service").read_text())
     _, verb, *arguments = shlex.split(parser["Service"]["ExecStart"])
 
-    made = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
+    parsed = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
 
-    assert str(made.params["folder"]) == parser["Service"]["ReadWritePaths"].removeprefix("-")
-    assert parser["Service"]["ExecStartPre"].endswith(f" {made.params['folder']}")
+    assert str(parsed.params["folder"]) == parser["Service"]["ReadWritePaths"].removeprefix("-")
+    assert parser["Service"]["ExecStartPre"].endswith(f" {parsed.params['folder']}")
 
 
 def test_the_unit_does_not_restart_a_node_with_invalid_settings(unit):
@@ -94,7 +94,7 @@ def variables_of(dockerfile: list[tuple[str, str]]) -> dict[str, str]:
 
 
 def test_the_image_copies_only_existing_unignored_files(dockerfile: list[tuple[str, str]]) -> None:
-    copied = [name for kind, said in dockerfile if kind == "COPY" for name in said.split()[:-1]]
+    copied = [name for kind, arguments in dockerfile if kind == "COPY" for name in arguments.split()[:-1]]
     kept = re.findall(r"^!(.+)$", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
 
     assert sorted(copied) == sorted(kept)
@@ -102,13 +102,13 @@ def test_the_image_copies_only_existing_unignored_files(dockerfile: list[tuple[s
 
 
 def test_the_image_runs_a_node_as_a_dedicated_user(dockerfile: list[tuple[str, str]]) -> None:
-    said = dict(dockerfile)
+    instructions = dict(dockerfile)
 
-    assert json.loads(said["ENTRYPOINT"]) == ["zdynamo"]
-    config = settings_of(variables_of(dockerfile), json.loads(said["CMD"]))
-    assert config.node.data == json.loads(f'"{said["VOLUME"]}"') == "/data"
-    assert said["USER"] == "10001:10001"
-    assert list(map(int, said["EXPOSE"].split())) == PORTS
+    assert json.loads(instructions["ENTRYPOINT"]) == ["zdynamo"]
+    config = settings_of(variables_of(dockerfile), json.loads(instructions["CMD"]))
+    assert config.node.data == json.loads(f'"{instructions["VOLUME"]}"') == "/data"
+    assert instructions["USER"] == "10001:10001"
+    assert list(map(int, instructions["EXPOSE"].split())) == PORTS
 
 
 def test_the_image_health_check_uses_the_http_port(dockerfile: list[tuple[str, str]]) -> None:
@@ -204,9 +204,9 @@ def test_the_backup_job_writes_to_its_volume() -> None:
     (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
     verb, *arguments = container["args"]
 
-    made = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
+    parsed = typer.main.get_command(app).get_command(None, verb).make_context(verb, arguments)  # type: ignore[attr-defined]
 
-    assert [str(made.params["folder"])] == [volume["mountPath"] for volume in container["volumeMounts"]]
+    assert [str(parsed.params["folder"])] == [volume["mountPath"] for volume in container["volumeMounts"]]
 
 
 def test_the_backup_volume_holds_two_copies_of_all_data_volumes(cluster):

@@ -108,12 +108,12 @@ def test_before_the_first_view_requests_are_rejected_as_retryable_and_only_hello
     hello = LoneNode().hello("b")
 
     asked = node.step(FromClients([(b"client", [put()])]), Now(1, 1))
-    heard = node.step(FromPeer(Frame(CLUSTER, "b", 1, "", 0, (Ping(1), hello))), Now(1, 1))
+    received = node.step(FromPeer(Frame(CLUSTER, "b", 1, "", 0, (Ping(1), hello))), Now(1, 1))
 
     ((answer,),) = (responses(asked),)
     assert isinstance(answer, Refused)
     assert answer.retry
-    assert heard == [ToRouter(CLUSTER, "b", hello)]
+    assert received == [ToRouter(CLUSTER, "b", hello)]
 
 
 def test_a_stopping_node_rejects_new_requests_and_completes_pending_ones() -> None:
@@ -218,12 +218,12 @@ def test_mutated_peer_frames_never_raise_and_their_effects_can_be_encoded(seed: 
 
     for _ in range(1_000):
         try:
-            heard = codec.decode_frame(mutated(random, random.choice(frames)))
+            received = codec.decode_frame(mutated(random, random.choice(frames)))
         except Malformed:
             continue
         decoded += 1
         node.monotonic_ms += random.choice([0, 0, 100])
-        for effect in node.step(FromPeer(heard)) + node.step(Tick()):
+        for effect in node.step(FromPeer(received)) + node.step(Tick()):
             if isinstance(effect, Send):
                 codec.encode(node.node.frame(effect.to, (effect.message,)))
             elif not isinstance(effect, LogEvent):

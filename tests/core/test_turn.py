@@ -29,7 +29,7 @@ def test_effects_are_grouped_by_recipient() -> None:
 
     assert out.to_router == [ToRouter(CLUSTER, "a", PathLost("c", "lost"))]
     assert [type(message) for message in out.to_peers["b"]] == [Pong, StoreReplica]
-    assert {client: [type(answer) for answer in told] for client, told in out.to_clients.items()} == {
+    assert {client: [type(answer) for answer in logged] for client, logged in out.to_clients.items()} == {
         b"one": [Done, Found],
         b"other": [Found],
     }
@@ -61,13 +61,13 @@ def test_the_node_ticks_when_a_timer_is_due() -> None:
     turn.begin(Incoming(requests=[(b"client", [put(1, w=3, deadline_ms=1000)])]), node.now)
     turn.end()
 
-    told = []
+    logged = []
     for _ in range(2):
         node.monotonic_ms += 999
         turn.begin(Incoming(), node.now)
-        told.append(list(turn.end().to_clients))
+        logged.append(list(turn.end().to_clients))
 
-    assert told == [[], [b"client"]]
+    assert logged == [[], [b"client"]]
 
 
 def test_queueing_time_counts_against_the_deadline() -> None:

@@ -18,28 +18,28 @@ expect.set_options(timeout=WITHIN_MS)
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[InProcessCluster]:
-    with InProcessCluster(Shape()) as made:
-        made.wait_until_ready()
-        yield made
+    with InProcessCluster(Shape()) as cluster:
+        cluster.wait_until_ready()
+        yield cluster
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
-    with http_server(cluster) as made:
-        yield made
+def server(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    with chromium() as made:
-        yield made
+    with chromium() as browser:
+        yield browser
 
 
 @pytest.fixture
-def page(browser: Browser, place: RunningServer) -> Iterator[Page]:
-    with open_page(browser, place.url) as made:
-        yield made.page
-        assert made.problems == []
+def page(browser: Browser, server: RunningServer) -> Iterator[Page]:
+    with open_page(browser, server.url) as opened:
+        yield opened.page
+        assert opened.problems == []
 
 
 def ask(page: Page, button: str, key: str, bucket: str = "default") -> None:
@@ -124,17 +124,17 @@ def test_delete_needs_a_second_press_and_works_from_the_keyboard(page: Page, clu
     expect(button).to_be_focused()
 
 
-def test_an_unconfirmed_delete_is_cancelled(browser: Browser, place: RunningServer) -> None:
-    with open_page(browser, place.url, clock=True) as made:
-        button = made.page.locator("[data-do=delete]")
-        ask(made.page, "Delete", "first")
+def test_an_unconfirmed_delete_is_cancelled(browser: Browser, server: RunningServer) -> None:
+    with open_page(browser, server.url, clock=True) as opened:
+        button = opened.page.locator("[data-do=delete]")
+        ask(opened.page, "Delete", "first")
         expect(button).to_have_text("Delete first?")
-        made.page.get_by_label("Key", exact=True).fill("second")
+        opened.page.get_by_label("Key", exact=True).fill("second")
         expect(button).to_have_text("Delete")
 
         button.click()
         expect(button).to_have_text("Delete second?")
-        made.page.clock.run_for(5_000)
+        opened.page.clock.run_for(5_000)
 
         expect(button).to_have_text("Delete")
 
@@ -325,9 +325,9 @@ def test_invalid_json_is_rejected_with_its_position(page: Page) -> None:
 
 
 @pytest.mark.parametrize("width", [390, 1280])
-def test_the_key_explorer_is_visible_without_scrolling(browser: Browser, place: RunningServer, width: int) -> None:
-    with open_page(browser, place.url, width=width) as made:
-        get = made.page.get_by_role("button", name="Get", exact=True)
+def test_the_key_explorer_is_visible_without_scrolling(browser: Browser, server: RunningServer, width: int) -> None:
+    with open_page(browser, server.url, width=width) as opened:
+        get = opened.page.get_by_role("button", name="Get", exact=True)
         expect(get).to_be_in_viewport()
 
 
@@ -371,18 +371,20 @@ def test_markup_in_keys_and_values_is_text(page: Page, cluster: InProcessCluster
     assert page.evaluate("window.hacked") is None
 
 
-def test_the_content_security_policy_blocks_injected_markup(browser: Browser, place: RunningServer) -> None:
-    with open_page(browser, place.url) as made:
-        stopped = made.page.evaluate("text => { try { document.body.innerHTML = text } catch { return true } }", MARKUP)
+def test_the_content_security_policy_blocks_injected_markup(browser: Browser, server: RunningServer) -> None:
+    with open_page(browser, server.url) as opened:
+        stopped = opened.page.evaluate(
+            "text => { try { document.body.innerHTML = text } catch { return true } }", MARKUP
+        )
 
     assert stopped is True
 
 
-@pytest.mark.parametrize(("key", "said"), [("..", "is treated as a relative path"), ("", "Enter a key.")])
-def test_a_key_that_a_browser_cannot_request_is_reported(page: Page, key: str, said: str) -> None:
+@pytest.mark.parametrize(("key", "message"), [("..", "is treated as a relative path"), ("", "Enter a key.")])
+def test_a_key_that_a_browser_cannot_request_is_reported(page: Page, key: str, message: str) -> None:
     ask(page, "Get", key)
 
-    expect(page.get_by_role("alert").filter(has_text=said)).to_be_visible()
+    expect(page.get_by_role("alert").filter(has_text=message)).to_be_visible()
 
 
 def test_cluster_errors_are_shown(page: Page) -> None:
@@ -391,20 +393,20 @@ def test_cluster_errors_are_shown(page: Page) -> None:
     expect(page.locator("#answer").get_by_role("alert")).to_be_visible()
 
 
-def test_the_routes_can_be_tried_at_docs(browser: Browser, place: RunningServer, cluster: InProcessCluster) -> None:
+def test_the_routes_can_be_tried_at_docs(browser: Browser, server: RunningServer, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         client.put("tried", "milk")
-    with open_page(browser, f"{place.url}/docs") as made:
-        route = made.page.locator("details").filter(has_text="GET/v1/buckets/{bucket}/keys/{key}")
+    with open_page(browser, f"{server.url}/docs") as opened:
+        route = opened.page.locator("details").filter(has_text="GET/v1/buckets/{bucket}/keys/{key}")
         route.locator("summary").click()
         route.get_by_role("textbox", name="key Path parameter.").fill("tried")
         route.get_by_role("button", name="Send").click()
 
-        expect(route.get_by_label("curl command")).to_have_text(f"curl '{place.url}/v1/buckets/default/keys/tried'")
+        expect(route.get_by_label("curl command")).to_have_text(f"curl '{server.url}/v1/buckets/default/keys/tried'")
         told = re.compile("GET /v1/buckets/default/keys/tried.*200.*milk", re.S)
         expect(route.get_by_role("status")).to_contain_text(told)
-        assert made.problems == []
-        assert {url for url in made.requested if not url.startswith(f"{place.url}/")} == set()
+        assert opened.problems == []
+        assert {url for url in opened.requested if not url.startswith(f"{server.url}/")} == set()
 
 
 def test_an_edit_keeps_the_type_of_the_value(page, cluster):
@@ -431,18 +433,18 @@ def test_numbers_are_shown_with_their_exact_digits(page, cluster):
         expect(page.locator("article pre")).to_have_text([json.dumps(value, indent=2)] * count)
 
 
-def test_docs_sends_its_requests_through_the_path_prefix_of_a_proxy(browser, place):
+def test_docs_sends_its_requests_through_the_path_prefix_of_a_proxy(browser, server):
     def proxy(route):
         route.fulfill(response=route.fetch(url=route.request.url.replace("/prefix", "")))
 
     with browser.new_context() as context:
         page = context.new_page()
         page.route("**/prefix/**", proxy)
-        page.goto(f"{place.url}/prefix/docs")
+        page.goto(f"{server.url}/prefix/docs")
         ping = page.locator("details", has_text="/prefix/ping")
         ping.locator("summary").click()
 
-        with page.expect_request(f"{place.url}/prefix/ping"):
+        with page.expect_request(f"{server.url}/prefix/ping"):
             ping.get_by_role("button", name="Send").click()
 
         expect(ping.get_by_role("status")).to_contain_text("pong")

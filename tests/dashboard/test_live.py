@@ -43,25 +43,25 @@ expect.set_options(timeout=WITHIN_MS)
 
 
 @pytest.fixture(scope="module")
-def place() -> Iterator[RunningServer]:
-    with InProcessCluster(Shape()) as cluster, http_server(cluster) as made:
+def server() -> Iterator[RunningServer]:
+    with InProcessCluster(Shape()) as cluster, http_server(cluster) as server:
         cluster.wait_until_ready()
-        yield made
+        yield server
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    with chromium() as made:
-        yield made
+    with chromium() as browser:
+        yield browser
 
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:
-    made = Nodes(tmp_path)
+    nodes = Nodes(tmp_path)
     try:
-        yield made
+        yield nodes
     finally:
-        made.stop()
+        nodes.stop()
 
 
 def node(name: str, state: str, **more: Any) -> dict[str, Any]:
@@ -118,9 +118,9 @@ def width_of(page: Page) -> int:
     return int(page.evaluate("document.documentElement.scrollWidth"))
 
 
-def test_the_page_loads_without_errors_or_external_requests(browser: Browser, place: RunningServer) -> None:
-    with open_page(browser, place.url) as made:
-        page = made.page
+def test_the_page_loads_without_errors_or_external_requests(browser: Browser, server: RunningServer) -> None:
+    with open_page(browser, server.url) as opened:
+        page = opened.page
         expect(page.locator("#connection")).to_have_text("live")
         expect(page.locator("#headline")).to_have_text("3 of 3 nodes alive · layout 2 · all agree")
         expect(page.get_by_role("table", name="Nodes").get_by_role("row")).to_have_count(4)
@@ -128,16 +128,16 @@ def test_the_page_loads_without_errors_or_external_requests(browser: Browser, pl
         expect(page.get_by_text("No pending hints")).to_be_visible()
         expect(page.locator(".chart path.line-0[d*=L]")).not_to_have_count(0)
 
-        assert made.problems == []
-        assert {url for url in made.requested if not url.startswith(f"{place.url}/")} == set()
+        assert opened.problems == []
+        assert {url for url in opened.requested if not url.startswith(f"{server.url}/")} == set()
 
 
 def test_a_kill_is_shown_within_three_seconds(browser: Browser) -> None:
     with (
         local("--memory", f"--port={free_ports(3)}", http=True) as cluster,
-        open_page(browser, cluster.nodes[0]["http"]) as made,
+        open_page(browser, cluster.nodes[0]["http"]) as opened,
     ):
-        page = made.page
+        page = opened.page
         expect(page.locator("#headline")).to_contain_text("3 of 3 nodes alive")
         expect(page.locator(".marks[data-state=down]")).to_have_count(0)
 
@@ -149,14 +149,14 @@ def test_a_kill_is_shown_within_three_seconds(browser: Browser) -> None:
         expect(page.locator(".ring text.down")).to_have_text("✕ b down")
         expect(page.locator(".marks[data-state=down][fill='url(#mark-down)']")).to_have_count(3)  # in each band
         expect(page.locator(".ring .fewer")).to_have_count(1)
-        assert made.problems == []
+        assert opened.problems == []
 
 
 def test_the_page_reports_a_lost_node_and_reconnects(browser: Browser, nodes: Nodes) -> None:
     first = nodes.start("a", 0, "--found", HTTP)
     wait_until(lambda: is_served(first.http))
-    with open_page(browser, first.http) as made:
-        page = made.page
+    with open_page(browser, first.http) as opened:
+        page = opened.page
         expect(page.locator("#connection")).to_have_text("live")
 
         kill(first)
@@ -175,9 +175,9 @@ def test_the_page_of_a_secured_cluster_uses_the_token_of_its_user(
     node = nodes.start("a", 0, "--found", HTTP, f"--key={path}")
     wait_until(lambda: is_served(node.http))
 
-    with open_page(browser, node.http, token=token_for(key, Grant("somebody"))) as made:
-        expect(made.page.locator("#connection")).to_have_text("live")
-        assert made.problems == []
+    with open_page(browser, node.http, token=token_for(key, Grant("somebody"))) as opened:
+        expect(opened.page.locator("#connection")).to_have_text("live")
+        assert opened.problems == []
 
 
 def is_served(url: str) -> bool:
@@ -189,12 +189,12 @@ def is_served(url: str) -> bool:
 
 
 @contextmanager
-def streams_used_up(place: RunningServer) -> Iterator[str]:
+def streams_used_up(server: RunningServer) -> Iterator[str]:
     """Open streams until one is rejected, and yield the error message."""
     with ExitStack() as streams:
         for _ in range(STREAMS_MAX + 1):
             try:
-                streams.enter_context(urllib.request.urlopen(f"{place.url}/v1/events"))
+                streams.enter_context(urllib.request.urlopen(f"{server.url}/v1/events"))
             except urllib.error.HTTPError as refused:
                 with refused:
                     yield json.load(refused)["error"]["message"]
@@ -202,16 +202,18 @@ def streams_used_up(place: RunningServer) -> Iterator[str]:
         pytest.fail("never refused")
 
 
-def test_a_page_over_the_stream_limit_shows_why_and_honours_retry_after(browser: Browser, place: RunningServer) -> None:
-    with open_page(browser, "about:blank", clock=True) as made:
-        page = made.page
+def test_a_page_over_the_stream_limit_shows_why_and_honours_retry_after(
+    browser: Browser, server: RunningServer
+) -> None:
+    with open_page(browser, "about:blank", clock=True) as opened:
+        page = opened.page
         asked: list[str] = []
         page.on("request", lambda request: asked.append(request.url.partition("/v1/")[2]))
 
-        with streams_used_up(place) as said:
-            page.goto(place.url)
+        with streams_used_up(server) as message:
+            page.goto(server.url)
             expect(
-                page.get_by_role("alert").filter(has_text=f"{said}. Trying again in {RETRY_AFTER_S} s ...")
+                page.get_by_role("alert").filter(has_text=f"{message}. Trying again in {RETRY_AFTER_S} s ...")
             ).to_be_visible()
             expect(page.locator("#connection")).to_have_text("refused")
             page.clock.pause_at(page.evaluate("Date.now() / 1000") + 1)
@@ -223,12 +225,12 @@ def test_a_page_over_the_stream_limit_shows_why_and_honours_retry_after(browser:
         expect(page.locator("#banner")).to_be_hidden()
 
 
-def test_a_lost_quorum_is_distinguished_from_one_missing_owner(browser: Browser, place: RunningServer) -> None:
+def test_a_lost_quorum_is_distinguished_from_one_missing_owner(browser: Browser, server: RunningServer) -> None:
     events = event_stream(
         node("a", "alive"), node("b", "down", error="down"), node("c", "unreachable", error="no response")
     )
-    with open_page(browser, place.url, events=events) as made:
-        page = made.page
+    with open_page(browser, server.url, events=events) as opened:
+        page = opened.page
         expect(page.locator(".ring .few")).to_have_count(1)
         expect(page.locator(".ring .fewer")).to_have_count(0)
 
@@ -240,11 +242,11 @@ def test_a_lost_quorum_is_distinguished_from_one_missing_owner(browser: Browser,
         )
 
 
-def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Browser, place: RunningServer) -> None:
+def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Browser, server: RunningServer) -> None:
     nodes = node("a", "alive", zone="eu"), node("b", "alive", zone="us")
     events = event_stream(*nodes, owners=((1, 0), (0, 1), (1, 0), (0, 1)))
-    with open_page(browser, place.url, events=events) as made:
-        page, ring = made.page, made.page.get_by_role("slider", name="Partition")
+    with open_page(browser, server.url, events=events) as opened:
+        page, ring = opened.page, opened.page.get_by_role("slider", name="Partition")
         expect(page.get_by_role("group", name="zone eu")).to_have_text("zone eua")
         box = ring.bounding_box()
         assert box
@@ -263,24 +265,24 @@ def test_the_owners_of_a_partition_are_shown_to_pointer_and_keyboard(browser: Br
         expect(page.locator("#partition")).to_contain_text("Partition 1:")
         ring.press("PageDown")
         expect(page.locator("#partition")).to_contain_text("Partition 1:")
-        assert made.problems == []
+        assert opened.problems == []
 
 
-def test_partitions_with_the_same_owners_are_one_arc(browser: Browser, place: RunningServer) -> None:
+def test_partitions_with_the_same_owners_are_one_arc(browser: Browser, server: RunningServer) -> None:
     events = event_stream(node("a", "alive"), node("b", "alive"), owners=((1, 0), (0, 1), (1, 0), (0, 1)))
-    with open_page(browser, place.url, events=events) as made:
-        arcs = made.page.locator(".ring .arc")
+    with open_page(browser, server.url, events=events) as opened:
+        arcs = opened.page.locator(".ring .arc")
         expect(arcs).to_have_count(4)  # two in each band
 
         assert [each.get_attribute("d").count("M") for each in arcs.all()] == [1, 1, 1, 1]  # type: ignore[union-attr]
 
 
-def test_names_from_the_cluster_are_escaped(browser: Browser, place: RunningServer) -> None:
+def test_names_from_the_cluster_are_escaped(browser: Browser, server: RunningServer) -> None:
     held = [{"target": HOSTILE, "count": 1, "bytes": 1, "held_ms": 1}]
     bad = node(HOSTILE, HOSTILE, zone=HOSTILE, address=HOSTILE, notices=[HOSTILE], hints=held, uptime_ms=1)
     silent = node("b", "suspect", error=HOSTILE)
-    with open_page(browser, place.url, events=event_stream(bad, silent, cluster=HOSTILE)) as made:
-        page = made.page
+    with open_page(browser, server.url, events=event_stream(bad, silent, cluster=HOSTILE)) as opened:
+        page = opened.page
         expect(page.locator("#seen-by")).to_have_text(f"Cluster {HOSTILE}, as {HOSTILE} sees it.")
         for part in ("#nodes", "#legend", "#activity"):
             expect(page.locator(part)).to_contain_text(HOSTILE)
@@ -290,14 +292,14 @@ def test_names_from_the_cluster_are_escaped(browser: Browser, place: RunningServ
         assert page.evaluate("window.hacked") is None
 
 
-def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, place: RunningServer) -> None:
+def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, server: RunningServer) -> None:
     before = snapshot(description("a", uptime_ms=1_000), description("b", uptime_ms=1_000))
     after = snapshot(
         description("a", uptime_ms=2_000, partitions__recovering=3, transfers__records=40),
         description("b", uptime_ms=2_000, compare__known=1, compare__known_ms=90_000, repairs__sent=2),
     )
-    with open_page(browser, place.url, events=stream_of_snapshots(before, after)) as made:
-        expect(made.page.locator("#activity li")).to_have_text(
+    with open_page(browser, server.url, events=stream_of_snapshots(before, after)) as opened:
+        expect(opened.page.locator("#activity li")).to_have_text(
             [
                 "transfera is copying 3 partitions from the other owners: 40 records/s",
                 "repairb has 1 partition out of sync with another owner, the oldest for 1 min 30 s",
@@ -307,16 +309,16 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
         )
 
 
-def test_rebalancing_is_shown_first(browser: Browser, place: RunningServer) -> None:
+def test_rebalancing_is_shown_first(browser: Browser, server: RunningServer) -> None:
     seen = snapshot(*(description(name) for name in "abc"))
     joining = seen._replace(topology=replace(seen.topology, layout=layout_changing("ab", "abc")))
-    with open_page(browser, place.url, events=stream_of_snapshots(joining)) as made:
-        expect(made.page.locator("#activity li").first).to_have_text(
+    with open_page(browser, server.url, events=stream_of_snapshots(joining)) as opened:
+        expect(opened.page.locator("#activity li").first).to_have_text(
             "change0 of 16 partition replicas transferred; receiving: c"
         )
 
 
-def test_charts_show_all_nodes_or_the_selected_one(browser: Browser, place: RunningServer) -> None:
+def test_charts_show_all_nodes_or_the_selected_one(browser: Browser, server: RunningServer) -> None:
     looks = [
         snapshot(
             description("a", uptime_ms=1_000 * at, puts_us=(700,) * 10 * at, held=(HintsHeld("b", 5, 10, 1),)),
@@ -324,8 +326,8 @@ def test_charts_show_all_nodes_or_the_selected_one(browser: Browser, place: Runn
         )
         for at in (1, 2, 3, 4)
     ]
-    with open_page(browser, place.url, events=stream_of_snapshots(*looks)) as made:
-        page = made.page
+    with open_page(browser, server.url, events=stream_of_snapshots(*looks)) as opened:
+        page = opened.page
         requests, latency, held = (
             page.locator("figure.chart").filter(has_text=title)
             for title in ("Requests per second", "Latency", "Pending hints")
@@ -342,9 +344,11 @@ def test_charts_show_all_nodes_or_the_selected_one(browser: Browser, place: Runn
         expect(held.locator(".line")).to_have_text("hints 0")
 
 
-def test_a_hidden_page_closes_its_stream_after_30_seconds_until_visible(browser: Browser, place: RunningServer) -> None:
-    with open_page(browser, place.url, clock=True) as made:
-        page = made.page
+def test_a_hidden_page_closes_its_stream_after_30_seconds_until_visible(
+    browser: Browser, server: RunningServer
+) -> None:
+    with open_page(browser, server.url, clock=True) as opened:
+        page = opened.page
         expect(page.locator("#connection")).to_have_text("live")
         ended: list[str] = []
         page.on("requestfailed", lambda request: ended.append(request.url))
@@ -355,7 +359,7 @@ def test_a_hidden_page_closes_its_stream_after_30_seconds_until_visible(browser:
         assert ended == []
         with page.expect_event("requestfailed"):
             page.clock.run_for(2_000)
-        assert ended == [f"{place.url}/v1/events"]
+        assert ended == [f"{server.url}/v1/events"]
 
         with page.expect_request("**/v1/events"):
             turn(page, hidden=False)
@@ -371,12 +375,12 @@ def turn(page: Page, *, hidden: bool) -> None:
     )
 
 
-def test_each_zone_has_its_own_hue(browser: Browser, place: RunningServer) -> None:
+def test_each_zone_has_its_own_hue(browser: Browser, server: RunningServer) -> None:
     zones = {"a": "eu", "b": "us", "c": "eu", "d": "us", "e": "eu"}
     with open_page(
-        browser, place.url, events=event_stream(*(node(name, "alive", zone=zones[name]) for name in zones))
-    ) as made:
-        page = made.page
+        browser, server.url, events=event_stream(*(node(name, "alive", zone=zones[name]) for name in zones))
+    ) as opened:
+        page = opened.page
         eu, us = ([colour_of(page, name) for name in zones if zones[name] == zone] for zone in ("eu", "us"))
 
     assert len({*eu, *us}) == 5
@@ -390,7 +394,7 @@ def colour_of(page: Page, name: str) -> tuple[float, ...]:
     return tuple(int(part) / 255 for part in re.findall(r"\d+", swatch.evaluate("it => it.style.backgroundColor"))[:3])
 
 
-def test_a_node_name_links_to_its_dashboard_if_it_has_one(browser: Browser, place: RunningServer) -> None:
+def test_a_node_name_links_to_its_dashboard_if_it_has_one(browser: Browser, server: RunningServer) -> None:
     events = event_stream(
         node("tcp", "alive", http="10.0.0.1:7403"),
         node("six", "alive", http="[::1]:7403"),
@@ -398,33 +402,33 @@ def test_a_node_name_links_to_its_dashboard_if_it_has_one(browser: Browser, plac
         node("script", "alive", http="javascript:alert(1)"),
         node("none", "down"),
     )
-    with open_page(browser, place.url, events=events) as made:
-        links = made.page.get_by_role("table", name="Nodes").get_by_role("link")
+    with open_page(browser, server.url, events=events) as opened:
+        links = opened.page.get_by_role("table", name="Nodes").get_by_role("link")
         expect(links).to_have_text(["tcp", "six"])
 
         assert [link.get_attribute("href") for link in links.all()] == ["http://10.0.0.1:7403/", "http://[::1]:7403/"]
 
 
 @pytest.mark.parametrize(("width", "seen"), [(PHONE, False), (990, False), (1010, True), (1500, True)])
-def test_ownership_is_shown_when_it_fits(browser: Browser, place: RunningServer, width: int, seen: bool) -> None:
+def test_ownership_is_shown_when_it_fits(browser: Browser, server: RunningServer, width: int, seen: bool) -> None:
     store = {"keys": 123_456, "disk_bytes": 2**34, "free_bytes": 1}
     events = event_stream(node("a", "alive", load=load(put=1_234.0, get=56_789.0), hints=[], store=store, uptime_ms=1))
-    with open_page(browser, place.url, width=width, events=events) as made:
-        owns = made.page.locator("[data-node=a] [data-title=Owns]")
+    with open_page(browser, server.url, width=width, events=events) as opened:
+        owns = opened.page.locator("[data-node=a] [data-title=Owns]")
         expect(owns).to_have_text("4")
-        table, room = (made.page.locator(each).bounding_box() for each in ("#nodes table", "#nodes"))
+        table, room = (opened.page.locator(each).bounding_box() for each in ("#nodes table", "#nodes"))
 
         assert owns.is_visible() is seen
         assert table and room and table["width"] <= room["width"]
 
 
 @pytest.mark.parametrize("name", ["a", LONG])
-def test_a_phone_never_scrolls_sideways(browser: Browser, place: RunningServer, name: str) -> None:
+def test_a_phone_never_scrolls_sideways(browser: Browser, server: RunningServer, name: str) -> None:
     hints = [{"target": name, "count": 10**9, "bytes": 10**15, "held_ms": 10**12}]
     other = node("b", "down", error="down")
     events = event_stream(node(name, "alive", zone=name, address=name, hints=hints, notices=[name], uptime_ms=1), other)
-    with open_page(browser, place.url, width=PHONE, events=events) as made:
-        page = made.page
+    with open_page(browser, server.url, width=PHONE, events=events) as opened:
+        page = opened.page
         expect(page.locator("#activity li")).to_have_count(2)
         assert width_of(page) <= PHONE
 
@@ -437,18 +441,18 @@ def test_a_phone_never_scrolls_sideways(browser: Browser, place: RunningServer, 
         assert width_of(page) <= PHONE
 
 
-def test_light_and_dark_follow_the_system(browser: Browser, place: RunningServer) -> None:
+def test_light_and_dark_follow_the_system(browser: Browser, server: RunningServer) -> None:
     grounds = {}
     for scheme in ("light", "dark"):
-        with open_page(browser, place.url, scheme=scheme) as made:
-            grounds[scheme] = sum(map(int, ground_of(made.page).strip("rgb()").split(",")))
+        with open_page(browser, server.url, scheme=scheme) as opened:
+            grounds[scheme] = sum(map(int, ground_of(opened.page).strip("rgb()").split(",")))
 
     assert grounds["dark"] < 128 < 640 < grounds["light"]
 
 
-def test_every_control_has_an_accessible_name(browser: Browser, place: RunningServer) -> None:
-    with open_page(browser, place.url) as made:
-        page = made.page
+def test_every_control_has_an_accessible_name(browser: Browser, server: RunningServer) -> None:
+    with open_page(browser, server.url) as opened:
+        page = opened.page
         expect(page.get_by_role("meter")).to_have_count(3)
         for role in ("button", "textbox", "combobox", "checkbox", "slider", "table", "meter"):
             of_role = page.get_by_role(role)  # type: ignore[arg-type]

@@ -16,12 +16,12 @@ BUCKETS = {
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[InProcessCluster]:
-    with InProcessCluster(Shape(buckets=BUCKETS, limits={"value_bytes_max": VALUE_BYTES_MAX})) as made:
-        made.wait_until_ready()
-        yield made
+    with InProcessCluster(Shape(buckets=BUCKETS, limits={"value_bytes_max": VALUE_BYTES_MAX})) as cluster:
+        cluster.wait_until_ready()
+        yield cluster
 
 
 @pytest.fixture
 def http(cluster: InProcessCluster) -> Iterator[Http]:
-    with http_app(cluster) as made:
-        yield made
+    with http_app(cluster) as http:
+        yield http

@@ -26,8 +26,8 @@ def test_a_client_stores_its_bytes_and_receives_every_refusal(cluster, tmp_path,
     (tmp_path / "oversized").write_bytes(bytes(9 * 2**20))
     command = [CLIENTS[program], Path(__file__).parent / "clients" / program]
 
-    with http_server(cluster) as place:
-        url = f"{place.url}/v1/buckets/{program}/keys/"
+    with http_server(cluster) as server:
+        url = f"{server.url}/v1/buckets/{program}/keys/"
         done = subprocess.run([*command, url], cwd=tmp_path, capture_output=True, text=True, check=False)
 
     assert done.stdout.split() == ["204", "204", "204", "304", "412", "413"], done.stderr

@@ -22,9 +22,9 @@ PONG = b'{"message":"pong"}'
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
-    with http_server(cluster) as made:
-        yield made
+def server(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster) as server:
+        yield server
 
 
 def until_closed(connection: socket.socket) -> bytes:
@@ -34,17 +34,17 @@ def until_closed(connection: socket.socket) -> bytes:
     return received
 
 
-def exchange(place: RunningServer, *pieces: bytes) -> bytes:
+def exchange(server: RunningServer, *pieces: bytes) -> bytes:
     """Send bytes, and return everything received until the connection closes."""
-    with place.connect() as connection:
+    with server.connect() as connection:
         for piece in pieces:
             connection.sendall(piece)
         return until_closed(connection)
 
 
-def read_until(place: RunningServer, *pieces: bytes, ending: bytes = PONG) -> bytes:
+def read_until(server: RunningServer, *pieces: bytes, ending: bytes = PONG) -> bytes:
     """Read responses until these bytes arrive."""
-    with place.connect() as connection:
+    with server.connect() as connection:
         for piece in pieces:
             connection.sendall(piece)
         received = b""
@@ -72,113 +72,113 @@ def read_until(place: RunningServer, *pieces: bytes, ending: bytes = PONG) -> by
         b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
     ],
 )
-def test_invalid_http_gets_a_standard_400_and_is_closed(place: RunningServer, nonsense: bytes) -> None:
-    answer = exchange(place, nonsense)
+def test_invalid_http_gets_a_standard_400_and_is_closed(server: RunningServer, nonsense: bytes) -> None:
+    answer = exchange(server, nonsense)
 
     assert answer.startswith(b"HTTP/1.1 400 ")
     assert b'{"error":{"code":"malformed"' in answer
-    assert read_until(place, PING).startswith(b"HTTP/1.1 200 ")
+    assert read_until(server, PING).startswith(b"HTTP/1.1 200 ")
 
 
-def test_oversized_headers_are_rejected(place: RunningServer) -> None:
+def test_oversized_headers_are_rejected(server: RunningServer) -> None:
     line = b"GET /ping HTTP/1.1\r\nX: "
 
-    answer = exchange(place, line, b"x" * (HEAD_BYTES_MAX + 1 - len(line)))
+    answer = exchange(server, line, b"x" * (HEAD_BYTES_MAX + 1 - len(line)))
 
     assert answer.startswith(b"HTTP/1.1 431 ")
-    assert read_until(place, PING).startswith(b"HTTP/1.1 200 ")
+    assert read_until(server, PING).startswith(b"HTTP/1.1 200 ")
 
 
-def test_pipelined_requests_are_answered_in_order(place: RunningServer) -> None:
+def test_pipelined_requests_are_answered_in_order(server: RunningServer) -> None:
     put = b"PUT /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\none"
     get = b"GET /v1/buckets/b/keys/order HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
-    answer = read_until(place, put + get + PING)
+    answer = read_until(server, put + get + PING)
 
     assert [answer.find(part) >= 0 for part in (b"204 No Content", b"\r\n\r\none", PONG)] == [True] * 3
     assert answer.find(b"204 No Content") < answer.find(b"\r\n\r\none") < answer.find(PONG)
 
 
-def test_a_request_sent_byte_by_byte_is_served(place: RunningServer) -> None:
+def test_a_request_sent_byte_by_byte_is_served(server: RunningServer) -> None:
     body = b'{"Key":"slow","Value":1}'
     request = b"POST /kvstore HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(body) + body
 
-    assert read_until(place, *(request[at : at + 1] for at in range(len(request))), ending=b'"slow"').startswith(
+    assert read_until(server, *(request[at : at + 1] for at in range(len(request))), ending=b'"slow"').startswith(
         b"HTTP/1.1 200"
     )
 
 
-def test_a_chunked_body_is_accepted_and_an_oversized_one_closes_the_connection(place: RunningServer) -> None:
+def test_a_chunked_body_is_accepted_and_an_oversized_one_closes_the_connection(server: RunningServer) -> None:
     head = b"PUT /v1/buckets/b/keys/chunked HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
 
-    assert b"204 No Content" in read_until(place, head, b"3\r\none\r\n", b"0\r\n\r\n", ending=b"\r\n\r\n")
-    assert b"413 " in exchange(place, head, b"186a1\r\n" + b"x" * 100_001)
+    assert b"204 No Content" in read_until(server, head, b"3\r\none\r\n", b"0\r\n\r\n", ending=b"\r\n\r\n")
+    assert b"413 " in exchange(server, head, b"186a1\r\n" + b"x" * 100_001)
 
 
 @pytest.mark.parametrize(
     "beginning", [b"\r\n", b"GET /ping HT", b"PUT /v1/buckets/b/keys/k HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf"]
 )
-def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(place: RunningServer, beginning: bytes) -> None:
-    with place.connect() as connection:
+def test_a_request_that_does_not_arrive_in_time_is_408_and_closed(server: RunningServer, beginning: bytes) -> None:
+    with server.connect() as connection:
         connection.sendall(beginning)
-        check_timeouts_after(place, REQUEST_S + 1)
+        check_timeouts_after(server, REQUEST_S + 1)
 
         answer = until_closed(connection)
 
     assert answer.startswith(b"HTTP/1.1 408 ")
 
 
-def test_a_connection_without_a_request_is_closed_soon(place: RunningServer) -> None:
-    with place.connect() as connection:
-        check_timeouts_after(place, SILENT_S + 1)
+def test_a_connection_without_a_request_is_closed_soon(server: RunningServer) -> None:
+    with server.connect() as connection:
+        check_timeouts_after(server, SILENT_S + 1)
 
         assert until_closed(connection) == b""
 
 
-def test_the_request_timeout_does_not_apply_between_requests(place: RunningServer) -> None:
-    with place.connect() as connection:
+def test_the_request_timeout_does_not_apply_between_requests(server: RunningServer) -> None:
+    with server.connect() as connection:
         ping(connection)
 
-        check_timeouts_after(place, REQUEST_S + 1)
+        check_timeouts_after(server, REQUEST_S + 1)
 
         ping(connection)
 
 
-def test_a_client_that_does_not_read_responses_is_disconnected(place: RunningServer) -> None:
+def test_a_client_that_does_not_read_responses_is_disconnected(server: RunningServer) -> None:
     large = b"x" * 99_000
     put = b"PUT /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(large)
-    read_until(place, put + large, ending=b"204")
-    with place.connect() as connection:
+    read_until(server, put + large, ending=b"204")
+    with server.connect() as connection:
         connection.sendall(b"GET /v1/buckets/b/keys/large HTTP/1.1\r\nHost: localhost\r\n\r\n" * 200)
-        wait_until(lambda: any(each.unread_since is not None for each in connections_of(place)))
+        wait_until(lambda: any(each.unread_since is not None for each in connections_of(server)))
 
-        check_timeouts_after(place, READING_S + 1)
+        check_timeouts_after(server, READING_S + 1)
 
-        wait_until(lambda: not any(each.unread_since is not None for each in connections_of(place)))
+        wait_until(lambda: not any(each.unread_since is not None for each in connections_of(server)))
         assert len(read_to_the_end(connection)) < 200 * len(large)
 
 
-@pytest.mark.parametrize(("said", "status"), [(b"GET /ping HT", b"429"), (b"", b"200"), (PING, b"200")])
+@pytest.mark.parametrize(("payload", "status"), [(b"GET /ping HT", b"429"), (b"", b"200"), (PING, b"200")])
 def test_a_connection_over_the_limit_evicts_an_idle_one_or_is_asked_to_retry(
-    place: RunningServer, said: bytes, status: bytes
+    server: RunningServer, payload: bytes, status: bytes
 ) -> None:
     raise_file_limit()
     with ExitStack() as stack:
         for _ in range(CONNECTIONS_MAX):
-            stack.enter_context(place.connect()).sendall(said)
-        wait_until(lambda: len(connections_of(place)) >= CONNECTIONS_MAX)
+            stack.enter_context(server.connect()).sendall(payload)
+        wait_until(lambda: len(connections_of(server)) >= CONNECTIONS_MAX)
 
-        answer = read_until(place, PING, ending=b"}")
+        answer = read_until(server, PING, ending=b"}")
 
     assert answer.startswith(b"HTTP/1.1 %s " % status)
     assert (b"retry-after: 1" in answer) == (status == b"429")
 
 
 def test_shutdown_completes_requests_in_progress(cluster: InProcessCluster) -> None:
-    with http_server(cluster) as place, place.connect() as connection:
+    with http_server(cluster) as server, server.connect() as connection:
         ping(connection)
 
-        place.end()
+        server.end()
 
         assert until_closed(connection) == b""
 
@@ -201,11 +201,11 @@ def statuses(received):
     [("Content-Length: 3", b"new"), ("Transfer-Encoding: chunked", b"3\r\nnew\r\n0\r\n\r\n")],
     ids=["sized", "chunked"],
 )
-def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(place, protocol, framing, body):
+def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(server, protocol, framing, body):
     key, offer = f"{protocol}{len(body)}", ("Connection: Upgrade", f"Upgrade: {protocol}", framing)
 
-    together = exchange(place, (head("PUT", key, *offer) + body) * 2 + read(key))
-    with place.connect() as connection:
+    together = exchange(server, (head("PUT", key, *offer) + body) * 2 + read(key))
+    with server.connect() as connection:
         connection.sendall(head("PUT", key, *offer, "Expect: 100-continue"))
         apart = connection.recv(1024)
         connection.sendall(body + read(key))
@@ -216,14 +216,14 @@ def test_an_upgrade_offer_is_ignored_and_the_body_is_stored(place, protocol, fra
 
 
 @pytest.mark.parametrize("framing", ["Content-Length: 99", "Transfer-Encoding: chunked"])
-def test_an_interrupted_upload_stores_nothing(place, framing):
-    with place.connect() as connection:
+def test_an_interrupted_upload_stores_nothing(server, framing):
+    with server.connect() as connection:
         connection.sendall(head("PUT", "short", framing) + b"3\r\nnew\r\n")
         connection.shutdown(socket.SHUT_WR)
         until_closed(connection)
-    wait_until(lambda: not place.server.tasks)
+    wait_until(lambda: not server.server.tasks)
 
-    assert statuses(exchange(place, read("short"))) == [404]
+    assert statuses(exchange(server, read("short"))) == [404]
 
 
 @pytest.mark.parametrize(
@@ -236,38 +236,38 @@ def test_an_interrupted_upload_stores_nothing(place, framing):
     ],
     ids=["coding", "trailers", "chunk extension", "size"],
 )
-def test_a_client_that_sends_all_of_a_refused_body_can_read_the_refusal(place, framing, body, status):
-    assert statuses(exchange(place, head("PUT", "refused", framing), body)) == [status]
-    assert statuses(exchange(place, read("refused"))) == [404]
+def test_a_client_that_sends_all_of_a_refused_body_can_read_the_refusal(server, framing, body, status):
+    assert statuses(exchange(server, head("PUT", "refused", framing), body)) == [status]
+    assert statuses(exchange(server, read("refused"))) == [404]
 
 
-def test_a_trailer_does_not_act_as_a_header(place):
+def test_a_trailer_does_not_act_as_a_header(server):
     put = head("PUT", "trailer", "Transfer-Encoding: chunked") + b"1\r\nx\r\n0\r\nContent-Type: text/csv\r\n\r\n"
 
-    assert b"application/octet-stream" in exchange(place, put + read("trailer"))
+    assert b"application/octet-stream" in exchange(server, put + read("trailer"))
 
 
-def test_invalid_input_after_a_write_does_not_replace_its_response(place):
-    assert statuses(exchange(place, head("PUT", "first", "Content-Length: 1") + b"1\x00\r\n")) == [204, 400]
+def test_invalid_input_after_a_write_does_not_replace_its_response(server):
+    assert statuses(exchange(server, head("PUT", "first", "Content-Length: 1") + b"1\x00\r\n")) == [204, 400]
 
 
-def test_a_stream_to_an_http_10_client_is_not_chunked(place):
-    received = exchange(place, b"GET /v1/buckets/empty/keys HTTP/1.0\r\n\r\n")
+def test_a_stream_to_an_http_10_client_is_not_chunked(server):
+    received = exchange(server, b"GET /v1/buckets/empty/keys HTTP/1.0\r\n\r\n")
 
     assert json.loads(received.partition(b"\r\n\r\n")[2])["done"]
 
 
-def test_the_response_to_head_has_no_body(place):
-    received = read_until(place, PING.replace(b"GET", b"HEAD") + PING)
+def test_the_response_to_head_has_no_body(server):
+    received = read_until(server, PING.replace(b"GET", b"HEAD") + PING)
 
     assert (statuses(received), received.count(PONG)) == ([200, 200], 1)
 
 
-def test_an_idle_connection_is_closed_eventually(place):
-    with place.connect() as connection:
+def test_an_idle_connection_is_closed_eventually(server):
+    with server.connect() as connection:
         ping(connection)
 
-        check_timeouts_after(place, KEEP_ALIVE_S + 1)
+        check_timeouts_after(server, KEEP_ALIVE_S + 1)
 
         assert until_closed(connection) == b""
 
@@ -280,23 +280,23 @@ def large_read(cluster):
     return json.dumps({"operations": [{"op": "get", "key": str(number)} for number in range(100)]}).encode()
 
 
-def test_a_large_bulk_read_is_streamed_whole(place, large_read):
-    response = httpx.post(f"{place.url}/v1/buckets/large/keys", content=large_read, trust_env=False, timeout=30)
+def test_a_large_bulk_read_is_streamed_whole(server, large_read):
+    response = httpx.post(f"{server.url}/v1/buckets/large/keys", content=large_read, trust_env=False, timeout=30)
 
     assert response.headers["transfer-encoding"] == "chunked"
     assert [len(answer["value"]) for answer in response.json()["answers"]] == [100_000] * 100
 
 
-def test_a_bulk_read_waits_for_its_client_and_frees_its_memory_when_the_client_leaves(place, large_read):
-    with place.connect() as connection:
+def test_a_bulk_read_waits_for_its_client_and_frees_its_memory_when_the_client_leaves(server, large_read):
+    with server.connect() as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2**16)
         connection.sendall(b"POST /v1/buckets/large/keys HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(large_read))
         connection.sendall(large_read)
-        wait_until(lambda: any(each.unread_since is not None for each in connections_of(place)))
+        wait_until(lambda: any(each.unread_since is not None for each in connections_of(server)))
 
-        assert place.server.state.unsent_bytes > 0
+        assert server.server.state.unsent_bytes > 0
 
-    wait_until(lambda: place.server.state.unsent_bytes == 0)
+    wait_until(lambda: server.server.state.unsent_bytes == 0)
 
 
 def test_without_memory_for_responses_large_reads_are_refused_and_small_ones_are_served(http, large_read):
@@ -329,12 +329,12 @@ def ping(connection: socket.socket) -> None:
         received += connection.recv(65536) or pytest.fail("closed")
 
 
-def connections_of(place: RunningServer) -> list[Any]:
-    return list(place.server.connections)
+def connections_of(server: RunningServer) -> list[Any]:
+    return list(server.server.connections)
 
 
-def check_timeouts_after(place: RunningServer, seconds: float) -> None:
+def check_timeouts_after(server: RunningServer, seconds: float) -> None:
     """Wait until the server has read all input, then check its timeouts as if this much time had passed."""
-    assert read_until(place, PING)
-    for connection in connections_of(place):
-        place.loop.call_soon_threadsafe(connection.close_if_slow, place.loop.time() + seconds)
+    assert read_until(server, PING)
+    for connection in connections_of(server):
+        server.loop.call_soon_threadsafe(connection.close_if_slow, server.loop.time() + seconds)

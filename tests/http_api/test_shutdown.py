@@ -18,19 +18,19 @@ REQUESTS = {
 
 
 def test_an_interrupted_write_has_an_unknown_outcome_and_a_read_is_retryable() -> None:
-    with InProcessCluster() as cluster, http_server(cluster) as place, ExitStack() as connections:
+    with InProcessCluster() as cluster, http_server(cluster) as server, ExitStack() as connections:
         cluster.wait_until_ready()
         for name in cluster.names:
             cluster.kill(name)
-        asked = {what: connections.enter_context(place.connect()) for what in REQUESTS}
+        asked = {what: connections.enter_context(server.connect()) for what in REQUESTS}
         for what, connection in asked.items():
             connection.sendall(REQUESTS[what].encode())
-        wait_until(lambda: len(place.server.tasks) == len(REQUESTS))
+        wait_until(lambda: len(server.server.tasks) == len(REQUESTS))
 
-        place.end()
-        told = {what: connection.makefile("rb").read() for what, connection in asked.items()}
+        server.end()
+        responses = {what: connection.makefile("rb").read() for what, connection in asked.items()}
 
-    assert {what: status_and_code(answer) for what, answer in told.items()} == {
+    assert {what: status_and_code(answer) for what, answer in responses.items()} == {
         "PUT": (504, "outcome_unknown"),
         "DELETE": (504, "outcome_unknown"),
         "GET": (503, "stopping"),

@@ -10,7 +10,7 @@ from support.processes import Nodes, Trio, sees_all_alive
 
 
 @contextmanager
-def made(folder: Path) -> Iterator[Nodes]:
+def launcher(folder: Path) -> Iterator[Nodes]:
     nodes = Nodes(folder)
     try:
         yield nodes
@@ -20,24 +20,24 @@ def made(folder: Path) -> Iterator[Nodes]:
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:
-    with made(tmp_path) as each:
+    with launcher(tmp_path) as each:
         yield each
 
 
 @pytest.fixture(scope="module")
-def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+def shared_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
     """Yield a launcher for nodes that the tests of a module share."""
-    with made(tmp_path_factory.mktemp("lasting")) as each:
+    with launcher(tmp_path_factory.mktemp("shared_nodes")) as each:
         yield each
 
 
 @pytest.fixture(scope="module")
-def lasting_trio(lasting: Nodes) -> Trio:
-    return Trio(lasting, *lasting.trio())
+def shared_trio(shared_nodes: Nodes) -> Trio:
+    return Trio(shared_nodes, *shared_nodes.trio())
 
 
 @pytest.fixture
-def trio(lasting_trio: Trio) -> Trio:
+def trio(shared_trio: Trio) -> Trio:
     """Return the module's shared cluster. A test may restart the third node, but must leave all nodes running."""
-    wait_until(lambda: all(sees_all_alive(node, lasting_trio.all) for node in lasting_trio.all))
-    return lasting_trio
+    wait_until(lambda: all(sees_all_alive(node, shared_trio.all) for node in shared_trio.all))
+    return shared_trio

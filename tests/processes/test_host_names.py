@@ -35,6 +35,6 @@ def test_a_node_joins_through_another_seed_when_its_name_and_one_seed_do_not_res
 
     wait_until(lambda: ask(f"{node.http}/healthz") == {"healthy": True, "well": True})
     wait_until(lambda: all(event in node.log.read_text() for event in ('"cluster.joined"', '"name.unknown"')))
-    said = [json.loads(line) for line in node.log.read_text().splitlines() if '"name.unknown"' in line]
+    events = [json.loads(line) for line in node.log.read_text().splitlines() if '"name.unknown"' in line]
 
-    assert [event["address"] for event in said] == ["nope.invalid:7400"]
+    assert [event["address"] for event in events] == ["nope.invalid:7400"]

@@ -160,11 +160,11 @@ def test_local_reports_why_http_is_unavailable(tmp_path: Path) -> None:
 
     with local("--memory", f"--port={free_ports(1)}", nodes=1, http=True, PYTHONPATH=str(tmp_path)) as cluster:
         assert cluster.process.stderr
-        said = [cluster.process.stderr.readline() for _ in range(2)]
+        logged = [cluster.process.stderr.readline() for _ in range(2)]
 
         assert cluster.nodes[0]["http"] is None
-        assert said[1].startswith("zdynamo: node a does not respond over HTTP (http://127.0.0.1:")
-        assert "): ImportError: it is broken (log: " in said[1]
+        assert logged[1].startswith("zdynamo: node a does not respond over HTTP (http://127.0.0.1:")
+        assert "): ImportError: it is broken (log: " in logged[1]
 
 
 @contextmanager
@@ -228,9 +228,9 @@ def test_a_gateway_logs_unreachable_seeds(nodes: Nodes) -> None:
         assert process.stderr
         line = next(line for line in process.stderr if "seeds.unanswered" in line)
 
-    said = json.loads(line)
-    assert (said["level"], said["seeds"]) == ("warning", ["127.0.0.1:9"])
-    assert said["for_ms"] >= 1000
+    logged = json.loads(line)
+    assert (logged["level"], logged["seeds"]) == ("warning", ["127.0.0.1:9"])
+    assert logged["for_ms"] >= 1000
 
 
 def test_a_gateway_without_a_reachable_node_returns_an_error_for_each_request(nodes: Nodes) -> None:

@@ -92,8 +92,8 @@ def test_logs_and_command_lines_contain_no_secret_and_https_accepts_tokens(
 ) -> None:
     path, key = key_file(tmp_path)
     ca = trustme.CA()
-    made = ca.issue_cert("127.0.0.1")
-    made.private_key_and_cert_chain_pem.write_to_path(tmp_path / "node.pem")
+    certificate = ca.issue_cert("127.0.0.1")
+    certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "node.pem")
     monkeypatch.setenv("ZDYNAMO_SECURITY_HTTP_CERTIFICATE", str(tmp_path / "node.pem"))
     monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "console")  # Writes spans to the log.
     monkeypatch.setenv("ZDYNAMO_TRACING_SAMPLE_RATIO", "1")
@@ -106,20 +106,20 @@ def test_logs_and_command_lines_contain_no_secret_and_https_accepts_tokens(
     wait_until(lambda: all_own([node]))
     request = urllib.request.Request(f"https://127.0.0.1:{node.port + 3}/members")
     request.add_header("authorization", f"Bearer {token}")
-    told = wait_until_answered(request, trusting)
+    response = wait_until_answered(request, trusting)
     with Client(node.address) as client:
         client.put("a", 1)
     wait_until(lambda: b"trace_id" in node.log.read_bytes())
     request.full_url = f"https://127.0.0.1:{node.port + 3}/metrics"
     with urllib.request.urlopen(request, context=trusting, timeout=5) as answer:
-        said = node.log.read_bytes() + command_lines() + answer.read()
+        exposed = node.log.read_bytes() + command_lines() + answer.read()
 
-    assert told == [node.address]
+    assert response == [node.address]
     signature = credentials_of(token)[0].token[-16:]
     for secret in (bytes.fromhex(Path(path).read_text()[12:]), signature, key.clients.public, key.peers.public):
         for written in (secret, secret.hex().encode(), repr(secret)[2:-1].encode(), urlsafe_b64encode(secret)[:20]):
-            assert written not in said
-    assert token[-20:].encode() not in said
+            assert written not in exposed
+    assert token[-20:].encode() not in exposed
 
 
 def wait_until_answered(request: urllib.request.Request, trusting: ssl.SSLContext) -> object:

@@ -82,9 +82,9 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def collector() -> Iterator[Collector]:
-    made = Collector()
-    yield made
-    made.close()
+    collector = Collector()
+    yield collector
+    collector.close()
 
 
 def trio(nodes: Nodes, monkeypatch: pytest.MonkeyPatch, **settings: str) -> list[Child]:
@@ -143,9 +143,9 @@ def test_an_unreachable_collector_is_logged_once_and_does_not_affect_requests(
     wait_until(lambda: "traces.not_exported" in first.log.read_text())
     code, _ = terminate(first)
 
-    said = first.log.read_text().splitlines()
-    assert (code, sum("traces.not_exported" in line for line in said)) == (0, 1)
-    assert all(line.startswith("{") for line in said), "nothing but events of the log"
+    lines = first.log.read_text().splitlines()
+    assert (code, sum("traces.not_exported" in line for line in lines)) == (0, 1)
+    assert all(line.startswith("{") for line in lines), "nothing but events of the log"
 
 
 def test_a_node_whose_collector_hangs_serves_and_stops(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,10 +187,10 @@ def test_a_missing_tracing_extra_is_reported_with_the_install_command(
     monkeypatch.setenv("PYTHONPATH", str(missing))
     monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "otlp")
 
-    code, said = wait_for_exit(nodes.start("a", 0, "--found", memory=True))
+    code, lines = wait_for_exit(nodes.start("a", 0, "--found", memory=True))
 
     assert code == 2
-    assert said == [
+    assert lines == [
         "zdynamo: tracing.exporter is otlp, which needs OpenTelemetry: pip install 'zdynamo[otel]', or set it to off"
     ]
 
@@ -199,7 +199,7 @@ def test_an_invalid_opentelemetry_variable_is_a_one_line_error(nodes: Nodes, mon
     monkeypatch.setenv("ZDYNAMO_TRACING_EXPORTER", "otlp")
     monkeypatch.setenv("OTEL_BSP_MAX_QUEUE_SIZE", "-1")
 
-    code, said = wait_for_exit(nodes.start("a", 0, "--found", memory=True))
+    code, lines = wait_for_exit(nodes.start("a", 0, "--found", memory=True))
 
     assert code == 1
-    assert len(said) == 1 and said[0].startswith("zdynamo: tracing: OpenTelemetry cannot be set up (")
+    assert len(lines) == 1 and lines[0].startswith("zdynamo: tracing: OpenTelemetry cannot be set up (")

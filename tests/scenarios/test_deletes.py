@@ -103,13 +103,13 @@ def test_reaping_waits_until_a_down_node_returns(away: str) -> None:
 
     simulation.run(300_000)
     removed_meanwhile = reaped(simulation)
-    told = send_request(simulation, others[0], Explain(request_id(), "", 2_000, "default", KEYS[0]))
+    response = send_request(simulation, others[0], Explain(request_id(), "", 2_000, "default", KEYS[0]))
     restart(simulation, away)
     simulation.run_until(lambda: all_is_gone(simulation), 60_000)
 
     assert removed_meanwhile == 0
-    assert isinstance(told, Explained)
-    assert {state.waits.partition(";")[0] for state in told.replicas if state.node != away and state.reachable} == {
+    assert isinstance(response, Explained)
+    assert {state.waits.partition(";")[0] for state in response.replicas if state.node != away and state.reachable} == {
         f"{away} is down"
     }
     assert all(isinstance(get(simulation, name, key, r=3), Absent) for name in NAMES for key in KEYS[:5])
@@ -278,7 +278,7 @@ def test_a_delete_of_a_value_that_has_expired_only_by_a_wrong_clock_is_done_or_n
         simulation.start("a", "b")
     simulation.run(65_000)  # Long enough for the stepped clock to be trusted.
 
-    told = send_request(simulation, "a", Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k"))
+    response = send_request(simulation, "a", Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k"))
     shown = values(get(simulation, "b", b"k", pr=2))
 
-    assert not (isinstance(told, Done) and shown)
+    assert not (isinstance(response, Done) and shown)

@@ -72,7 +72,7 @@ def test_hidden_siblings_are_not_reaped_until_all_nodes_have_the_same_bucket_set
     simulation.run(60_000)
     shown = [values(get(simulation, "b", key)) for key in KEYS]
     kept = {frozenset(stored_values(simulation, name, key)) for name in NAMES for key in KEYS}
-    told = send_request(simulation, "a", Explain(request_id(), "", DEADLINE_MS, BUCKET, KEYS[0]))
+    response = send_request(simulation, "a", Explain(request_id(), "", DEADLINE_MS, BUCKET, KEYS[0]))
     simulation.kill("b")
     simulation.other_buckets.clear()
     simulation.start("b", "a")
@@ -80,5 +80,5 @@ def test_hidden_siblings_are_not_reaped_until_all_nodes_have_the_same_bucket_set
 
     assert shown == [{b"hidden"}] * len(KEYS)
     assert kept == {frozenset({b"hidden"})}
-    assert isinstance(told, Explained)
-    assert sorted(bool(state.waits) for state in told.replicas) == [False, True, True]
+    assert isinstance(response, Explained)
+    assert sorted(bool(state.waits) for state in response.replicas) == [False, True, True]

@@ -34,11 +34,11 @@ def test_each_kind_of_port_has_a_distinct_key() -> None:
 
 
 def test_the_repr_of_a_key_hides_the_secret() -> None:
-    told = f"{KEY!r} {KEY} {KEY.peers!r} {KEY.clients}"
+    text = f"{KEY!r} {KEY} {KEY.peers!r} {KEY.clients}"
 
     for secret in (SECRET, KEY.peers.secret, KEY.peers.public, KEY.clients.public):
-        assert secret.hex() not in told
-        assert repr(secret)[2:-1] not in told
+        assert secret.hex() not in text
+        assert repr(secret)[2:-1] not in text
 
 
 def test_a_key_list_may_include_none(tmp_path: Path) -> None:
@@ -52,7 +52,7 @@ def test_a_key_list_may_include_none(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "message"),
     [
         ("", "does not contain a cluster key: copy the cluster's key file"),
         ("zdynamo-key-12ab", "does not contain a cluster key"),
@@ -62,14 +62,16 @@ def test_a_key_list_may_include_none(tmp_path: Path) -> None:
         ("\u00e9" * 70, "does not contain a cluster key"),
     ],
 )
-def test_an_invalid_key_file_is_a_one_line_error_that_hides_the_content(tmp_path: Path, text: str, says: str) -> None:
+def test_an_invalid_key_file_is_a_one_line_error_that_hides_the_content(
+    tmp_path: Path, text: str, message: str
+) -> None:
     path = tmp_path / "wrong"
     path.write_text(text, encoding="utf-8")
 
     with pytest.raises(ConfigError) as caught:
         read_keys([str(path)], "security.keys")
 
-    assert str(caught.value).startswith(f"security.keys: {path} {says}")
+    assert str(caught.value).startswith(f"security.keys: {path} {message}")
     assert not text or text not in str(caught.value)
 
 

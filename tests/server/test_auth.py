@@ -56,8 +56,8 @@ def shown(text: str) -> bytes:
 
 
 def judged(authorizer: Authorizer, request: ClientRequest, text: str = "") -> Refused | None:
-    made = type(request)(**{**_fields(request), "token": shown(text) if text else b""})
-    allowed, refused = authorizer.judge([made], NOW_S)
+    built = type(request)(**{**_fields(request), "token": shown(text) if text else b""})
+    allowed, refused = authorizer.judge([built], NOW_S)
     assert len(allowed) + len(refused) == 1
     return refused[0] if refused else None
 
@@ -100,7 +100,7 @@ def test_a_rejection_states_the_reason_and_whether_another_token_could_help() ->
     authorizer = Authorizer((KEY,), ["old"])
     get, put = REQUESTS[Get], REQUESTS[Put]
 
-    told = [
+    results = [
         judged(authorizer, get),
         judged(authorizer, get, token("old", reads=("*",))),
         judged(authorizer, get, token("late", reads=("*",), until_s=NOW_S)),
@@ -108,7 +108,7 @@ def test_a_rejection_states_the_reason_and_whether_another_token_could_help() ->
         judged(authorizer, REQUESTS[Repair], token("shop", writes=("orders",))),
     ]
 
-    assert [(refused.denied, refused.reason) for refused in told if refused] == [
+    assert [(refused.denied, refused.reason) for refused in results if refused] == [
         ("token", "this cluster wants a token, and this is none of its: ask its operator for one (zdynamo token)"),
         ("token", "the token old has been revoked"),
         ("token", "the token late has expired"),

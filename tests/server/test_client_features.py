@@ -21,8 +21,8 @@ LIMITS = {"key_bytes_max": 5_000, "value_bytes_max": 100_000}
 
 @pytest.fixture(scope="module")
 def cluster(zdynamo_cluster_factory: Callable[..., InProcessCluster]) -> Iterator[InProcessCluster]:
-    with zdynamo_cluster_factory(buckets=BUCKETS, limits=LIMITS) as made:
-        yield made
+    with zdynamo_cluster_factory(buckets=BUCKETS, limits=LIMITS) as cluster:
+        yield cluster
 
 
 @pytest.fixture

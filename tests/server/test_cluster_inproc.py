@@ -37,8 +37,8 @@ def values_of(answer: object) -> list[bytes]:
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[InProcessCluster]:
     """Yield a shared cluster. Tests must use distinct keys and leave all nodes running."""
-    with running() as made:
-        yield made
+    with running() as cluster:
+        yield cluster
 
 
 def test_all_nodes_serve_all_keys_and_agree_on_the_member_table() -> None:

@@ -120,16 +120,16 @@ def test_dropped_lines_are_counted_in_the_next_written_line() -> None:
     )
     lines = script_output(script)
 
-    said = [json.loads(line) for line in lines if "not.heard" not in line]
-    assert [(each["number"], each.get("lost")) for each in said] == [(0, 3), (1, None)]
+    logged = [json.loads(line) for line in lines if "not.heard" not in line]
+    assert [(each["number"], each.get("lost")) for each in logged] == [(0, 3), (1, None)]
 
 
 def test_without_a_terminal_lines_are_json_with_the_node_and_utc_time() -> None:
     (line,) = process_output()
 
-    said = json.loads(line)
-    assert said.pop("timestamp").endswith("Z")
-    assert said == {"event": "member.down", "level": "warning", "node": "a", "member": "b", "phi": 9.5}
+    logged = json.loads(line)
+    assert logged.pop("timestamp").endswith("Z")
+    assert logged == {"event": "member.down", "level": "warning", "node": "a", "member": "b", "phi": 9.5}
 
 
 def test_on_a_terminal_lines_are_human_readable() -> None:

@@ -53,9 +53,9 @@ class TracerHarness:
 
 @pytest.fixture
 def traced() -> Iterator[TracerHarness]:
-    made = TracerHarness()
-    yield made
-    made.tracer.close()
+    traced = TracerHarness()
+    yield traced
+    traced.tracer.close()
 
 
 def test_messages_of_a_traced_request_carry_its_span_context(traced: TracerHarness) -> None:

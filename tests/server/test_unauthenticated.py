@@ -55,20 +55,20 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("port", PORTS)
-@pytest.mark.parametrize("said", SAID)
-def test_an_invalid_handshake_is_disconnected_without_a_response(node: str, port: str, said: str) -> None:
+@pytest.mark.parametrize("handshake", SAID)
+def test_an_invalid_handshake_is_disconnected_without_a_response(node: str, port: str, handshake: str) -> None:
     host, _, number = node.partition(":")
     began = time.monotonic()
 
     with socket.create_connection((host, int(number) + PORTS[port]), timeout=CLOSED_S) as stranger:
-        stranger.sendall(SAID[said])
-        heard = b""
+        stranger.sendall(SAID[handshake])
+        captured = b""
         with suppress(ConnectionResetError):
             while chunk := stranger.recv(4096):
-                heard += chunk
+                captured += chunk
 
     assert time.monotonic() - began < CLOSED_S
-    assert len(heard) <= len(greeting(b"CURVE"))
+    assert len(captured) <= len(greeting(b"CURVE"))
 
 
 def test_an_idle_connection_is_closed_while_other_clients_are_served(node: str) -> None:
@@ -95,16 +95,16 @@ def _ended(connection: socket.socket) -> bool:
 def test_replayed_traffic_has_no_effect(node: str) -> None:
     host, _, number = node.partition(":")
     with socket.create_server((host, 0)) as listener:
-        heard = RecordingProxy(listener, (host, int(number)))
-        heard.start()
+        captured = RecordingProxy(listener, (host, int(number)))
+        captured.start()
         with Client(f"{host}:{listener.getsockname()[1]}", token=token(writes=("*",))) as client:
             client.put("replayed", 1)
-        heard.join()
+        captured.join()
     with Client(node, token=token(writes=("*",))) as client:
         client.delete("replayed")
 
         with socket.create_connection((host, int(number)), timeout=CLOSED_S) as again:
-            again.sendall(heard.said)
+            again.sendall(captured.said)
             while not _ended(again):
                 pass
 

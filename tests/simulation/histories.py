@@ -34,11 +34,11 @@ def broken(*operations: Operation, final: str | dict[str, str] | None = None, lw
 
 
 def _operation(kind: OperationKind, begin_ms: int, end_ms: int, **fields: Any) -> Operation:
-    made: dict[str, Any] = {
+    defaults: dict[str, Any] = {
         "client": "c", "bucket": BUCKET, "key": KEY, "request": next(_requests).to_bytes(16, "big"),
         "strict": True, "deadline_ms": 1_000, "outcome": "ok", "answers": 1, **fields,
     }  # fmt: skip
-    return Operation(kind=kind, begin_ms=begin_ms, end_ms=end_ms, **made)
+    return Operation(kind=kind, begin_ms=begin_ms, end_ms=end_ms, **defaults)
 
 
 def _letters(values: str | None) -> tuple[bytes, ...] | None:

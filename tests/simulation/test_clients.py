@@ -75,7 +75,7 @@ def test_a_retry_after_a_broken_connection_is_one_write() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "write", "read"),
+    ("outcome", "write", "read"),
     [
         (Done(ID, b""), "ok", "ok"),
         (Found(ID, (), b""), "ok", "ok"),
@@ -90,5 +90,5 @@ def test_a_retry_after_a_broken_connection_is_one_write() -> None:
         (Refused(ID, "no"), "nothing", "nothing"),
     ],
 )
-def test_errors_are_classified_as_documented(told: Outcome, write: str, read: str) -> None:
-    assert (outcome_of(put("a", 0, 5), told), outcome_of(get("", 0, 5), told)) == (write, read)
+def test_errors_are_classified_as_documented(outcome: Outcome, write: str, read: str) -> None:
+    assert (outcome_of(put("a", 0, 5), outcome), outcome_of(get("", 0, 5), outcome)) == (write, read)

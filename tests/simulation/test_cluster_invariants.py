@@ -71,15 +71,17 @@ def test_owners_may_reap_a_dead_record_at_different_times() -> None:
 
 def test_hidden_siblings_are_dead_only_in_lww_buckets() -> None:
     hidden, deleted = sibling(1, actor=8), sibling(1, ahead_ms=1, tombstone=True)
-    told = []
+    responses = []
 
     for table in ((), (Bucket(BUCKET, conflict="lww"),)):
         simulation = cluster()
         simulation.buckets = table
         planted(simulation, "b", encode_record(merged(hidden, deleted)))
-        told.append((found(cluster_invariants.convergence, simulation), found(cluster_invariants.reaped, simulation)))
+        responses.append(
+            (found(cluster_invariants.convergence, simulation), found(cluster_invariants.reaped, simulation))
+        )
 
-    assert told == [(["convergence"], []), ([], ["reaping"])]
+    assert responses == [(["convergence"], []), ([], ["reaping"])]
 
 
 def test_a_stray_replica_is_detected() -> None:

@@ -23,12 +23,12 @@ def write(simulation: Simulation, node: str, answers: list[ClientAnswer], *, w: 
 
 def ask_a_paused_node(simulation: Simulation, node: str) -> list[Outcome]:
     """Return the outcome of a put sent to a paused node."""
-    told: list[Outcome] = []
+    outcomes: list[Outcome] = []
     simulation.pause(node)
     driver = VirtualDriver(simulation, NAMES, random=Random(1))
-    driver.ask(make_put(KEY, ("", b"v"), "default"), 10_000, told.append, f"{node}:client")
+    driver.ask(make_put(KEY, ("", b"v"), "default"), 10_000, outcomes.append, f"{node}:client")
     simulation.run(5)
-    return told
+    return outcomes
 
 
 def commits(simulation: Simulation, name: str) -> list[int]:
@@ -133,38 +133,38 @@ def test_a_power_failure_may_keep_a_prefix_of_the_unsynced_commits() -> None:
 
 def test_a_process_exit_closes_its_connections_immediately() -> None:
     simulation = cluster()
-    told = ask_a_paused_node(simulation, "a")
+    outcomes = ask_a_paused_node(simulation, "a")
 
     simulation.kill("a")
     simulation.run(20)
 
-    assert told == [DeadlinePassed(10_000, attempts=1, last="")]
+    assert outcomes == [DeadlinePassed(10_000, attempts=1, last="")]
     assert all(node.node.counters["peers.unreachable"] for node in simulation.nodes.values())
 
 
 def test_a_client_detects_a_power_failure_only_by_missed_heartbeats() -> None:
     simulation = cluster()
-    told = ask_a_paused_node(simulation, "a")
+    outcomes = ask_a_paused_node(simulation, "a")
 
     simulation.cut_power("a")
     simulation.run(VANISHED_MS - 50)
-    early = list(told)
+    early = list(outcomes)
     simulation.run(100)
 
-    assert (early, told) == ([], [DeadlinePassed(10_000, attempts=1, last="")])
+    assert (early, outcomes) == ([], [DeadlinePassed(10_000, attempts=1, last="")])
 
 
 def test_a_client_loses_its_connection_when_a_machine_is_back_from_a_power_cut() -> None:
     simulation = cluster()
-    told = ask_a_paused_node(simulation, "a")
+    outcomes = ask_a_paused_node(simulation, "a")
 
     simulation.cut_power("a")
     simulation.run(500)
-    early = list(told)
+    early = list(outcomes)
     simulation.start("a", "b")
     simulation.run(20)
 
-    assert (early, told) == ([], [DeadlinePassed(10_000, attempts=1, last="")])
+    assert (early, outcomes) == ([], [DeadlinePassed(10_000, attempts=1, last="")])
 
 
 def test_a_stalled_link_delays_messages_and_eventually_fills() -> None:

@@ -350,12 +350,12 @@ def test_only_the_disk_engine_reports_sizes(tmp_path: Path) -> None:
 )
 def test_low_free_space_is_reported_but_does_not_block_commits(tmp_path: Path, free: int, room: DiskSpace) -> None:
     store = on_disk(tmp_path / "store", disk_free_min=256 * MIB, space=FreeSpace(lambda: free))
-    told = store.room
+    reported = store.room
 
     store.put(b"own", b"key")
     store.commit()
 
-    assert (told, kept(store)) == (room, [(b"own", b"key")])
+    assert (reported, kept(store)) == (room, [(b"own", b"key")])
     store.close()
 
 

@@ -91,19 +91,19 @@ async def ask(app: Any, method: str, path: str | bytes, body: Any, headers: dict
             (name.lower().replace("_", "-").encode(), text.encode("latin-1")) for name, text in headers.items()
         ],
     }
-    left, sent = list(pieces), []
+    remaining, sent = list(pieces), []
 
     async def receive() -> dict[str, Any]:
-        if not left:
+        if not remaining:
             await asyncio.Event().wait()  # The connection stays open.
-        return {"type": "http.request", "body": left.pop(0), "more_body": bool(left)}
+        return {"type": "http.request", "body": remaining.pop(0), "more_body": bool(remaining)}
 
     async def send(message: dict[str, Any]) -> None:
         sent.append(message)
 
     await app(scope, receive, send)
-    told = {name.decode(): value.decode("latin-1") for name, value in sent[0]["headers"]}
-    return HttpResponse(sent[0]["status"], told, b"".join(message["body"] for message in sent[1:]))
+    response_headers = {name.decode(): value.decode("latin-1") for name, value in sent[0]["headers"]}
+    return HttpResponse(sent[0]["status"], response_headers, b"".join(message["body"] for message in sent[1:]))
 
 
 @contextmanager

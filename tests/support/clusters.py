@@ -81,27 +81,27 @@ class RawClient:
 
     def responses_to(self, requests: list[Any], within_s: float = WITHIN_S) -> dict[bytes, list[ClientAnswer]]:
         """Collect responses by request ID until every request has one or the timeout passes."""
-        wanted = {request.request for request in requests}
-        answers: dict[bytes, list[ClientAnswer]] = {}
+        pending = {request.request for request in requests}
+        responses: dict[bytes, list[ClientAnswer]] = {}
         end = time.monotonic() + within_s
-        while wanted - answers.keys() and time.monotonic() < end:
+        while pending - responses.keys() and time.monotonic() < end:
             for answer in self.receive(max(0.0, end - time.monotonic())):
-                answers.setdefault(answer.request, []).append(answer)
-        return answers
+                responses.setdefault(answer.request, []).append(answer)
+        return responses
 
     def rest(self) -> dict[bytes, list[ClientAnswer]]:
         """Collect responses by request ID until none arrives for 0.1 seconds."""
-        answers: dict[bytes, list[ClientAnswer]] = {}
-        while several := self.receive(0.1):
-            for answer in several:
-                answers.setdefault(answer.request, []).append(answer)
-        return answers
+        responses: dict[bytes, list[ClientAnswer]] = {}
+        while batch := self.receive(0.1):
+            for answer in batch:
+                responses.setdefault(answer.request, []).append(answer)
+        return responses
 
     def ask(self, request: Any) -> ClientAnswer:
         self.send(request)
-        answers = self.responses_to([request]).get(request.request)
-        assert answers, f"no answer to {request}"
-        return answers[0]
+        responses = self.responses_to([request]).get(request.request)
+        assert responses, f"no answer to {request}"
+        return responses[0]
 
     def topology(self) -> Topology | None:
         """Return the topology, or None if the node has not joined a cluster."""

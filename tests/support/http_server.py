@@ -39,7 +39,7 @@ class RunningServer(NamedTuple):
 def http_server(cluster: InProcessCluster, served_by: str = "") -> Iterator[RunningServer]:
     listening = socket.create_server(("127.0.0.1", 0))
     port = listening.getsockname()[1]
-    made: queue.SimpleQueue[RunningServer] = queue.SimpleQueue()
+    started: queue.SimpleQueue[RunningServer] = queue.SimpleQueue()
 
     async def run() -> None:
         client = LoopClient(*cluster.addresses, deadline_ms=3_000, context=cluster.context)
@@ -47,14 +47,14 @@ def http_server(cluster: InProcessCluster, served_by: str = "") -> Iterator[Runn
         settings = GatewaySettings(0, (), served_by or f"127.0.0.1:{port}", names=("proxy.example",))
         state = AppState(client, settings.served_by, names=own_names(settings, listening))
         server = Server(state)
-        made.put(RunningServer(port, server, asyncio.get_running_loop()))
+        started.put(RunningServer(port, server, asyncio.get_running_loop()))
         await server.run(listening)
 
     thread = threading.Thread(target=lambda: asyncio.run(run()))
     thread.start()
-    place = made.get(timeout=WITHIN_S)
+    running = started.get(timeout=WITHIN_S)
     try:
-        yield place
+        yield running
     finally:
-        place.end()
+        running.end()
         thread.join(WITHIN_S)

@@ -80,8 +80,8 @@ def touch(
 
 def member(node: str, generation: int = 1, version: int = 1, **fields: object) -> MemberRecord:
     addresses = Addresses(f"{node}:client", f"{node}:peer", f"{node}:gossip", "")
-    told = MemberRecord(node, version, node, generation, f"process-{node}-{generation}", 0, addresses, "", 1)
-    return replace(told, **fields)
+    result = MemberRecord(node, version, node, generation, f"process-{node}-{generation}", 0, addresses, "", 1)
+    return replace(result, **fields)
 
 
 def layout_of(nodes: Iterable[str], partitions: int = PARTITIONS, n: int = 3) -> Layout:
@@ -123,8 +123,8 @@ def view(
 
 def layout_changing(before: str, after: str, *, n: int = 3) -> Layout:
     """Return the second layout, which starts rebalancing from the members `before` to the members `after`."""
-    wanted = [LayoutMember(node, "", 1) for node in after]
-    return change_to(wanted, layout_of(before, n=n), Constants(PARTITIONS, n, HASH_VERSION, 1))
+    members = [LayoutMember(node, "", 1) for node in after]
+    return change_to(members, layout_of(before, n=n), Constants(PARTITIONS, n, HASH_VERSION, 1))
 
 
 def placement_owning(owned: Container[int], *, number: int = 1, took_over: bool = False) -> Placement:
@@ -223,9 +223,9 @@ class LoneNode:
 
     def inspect(self, key: bytes) -> ReplicaState:
         """Return the replica state that the node reports when a peer inspects a storage key."""
-        ((_, told),) = sent(self.receive("b", Inspect(0, 1000, key)), Inspected)
-        assert isinstance(told, Inspected)
-        return told.state
+        ((_, result),) = sent(self.receive("b", Inspect(0, 1000, key)), Inspected)
+        assert isinstance(result, Inspected)
+        return result.state
 
 
 def responses(effects: list[Effect]) -> list[ClientAnswer]:

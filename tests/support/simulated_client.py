@@ -35,7 +35,7 @@ class Client:
         self._ask(make_delete(key, BUCKET), then)
 
     def _ask(self, request: ClientRequest, then: Then) -> None:
-        def told(outcome: Outcome) -> None:
+        def on_outcome(outcome: Outcome) -> None:
             then(None if isinstance(outcome, DeadlinePassed | NoNodeReached) else outcome)
 
-        self._driver.ask(request, DEADLINE_MS, told)
+        self._driver.ask(request, DEADLINE_MS, on_outcome)

@@ -26,10 +26,10 @@ class Terminal:
         self.process = process
         self._terminal = terminal
 
-    def read_until(self, wanted: bytes) -> bytes:
+    def read_until(self, expected: bytes) -> bytes:
         """Read until `wanted` appears, and return all output read."""
         shown, end = b"", time.monotonic() + WITHIN_SECONDS
-        while wanted not in shown:
+        while expected not in shown:
             assert time.monotonic() < end, shown
             if select.select([self._terminal], [], [], 0.1)[0]:
                 shown += os.read(self._terminal, 65536)

@@ -11,10 +11,10 @@ from zdynamo.system.machine import place_of
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    made = tmp_path / "store"
-    made.mkdir()
-    (made / "file").write_text("1")
-    return made
+    folder = tmp_path / "store"
+    folder.mkdir()
+    (folder / "file").write_text("1")
+    return folder
 
 
 def test_directory_identity_survives_changes_to_content_and_ownership(folder: Path) -> None:

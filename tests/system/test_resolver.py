@@ -125,14 +125,14 @@ def test_a_failed_lookup_keeps_the_last_addresses_and_is_reported_once() -> None
     with resolver_with({"a.test": ["127.0.0.2"]}, clock=clock) as (server, resolver):
         looked_up(resolver, "a.test:1")
         del server.table["a.test"]
-        told = []
+        reported = []
         for _ in range(2):
             clock.now_s += AGAIN_S
             resolver.endpoints("a.test:1")
-            told += news(resolver)
+            reported += news(resolver)
 
         problem = "cannot resolve the host a.test (Name or service not known): check the name, or use an IP address"
-        assert told == [Resolution("a.test:1", ("127.0.0.2",), problem, is_new=new) for new in (True, False)]
+        assert reported == [Resolution("a.test:1", ("127.0.0.2",), problem, is_new=new) for new in (True, False)]
         assert resolver.endpoints("a.test:1") == ("tcp://127.0.0.2:1",)
 
 

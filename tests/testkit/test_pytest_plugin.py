@@ -151,11 +151,11 @@ def test_the_rerun_command_selects_the_test_regardless_of_the_source_of_its_seed
 
     for given, failed in (("--zdynamo-seeds", "3"), 2), (("--zdynamo-seed", "2"), 1), ((), 1):
         result = outcome(pytester, tests, *given)
-        told = [line for line in result.outlines if "to repeat it: pytest" in line]
-        _, *command = shlex.split(told[-1].partition("to repeat it: ")[2])
+        lines = [line for line in result.outlines if "to repeat it: pytest" in line]
+        _, *command = shlex.split(lines[-1].partition("to repeat it: ")[2])
         again = pytester.runpytest_inprocess(*command)
 
-        assert result.parseoutcomes()["failed"] == len(told) == failed
+        assert result.parseoutcomes()["failed"] == len(lines) == failed
         again.assert_outcomes(failed=1)
 
 

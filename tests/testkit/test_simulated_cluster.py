@@ -196,11 +196,11 @@ def test_the_event_trace_shows_faults_and_node_reactions(
     zdynamo_simulation.disturb(loss=0.5)
     zdynamo_simulation.heal()
 
-    told = [line.split(" ms  ")[1].split(" id=")[0] for line in zdynamo_simulation.story()]
+    events = [line.split(" ms  ")[1].split(" id=")[0] for line in zdynamo_simulation.story()]
 
-    faults = [line for line in told if ": " not in line]
+    faults = [line for line in events if ": " not in line]
     assert faults == ["stop c", "start c", "cut power of c", "disturb loss=0.5 duplication=0.0 delay_ms=(1, 5)", "heal"]
-    assert "a: member.down member=c" in told
+    assert "a: member.down member=c" in events
 
 
 @pytest.mark.zdynamo(nodes=2)

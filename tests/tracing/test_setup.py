@@ -69,8 +69,8 @@ def test_variables_name_the_service(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SERVICE_NAME", "shop")
     renamed = Export(TracingSettings(exporter="console"), instance="a", say=unsaid)
 
-    for made in (export, renamed):
-        made.close()
+    for opened_export in (export, renamed):
+        opened_export.close()
     about = export.provider.resource.attributes
     assert (about["service.name"], about["service.instance.id"]) == ("zdynamo", "a")
     assert about["deployment.environment.name"] == "test"

@@ -17,19 +17,19 @@ def run(*arguments: str, **environment: str) -> CompletedProcess[str]:
 def test_a_token_has_the_requested_grants(tmp_path: Path) -> None:
     path = tmp_path / "cluster.key"
 
-    made = run("keygen", str(path))
+    keygen = run("keygen", str(path))
     again = run("keygen", str(path))
-    told = run("token", "shop", "--key", str(path), "--read", "orders", "--read", "b", "--write", "carts")
+    result = run("token", "shop", "--key", str(path), "--read", "orders", "--read", "b", "--write", "carts")
 
     [key] = read_keys([str(path)], "--key")
-    [credential] = credentials_of(told.stdout.strip())
-    assert (made.returncode, again.returncode, told.returncode) == (0, 2, 0)
+    [credential] = credentials_of(result.stdout.strip())
+    assert (keygen.returncode, again.returncode, result.returncode) == (0, 2, 0)
     assert "already exists: choose another name" in again.stderr
     assert key is not None and grant_of(key, credential.token) == Grant("shop", ("orders", "b"), ("carts",))
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "message"),
     [
         (["shop", "--key", "nowhere"], "--key: nowhere cannot be read"),
         (["shop", "--key", "none"], "a token cannot be signed with 'none': pass the cluster key file"),
@@ -37,11 +37,11 @@ def test_a_token_has_the_requested_grants(tmp_path: Path) -> None:
         (["shop", "--key", "nowhere", "--read", ""], "must not be empty"),
     ],
 )
-def test_invalid_token_arguments_are_a_one_line_error(arguments: list[str], says: str) -> None:
+def test_invalid_token_arguments_are_a_one_line_error(arguments: list[str], message: str) -> None:
     done = run("token", *arguments)
 
     assert done.returncode == 2
-    assert says in done.stderr and done.stderr.count("\n") == 1
+    assert message in done.stderr and done.stderr.count("\n") == 1
     assert done.stdout == ""
 
 

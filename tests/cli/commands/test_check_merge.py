@@ -330,7 +330,7 @@ def test_an_unmarked_function_gets_a_warning() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "message"),
     [
         (["shop"], "use MODULE:FUNCTION"),
         (["nothing:f"], "the module nothing cannot be imported"),
@@ -347,11 +347,11 @@ def test_an_unmarked_function_gets_a_warning() -> None:
     ids=str,
 )
 @pytest.mark.usefixtures("here")
-def test_an_uncheckable_function_is_a_one_line_error_with_exit_code_2(arguments: list[str], says: str) -> None:
+def test_an_uncheckable_function_is_a_one_line_error_with_exit_code_2(arguments: list[str], message: str) -> None:
     done = check_merge_here(*arguments)
 
     assert (done.returncode, done.stdout) == (2, "")
-    assert says in done.stderr
+    assert message in done.stderr
     assert done.stderr.count("\n") == 1
 
 

@@ -27,9 +27,9 @@ PLAIN = st.recursive(
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[InProcessCluster]:
-    with InProcessCluster(Shape(nodes=1, buckets={"short": {"expiry_ms": 3_600_000}})) as made:
-        made.wait_until_ready()
-        yield made
+    with InProcessCluster(Shape(nodes=1, buckets={"short": {"expiry_ms": 3_600_000}})) as cluster:
+        cluster.wait_until_ready()
+        yield cluster
 
 
 def written(cluster: InProcessCluster, bucket: str, prefix: bytes, capfdbinary: pytest.CaptureFixture[bytes]) -> bytes:

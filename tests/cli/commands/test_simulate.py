@@ -97,9 +97,9 @@ def test_invalid_arguments_are_a_one_line_error(
 ) -> None:
     code = main(["simulate", *arguments])
 
-    told = capsys.readouterr().err
-    assert (code, told.count("\n")) == (2, 1)
-    assert complaint in told
+    stderr = capsys.readouterr().err
+    assert (code, stderr.count("\n")) == (2, 1)
+    assert complaint in stderr
 
 
 def test_the_rerun_command_runs_exactly_the_failed_seed() -> None:

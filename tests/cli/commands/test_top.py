@@ -25,7 +25,7 @@ def test_the_table_has_a_line_per_node_and_a_total() -> None:
         down="c",
     )
 
-    headline, header, a, b, c, total, *told = top.lines(before, after, 80)
+    headline, header, a, b, c, total, *reported = top.lines(before, after, 80)
 
     assert headline == "cluster c  2 of 3 alive  layout 1  all agree"
     assert cells(header) == [
@@ -46,7 +46,7 @@ def test_the_table_has_a_line_per_node_and_a_total() -> None:
     assert cells(b) == ["b", "alive", "0%", "0", "-", "60", "2.5/3.0", "0", "0", "7"]
     assert cells(c) == ["c", "down", *"--------"]
     assert cells(total) == ["all", "12%", "40", "0.8/1.0", "60", "2.5/3.0", "0", "12.3k", "7"]
-    assert told == ["a: down: c"]
+    assert reported == ["a: down: c"]
 
 
 def test_the_table_always_fits_80_columns() -> None:
@@ -59,13 +59,13 @@ def test_the_table_always_fits_80_columns() -> None:
     assert max(len(line) for line in shown[1:4]) <= 80
 
 
-def named(names: list[str], *told: NodeDescription) -> ClusterSnapshot:
-    topology = snapshot(*told).topology
+def named(names: list[str], *reported: NodeDescription) -> ClusterSnapshot:
+    topology = snapshot(*reported).topology
     renamed = [
         replace(member, record=replace(member.record, name=name))
         for name, member in zip(names, topology.members, strict=True)
     ]
-    return snapshot_of(replace(topology, members=tuple(renamed)), told)
+    return snapshot_of(replace(topology, members=tuple(renamed)), reported)
 
 
 ADDRESSES = ["node-1.rack-7.example:7400", "node-1.rack-7.example:7410", "node-2.rack-7.example:7400"]

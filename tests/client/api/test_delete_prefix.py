@@ -15,11 +15,11 @@ def test_only_keys_with_the_prefix_are_deleted(zdynamo_simulation: SimulatedClus
     db = zdynamo_simulation.client()
     db.put_many({f"old/{number}": number for number in range(1_500)} | {"new/1": 1, "old": 1})
     db.put("old/1", 1, bucket="other")
-    told: list[int] = []
+    progress: list[int] = []
 
-    gone = db.delete_prefix("old/", progress=told.append)
+    gone = db.delete_prefix("old/", progress=progress.append)
 
-    assert (gone, told) == (1_500, [1_000, 1_500])
+    assert (gone, progress) == (1_500, [1_000, 1_500])
     assert sorted(db.keys()) == [b"new/1", b"old"]
     assert db.clear(bucket="default") == 2
     assert list(db.keys()) == []

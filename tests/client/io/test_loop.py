@@ -20,9 +20,9 @@ NOBODY = "tcp://127.0.0.1:9"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[InProcessCluster]:
-    with InProcessCluster() as made:
-        made.wait_until_ready()
-        yield made
+    with InProcessCluster() as cluster:
+        cluster.wait_until_ready()
+        yield cluster
 
 
 def with_client(cluster: InProcessCluster, body: Callable[[LoopClient], Awaitable[Any]], *addresses: str) -> Any:

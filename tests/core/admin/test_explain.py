@@ -108,8 +108,8 @@ def test_identical_replicas_report_the_same_digest() -> None:
     other.receive("a", StoreReplica(0, 1000, 1, 0, one.key(b"other"), encode_record(Record(BOTH.clock, (VALUE,)))))
 
     def digest(node: LoneNode, name: bytes) -> int:
-        ((_, told),) = sent(node.receive("c", Inspect(7, 500, node.key(name))), Inspected)
-        return told.state.digest  # type: ignore[attr-defined, no-any-return]
+        ((_, response),) = sent(node.receive("c", Inspect(7, 500, node.key(name))), Inspected)
+        return response.state.digest  # type: ignore[attr-defined, no-any-return]
 
     assert digest(one, b"k") == digest(other, b"k") != digest(other, b"other")
     assert digest(one, b"nothing") == 0
@@ -130,9 +130,9 @@ def test_fallbacks_are_listed_in_preference_order_with_their_records() -> None:
         )
         begun += node.receive(asked, Inspected(message.request, state))  # type: ignore[attr-defined]
 
-    told = explained(begun)
-    assert told.owners + told.fallbacks == ring.owners[told.partition] + ring.fallbacks(told.partition)
-    assert [state.node for state in told.replicas] == [*told.owners, holding]
+    response = explained(begun)
+    assert response.owners + response.fallbacks == ring.owners[response.partition] + ring.fallbacks(response.partition)
+    assert [state.node for state in response.replicas] == [*response.owners, holding]
 
 
 def test_explain_reports_the_effective_bucket_settings() -> None:

@@ -25,10 +25,10 @@ def test_clients_receive_bucket_settings_and_limits() -> None:
     rules = (Bucket("carts", conflict="merge:zdynamo.merge:union"), Bucket("a", r=1))
     node = LoneNode(limits=NodeLimits(key_bytes_max=10, value_bytes_max=20), buckets=rules)
 
-    told = topology(node)
+    response = topology(node)
 
-    assert told.buckets == (Bucket("a", r=1), Bucket("carts", conflict="merge:zdynamo.merge:union"))
-    assert told.limits == ClientLimits(10, 20)
+    assert response.buckets == (Bucket("a", r=1), Bucket("carts", conflict="merge:zdynamo.merge:union"))
+    assert response.limits == ClientLimits(10, 20)
 
 
 def test_a_notice_names_nodes_with_different_bucket_tables() -> None:

@@ -171,12 +171,12 @@ def test_read_repair_sends_a_dead_record_only_to_replicas_with_the_hidden_value(
 
 
 def test_a_dead_record_with_a_hidden_value_reports_why_it_is_not_reaped() -> None:
-    told = []
+    reported = []
 
     for table, record in ((LWW, DELETED), (LWW, SHOWN), ((), DELETED)):
         node = LoneNode(buckets=table)
         node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), record))
         ((_, inspected),) = sent(node.receive("b", Inspect(7, 500, node.key(b"k"))), Inspected)
-        told.append(inspected.state.waits)  # type: ignore[attr-defined]
+        reported.append(inspected.state.waits)  # type: ignore[attr-defined]
 
-    assert told == ["not looked at yet", "", ""]
+    assert reported == ["not looked at yet", "", ""]

@@ -255,15 +255,15 @@ def test_unresponsive_suspects_are_replaced_in_all_requests() -> None:
 
 def test_consecutive_write_timeouts_raise_a_suspicion_even_if_the_writes_succeed() -> None:
     node = NodeOfFive()
-    heard, silent = node.others
+    responsive, silent = node.others
 
-    told = []
+    reported = []
     for number in range(TIMEOUTS):
         begun = node.submit(put(number, node.name))
-        node.receive(heard, ReplicaStored(request_number(begun)))
-        told.append(path_losses(node.advance(TIMEOUT_MS)))
+        node.receive(responsive, ReplicaStored(request_number(begun)))
+        reported.append(path_losses(node.advance(TIMEOUT_MS)))
 
-    assert told == [[]] * (TIMEOUTS - 1) + [[PathLost(silent, "timeouts")]]
+    assert reported == [[]] * (TIMEOUTS - 1) + [[PathLost(silent, "timeouts")]]
 
 
 def test_concurrent_write_timeouts_raise_no_suspicion() -> None:
@@ -277,14 +277,14 @@ def test_concurrent_write_timeouts_raise_no_suspicion() -> None:
 def test_an_owner_whose_answers_come_late_is_not_suspected_for_it() -> None:
     node = NodeOfFive()
 
-    told = []
+    reported = []
     for number in range(2 * TIMEOUTS):
         begun = node.submit(put(number, node.name))
-        told += path_losses(node.advance(TIMEOUT_MS))
+        reported += path_losses(node.advance(TIMEOUT_MS))
         for owner in node.others:
             node.receive(owner, ReplicaStored(request_number(begun)))
 
-    assert told == []
+    assert reported == []
 
 
 # Failed replicas

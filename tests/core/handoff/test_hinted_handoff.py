@@ -235,11 +235,11 @@ def test_a_new_hint_retracts_the_reaping_confirmation_of_a_fallback() -> None:
     leader = OWNERS[0]
     other = next(key for key in keys_of_partition() if key != KEY)
 
-    told = node.receive(leader, ReapAsk(7, PARTITION, 1, 0, ((other, digest(VALUE)),)))
+    response = node.receive(leader, ReapAsk(7, PARTITION, 1, 0, ((other, digest(VALUE)),)))
     send_hint(node, OWNERS[1])
     begun = node.receive(leader, BeginRound(7, PARTITION, 1, 1))
 
-    assert told == sent_one(leader, ReapHeld(7, PARTITION, 0, "", ()))
+    assert response == sent_one(leader, ReapHeld(7, PARTITION, 0, "", ()))
     assert begun == sent_one(leader, RoundBegun(7, PARTITION, 0, RESTARTED))
 
 

@@ -63,11 +63,11 @@ def test_all_seeds_are_asked_but_not_this_node_itself() -> None:
 def test_unresponsive_seeds_are_logged_periodically_with_the_duration() -> None:
     node = discovery("s:1", "t:1")
 
-    said = [effect for ms in range(0, 10_000, 50) for effect in node.query_seeds(ms) if isinstance(effect, LogEvent)]
+    logged = [effect for ms in range(0, 10_000, 50) for effect in node.query_seeds(ms) if isinstance(effect, LogEvent)]
 
-    assert {effect.name for effect in said} == {"seeds.unanswered"}
-    assert said[0] == LogEvent("seeds.unanswered", {"seeds": ["s:1", "t:1"], "for_ms": 1500}, "warning")
-    assert 5 <= len(said) <= 6
+    assert {effect.name for effect in logged} == {"seeds.unanswered"}
+    assert logged[0] == LogEvent("seeds.unanswered", {"seeds": ["s:1", "t:1"], "for_ms": 1500}, "warning")
+    assert 5 <= len(logged) <= 6
 
 
 def test_a_node_without_seeds_sends_no_queries() -> None:
@@ -130,9 +130,9 @@ def test_only_one_of_two_empty_clusters_yields(
 
 
 def test_a_node_does_not_yield_to_a_cluster_with_other_settings() -> None:
-    told = replace(FORMED, constants=replace(CONSTANTS, partitions=64))
+    reported = replace(FORMED, constants=replace(CONSTANTS, partitions=64))
 
-    assert not discovery().should_yield("cluster of mine", 1, told)
+    assert not discovery().should_yield("cluster of mine", 1, reported)
 
 
 def test_a_node_joins_if_no_member_has_its_address() -> None:

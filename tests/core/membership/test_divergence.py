@@ -48,12 +48,12 @@ def lasting() -> Divergence:
 def test_a_persistent_difference_is_logged_every_minute() -> None:
     views = lasting()
 
-    told = {
+    reported = {
         now_ms: views.on_heartbeat(member("b"), differs=True, now_ms=now_ms)
         for now_ms in range(1_000, 1_000 + VIEWS_GRACE_MS + WARN_INTERVAL_MS + 200, 200)
     }
 
-    assert {now_ms: noted for now_ms, noted in told.items() if noted} == {
+    assert {now_ms: noted for now_ms, noted in reported.items() if noted} == {
         1_000 + VIEWS_GRACE_MS: VIEWS_DIFFER,
         1_000 + VIEWS_GRACE_MS + WARN_INTERVAL_MS: VIEWS_DIFFER,
     }
@@ -83,15 +83,15 @@ def test_the_end_of_a_persistent_difference_is_logged() -> None:
 def test_a_persistently_different_member_table_is_flagged_in_the_view() -> None:
     a = MembershipWithPeer()
 
-    told: list[MembershipEffect] = []
+    reported: list[MembershipEffect] = []
     for _ in range(0, VIEWS_GRACE_MS + 1, 200):
-        told += a.heartbeat("b", table_digest=OTHER)
+        reported += a.heartbeat("b", table_digest=OTHER)
         a.ms += 200
     differing = a.view.views_differ
     ended = a.heartbeat("b")
 
-    assert VIEWS_DIFFER in told
-    assert [effect.view.views_differ for effect in told if isinstance(effect, NewView)] == [("b",)] == [differing]
+    assert VIEWS_DIFFER in reported
+    assert [effect.view.views_differ for effect in reported if isinstance(effect, NewView)] == [("b",)] == [differing]
     assert ended == [LogEvent("views.agree", FIELDS), NewView(a.view)]
     assert a.view.views_differ == ()
 
@@ -110,9 +110,9 @@ def test_a_heartbeat_carries_the_bucket_table_digest() -> None:
     a = MembershipWithPeer()
     a.ms += 1_000
 
-    told = [effect.message for effect in a.step(Tick()) if isinstance(effect, Publish)]
+    reported = [effect.message for effect in a.step(Tick()) if isinstance(effect, Publish)]
 
-    assert [message.buckets_digest for message in told if isinstance(message, Heartbeat)] == [MINE]
+    assert [message.buckets_digest for message in reported if isinstance(message, Heartbeat)] == [MINE]
 
 
 def test_a_member_with_other_buckets_is_logged_once_and_flagged_in_the_view() -> None:

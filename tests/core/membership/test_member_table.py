@@ -25,12 +25,12 @@ records = st.builds(
 
 
 @given(st.lists(records), st.randoms())
-def test_the_order_of_records_does_not_matter(told: list[MemberRecord], random: object) -> None:
-    shuffled = list(told)
+def test_the_order_of_records_does_not_matter(gossiped: list[MemberRecord], random: object) -> None:
+    shuffled = list(gossiped)
     random.shuffle(shuffled)  # type: ignore[attr-defined]
     one, other = MemberTable(), MemberTable()
 
-    one.merge(told)
+    one.merge(gossiped)
     for each in shuffled:
         other.merge([each])
 
@@ -39,11 +39,11 @@ def test_the_order_of_records_does_not_matter(told: list[MemberRecord], random: 
 
 
 @given(st.lists(records))
-def test_merging_known_records_reports_no_change(told: list[MemberRecord]) -> None:
+def test_merging_known_records_reports_no_change(gossiped: list[MemberRecord]) -> None:
     table = MemberTable()
-    table.merge(told)
+    table.merge(gossiped)
 
-    assert table.merge(told) == []
+    assert table.merge(gossiped) == []
 
 
 def test_a_newer_record_replaces_the_older_and_reports_a_change() -> None:
@@ -64,9 +64,9 @@ def test_removal_is_permanent() -> None:
 
 
 def test_waiting_and_leaving_nodes_are_members() -> None:
-    told = member("a", status="waiting"), member("b", status="leaving"), member("c", status="removed")
+    gossiped = member("a", status="waiting"), member("b", status="leaving"), member("c", status="removed")
 
-    assert MemberTable(told).members == told[:2]
+    assert MemberTable(gossiped).members == gossiped[:2]
 
 
 def test_tables_that_differ_have_different_digests() -> None:
@@ -94,14 +94,14 @@ def test_removed_members_use_no_capacity_and_are_pruned_deterministically() -> N
     ]
     some, others = MemberTable([member("here")]), MemberTable([member("here")])
 
-    told = [len(some.merge(gone[:700])), len(some.merge(gone[700:]))]
+    gossiped = [len(some.merge(gone[:700])), len(some.merge(gone[700:]))]
     others.merge(reversed(gone))
 
     assert some.records == others.records
     assert {record.id for record in some.records} - {"here"} == {
         record.id for record in sorted(gone, key=lambda record: record.started_ms)[-REMOVED_MAX:]
     }
-    assert sum(told) < len(gone) and some.merge(gone) == []
+    assert sum(gossiped) < len(gone) and some.merge(gone) == []
     assert len(some.merge([member(f"new-{number}") for number in range(MEMBERS_MAX)])) == MEMBERS_MAX - 1
 
 
@@ -111,10 +111,10 @@ def test_an_overridden_later_start_is_remembered_until_a_greater_generation_appe
     table = MemberTable([later])
 
     table.merge([member("a", generation=7, version=51, process_id="old")])
-    told = table.records_for("a")
+    gossiped = table.records_for("a")
     table.merge([member("a", generation=8, version=52, process_id="old")])
 
-    assert [record.process_id for record in told] == ["old", "later"]
+    assert [record.process_id for record in gossiped] == ["old", "later"]
     assert not table.may_be_stale("a")
     assert [record.process_id for record in table.records_for("a")] == ["old"]
 

@@ -31,8 +31,8 @@ class BootstrapNode(LoneMembership):
                     self.receive(sent.to, Pong(sent.message.sequence))
                 elif isinstance(sent.message, LayoutStatusRequest):
                     mine = sent.to == self.id
-                    told = LayoutStatusResponse(sent.message.number, 0 if mine else lacking, 0 if mine else left, 0)
-                    self.receive(sent.to, told)
+                    reported = LayoutStatusResponse(sent.message.number, 0 if mine else lacking, 0 if mine else left, 0)
+                    self.receive(sent.to, reported)
 
     @property
     def proposed(self) -> bool:
@@ -170,13 +170,13 @@ def test_a_member_announces_that_it_has_left_before_it_exits() -> None:
     a.run(5_000, *"bcd")
 
     ends = next(at for at, effect in enumerate(a.effects) if isinstance(effect, StopNode))
-    told = {
+    reported = {
         effect.to
         for effect in a.effects[:ends]
         if isinstance(effect, Send) and isinstance(effect.message, Table)
         if any(each.id == "a" and each.status == "removed" for each in effect.message.members)
     }
-    assert (told, a.effects[ends]) == ({"b", "c", "d"}, StopNode("this node has left the cluster", has_left=True))
+    assert (reported, a.effects[ends]) == ({"b", "c", "d"}, StopNode("this node has left the cluster", has_left=True))
 
 
 def test_a_node_does_not_busy_loop_while_others_drive_a_change() -> None:

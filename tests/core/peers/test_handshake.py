@@ -81,39 +81,39 @@ def test_a_node_in_a_new_generation_greets_every_peer() -> None:
 
 
 def test_a_message_without_hello_is_dropped_and_its_sender_greeted() -> None:
-    heard = silent_node()
+    receiver = silent_node()
 
-    effects = heard.frame(Ping(1))
+    effects = receiver.frame(Ping(1))
 
     assert sent(effects, Pong) == []
     assert [to for to, _ in sent(effects, Hello)] == ["b"]
-    assert heard.node.node.counters["frames.unexpected"] == 1
+    assert receiver.node.node.counters["frames.unexpected"] == 1
 
 
 def test_repeated_greetings_are_rate_limited() -> None:
-    heard = silent_node()
+    receiver = silent_node()
 
     greeted = 0
     for _ in range(100):
-        greeted += len(sent(heard.frame(Ping(1)), Hello))
-        heard.node.monotonic_ms += 5
+        greeted += len(sent(receiver.frame(Ping(1)), Hello))
+        receiver.node.monotonic_ms += 5
 
     assert greeted == 500 // HELLO_EVERY_MS
 
 
 def test_a_hello_that_acknowledges_ours_is_not_answered() -> None:
-    heard = silent_node()
+    receiver = silent_node()
 
-    effects = heard.frame(hello(heard.node, heard_generation=1))
+    effects = receiver.frame(hello(receiver.node, heard_generation=1))
 
     assert sent(effects, Hello) == []
     assert [type(effect) for effect in effects] == [ToRouter]
 
 
 def test_a_hello_that_does_not_acknowledge_ours_is_answered() -> None:
-    heard = silent_node()
+    receiver = silent_node()
 
-    effects = heard.frame(hello(heard.node, heard_generation=0))
+    effects = receiver.frame(hello(receiver.node, heard_generation=0))
 
     ((to, answer),) = sent(effects, Hello)
     assert to == "b"
@@ -121,17 +121,17 @@ def test_a_hello_that_does_not_acknowledge_ours_is_answered() -> None:
 
 
 def test_messages_are_accepted_after_hello() -> None:
-    heard = silent_node()
+    receiver = silent_node()
 
-    heard.frame(hello(heard.node))
+    receiver.frame(hello(receiver.node))
 
-    assert heard.frame(Ping(7)) == [Send("b", Pong(7))]
+    assert receiver.frame(Ping(7)) == [Send("b", Pong(7))]
 
 
 def test_messages_after_a_hello_in_the_same_frame_are_accepted() -> None:
-    heard = silent_node()
+    receiver = silent_node()
 
-    effects = heard.frame(hello(heard.node), Ping(7))
+    effects = receiver.frame(hello(receiver.node), Ping(7))
 
     assert sent(effects, Pong) == [("b", Pong(7))]
 
@@ -142,26 +142,26 @@ def test_messages_after_a_hello_in_the_same_frame_are_accepted() -> None:
     ids=str,
 )
 def test_a_frame_for_another_generation_or_node_is_dropped_and_its_sender_greeted(wrong: dict[str, object]) -> None:
-    heard = acquainted_node()
+    receiver = acquainted_node()
 
-    effects = heard.frame(Ping(1), **wrong)  # type: ignore[arg-type]
+    effects = receiver.frame(Ping(1), **wrong)  # type: ignore[arg-type]
 
     assert sent(effects, Pong) == []
     assert [to for to, _ in sent(effects, Hello)] == ["b"]
 
 
 def test_a_frame_from_an_unknown_peer_without_hello_is_ignored() -> None:
-    heard = acquainted_node()
+    receiver = acquainted_node()
 
-    assert heard.frame(Ping(1), sender="unknown") == []
-    assert heard.node.node.counters["frames.unexpected"] == 1
+    assert receiver.frame(Ping(1), sender="unknown") == []
+    assert receiver.node.node.counters["frames.unexpected"] == 1
 
 
 def test_a_hello_from_an_unknown_peer_goes_to_the_router() -> None:
-    heard = acquainted_node()
-    said = hello(heard.node, "d")
+    receiver = acquainted_node()
+    greeting = hello(receiver.node, "d")
 
-    assert heard.frame(said, sender="d") == [ToRouter(CLUSTER, "d", said)]
+    assert receiver.frame(greeting, sender="d") == [ToRouter(CLUSTER, "d", greeting)]
 
 
 def test_a_late_frame_from_a_member_not_yet_in_the_view_is_tolerated() -> None:
@@ -174,55 +174,55 @@ def test_a_late_frame_from_a_member_not_yet_in_the_view_is_tolerated() -> None:
 
 
 def test_a_node_of_another_cluster_is_rejected_and_both_sides_get_the_reason() -> None:
-    heard = acquainted_node()
-    said = hello(heard.node, "x")
+    receiver = acquainted_node()
+    greeting = hello(receiver.node, "x")
 
-    effects = heard.frame(said, Ping(1), cluster="another", sender="x")
+    effects = receiver.frame(greeting, Ping(1), cluster="another", sender="x")
 
     reason = f"this node is of cluster {CLUSTER}, the other of another"
     assert effects == [
-        ToRouter("another", "x", said),
+        ToRouter("another", "x", greeting),
         LogEvent("peer.refused", {"sender": "x", "address": "x:peer", "reason": reason}, "warning"),
         SendToAddress("x:peer", Refusal(reason)),
     ]
-    told = heard.frame(Refusal("why"), cluster="yet another", sender="y")
+    told = receiver.frame(Refusal("why"), cluster="yet another", sender="y")
     assert told == [LogEvent("peer.refused_us", {"sender": "y", "reason": "why"}, "warning")]
 
 
 def test_rejections_of_a_non_member_are_rate_limited() -> None:
-    heard = acquainted_node()
+    receiver = acquainted_node()
 
     refused = []
     for _ in range(30):
-        effects = heard.frame(hello(heard.node, "x"), cluster="another", sender="x")
-        refused += [heard.node.monotonic_ms] * any(isinstance(effect, SendToAddress) for effect in effects)
-        heard.node.monotonic_ms += REFUSAL_EVERY_MS // 10
+        effects = receiver.frame(hello(receiver.node, "x"), cluster="another", sender="x")
+        refused += [receiver.node.monotonic_ms] * any(isinstance(effect, SendToAddress) for effect in effects)
+        receiver.node.monotonic_ms += REFUSAL_EVERY_MS // 10
 
     assert [later - earlier for earlier, later in itertools.pairwise(refused)] == [REFUSAL_EVERY_MS] * 2
 
 
 def test_tracking_of_non_members_is_bounded() -> None:
-    heard = acquainted_node()
+    receiver = acquainted_node()
 
     for number in range(REFUSED_MAX + 1):
-        heard.frame(Ping(1), cluster="another", sender=f"x{number}")
+        receiver.frame(Ping(1), cluster="another", sender=f"x{number}")
 
-    remembered = heard.frame(Ping(1), cluster="another", sender=f"x{REFUSED_MAX}")
-    forgotten = heard.frame(Ping(1), cluster="another", sender="x0")
+    remembered = receiver.frame(Ping(1), cluster="another", sender=f"x{REFUSED_MAX}")
+    forgotten = receiver.frame(Ping(1), cluster="another", sender="x0")
     assert [type(effect) for effect in remembered + forgotten] == [LogEvent]
 
 
 def test_a_non_member_gets_a_response_only_to_hello() -> None:
     """Only a Hello carries a return address."""
-    heard = acquainted_node()
+    receiver = acquainted_node()
 
-    effects = heard.frame(Ping(1), cluster="another", sender="x")
+    effects = receiver.frame(Ping(1), cluster="another", sender="x")
 
     assert [type(effect) for effect in effects] == [LogEvent]
 
 
 @pytest.mark.parametrize(
-    ("said", "reason"),
+    ("greeting", "reason"),
     [
         (
             {"lowest": 3, "highest": 9},
@@ -237,13 +237,13 @@ def test_a_non_member_gets_a_response_only_to_hello() -> None:
         ({"hash_version": 2}, "hash_version differs: 1 here, 2 there"),
     ],
 )
-def test_an_incompatible_peer_is_rejected_with_the_reason(said: dict[str, int], reason: str) -> None:
-    heard = silent_node()
-    versions = {key: value for key, value in said.items() if key in ("lowest", "highest")}
-    constants = {key: value for key, value in said.items() if key not in versions}
-    theirs = hello(heard.node, constants=replace(heard.node.view.constants, **constants), **versions)
+def test_an_incompatible_peer_is_rejected_with_the_reason(greeting: dict[str, int], reason: str) -> None:
+    receiver = silent_node()
+    versions = {key: value for key, value in greeting.items() if key in ("lowest", "highest")}
+    constants = {key: value for key, value in greeting.items() if key not in versions}
+    theirs = hello(receiver.node, constants=replace(receiver.node.view.constants, **constants), **versions)
 
-    effects = heard.frame(theirs, Ping(1))
+    effects = receiver.frame(theirs, Ping(1))
 
     assert [effect for effect in effects if isinstance(effect, SendToAddress)] == [
         SendToAddress("b:peer", Refusal(reason))
@@ -252,31 +252,31 @@ def test_an_incompatible_peer_is_rejected_with_the_reason(said: dict[str, int], 
 
 
 def test_a_newer_compatible_version_is_accepted() -> None:
-    heard = silent_node()
+    receiver = silent_node()
 
-    effects = heard.frame(hello(heard.node, highest=7), Ping(1))
+    effects = receiver.frame(hello(receiver.node, highest=7), Ping(1))
 
     assert sent(effects, Pong) == [("b", Pong(1))]
 
 
 @pytest.mark.parametrize("generation", [0, -1, NUMBER_MAX, 2**64 - 1])
 def test_a_hello_with_an_invalid_generation_does_not_break_the_link(generation: int) -> None:
-    heard = acquainted_node()
+    receiver = acquainted_node()
 
-    heard.frame(hello(heard.node, "b", generation))
-    heard.frame(hello(heard.node, "b", generation), generation=generation)
-    effects = heard.frame(Ping(1))
+    receiver.frame(hello(receiver.node, "b", generation))
+    receiver.frame(hello(receiver.node, "b", generation), generation=generation)
+    effects = receiver.frame(Ping(1))
 
     assert sent(effects, Pong) == [("b", Pong(1))]
-    assert heard.node.node.frame("b", ()).to_generation == 1
+    assert receiver.node.node.frame("b", ()).to_generation == 1
 
 
 def test_a_hello_for_another_member_does_not_break_the_link() -> None:
-    heard = acquainted_node()
+    receiver = acquainted_node()
 
-    heard.frame(hello(heard.node, "c", generation=9))
+    receiver.frame(hello(receiver.node, "c", generation=9))
 
-    assert heard.node.node.frame("b", ()).to_generation == 1
+    assert receiver.node.node.frame("b", ()).to_generation == 1
 
 
 def test_a_message_to_a_peer_that_is_not_alive_is_preceded_by_hello() -> None:

@@ -269,9 +269,9 @@ def test_lost_rounds_are_known_once_all_are_reported_even_after_a_restart() -> N
     partitions = recovering(store, *OWNED)
     partitions.round_told(99)
     store.commit()
-    told, forgotten = partitions.may_hold_hints(99), Partitions(store).may_hold_hints(99)
+    known, forgotten = partitions.may_hold_hints(99), Partitions(store).may_hold_hints(99)
 
     partitions.mark_rounds(lost=False)
     store.commit()
 
-    assert (told, forgotten, Partitions(store).may_hold_hints(99)) == (True, False, True)
+    assert (known, forgotten, Partitions(store).may_hold_hints(99)) == (True, False, True)

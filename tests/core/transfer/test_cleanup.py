@@ -50,9 +50,9 @@ class FormerOwner(LoneNode):
     @property
     def partitions_left(self) -> int:
         """Return the reported number of partitions that await cleanup."""
-        ((_, told),) = sent(self.receive("b", LayoutStatusRequest(4)), LayoutStatusResponse)
-        assert isinstance(told, LayoutStatusResponse)
-        return told.left
+        ((_, status),) = sent(self.receive("b", LayoutStatusRequest(4)), LayoutStatusResponse)
+        assert isinstance(status, LayoutStatusResponse)
+        return status.left
 
 
 def test_a_leftover_record_is_dropped_when_the_owners_have_it() -> None:
@@ -162,9 +162,9 @@ def test_a_leaving_owner_without_a_successor_waits_until_the_remaining_owners_ha
 
 def lacking(node: LoneNode) -> int:
     """Return the number of partitions that the node must still fetch or push."""
-    ((_, told),) = sent(node.receive("b", LayoutStatusRequest(2)), LayoutStatusResponse)
-    assert isinstance(told, LayoutStatusResponse)
-    return told.lacking
+    ((_, status),) = sent(node.receive("b", LayoutStatusRequest(2)), LayoutStatusResponse)
+    assert isinstance(status, LayoutStatusResponse)
+    return status.lacking
 
 
 def test_a_record_is_kept_if_all_its_owners_are_removed_before_they_confirm_it():

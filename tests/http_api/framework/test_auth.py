@@ -32,9 +32,9 @@ def http(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Http]:
     with secured_node(tmp_path_factory.mktemp("node")) as address, asyncio.Runner() as runner:
         client = LoopClient(address, deadline_ms=3_000, token=token("http"))
         try:
-            made = Http(runner, client, address)
-            assert made.ask("PUT", "/v1/buckets/default/keys/a", b"secret", bearer(token(writes=("*",)))).status == 204
-            yield made
+            http = Http(runner, client, address)
+            assert http.ask("PUT", "/v1/buckets/default/keys/a", b"secret", bearer(token(writes=("*",)))).status == 204
+            yield http
         finally:
             runner.run(client.close())
 
@@ -110,7 +110,7 @@ def test_the_openapi_document_describes_authentication(http: Http) -> None:
 
 
 @contextmanager
-def beside(address: str, text: str) -> Iterator[Http]:
+def app_with_tokens(address: str, text: str) -> Iterator[Http]:
     """Yield an application that is configured with these tokens."""
     with asyncio.Runner() as runner:
         client = LoopClient(address, deadline_ms=1_000, token=text)
@@ -121,7 +121,7 @@ def beside(address: str, text: str) -> Iterator[Http]:
 
 
 def test_a_request_without_a_token_never_gets_the_rights_of_the_process(http: Http) -> None:
-    with beside(http.state.node, f"{token(writes=('*',))} none") as gateway:
+    with app_with_tokens(http.state.node, f"{token(writes=('*',))} none") as gateway:
         for path in ("/v1/buckets/default/keys/a", "/members", "/v1/events?limit=1", "/"):
             assert gateway.get(path).status_and_code == (401, "token")
         assert gateway.ask("GET", "/v1/buckets/default/keys/a", headers=bearer(token())).status_and_code == (
@@ -131,7 +131,7 @@ def test_a_request_without_a_token_never_gets_the_rights_of_the_process(http: Ht
 
 
 def test_a_token_that_cannot_be_verified_is_rejected() -> None:
-    with beside("127.0.0.1:9", token()) as gateway:
+    with app_with_tokens("127.0.0.1:9", token()) as gateway:
         assert gateway.ask("GET", "/v1/events", headers=bearer(token("forged"))).status_and_code == (503, "unreachable")
 
 

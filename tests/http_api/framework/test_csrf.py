@@ -13,28 +13,28 @@ NAMES = frozenset({"node-1", "proxy.example"})
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
-    with http_server(cluster, "node-1:7400") as made:
-        yield made
+def server(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster, "node-1:7400") as server:
+        yield server
 
 
-def status(place: RunningServer, host: str, method: str = "GET", path: str = "/ping") -> int:
-    with place.connect() as connection:
+def status(server: RunningServer, host: str, method: str = "GET", path: str = "/ping") -> int:
+    with server.connect() as connection:
         connection.sendall(f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: 0\r\n\r\n".encode())
         return int(connection.recv(4096).split(b" ")[1])
 
 
 @pytest.mark.parametrize("path", ["/ping", "/", "/kvstore/k", "/v1/events", "/metrics", "/docs"])
-def test_on_loopback_a_foreign_host_name_is_rejected(place: RunningServer, path: str) -> None:
-    assert status(place, "evil.example:7403", path=path) == 403
-    assert status(place, "evil.example", "DELETE", "/kvstore/k") == 403
+def test_on_loopback_a_foreign_host_name_is_rejected(server: RunningServer, path: str) -> None:
+    assert status(server, "evil.example:7403", path=path) == 403
+    assert status(server, "evil.example", "DELETE", "/kvstore/k") == 403
 
 
 @pytest.mark.parametrize(
     "host", ["127.0.0.1:7403", "localhost", "LOCALHOST:80", "[::1]:7403", "node-1:7403", "proxy.example"]
 )
-def test_on_loopback_own_host_names_are_accepted(place: RunningServer, host: str) -> None:
-    assert status(place, host) == 200
+def test_on_loopback_own_host_names_are_accepted(server: RunningServer, host: str) -> None:
+    assert status(server, host) == 200
 
 
 @pytest.mark.parametrize(

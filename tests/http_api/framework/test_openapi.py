@@ -29,9 +29,9 @@ def has_wrong_requests(method: str, path: str) -> bool:
 
 
 @pytest.fixture(scope="module")
-def place(cluster: InProcessCluster) -> Iterator[RunningServer]:
-    with http_server(cluster) as made:
-        yield made
+def server(cluster: InProcessCluster) -> Iterator[RunningServer]:
+    with http_server(cluster) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +47,7 @@ def api() -> "schemathesis.BaseSchema":
     + [("negative", *operation) for operation in OPERATIONS if has_wrong_requests(*operation)],
 )
 def test_the_application_conforms_to_the_document(
-    mode: str, method: str, path: str, api: "schemathesis.BaseSchema", place: RunningServer
+    mode: str, method: str, path: str, api: "schemathesis.BaseSchema", server: RunningServer
 ) -> None:
     from schemathesis import GenerationMode
     from schemathesis.checks import not_a_server_error
@@ -67,7 +67,7 @@ def test_the_application_conforms_to_the_document(
     def holds(case: "schemathesis.Case") -> None:
         if path == ENDLESS:
             case.query = {"limit": 1, **(case.query or {})} if mode == "negative" else {"limit": 1}
-        answer = case.call_and_validate(base_url=place.url, excluded_checks=not_asked)
+        answer = case.call_and_validate(base_url=server.url, excluded_checks=not_asked)
 
         assert answer.status_code != 500
 

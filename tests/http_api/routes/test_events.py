@@ -54,7 +54,7 @@ def test_the_stream_sends_the_layout_once_and_node_status_every_second(http: Htt
     assert answer.body.startswith(b"retry: ")
     assert (layout.name, first.name, second.name) == ("layout", "snapshot", "snapshot")
     ids = layout.data["ids"]
-    assert tuple(tuple(ids[place] for place in owners) for owners in layout.data["owners"]) == topology.owners
+    assert tuple(tuple(ids[server] for server in owners) for owners in layout.data["owners"]) == topology.owners
     assert [(node["name"], node["state"]) for node in first.data["nodes"]] == [(name, "alive") for name in "abc"]
     assert (first.data["total"], first.data["nodes"][0]["load"]) == (None, None)
     assert second.data["total"]["requests_per_s"]["put"] >= 0
@@ -105,9 +105,9 @@ def test_polling_stops_with_the_last_subscriber_and_resumes_immediately(http: Ht
         await asyncio.sleep(0)
         assert is_quiet()
         third = http.state.broadcaster.subscribe("10.0.0.1")
-        told = await next_event(third, "layout")
+        received = await next_event(third, "layout")
         http.state.broadcaster.unsubscribe(third)
-        return told
+        return received
 
     assert http.run(watch()).data["partitions"] == 16
 
@@ -117,10 +117,10 @@ def test_a_late_subscriber_receives_the_layout(http: Http) -> None:
         first = http.state.broadcaster.subscribe("10.0.0.1")
         await next_event(first, "snapshot")
         second = http.state.broadcaster.subscribe("10.0.0.1")
-        told = events_in(await anext(second))
+        received = events_in(await anext(second))
         for subscriber in (first, second):
             http.state.broadcaster.unsubscribe(subscriber)
-        return told
+        return received
 
     assert [event.name for event in http.run(watch())] == ["layout", "snapshot", "moment"]
 
@@ -249,14 +249,14 @@ def test_a_gateway_fails_over_to_another_node() -> None:
 
 
 def test_a_stream_ends_cleanly_on_shutdown(cluster: InProcessCluster) -> None:
-    with http_server(cluster) as place:
-        connection = http.client.HTTPConnection("127.0.0.1", place.port, timeout=WITHIN_S)
+    with http_server(cluster) as server:
+        connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=WITHIN_S)
         connection.request("GET", "/v1/events")
         stream = connection.getresponse()
         while not stream.readline().startswith(b"event: "):
             pass
 
-        place.end()
+        server.end()
 
         stream.read()  # Raises IncompleteRead if the stream was truncated.
         connection.close()

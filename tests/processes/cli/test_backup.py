@@ -70,12 +70,12 @@ def test_a_restored_cluster_has_the_same_data_while_the_original_keeps_running(
     with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(3)}") as again:
         found = dumped(again)
         again.run("put", "only-here", "x")
-        told = [node["notices"] for node in again.json("status")]
+        reported = [node["notices"] for node in again.json("status")]
 
     assert restored.returncode == 0, restored.stderr
     assert len(held) == RECORDS - RECORDS // 15
     assert found == held
-    assert told == [[], [], []]
+    assert reported == [[], [], []]
     assert cluster.run("get", "only-here").returncode == 3
 
 
@@ -92,10 +92,10 @@ def test_a_backup_is_incremental(cluster: Local, backups: Path) -> None:
 def test_an_interrupted_backup_is_rejected_and_the_next_one_resumes_it(cluster: Local, tmp_path: Path) -> None:
     total = 0
 
-    def cut_off(**told: int) -> None:
+    def cut_off(**reported: int) -> None:
         nonlocal total
-        total = told.get("total", total)
-        if told.get("completed", 0) > 0.9 * total:
+        total = reported.get("total", total)
+        if reported.get("completed", 0) > 0.9 * total:
             raise OSError("the disk is full")
 
     async def make() -> None:
@@ -142,9 +142,13 @@ def test_only_backups_of_the_same_cluster_are_deleted(cluster: Local, backups: P
     (backups / "web").mkdir()
     (backups / "web" / "manifest.json").write_text("{}")
 
-    made = cluster.json("backup", str(backups), "--keep", "1")
+    result = cluster.json("backup", str(backups), "--keep", "1")
 
-    assert {path for path in backups.iterdir() if path.is_dir()} == {file.parent, backups / "web", Path(made["backup"])}
+    assert {path for path in backups.iterdir() if path.is_dir()} == {
+        file.parent,
+        backups / "web",
+        Path(result["backup"]),
+    }
 
 
 def test_restoring_a_damaged_backup_names_the_file_and_loses_nothing(backups: Path, tmp_path: Path) -> None:

@@ -137,14 +137,14 @@ def test_the_ring_gives_every_partition_to_all_three(cluster: Local) -> None:
 def test_every_json_field_is_documented(cluster: Local, verb: str, flags: list[str]) -> None:
     cluster.run("put", "k", "v")
     [row] = re.findall(rf"^\| `{verb}` \| (.*) \|$", COMMAND_LINE.read_text(), re.MULTILINE)
-    told = set(re.findall(r"\w+", " ".join(re.findall(r"`([^`]+)`", row)))) | {"name", "id", "address", "state"}
+    documented = set(re.findall(r"\w+", " ".join(re.findall(r"`([^`]+)`", row)))) | {"name", "id", "address", "state"}
 
     document = cluster.json(verb, *flags, *([cluster.addresses[0]] if verb == "bench" else []))
 
     entries = document if isinstance(document, list) else [document]
     for named in ("members", "nodes", "results"):
         entries += [each for entry in entries for each in entry.get(named, ()) if isinstance(each, dict)]
-    assert {key for entry in entries for key in entry} - told == set()
+    assert {key for entry in entries for key in entry} - documented == set()
 
 
 def test_the_json_and_table_output_of_ring_agree(cluster: Local) -> None:
@@ -232,9 +232,9 @@ def test_with_two_of_three_down_a_request_exits_with_4_and_local_names_the_dead_
             assert done.stderr.startswith(b"zdynamo: quorum not met: needed 2, got 1")
 
         assert cluster.process.stderr
-        said = [cluster.process.stderr.readline() for _ in range(3)]
-        assert "node b" in said[1] and "was killed by SIGKILL" in said[1]
-        assert "node c" in said[2]
+        output = [cluster.process.stderr.readline() for _ in range(3)]
+        assert "node b" in output[1] and "was killed by SIGKILL" in output[1]
+        assert "node c" in output[2]
         assert cluster.process.poll() is None
 
 
@@ -347,9 +347,9 @@ def test_the_command_that_local_prints_restarts_a_dead_node(tmp_path: Path) -> N
     with local("--data", str(tmp_path / "my data"), f"--port={free_ports(3)}") as cluster:
         os.kill(cluster.nodes[1]["pid"], signal.SIGKILL)
         assert cluster.process.stderr
-        said = next(line for line in cluster.process.stderr if "was killed" in line)
+        output = next(line for line in cluster.process.stderr if "was killed" in line)
         wait_until(lambda: cluster.json("members")[1]["state"] == "down")
-        line = said.partition("to restart it, run: ")[2].strip()
+        line = output.partition("to restart it, run: ")[2].strip()
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
         with subprocess.Popen(

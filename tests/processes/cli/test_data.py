@@ -221,14 +221,14 @@ def test_siblings_can_be_resolved_as_get_suggests(cluster: Local) -> None:
     for value in ('{"milk": 1}', '{"bread": [2, null]}'):
         cluster.json("put", "data", value, "--as-json", "--context", seen, "--bucket", "carts")
 
-    told = failed(cluster.run("get", "data", "--bucket", "carts"), 0)
+    output = failed(cluster.run("get", "data", "--bucket", "carts"), 0)
     shown = cluster.json("get", "data", "--bucket", "carts")
     cluster.run(
         "put", "data", "-", "--as-json", "--context", shown["context"], "--bucket", "carts",
         stdin=b'{"milk": 1, "bread": [2, null]}',
     )  # fmt: skip
 
-    assert "`zdynamo get data --json --bucket carts`" in told and "--context" in told and "--as-json" in told
+    assert "`zdynamo get data --json --bucket carts`" in output and "--context" in output and "--as-json" in output
     assert sorted(shown["siblings"], key=str) == [{"bread": [2, None]}, {"milk": 1}]
     assert cluster.json("get", "data", "--bucket", "carts")["value"] == {"milk": 1, "bread": [2, None]}
 
@@ -322,15 +322,15 @@ def test_explain_shows_the_owners_their_records_and_the_bucket_settings(cluster:
     two_siblings(cluster, "explained")
 
     shown = cluster.json("explain", "explained")
-    told = cluster.run("explain", "explained")
+    output = cluster.run("explain", "explained")
 
     assert sorted(owner["name"] for owner in shown["owners"]) == ["a", "b", "c"]
     assert shown["rules"] == {"r": 2, "w": 2, "pr": 0, "pw": 0, "expiry_ms": 0, "conflict": "siblings"}
     assert [replica["state"] for replica in shown["replicas"]] == ["settled"] * 3
     assert [sibling["size"] for sibling in shown["siblings"]] == [4, 5]
     assert [replica["siblings"] for replica in shown["replicas"]] == [[each["dot"] for each in shown["siblings"]]] * 3
-    assert told.stderr == b""
-    assert [line.split()[:2] for line in told.stdout.splitlines() if b"settled" in line] == [
+    assert output.stderr == b""
+    assert [line.split()[:2] for line in output.stdout.splitlines() if b"settled" in line] == [
         [replica["name"].encode(), b"settled"] for replica in shown["replicas"]
     ]
 
@@ -346,10 +346,10 @@ def test_explain_shows_why_a_tombstone_is_not_reaped(cluster: Local) -> None:
     cluster.json("put", "dead", "x")
     cluster.json("delete", "dead", "-w", "3")
 
-    told = cluster.run("explain", "dead").stdout.decode()
+    output = cluster.run("explain", "dead").stdout.decode()
 
-    assert "tombstone" in told
-    assert "tombstones or expired values are waiting to be removed" in told
+    assert "tombstone" in output
+    assert "tombstones or expired values are waiting to be removed" in output
 
 
 @pytest.mark.slow
@@ -360,12 +360,12 @@ def test_explain_shows_unreachable_and_divergent_replicas(tmp_path: Path) -> Non
         wait_until(lambda: "down" in {member["state"] for member in trio.json("members")})
 
         replicas = {replica["name"]: replica for replica in trio.json("explain", "k")["replicas"]}
-        told = trio.run("explain", "k").stdout.decode()
+        output = trio.run("explain", "k").stdout.decode()
 
     states = {name: replica["state"] for name, replica in replicas.items()}
     assert states == {"a": "settled", "b": "settled", "c": "unreachable"}
     assert {name: replica["differs_from"] for name, replica in replicas.items()} == {"a": [], "b": [], "c": []}
-    assert ["c", "unreachable"] in [line.split()[:2] for line in told.splitlines()]
+    assert ["c", "unreachable"] in [line.split()[:2] for line in output.splitlines()]
 
 
 # Bucket tables that differ
@@ -390,8 +390,8 @@ def test_any_of_several_addresses_is_enough(cluster: Local, monkeypatch: pytest.
     repeated = zdynamo("get", "reached", "--node", dead, "--node", live)
     by_variable = zdynamo("get", "reached", ZDYNAMO_NODES=f"{dead},{live}")
     monkeypatch.setenv("ZDYNAMO_NODES", live)
-    with Client() as told_by_variable, Client(f"{dead}, {live}") as told:
-        values = told_by_variable.get("reached").value, told.get("reached").value
+    with Client() as told_by_variable, Client(f"{dead}, {live}") as output:
+        values = told_by_variable.get("reached").value, output.get("reached").value
 
     assert [done.stdout for done in (listed, repeated, by_variable)] == [b"yes\n"] * 3
     assert values == ("yes", "yes")

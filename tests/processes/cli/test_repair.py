@@ -53,18 +53,18 @@ def test_one_partition_is_compared_by_its_owners(cluster: Local) -> None:
 
 
 @pytest.mark.parametrize(
-    ("target", "says"),
+    ("target", "message"),
     [
         ("nobody", "there is no node 'nobody': use one of a, b, c"),
         ("256", "there is no partition 256: use 0 to 255"),
         ("7" * 5_000, "there is no partition 777777777: use 0 to 255"),
     ],
 )
-def test_an_unknown_target_is_a_one_line_error_with_exit_code_2(cluster: Local, target: str, says: str) -> None:
+def test_an_unknown_target_is_a_one_line_error_with_exit_code_2(cluster: Local, target: str, message: str) -> None:
     done = cluster.run("repair", target)
 
     assert (done.returncode, done.stdout, done.stderr.count(b"\n")) == (2, b"", 1)
-    assert says in done.stderr.decode()
+    assert message in done.stderr.decode()
 
 
 def test_a_down_node_is_named_and_the_exit_code_is_1() -> None:

@@ -13,9 +13,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def running(lasting: Nodes) -> Child:
+def running(shared_nodes: Nodes) -> Child:
     """Return a running node, whose ports and data directory are therefore in use."""
-    started = lasting.start("a", 0, "--found", "--http=process")
+    started = shared_nodes.start("a", 0, "--found", "--http=process")
     wait_until(lambda: bool(members_of(started)))
     return started
 
@@ -24,10 +24,10 @@ def running(lasting: Nodes) -> Child:
 def test_a_port_in_use_is_named(running: Child, nodes: Nodes, option: str, offset: int) -> None:
     flag = f"--{option.replace('_', '-')}={running.port + offset}"
 
-    code, said = wait_for_exit(nodes.start("b", 1, flag, "--http=process", memory=True))
+    code, lines = wait_for_exit(nodes.start("b", 1, flag, "--http=process", memory=True))
 
     assert code == 1
-    assert said == [
+    assert lines == [
         f"zdynamo: node.{option}: 127.0.0.1:{running.port + offset} is in use by another process: "
         "stop it or choose another port"
     ]
@@ -35,11 +35,11 @@ def test_a_port_in_use_is_named(running: Child, nodes: Nodes, option: str, offse
 
 
 def test_a_data_directory_in_use_is_named(running: Child, nodes: Nodes) -> None:
-    code, said = wait_for_exit(nodes.start("b", 1, data=running.data))
+    code, lines = wait_for_exit(nodes.start("b", 1, data=running.data))
 
     assert code == 1
-    assert len(said) == 1
-    assert said[0].startswith(f"zdynamo: node.data: {running.data} is in use")
+    assert len(lines) == 1
+    assert lines[0].startswith(f"zdynamo: node.data: {running.data} is in use")
     assert running.ended is None
 
 
@@ -66,21 +66,21 @@ def test_a_single_node_rejects_a_change_to_an_immutable_setting(nodes: Nodes, tm
     other = tmp_path / "other.toml"
     other.write_text("[cluster]\npartitions = 64\n")
 
-    code, said = wait_for_exit(nodes.restart(first, f"--config={other}"))
+    code, lines = wait_for_exit(nodes.restart(first, f"--config={other}"))
 
     assert code == 1
-    assert said[-1] == "zdynamo: cluster.partitions is 64 here and 256 in the cluster: set it to 256"
+    assert lines[-1] == "zdynamo: cluster.partitions is 64 here and 256 in the cluster: set it to 256"
 
 
 @pytest.mark.parametrize("place", ["file/data", "file"])
 def test_an_unwritable_directory_is_named(nodes: Nodes, tmp_path: Path, place: str) -> None:
     (tmp_path / "file").write_text("not a folder")
 
-    code, said = wait_for_exit(nodes.start("a", 0, "--found", data=tmp_path / place))
+    code, lines = wait_for_exit(nodes.start("a", 0, "--found", data=tmp_path / place))
 
     assert code == 1
-    assert len(said) == 1
-    assert said[0].startswith(f"zdynamo: node.data: {tmp_path / place} ")
+    assert len(lines) == 1
+    assert lines[0].startswith(f"zdynamo: node.data: {tmp_path / place} ")
 
 
 @pytest.mark.parametrize("content", [b'{"node": 7', b'{"node": "\xff\xfe"}', b'{"node": "1", "cluster": "2"}'])
@@ -89,20 +89,20 @@ def test_a_damaged_identity_is_named_and_left_as_it_is(nodes: Nodes, tmp_path: P
     identity.parent.mkdir()
     identity.write_bytes(content)
 
-    code, said = wait_for_exit(nodes.start("a", 0, "--found"))
+    code, lines = wait_for_exit(nodes.start("a", 0, "--found"))
 
     assert code == 1
-    assert len(said) == 1
-    assert said[0].startswith(f"zdynamo: {identity} is damaged")
+    assert len(lines) == 1
+    assert lines[0].startswith(f"zdynamo: {identity} is damaged")
     assert identity.read_bytes() == content
 
 
 def test_a_non_loopback_address_requires_insecure(nodes: Nodes) -> None:
-    code, said = wait_for_exit(nodes.start("a", 0, "--found", "--bind=0.0.0.0", memory=True))
+    code, lines = wait_for_exit(nodes.start("a", 0, "--found", "--bind=0.0.0.0", memory=True))
 
     assert code == 2
-    assert len(said) == 1
-    assert said[0].startswith("zdynamo: --bind is 0.0.0.0, which is not a loopback address")
+    assert len(lines) == 1
+    assert lines[0].startswith("zdynamo: --bind is 0.0.0.0, which is not a loopback address")
 
 
 def test_records_without_an_identity_cannot_join_another_cluster(nodes: Nodes) -> None:
@@ -113,10 +113,10 @@ def test_records_without_an_identity_cannot_join_another_cluster(nodes: Nodes) -
     kill(first)
     (first.data / "membership.json").unlink()
 
-    code, said = wait_for_exit(nodes.start("a", 0, "--found", data=first.data))
+    code, lines = wait_for_exit(nodes.start("a", 0, "--found", data=first.data))
 
     assert code == 1
-    assert said[-1] == (
+    assert lines[-1] == (
         f"zdynamo: node.data: {first.data} holds records, but its membership.json is missing: "
         "put it back, or use another folder"
     )

@@ -24,7 +24,7 @@ def started(descriptors: int, log: Path) -> Iterator[tuple[subprocess.Popen[byte
     port = free_ports(1)
     node = command("zdynamo", "start", "--memory", "--found", "--http=off", f"--port={port}")
     limited = ["sh", "-c", f'ulimit -n {descriptors} && exec "$@"', "sh", *node]
-    with log.open("wb") as said, subprocess.Popen(limited, env=ENVIRONMENT, stderr=said) as process:
+    with log.open("wb") as output, subprocess.Popen(limited, env=ENVIRONMENT, stderr=output) as process:
         try:
             yield process, port
         finally:

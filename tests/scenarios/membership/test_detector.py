@@ -20,13 +20,13 @@ ACCUSATIONS = ("member.down", "member.unreachable")
 
 def states(simulation: Simulation) -> dict[str, str]:
     """Return the peers that each node does not consider alive, such as `{"a": "b unreachable"}`."""
-    said = {}
+    by_node = {}
     for name, node in simulation.nodes.items():
         assert node.view is not None
         bad = [f"{member.record.name} {member.state}" for member in node.view.members if member.state != "alive"]
         if bad:
-            said[name] = ", ".join(sorted(bad))
-    return said
+            by_node[name] = ", ".join(sorted(bad))
+    return by_node
 
 
 def accusations(simulation: Simulation) -> list[tuple[str, str, str]]:
@@ -178,7 +178,7 @@ def test_a_long_paused_node_is_marked_down_and_rejoins_without_suspecting_peers(
     away = states(simulation)
     simulation.run(1_000)
 
-    assert {name: said for name, said in away.items() if name != "c"} == dict.fromkeys("abde", "c down")
+    assert {name: by_node for name, by_node in away.items() if name != "c"} == dict.fromkeys("abde", "c down")
     assert [note.name for _, name, note in simulation.notes if name == "c"] == ["node.paused"]
     assert states(simulation) == {}
 

@@ -11,9 +11,9 @@ from zdynamo.server.threads.channels import Channels, Context, Readiness, Socket
 @pytest.fixture
 def channels() -> Iterator[Channels]:
     context: Context = zmq.Context()
-    made = Channels(context, "node")
-    yield made
-    made.close()
+    channels = Channels(context, "node")
+    yield channels
+    channels.close()
     context.destroy(linger=0)
 
 

@@ -111,15 +111,18 @@ def test_downstream_threads_are_notified_of_shutdown_even_if_their_channels_are_
         for order in (STOP, END):
             offer(sinks["orders"], [order])
         thread.start()
-        heard = {name: [] for name in ("outbox", "news")}  # type: ignore[var-annotated]
+        received = {name: [] for name in ("outbox", "news")}  # type: ignore[var-annotated]
         for name, last in (("outbox", [b""]), ("news", [router.STOP])):
-            while (not heard[name] or heard[name][-1] != last) and sources[name].poll(1_000):
-                heard[name].append(sources[name].recv_multipart())
+            while (not received[name] or received[name][-1] != last) and sources[name].poll(1_000):
+                received[name].append(sources[name].recv_multipart())
         thread.join(WITHIN_S)
         channels.close()
 
-    assert {name: len(messages) for name, messages in heard.items()} == {"outbox": CAPACITY + 1, "news": CAPACITY + 1}
-    assert (heard["outbox"][-1], heard["news"][-1]) == ([b""], [router.STOP])
+    assert {name: len(messages) for name, messages in received.items()} == {
+        "outbox": CAPACITY + 1,
+        "news": CAPACITY + 1,
+    }
+    assert (received["outbox"][-1], received["news"][-1]) == ([b""], [router.STOP])
 
 
 def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):

@@ -52,15 +52,15 @@ def pumped(context: zmq.Context[Any]) -> Iterator[PumpHarness]:
 
 @contextmanager
 def dealer(context: zmq.Context[Any], address: str, name: bytes) -> Iterator[Socket]:
-    made = context.socket(zmq.DEALER)
-    made.linger = 0
-    made.rcvtimeo = WITHIN_MS
-    made.routing_id = name
-    made.connect(address)
+    dealer = context.socket(zmq.DEALER)
+    dealer.linger = 0
+    dealer.rcvtimeo = WITHIN_MS
+    dealer.routing_id = name
+    dealer.connect(address)
     try:
-        yield made
+        yield dealer
     finally:
-        made.close(0)
+        dealer.close(0)
 
 
 def test_a_pump_keeps_the_order_of_each_sender() -> None:

@@ -113,9 +113,9 @@ def names(view: View) -> set[str]:
 
 def test_heartbeats_are_published_to_subscribers() -> None:
     with leak_checked_context() as context, routing(context) as node:
-        told = [codec.decode_gossip(node.listener.recv()) for _ in range(5)]
+        received = [codec.decode_gossip(node.listener.recv()) for _ in range(5)]
 
-    assert len([message for message in told if isinstance(message, Heartbeat) and message.id == node.me]) >= 3
+    assert len([message for message in received if isinstance(message, Heartbeat) and message.id == node.me]) >= 3
 
 
 class FullDisk:
@@ -370,12 +370,12 @@ def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> 
             node.news.send_multipart([router.NEWS, letter])
         node.receive(Hello(1, 1, record("c", client="c:1"), CONSTANTS, 0, ""))
         eventually(lambda: "c" in names(node.next_view()))  # The router has now processed all messages.
-        told = eventually(
+        received = eventually(
             lambda: (
                 offer(node.news, [router.NEWS, letter])
                 and next((parts for parts in waiting(node.mail, CAPACITY) if len(parts) > 1), None)
             )
         )
 
-    assert told[0] == b"mail.dropped"
-    assert 500 <= int(told[1]) < CAPACITY  # Includes a variable number of pings.
+    assert received[0] == b"mail.dropped"
+    assert 500 <= int(received[1]) < CAPACITY  # Includes a variable number of pings.

@@ -60,14 +60,14 @@ def sending(context: zmq.Context[Any], look_up: LookUp | None = None, source: st
 
 @contextmanager
 def peer(context: zmq.Context[Any], address: str) -> Iterator[Socket]:
-    made = context.socket(zmq.ROUTER)
-    made.linger = 0
-    made.rcvtimeo = int(WITHIN_S * 1000)
-    made.bind(address)
+    router = context.socket(zmq.ROUTER)
+    router.linger = 0
+    router.rcvtimeo = int(WITHIN_S * 1000)
+    router.bind(address)
     try:
-        yield made
+        yield router
     finally:
-        made.close(0)
+        router.close(0)
 
 
 def test_frames_reach_their_recipient_and_identify_the_sending_process() -> None:

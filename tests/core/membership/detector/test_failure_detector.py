@@ -45,11 +45,11 @@ class Cluster(LoneMembership):
         effects: list[MembershipEffect] = []
         end_ms = self.ms + for_ms
         while self.membership.next_due_ms <= end_ms:
-            made = self.tick()
-            effects += made
+            tick_effects = self.tick()
+            effects += tick_effects
             for node in answering:
                 effects += self.heartbeat(node)
-                for message in sent(made, node):
+                for message in sent(tick_effects, node):
                     if isinstance(message, Ping):
                         effects += self.receive(node, Pong(message.sequence))
         self.ms = end_ms
@@ -73,8 +73,8 @@ def probes(effects: list[MembershipEffect]) -> list[tuple[NodeId, IndirectPing]]
 
 
 def heartbeats(effects: list[MembershipEffect]) -> list[Heartbeat]:
-    told = [effect.message for effect in effects if isinstance(effect, Publish)]
-    return [message for message in told if isinstance(message, Heartbeat)]
+    announced = [effect.message for effect in effects if isinstance(effect, Publish)]
+    return [message for message in announced if isinstance(message, Heartbeat)]
 
 
 def answered(a: Cluster, asked: list[tuple[NodeId, IndirectPing]], *, reached: bool, stalled: bool = False) -> None:
@@ -278,9 +278,9 @@ def test_a_suspicion_is_announced_immediately_with_the_known_incarnation() -> No
     a.ms += HEARTBEAT_GAP_MIN_MS
 
     a.loses("b")
-    told = heartbeats(a.tick())
+    announced = heartbeats(a.tick())
 
-    assert [each.suspects for each in told] == [(("b", 4),)]
+    assert [each.suspects for each in announced] == [(("b", 4),)]
 
 
 def test_announced_suspicions_are_bounded() -> None:
@@ -289,9 +289,9 @@ def test_announced_suspicions_are_bounded() -> None:
     for name in names:
         a.loses(name)
 
-    told = heartbeats(a.run(300))
+    announced = heartbeats(a.run(300))
 
-    assert {len(each.suspects) for each in told} == {REPORTED_SUSPECTS_MAX}
+    assert {len(each.suspects) for each in announced} == {REPORTED_SUSPECTS_MAX}
 
 
 def test_a_member_that_has_never_responded_is_not_announced_as_a_suspect() -> None:
@@ -301,9 +301,9 @@ def test_a_member_that_has_never_responded_is_not_announced_as_a_suspect() -> No
 
     a.step(Tick())
     a.ms += 200
-    told = heartbeats(a.step(Tick()))
+    announced = heartbeats(a.step(Tick()))
 
-    assert [each.suspects for each in told] == [()]
+    assert [each.suspects for each in announced] == [()]
 
 
 def test_a_suspected_node_announces_a_new_incarnation_and_pings_the_accuser() -> None:
@@ -322,7 +322,7 @@ def test_an_accusation_of_an_earlier_incarnation_raises_it_no_further() -> None:
     a.ms += HEARTBEAT_GAP_MIN_MS
     a.heartbeat("b", suspects=((a.id, 0),))
 
-    again = [a.heartbeat(node, suspects=((a.id, told),)) for node, told in (("b", 0), ("c", 0), ("c", 2**60))]
+    again = [a.heartbeat(node, suspects=((a.id, announced),)) for node, announced in (("b", 0), ("c", 0), ("c", 2**60))]
 
     assert [heartbeats(effects) for effects in again] == [[], [], []]
     assert a.membership.detector.incarnation == 1
@@ -332,10 +332,10 @@ def test_refuting_heartbeats_are_rate_limited() -> None:
     a = Cluster("b", "c")
     a.ms += HEARTBEAT_GAP_MIN_MS
 
-    told = [heartbeats(a.heartbeat("b", suspects=((a.id, incarnation),))) for incarnation in range(5)]
+    announced = [heartbeats(a.heartbeat("b", suspects=((a.id, incarnation),))) for incarnation in range(5)]
     soon = heartbeats(a.run(HEARTBEAT_GAP_MIN_MS))
 
-    assert [[each.incarnation for each in beats] for beats in told] == [[1], [], [], [], []]
+    assert [[each.incarnation for each in beats] for beats in announced] == [[1], [], [], [], []]
     assert [each.incarnation for each in soon] == [5]
 
 

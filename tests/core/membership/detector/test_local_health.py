@@ -45,9 +45,9 @@ def test_a_stall_is_reported_for_a_limited_time() -> None:
     health.on_wakeup(300, 10_000)
     health.on_wakeup(500, 10_400)
 
-    told = [health.stalled_ms(now_ms) for now_ms in (10_400, 10_000 + RECENT_MS + 1, 10_400 + RECENT_MS + 1)]
+    reported = [health.stalled_ms(now_ms) for now_ms in (10_400, 10_000 + RECENT_MS + 1, 10_400 + RECENT_MS + 1)]
 
-    assert told == [800, 500, 0]
+    assert reported == [800, 500, 0]
 
 
 def test_the_stall_history_is_bounded() -> None:

@@ -19,10 +19,10 @@ CUT_OFF = Relays(0, 3)  # all others are suspects themselves
 def probe(*outcomes: Outcome, asked: int = 3, until_ms: int = 600) -> IndirectProbe:
     """Probe through several relays, the first of which have reported these results."""
     relays = [str(number) for number in range(asked)]
-    made = IndirectProbe(7, frozenset(relays), until_ms)
+    indirect = IndirectProbe(7, frozenset(relays), until_ms)
     for relay, outcome in zip(relays, outcomes, strict=False):
-        made.on_response(relay, 7, outcome)
-    return made
+        indirect.on_response(relay, 7, outcome)
+    return indirect
 
 
 @pytest.mark.parametrize(
@@ -135,10 +135,10 @@ def test_a_member_that_only_others_reached_is_down_when_there_are_no_others_left
 
 
 def test_unsolicited_duplicate_and_unrelated_reports_are_ignored() -> None:
-    made = probe("missed")
+    indirect = probe("missed")
 
-    made.on_response("a stranger", 7, "reached")
-    made.on_response("1", 6, "reached")
-    made.on_response("0", 7, "reached")
+    indirect.on_response("a stranger", 7, "reached")
+    indirect.on_response("1", 6, "reached")
+    indirect.on_response("0", 7, "reached")
 
-    assert made.outcomes == {"0": "missed"}
+    assert indirect.outcomes == {"0": "missed"}
