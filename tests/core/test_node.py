@@ -234,7 +234,7 @@ def test_mutated_peer_frames_never_raise_and_their_effects_can_be_encoded(seed: 
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_mutated_requests_never_raise_and_get_an_answer_that_can_be_sent(seed: int) -> None:
+def test_mutated_requests_each_get_one_response_that_can_be_encoded(seed: int) -> None:
     random = Random(seed)
     node = LoneNode(view(others="bcde", layout="abcde"))
     requests = [
@@ -243,19 +243,27 @@ def test_mutated_requests_never_raise_and_get_an_answer_that_can_be_sent(seed: i
         DescribeNode(request_id(3), ""),
     ]
     frame = codec.encode(requests)
+    submitted, effects = [], []
 
     for _ in range(500):
         try:
-            asked = codec.decode_requests(mutated(random, frame))
+            decoded = codec.decode_requests(mutated(random, frame))
         except Malformed:
             continue
-        for request in asked:
+        for request in decoded:
+            submitted.append(request.request)
             node.monotonic_ms += random.choice([0, 0, 400])
-            for effect in node.submit(request) + node.step(Tick()):
-                if isinstance(effect, Send):
-                    codec.encode(node.node.frame(effect.to, (effect.message,)))
-                elif not isinstance(effect, LogEvent):
-                    msgspec.msgpack.encode(effect)
+            effects += node.submit(request) + node.step(Tick())
+    node.monotonic_ms += node.limits.deadline_ms_max
+    effects += node.step(Tick())
+
+    assert submitted
+    assert sorted(response.request for response in responses(effects)) == sorted(submitted)
+    for effect in effects:
+        if isinstance(effect, Send):
+            codec.encode(node.node.frame(effect.to, (effect.message,)))
+        elif not isinstance(effect, LogEvent):
+            msgspec.msgpack.encode(effect)
 
 
 def test_a_request_stops_waiting_for_a_replica_that_is_marked_down() -> None:

@@ -622,6 +622,7 @@ def test_a_hostile_frame_is_malformed(decode: Callable[[bytes], object], bomb: b
 
 
 def only_malformed(decode: Callable[[bytes], object], frame: bytes) -> None:
+    """Decode a frame. Any exception other than `Malformed` fails the test."""
     with contextlib.suppress(Malformed):
         decode(frame)
 

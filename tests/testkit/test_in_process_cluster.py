@@ -133,6 +133,8 @@ def test_a_cluster_stops_while_a_node_is_leaving(zdynamo_cluster_factory: Factor
     with zdynamo_cluster_factory(nodes=2) as cluster:
         cluster.leave("b", fewer_copies=True)
 
+    assert cluster.context.closed
+
 
 def test_a_wait_that_times_out_reports_the_unmet_condition(zdynamo_cluster: InProcessCluster) -> None:
     seen = "a sees c as alive; b sees c as alive; c sees c as alive"
