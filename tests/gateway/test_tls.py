@@ -1,4 +1,4 @@
-"""HTTPS: a certificate that can be used, and another one when its files are replaced."""
+"""Loading and reloading TLS certificates."""
 
 import asyncio
 import socket
@@ -20,7 +20,7 @@ WITHIN_S = 10.0
 
 
 def issue(ca: trustme.CA, folder: Path, key_type=trustme.KeyType.ECDSA) -> tuple[str, str]:
-    """A certificate and its key, in place of those that are there."""
+    """Write a new certificate and key over the existing files."""
     made = ca.issue_cert("127.0.0.1", key_type=key_type)
     certificate, key = folder / "node.pem", folder / "node.key"
     made.cert_chain_pems[0].write_to_path(certificate)
@@ -29,7 +29,7 @@ def issue(ca: trustme.CA, folder: Path, key_type=trustme.KeyType.ECDSA) -> tuple
 
 
 async def serial_at(port: int, ca: trustme.CA) -> str:
-    """The number of the certificate that a new connection is shown."""
+    """Return the serial number of the certificate presented to a new connection."""
     trusting = ssl.create_default_context()
     ca.configure_trust(trusting)
     _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trusting)
@@ -39,7 +39,7 @@ async def serial_at(port: int, ca: trustme.CA) -> str:
     return str(shown)
 
 
-def test_connections_after_a_certificate_is_replaced_are_shown_the_new_one(tmp_path: Path) -> None:
+def test_new_connections_get_the_replaced_certificate(tmp_path: Path) -> None:
     ca = trustme.CA()
     files = issue(ca, tmp_path)
     certificate = Certificate(files, ProcessLog("a"))
@@ -81,7 +81,7 @@ def test_without_a_certificate_there_are_no_files() -> None:
 
 
 @pytest.mark.parametrize("content", [None, "no certificate"])
-def test_files_that_cannot_be_used_are_one_line(tmp_path: Path, content: str | None) -> None:
+def test_unusable_files_are_a_one_line_error(tmp_path: Path, content: str | None) -> None:
     path = tmp_path / "a.pem"
     if content:
         path.write_text(content)
@@ -95,8 +95,8 @@ def test_files_that_cannot_be_used_are_one_line(tmp_path: Path, content: str | N
     )
 
 
-def test_a_process_whose_certificate_has_gone_says_so_in_a_line(tmp_path: Path) -> None:
-    """Its parent has looked at the files, and starts it anew when it has ended."""
+def test_a_missing_certificate_at_worker_start_is_a_one_line_error(tmp_path: Path) -> None:
+    """The parent validated the files earlier, and restarts the process when it exits."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         gone = (str(tmp_path / "gone.pem"),)
         settings = GatewaySettings(listening.fileno(), ("127.0.0.1:9",), "127.0.0.1:9", certificate=gone)

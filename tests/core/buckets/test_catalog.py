@@ -1,4 +1,4 @@
-"""The rules of buckets: a request beats its bucket, which beats the cluster."""
+"""Bucket settings: a request overrides its bucket, which overrides the cluster."""
 
 import pytest
 from support.nodes import LoneNode, delete, get, put, responses, sent, view
@@ -18,7 +18,7 @@ TABLE = (ONE, ALL, STRICT)
 
 
 def copies_until_done(request: Put) -> int:
-    """After how many copies a write is answered."""
+    """Return the number of acknowledgements after which a write completes."""
     node = LoneNode(buckets=TABLE)
     effects = node.submit(request)
     number = sent(effects, StoreReplica)[0][1].request  # type: ignore[attr-defined]
@@ -30,7 +30,7 @@ def copies_until_done(request: Put) -> int:
 
 
 def replicas_until_absent(request: Get | Delete) -> int:
-    """After how many replicas a read is answered, when all hold nothing."""
+    """Return the number of empty responses after which a read completes."""
     node = LoneNode(buckets=TABLE)
     effects = node.submit(request)
     if responses(effects):
@@ -55,7 +55,7 @@ def replicas_until_absent(request: Get | Delete) -> int:
         (put(bucket="one", pw=2), 2),
     ],
 )
-def test_a_put_waits_for_as_many_copies_as_its_request_or_bucket_or_cluster_says(request_: Put, copies: int) -> None:
+def test_a_put_uses_the_w_of_its_request_bucket_or_cluster(request_: Put, copies: int) -> None:
     assert copies_until_done(request_) == copies
 
 
@@ -76,13 +76,11 @@ def test_a_put_waits_for_as_many_copies_as_its_request_or_bucket_or_cluster_says
         (delete(bucket="all", r=1), 1),
     ],
 )
-def test_a_read_waits_for_as_many_replicas_as_its_request_or_bucket_or_cluster_says(
-    request_: Get | Delete, replicas: int
-) -> None:
+def test_a_read_uses_the_r_of_its_request_bucket_or_cluster(request_: Get | Delete, replicas: int) -> None:
     assert replicas_until_absent(request_) == replicas
 
 
-def test_a_delete_waits_for_as_many_copies_as_its_bucket_says() -> None:
+def test_a_delete_uses_the_w_of_its_bucket() -> None:
     node = LoneNode(buckets=TABLE)
     (done,) = responses(node.submit(put(bucket="one")))
 
@@ -91,7 +89,7 @@ def test_a_delete_waits_for_as_many_copies_as_its_bucket_says() -> None:
     assert [type(answer) for answer in responses(effects)] == [Done]
 
 
-def test_in_a_strict_bucket_an_owner_that_does_not_know_counts_for_nothing() -> None:
+def test_a_recovering_owner_does_not_count_in_a_strict_bucket() -> None:
     node = LoneNode(view(took_over=True), buckets=(Bucket("strict", pr=1),))
     found = sent(LoneNode(view(me="b", others="ac")).submit(put(bucket="strict")), StoreReplica)[0][1].record  # type: ignore[attr-defined]
 
@@ -104,7 +102,7 @@ def test_in_a_strict_bucket_an_owner_that_does_not_know_counts_for_nothing() -> 
     assert [type(answer) for answer in responses(lost)] == [QuorumNotMet]
 
 
-def test_a_bucket_with_an_expiry_gives_it_to_what_is_put_without_one() -> None:
+def test_a_put_without_a_ttl_uses_the_bucket_ttl() -> None:
     node = LoneNode(buckets=(Bucket("short", expiry_ms=5000),))
 
     effects = node.submit(put(bucket="short"))
@@ -113,18 +111,18 @@ def test_a_bucket_with_an_expiry_gives_it_to_what_is_put_without_one() -> None:
     assert sibling.expires_ms == node.wall_ms + 5000
 
 
-def test_r_and_w_are_never_below_the_primary_owners_demanded() -> None:
+def test_r_and_w_are_at_least_pr_and_pw() -> None:
     rules = Buckets((Bucket("b", r=1, w=1, pr=2, pw=3),), LIMITS).of("b")
 
     assert (rules.r, rules.w, rules.pr, rules.pw) == (2, 3, 2, 3)
 
 
-def test_the_fewest_copies_of_an_acknowledged_write_are_those_of_the_laxest_bucket() -> None:
+def test_the_minimum_write_quorum_is_that_of_the_weakest_bucket() -> None:
     assert Buckets(TABLE, LIMITS).w_min == 1
     assert Buckets((ALL,), LIMITS).w_min == 2
 
 
-def test_tables_have_the_same_digest_whatever_their_order_and_another_when_a_rule_differs() -> None:
+def test_the_table_digest_depends_on_settings_but_not_order() -> None:
     assert table_digest((ONE, ALL)) == table_digest((ALL, ONE))
     assert len({table_digest(table) for table in ((), (ONE,), (ALL,), (ONE, ALL), (Bucket("one", r=2, w=1),))}) == 5
 
@@ -137,7 +135,7 @@ def test_only_the_keys_of_lww_buckets_are_lww() -> None:
     assert not any(buckets.type_of_key(node.key(b"last", name)) is LAST_WRITE_WINS for name in ("one", "other", "las"))
 
 
-def test_a_bucket_that_the_table_lacks_is_told_of_after_a_put_and_for_a_while() -> None:
+def test_a_put_to_an_unconfigured_bucket_raises_a_temporary_notice() -> None:
     node = LoneNode(buckets=TABLE)
     node.submit(get(1, bucket="onne"))
     assert not [notice for notice in node.describe().notices if "onne" in notice]
@@ -151,14 +149,14 @@ def test_a_bucket_that_the_table_lacks_is_told_of_after_a_put_and_for_a_while() 
     assert not [notice for notice in node.describe().notices if "onne" in notice]
 
 
-def test_where_no_bucket_has_rules_of_its_own_any_name_is_as_good() -> None:
+def test_without_configured_buckets_no_name_raises_a_notice() -> None:
     node = LoneNode()
     node.submit(put(bucket="onne"))
 
     assert not [notice for notice in node.describe().notices if "onne" in notice]
 
 
-def test_puts_into_buckets_without_a_table_of_their_own_can_be_forbidden() -> None:
+def test_puts_to_unconfigured_buckets_can_be_forbidden() -> None:
     node = LoneNode(buckets=TABLE, limits=NodeLimits(buckets="named"))
 
     (refused,) = responses(node.submit(put(1, bucket="onne")))

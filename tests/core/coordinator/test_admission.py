@@ -1,4 +1,4 @@
-"""Each limit has its refusal, and nothing is stored of what is refused."""
+"""Requests over a limit are rejected without storing anything."""
 
 import pytest
 from msgspec.structs import replace
@@ -54,9 +54,7 @@ REFUSALS = [
 
 
 @pytest.mark.parametrize(("request_", "reason"), REFUSALS)
-def test_what_is_beyond_a_limit_is_refused_and_nothing_of_it_is_stored(
-    request_: Get | Put | Delete, reason: str
-) -> None:
+def test_a_request_over_a_limit_is_rejected_and_not_stored(request_: Get | Put | Delete, reason: str) -> None:
     node = LoneNode(limits=LIMITS)
 
     effects = node.submit(request_)
@@ -76,7 +74,7 @@ def test_what_is_beyond_a_limit_is_refused_and_nothing_of_it_is_stored(
         replace(DELETE, r=3, w=3),
     ],
 )
-def test_what_is_just_at_its_limit_is_taken(request_: Get | Put | Delete) -> None:
+def test_a_request_exactly_at_the_limit_is_accepted(request_: Get | Put | Delete) -> None:
     node = LoneNode(limits=LIMITS)
 
     effects = node.submit(request_)
@@ -86,7 +84,7 @@ def test_what_is_just_at_its_limit_is_taken(request_: Get | Put | Delete) -> Non
 
 
 @pytest.mark.parametrize(("request_", "reason"), REFUSALS)
-def test_what_a_peer_forwards_has_the_same_limits(request_: Get | Put | Delete, reason: str) -> None:
+def test_forwarded_requests_have_the_same_limits(request_: Get | Put | Delete, reason: str) -> None:
     node = LoneNode(limits=LIMITS)
 
     effects = node.receive("b", Forward(7, 1000, 1, request_))

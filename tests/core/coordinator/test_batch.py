@@ -1,4 +1,4 @@
-"""Puts and gets that arrive together: one message to each owner, and everybody's answer as if he had been alone."""
+"""Batched puts and gets share one message per owner, and have the same results as single requests."""
 
 import pytest
 from support.nodes import (
@@ -48,32 +48,32 @@ def gets(*names: bytes, **fields: object) -> list[ClientRequest]:
 
 
 def grouped(effects: list[Effect], kind: type[StoreReplicas] | type[FetchReplicas] = StoreReplicas) -> StoreReplicas:
-    """The one message that goes to both peers."""
+    """Return the batch message sent to both peers."""
     (first, message), (second, same) = sent(effects, kind)
     assert {first, second} == {"b", "c"} and message is same
     return message  # type: ignore[return-value]
 
 
 def told(effects: list[Effect]) -> dict[int, type]:
-    """What clients are answered, by the numbers of their requests."""
+    """Return the client responses by request number."""
     return {int.from_bytes(answer.request, "big"): type(answer) for answer in responses(effects)}
 
 
 def written(node: LoneNode, *names: bytes) -> None:
-    """All replicas hold these."""
+    """Write these keys to all replicas."""
     group = grouped(node.submit(*puts(*names)))
     for peer in "bc":
         node.receive(peer, ReplicasAgreed(group.request))
 
 
 def concurrent(name: bytes, node: LoneNode) -> tuple[bytes, Record]:
-    """What somebody else has written under a key through another node."""
+    """Return a concurrent write of the key through another coordinator."""
     dot = (77, 1, 1)
     sibling = Sibling(dot, node.wall_ms << 16, 0, False, "", b"other", request_id(ANOTHER_CLIENT))
     return node.key(name), write(EMPTY, EMPTY.clock, sibling)
 
 
-def test_puts_that_arrive_together_share_a_message_to_each_owner_and_its_answer() -> None:
+def test_batched_puts_share_one_message_and_response_per_owner() -> None:
     node = LoneNode()
 
     begun = node.submit(*puts(b"one", b"two", b"three"))
@@ -86,7 +86,7 @@ def test_puts_that_arrive_together_share_a_message_to_each_owner_and_its_answer(
     assert node.busy == {}
 
 
-def test_gets_that_arrive_together_are_answered_when_another_owner_holds_the_same() -> None:
+def test_batched_gets_complete_when_another_owner_has_matching_records() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
 
@@ -100,7 +100,7 @@ def test_gets_that_arrive_together_are_answered_when_another_owner_holds_the_sam
     assert (told(begun), second, node.busy) == ({}, [], {})
 
 
-def test_the_context_of_a_put_in_company_covers_it() -> None:
+def test_the_context_of_a_batched_put_covers_it() -> None:
     node = LoneNode()
     begun = node.submit(*puts(b"one", b"two"))
     first, _ = responses(node.receive("b", ReplicasAgreed(grouped(begun).request)))
@@ -112,7 +112,7 @@ def test_the_context_of_a_put_in_company_covers_it() -> None:
     assert left.value == b"over"
 
 
-def test_a_request_that_comes_twice_is_written_once() -> None:
+def test_a_duplicate_request_is_written_once() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
     before = node.record(node.key(b"one"))
@@ -131,7 +131,7 @@ def test_a_delayed_put_in_a_batch_keeps_a_later_write_of_its_client() -> None:
     assert {sibling.value for sibling in decode_record(grouped(begun).group[0].record).siblings} == {b"later", b"late"}
 
 
-def test_puts_with_other_quorums_travel_apart() -> None:
+def test_puts_with_different_quorums_are_batched_separately() -> None:
     node = LoneNode()
 
     begun = node.submit(*puts(b"one", b"two"), *[put(number, b"%d" % number, w=3) for number in (8, 9)])
@@ -146,8 +146,8 @@ def test_puts_with_other_quorums_travel_apart() -> None:
     assert [told(effects) for effects in rest] == [{}, {8: Done, 9: Done}]
 
 
-def test_what_a_replica_answers_apart_holds_up_nobody_else() -> None:
-    """It holds something that the writer's coordinator did not know: that put is written once more, over both."""
+def test_an_individual_replica_response_does_not_delay_the_batch() -> None:
+    """The replica has a sibling unknown to the coordinator, so that put is rewritten to cover both."""
     node = LoneNode()
     begun = node.submit(*puts(b"one", b"two", b"three"))
     request = grouped(begun).request
@@ -165,7 +165,7 @@ def test_what_a_replica_answers_apart_holds_up_nobody_else() -> None:
     assert node.busy == {}
 
 
-def test_a_refused_put_goes_on_alone_and_the_others_are_done() -> None:
+def test_a_rejected_put_continues_individually_and_the_others_complete() -> None:
     node = LoneNode()
     request = grouped(node.submit(*puts(b"one", b"two"))).request
 
@@ -175,7 +175,7 @@ def test_a_refused_put_goes_on_alone_and_the_others_are_done() -> None:
     assert (told(first), told(second)) == ({2: Done}, {1: Done})
 
 
-def test_a_read_of_which_replicas_hold_different_things_shows_both_and_is_repaired() -> None:
+def test_a_read_of_divergent_replicas_returns_both_values_and_repairs_them() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
     key, other = concurrent(b"one", node)
@@ -192,7 +192,7 @@ def test_a_read_of_which_replicas_hold_different_things_shows_both_and_is_repair
 
 
 @pytest.mark.parametrize("late", ["agrees", "is gone"])
-def test_who_waits_for_silent_peers_goes_on_alone_and_still_hears_them(late: str) -> None:
+def test_a_request_split_from_a_slow_batch_still_accepts_its_response(late: str) -> None:
     node = LoneNode(limits=NodeLimits(w=3, replica_timeout_ms=TIMEOUT_MS))
     request = grouped(node.submit(*puts(b"one", b"two"))).request
     node.receive("b", ReplicasAgreed(request))
@@ -206,7 +206,7 @@ def test_who_waits_for_silent_peers_goes_on_alone_and_still_hears_them(late: str
     assert (set(told(ended).values()) == {Done}) is (late == "agrees")
 
 
-def test_a_peer_that_is_lost_after_the_answer_is_owed_all_of_it() -> None:
+def test_a_peer_lost_after_the_response_gets_hints_for_the_whole_batch() -> None:
     node = LoneNode()
     request = grouped(node.submit(*puts(b"one", b"two"))).request
     node.receive("b", ReplicasAgreed(request))
@@ -228,7 +228,7 @@ def test_a_peer_that_is_lost_before_the_answer_is_replaced_for_each_key() -> Non
     assert {hint.targets for _, hint in sent(lost, StoreHint)} == {("b",)}  # type: ignore[attr-defined]
 
 
-def test_what_a_process_has_agreed_to_counts_no_more_when_it_has_ended() -> None:
+def test_a_batch_acknowledgement_is_void_when_its_process_exits() -> None:
     node = LoneNode(limits=NodeLimits(w=3))
     request = grouped(node.submit(*puts(b"one", b"two"))).request
     node.receive("b", ReplicasAgreed(request))
@@ -239,7 +239,7 @@ def test_what_a_process_has_agreed_to_counts_no_more_when_it_has_ended() -> None
     assert told(short) == {}
 
 
-def test_an_agreement_under_the_old_layout_is_none_of_the_new_owners() -> None:
+def test_an_acknowledgement_under_the_old_layout_does_not_count_for_new_owners() -> None:
     """One partition or more goes from `c` to `d`."""
     node = LoneNode(view(others="bcd", layout="abc"), limits=NodeLimits(w=2))
     request = grouped(node.submit(*puts(b"one", b"two", b"three", b"four"))).request
@@ -262,7 +262,7 @@ def test_an_agreement_under_the_old_layout_is_none_of_the_new_owners() -> None:
     ],
     ids=["a delete", "a second attempt", "a condition", "traced", "large"],
 )
-def test_what_is_not_plain_goes_alone_and_after_what_came_before_it(other: ClientRequest) -> None:
+def test_an_unbatchable_request_is_sent_individually_and_in_order(other: ClientRequest) -> None:
     node = LoneNode(view(layout=layout_owned_by(*["abc"] * PARTITIONS)))
 
     begun = node.submit(*puts(b"one", b"two"), other)
@@ -272,14 +272,14 @@ def test_what_is_not_plain_goes_alone_and_after_what_came_before_it(other: Clien
     assert kinds[:2] == [StoreReplicas, StoreReplicas]
 
 
-def test_a_get_that_is_traced_goes_alone() -> None:
+def test_a_traced_get_is_not_batched() -> None:
     begun = LoneNode().submit(*gets(b"one", b"two"), get(9, b"one", trace=TRACED))
 
     assert len(grouped(begun, FetchReplicas).group) == 2
     assert len(sent(begun, FetchReplica)) == 2
 
 
-def test_requests_that_are_gathered_count_as_in_progress() -> None:
+def test_batched_requests_count_as_in_progress() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=2))
 
     begun = node.submit(*puts(b"one", b"two", b"three"))
@@ -287,7 +287,7 @@ def test_requests_that_are_gathered_count_as_in_progress() -> None:
     assert told(begun) == {3: Overloaded}
 
 
-def test_no_more_is_gathered_for_a_peer_than_it_may_have_to_work_off() -> None:
+def test_a_batch_respects_the_backlog_limit_of_a_peer() -> None:
     node = LoneNode(limits=NodeLimits(peer_bytes_max=10_000))
 
     node.submit(*[put(number, b"%d" % number, bytes(1_000)) for number in range(100)])
@@ -295,7 +295,7 @@ def test_no_more_is_gathered_for_a_peer_than_it_may_have_to_work_off() -> None:
     assert 10_000 <= node.busy["bytes sent to one peer"] < 12_000
 
 
-def test_many_puts_are_several_groups_and_all_have_their_own_deadline() -> None:
+def test_many_puts_form_several_batches_and_keep_their_own_deadlines() -> None:
     node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
     many = [put(number, b"%d" % number, bytes(10_000), deadline_ms=149 - number) for number in range(100)]
 
@@ -308,7 +308,7 @@ def test_many_puts_are_several_groups_and_all_have_their_own_deadline() -> None:
     assert told(late) == dict.fromkeys(range(89, 100), OutcomeUnknown)
 
 
-def test_a_late_agreement_counts_until_the_last_deadline() -> None:
+def test_a_late_acknowledgement_counts_until_the_last_deadline() -> None:
     node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
     request = grouped(node.submit(put(1, b"one", deadline_ms=200), put(2, b"two", deadline_ms=1_000))).request
     for _ in range(5):
@@ -318,7 +318,7 @@ def test_a_late_agreement_counts_until_the_last_deadline() -> None:
     assert told(node.receive("b", ReplicasAgreed(request))) == {2: Done}
 
 
-def test_a_get_from_one_replica_asks_nobody() -> None:
+def test_a_get_with_r_1_sends_no_message() -> None:
     node = LoneNode()
 
     begun = node.submit(*gets(b"one", b"two", r=1))
@@ -326,7 +326,7 @@ def test_a_get_from_one_replica_asks_nobody() -> None:
     assert (told(begun), sent(begun, FetchReplicas)) == ({100: Absent, 101: Absent}, [])
 
 
-def test_a_get_from_owners_that_know_counts_no_others_when_it_goes_on_alone() -> None:
+def test_a_strict_get_split_from_its_batch_counts_only_settled_owners() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
     request = grouped(node.submit(*gets(b"one", b"two", pr=2)), FetchReplicas).request
@@ -338,7 +338,7 @@ def test_a_get_from_owners_that_know_counts_no_others_when_it_goes_on_alone() ->
     assert (told(first), told(second)) == ({101: Found}, {100: Found})
 
 
-def test_a_get_that_goes_on_alone_has_the_answers_of_its_group() -> None:
+def test_a_get_split_from_its_batch_keeps_the_responses_so_far() -> None:
     node = LoneNode()
     written(node, b"one", b"two")
     _, other = concurrent(b"one", node)
@@ -350,7 +350,7 @@ def test_a_get_that_goes_on_alone_has_the_answers_of_its_group() -> None:
     assert told(last) == {100: Found, 101: Found}
 
 
-def test_nothing_is_left_where_one_answer_is_the_first_and_the_last() -> None:
+def test_a_batch_with_a_single_peer_leaves_no_state() -> None:
     node = LoneNode(view(others="b", layout="ab"))
     ((_, stores),) = sent(node.submit(*puts(b"one", b"two")), StoreReplicas)
     node.receive("b", ReplicasAgreed(stores.request))  # type: ignore[attr-defined]
@@ -361,8 +361,8 @@ def test_nothing_is_left_where_one_answer_is_the_first_and_the_last() -> None:
 
 
 @pytest.mark.parametrize("together", [True, False])
-def test_w_is_no_more_than_there_are_owners(together: bool) -> None:
-    """Also where one goes on alone, or finds no company."""
+def test_w_is_capped_at_the_number_of_owners(together: bool) -> None:
+    """This also holds for split and unbatched requests."""
     node = LoneNode(view(others="b", layout="ab"), limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
     begun = node.submit(put(1, b"one", w=3), put(2, b"two", w=3) if together else get(2, b"two", r=1))
     ((_, message),) = sent(begun, StoreReplicas if together else StoreReplica)
@@ -375,7 +375,7 @@ def test_w_is_no_more_than_there_are_owners(together: bool) -> None:
     assert told(ended) == ({1: Done, 2: Done} if together else {1: Done})
 
 
-def test_puts_of_one_key_arrive_in_their_order_whatever_they_wait_for() -> None:
+def test_puts_of_one_key_stay_ordered_across_quorums() -> None:
     node = LoneNode()
 
     begun = node.submit(
@@ -392,8 +392,8 @@ def test_puts_of_one_key_arrive_in_their_order_whatever_they_wait_for() -> None:
     assert [decode_record(record).siblings[0].value for record in records] == [b"first", b"second"]
 
 
-def test_a_get_is_compared_with_what_is_held_when_it_goes_out() -> None:
-    """A put that has come after it goes out before it: else all owners would differ, and be repaired."""
+def test_a_get_compares_the_record_stored_when_it_is_sent() -> None:
+    """A later put is sent first, so an earlier digest would cause a needless repair of all owners."""
     node = LoneNode()
     written(node, b"one", b"two")
 
@@ -403,7 +403,7 @@ def test_a_get_is_compared_with_what_is_held_when_it_goes_out() -> None:
     assert known == [digest_of(node.record(node.key(name))) for name in (b"one", b"two")]
 
 
-def test_reads_that_linger_for_a_silent_owner_count_and_end() -> None:
+def test_reads_lingering_for_an_unresponsive_owner_are_counted_and_end() -> None:
     node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
     written(node, b"one", b"two")
     request = grouped(node.submit(*gets(b"one", b"two", deadline_ms=60_000)), FetchReplicas).request
@@ -418,13 +418,13 @@ def test_reads_that_linger_for_a_silent_owner_count_and_end() -> None:
     assert node.busy == {}
 
 
-def test_who_recovers_does_not_ask_whether_others_hold_the_same() -> None:
+def test_a_recovering_coordinator_sends_no_digests() -> None:
     node = LoneNode(view(took_over=True))
 
     assert sent(node.submit(*gets(b"one", b"two")), FetchReplicas) == []
 
 
-def test_where_an_owner_is_lost_everybody_goes_alone() -> None:
+def test_requests_are_not_batched_when_an_owner_is_lost() -> None:
     node = LoneNode(view(others="bcd", layout="abcd"))
     node.step(PeerUnreachable("b"))
 
@@ -434,14 +434,14 @@ def test_where_an_owner_is_lost_everybody_goes_alone() -> None:
     assert sent(begun, StoreReplicas) + sent(begun, FetchReplicas) == []
 
 
-def test_a_full_disk_refuses_puts_that_arrive_together() -> None:
+def test_a_full_disk_rejects_batched_puts() -> None:
     node = LoneNode()
     node.store.room = "little"
 
     assert told(node.submit(*puts(b"one", b"two"))) == {1: Refused, 2: Refused}
 
 
-def test_puts_to_a_bucket_that_nobody_has_named_are_refused_together() -> None:
+def test_batched_puts_to_an_unconfigured_bucket_are_rejected() -> None:
     node = LoneNode(limits=NodeLimits(buckets="named"))
 
     assert told(node.submit(*puts(b"one", b"two", bucket="other"))) == {1: Refused, 2: Refused}
@@ -460,9 +460,9 @@ def test_a_stale_context_covers_nothing_that_came_later() -> None:
 
 
 class TestReplica:
-    """The other end."""
+    """The replica's handling of batches."""
 
-    def test_it_stores_all_and_answers_once(self) -> None:
+    def test_a_replica_stores_a_batch_and_responds_once(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
         message = grouped(coordinator.submit(*puts(b"one", b"two")))
 
@@ -472,7 +472,7 @@ class TestReplica:
         for one in message.group:
             assert replica.record(one.key) == one.record
 
-    def test_it_answers_apart_where_it_holds_more(self) -> None:
+    def test_a_replica_with_additional_siblings_responds_individually(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
         key, other = concurrent(b"two", replica)
         replica.receive("c", StoreReplica(1, 1000, 1, 0, key, encode_record(other)))
@@ -484,7 +484,7 @@ class TestReplica:
         ((_, stored),) = sent(told, ReplicaStored)
         assert stored.request == message.request + 2 and (77, 1, 1) in stored.beyond  # type: ignore[attr-defined]
 
-    def test_it_says_where_it_holds_the_same(self) -> None:
+    def test_a_replica_reports_matching_records(self) -> None:
         replica = LoneNode(view("b", "ac"))
         key, held = concurrent(b"one", replica)
         replica.receive("c", StoreReplica(1, 1000, 1, 0, key, encode_record(held)))
@@ -497,7 +497,7 @@ class TestReplica:
         assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(9, True, 0, encode_record(held)))]
 
     @pytest.mark.parametrize(("round", "took_over"), [(1, False), (0, True)], ids=["an old copy", "recovering"])
-    def test_who_may_lack_something_does_not_say_that_it_holds_the_same(self, round: int, took_over: bool) -> None:
+    def test_a_recovering_replica_reports_no_match(self, round: int, took_over: bool) -> None:
         replica = LoneNode(view("b", "ac", took_over=took_over))
 
         told = replica.receive("a", FetchReplicas(7, 1000, 1, (BatchedKey(round, replica.key(b"no"), 0),)))
@@ -505,7 +505,7 @@ class TestReplica:
         assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(7, (0,)))]
         assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(8, not took_over, 0, b""))]
 
-    def test_who_is_no_owner_takes_nothing(self) -> None:
+    def test_a_non_owner_stores_nothing(self) -> None:
         coordinator, other = LoneNode(), LoneNode(view("d", "abc", layout="abc"))
         message = grouped(coordinator.submit(*puts(b"one", b"two")))
 
@@ -515,7 +515,7 @@ class TestReplica:
         assert len(sent(told, ReplicaRefused)) == 2
         assert not other.record(message.group[0].key)
 
-    def test_what_is_no_storage_key_is_refused_and_the_rest_is_stored(self) -> None:
+    def test_an_invalid_storage_key_is_rejected_and_the_rest_are_stored(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
         message = grouped(coordinator.submit(*puts(b"one", b"two")))
         broken = StoreReplicas(5, 1000, 1, (type(message.group[0])(0, b"", b""), message.group[1]))
@@ -526,7 +526,7 @@ class TestReplica:
         assert sent(told, ReplicaRefused) == [("a", ReplicaRefused(6, "malformed"))]
         assert replica.record(message.group[1].key)
 
-    def test_under_another_layout_each_is_judged_alone(self) -> None:
+    def test_items_from_another_layout_are_checked_individually(self) -> None:
         coordinator, replica = LoneNode(), LoneNode(view("b", "ac"))
         message = grouped(coordinator.submit(*puts(b"one", b"two")))
         newer = StoreReplicas(message.request, 1000, 2, message.group)

@@ -1,4 +1,4 @@
-"""Conditional puts: written only over what the writer wants to find at R replicas; optimistic, not linearizable."""
+"""Conditional puts check their condition against R replicas. They are optimistic, not linearizable."""
 
 import pytest
 from support.nodes import (
@@ -101,7 +101,9 @@ HOLDS = [
 
 
 @pytest.mark.parametrize(("condition", "record", "seen", "expected"), HOLDS)
-def test_what_is_there_decides(condition: str, record: Record, seen: Clock, expected: bool) -> None:
+def test_the_condition_is_evaluated_against_the_stored_record(
+    condition: str, record: Record, seen: Clock, expected: bool
+) -> None:
     assert is_satisfied(condition, record, seen, LATER, WALL_MS, SIBLINGS) is expected
 
 
@@ -112,7 +114,7 @@ def test_in_an_lww_bucket_a_key_is_absent_if_its_last_write_is_a_delete() -> Non
     assert not is_satisfied("absent", record, NOTHING_SEEN, LATER, WALL_MS, SIBLINGS)
 
 
-def test_an_attempt_that_its_client_has_written_over_since_comes_late() -> None:
+def test_an_attempt_that_its_client_has_since_overwritten_is_late() -> None:
     deleted_since = merged(sibling(1, tombstone=True, number=7))
 
     assert not is_satisfied("absent", deleted_since, NOTHING_SEEN, sibling(2, number=6), WALL_MS, SIBLINGS)
@@ -175,7 +177,7 @@ def test_a_reader_of_an_absent_key_can_put_if_it_is_unchanged() -> None:
     assert stored_values(written) == [b"v"]
 
 
-def test_of_two_that_want_the_key_absent_and_meet_at_one_coordinator_one_wins() -> None:
+def test_one_of_two_puts_if_absent_on_one_coordinator_wins() -> None:
     node = owner()
     first, second = node.submit(if_absent(1, value=b"one")), node.submit(if_absent(2 + ANOTHER_CLIENT, value=b"two"))
 
@@ -186,7 +188,7 @@ def test_of_two_that_want_the_key_absent_and_meet_at_one_coordinator_one_wins() 
     assert [type(answer) for answer in responses(lost)] == [ConditionFailed]
 
 
-def test_a_retry_of_what_was_written_is_done_and_writes_nothing_new() -> None:
+def test_a_retry_of_a_written_put_succeeds_without_a_new_write() -> None:
     node = owner()
     first = merged(sibling(1, number=5))
 
@@ -228,7 +230,7 @@ def test_without_r_replicas_nothing_is_written() -> None:
     assert not node.store.has_records()
 
 
-def test_a_conditional_put_reads_as_many_replicas_as_its_bucket_says() -> None:
+def test_a_conditional_put_uses_the_r_of_its_bucket() -> None:
     node = owner(buckets=(Bucket("default", r=1, w=1),))
 
     first, second = node.submit(if_absent(1)), node.submit(if_absent(2 + ANOTHER_CLIENT))
@@ -236,7 +238,7 @@ def test_a_conditional_put_reads_as_many_replicas_as_its_bucket_says() -> None:
     assert [type(answer) for answer in responses(first) + responses(second)] == [Done, ConditionFailed]
 
 
-def test_a_conditional_put_is_not_written_over_what_other_replicas_hold_beyond_it() -> None:
+def test_a_conditional_put_does_not_supersede_siblings_that_it_did_not_read() -> None:
     node = owner()
     begun = node.submit(if_absent(1))
     written = node.receive("b", fetched(begun, EMPTY))
@@ -258,11 +260,11 @@ def test_a_conditional_put_is_not_written_over_what_other_replicas_hold_beyond_i
         ),
     ],
 )
-def test_a_condition_and_a_context_that_do_not_go_together_are_refused(request_: Put, reason: str) -> None:
+def test_an_incompatible_condition_and_context_are_rejected(request_: Put, reason: str) -> None:
     assert responses(owner().submit(request_)) == [Refused(request_id(1), reason)]
 
 
-def test_what_was_read_before_the_previous_reaping_round_is_not_brought_to_anybody() -> None:
+def test_a_record_read_before_the_previous_reaping_round_is_not_replicated() -> None:
     node = owner()
     begun = node.submit(if_absent(5, attempt=2))
     node.node.replica.partitions[partition_of_storage_key(node.key(b"k"))].begin_round(2)

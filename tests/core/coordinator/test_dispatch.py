@@ -1,4 +1,4 @@
-"""A client's request on its way to whoever coordinates it: forwarded, or refused."""
+"""Forwarding client requests to a coordinator, or rejecting them."""
 
 from functools import partial
 
@@ -33,7 +33,7 @@ get = partial(nodes.get, deadline_ms=5000)
 
 
 def one_of_five() -> tuple[LoneNode, bytes]:
-    """A node of five, and a key that it does not own."""
+    """Return one node of five, and a key that it does not own."""
     node = LoneNode(view(me="a", others="bcde", layout="abcde"), limits=LIMITS)
     key = next(name for name in (b"%d" % number for number in range(99)) if "a" not in owners(node, name))
     return node, key
@@ -52,7 +52,7 @@ def after(node: LoneNode, ms: int) -> list[Effect]:
     return node.step(Tick())
 
 
-def test_a_put_to_a_node_that_is_no_replica_goes_to_one_owner_and_its_answer_to_the_client() -> None:
+def test_a_non_owner_forwards_a_put_to_one_owner_and_relays_the_response() -> None:
     node, key = one_of_five()
 
     ((owner, forward),) = forwards(node.submit(put(key=key)))
@@ -78,7 +78,7 @@ def test_requests_are_spread_over_the_owners() -> None:
     assert asked == set(owners(node, key))
 
 
-def test_conditional_puts_of_a_key_are_handed_to_the_same_owner() -> None:
+def test_conditional_puts_of_a_key_are_forwarded_to_the_same_owner() -> None:
     node, key = one_of_five()
 
     asked = {forwards(node.submit(put(number, key, condition="absent")))[0][0] for number in range(30)}
@@ -86,7 +86,7 @@ def test_conditional_puts_of_a_key_are_handed_to_the_same_owner() -> None:
     assert asked == {owners(node, key)[0]}
 
 
-def test_who_does_not_answer_soon_is_passed_over_and_the_next_gets_a_further_attempt() -> None:
+def test_a_slow_owner_is_skipped_and_the_next_receives_a_retry() -> None:
     node, key = one_of_five()
 
     asked = forwards(node.submit(put(key=key)))
@@ -113,7 +113,7 @@ def test_the_first_success_of_several_is_the_answer_and_later_ones_are_dropped()
     assert late == []
 
 
-def test_a_node_that_cannot_be_reached_is_passed_over_at_once() -> None:
+def test_an_unreachable_node_is_skipped_immediately() -> None:
     node, key = one_of_five()
     ((first, _),) = forwards(node.submit(put(key=key)))
 
@@ -123,7 +123,7 @@ def test_a_node_that_cannot_be_reached_is_passed_over_at_once() -> None:
     assert forward.message.attempt == 2  # type: ignore[union-attr]
 
 
-def test_whoever_could_not_be_reached_is_asked_last_until_heard_again() -> None:
+def test_an_unreachable_node_is_tried_last_until_it_responds() -> None:
     node, key = one_of_five()
     gone = owners(node, key)[0]
     node.step(PeerUnreachable(gone))
@@ -147,7 +147,7 @@ def test_a_member_that_is_down_is_not_asked() -> None:
     assert asked == set(owners(node, key)) - {down}
 
 
-def test_a_put_that_nobody_has_answered_has_an_unknown_outcome_at_its_deadline() -> None:
+def test_an_unanswered_put_has_an_unknown_outcome_at_its_deadline() -> None:
     node, key = one_of_five()
     node.submit(put(key=key))
 
@@ -157,7 +157,7 @@ def test_a_put_that_nobody_has_answered_has_an_unknown_outcome_at_its_deadline()
     assert node.node.idle
 
 
-def test_a_put_that_no_owner_answers_is_coordinated_here_as_a_further_attempt() -> None:
+def test_a_put_that_no_owner_answers_is_coordinated_locally_as_a_retry() -> None:
     node, key = one_of_five()
     node.submit(put(key=key))
 
@@ -194,7 +194,7 @@ def test_a_request_is_forwarded_no_further_than_the_limit() -> None:
     ]
 
 
-def test_a_forwarded_request_that_comes_too_late_is_refused_and_another_may_take_it() -> None:
+def test_a_late_forwarded_request_is_rejected_as_retryable() -> None:
     node = LoneNode()
 
     late = node.receive("b", Forward(7, 0, 1, put()))
@@ -203,8 +203,8 @@ def test_a_forwarded_request_that_comes_too_late_is_refused_and_another_may_take
     assert not node.store.has_records()
 
 
-def test_of_a_forward_that_comes_twice_one_copy_is_done() -> None:
-    """The other could be refused and the client be told so, while this one writes."""
+def test_a_duplicated_forward_is_executed_once() -> None:
+    """Otherwise the client could receive the duplicate's rejection while the original is written."""
     node = LoneNode()
     forward = Forward(7, 5000, 1, put(w=1))
 
@@ -216,7 +216,7 @@ def test_of_a_forward_that_comes_twice_one_copy_is_done() -> None:
     assert len(sent(of_another, Forwarded)) == 1
 
 
-def test_forwards_are_remembered_for_long_but_not_for_ever() -> None:
+def test_forwards_are_remembered_for_a_limited_time() -> None:
     arrivals = Arrivals()
 
     assert all(arrivals.is_new(("b", number)) for number in range(3 * REMEMBERED))
@@ -225,7 +225,7 @@ def test_forwards_are_remembered_for_long_but_not_for_ever() -> None:
     assert arrivals.is_new(("b", 0))
 
 
-def test_an_owner_answers_whoever_forwarded_to_it() -> None:
+def test_an_owner_responds_to_the_forwarding_node() -> None:
     node = LoneNode()
 
     effects = node.receive("b", Forward(7, 5000, 1, put(w=1)))
@@ -235,7 +235,7 @@ def test_an_owner_answers_whoever_forwarded_to_it() -> None:
     assert isinstance(forwarded.answer, Done)  # type: ignore[attr-defined]
 
 
-def test_whatever_attempt_a_client_counts_its_forwards_can_be_sent() -> None:
+def test_a_forward_can_be_encoded_for_any_attempt_number() -> None:
     node, key = one_of_five()
     effects = node.submit(put(key=key, attempt=1_000_000))
 
@@ -290,7 +290,7 @@ def test_with_too_few_replicas_up_nothing_is_written() -> None:
     assert not node.store.has_records()
 
 
-def test_a_forwarded_request_ages_while_it_waits_to_be_taken() -> None:
+def test_queueing_time_counts_against_a_forwarded_request() -> None:
     node = LoneNode()
     request = put(deadline_ms=400)
     first, second = (Frame(CLUSTER, "b", 1, "a", 1, (Forward(number, 300, 1, request),)) for number in (7, 8))
@@ -302,7 +302,7 @@ def test_a_forwarded_request_ages_while_it_waits_to_be_taken() -> None:
     assert sent(late, Forwarded) == [("b", Forwarded(8, Refused(request_id(1), LATE, retry=True)))]
 
 
-def test_after_a_node_that_surely_did_nothing_the_next_gets_a_first_attempt() -> None:
+def test_after_a_definite_failure_the_next_node_receives_a_first_attempt() -> None:
     node, key = one_of_five()
     ((first, forward),) = sent(node.submit(put(key=key)), Forward)
 

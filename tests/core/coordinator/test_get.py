@@ -1,4 +1,4 @@
-"""Coordinating gets: what counts as an answer, and what *absent* means."""
+"""Coordinating gets: which responses count toward R, and when a key is absent."""
 
 import pytest
 from support.nodes import LoneNode, get, put, request_id, responses, sent, view
@@ -30,7 +30,7 @@ def test_a_key_is_absent_when_r_settled_owners_have_nothing() -> None:
     assert [type(answer) for answer in responses(done)] == [Absent]
 
 
-def test_an_owner_that_does_not_know_does_not_make_a_key_absent() -> None:
+def test_a_recovering_owner_does_not_confirm_absence() -> None:
     node = LoneNode()
 
     begun = node.submit(get())
@@ -41,7 +41,7 @@ def test_an_owner_that_does_not_know_does_not_make_a_key_absent() -> None:
     assert [type(answer) for answer in responses(settled)] == [Absent]
 
 
-def test_when_too_few_owners_know_the_quorum_is_not_met() -> None:
+def test_the_quorum_is_not_met_with_too_few_settled_owners() -> None:
     node = LoneNode()
 
     begun = node.submit(get())
@@ -53,7 +53,7 @@ def test_when_too_few_owners_know_the_quorum_is_not_met() -> None:
     ]
 
 
-def test_who_does_not_know_counts_beside_an_answer_that_found_the_key() -> None:
+def test_a_recovering_owner_counts_if_another_response_has_the_key() -> None:
     node = LoneNode(view(took_over=True, down="c"))
 
     begun = node.submit(get())
@@ -62,7 +62,7 @@ def test_who_does_not_know_counts_beside_an_answer_that_found_the_key() -> None:
     assert isinstance(responses(done)[0], Found)
 
 
-def test_who_does_not_know_does_not_count_while_another_owner_may() -> None:
+def test_a_recovering_owner_does_not_count_while_another_owner_is_pending() -> None:
     node = LoneNode(view(took_over=True))
 
     begun = node.submit(get())
@@ -73,7 +73,7 @@ def test_who_does_not_know_does_not_count_while_another_owner_may() -> None:
     assert isinstance(responses(done)[0], Found)
 
 
-def test_who_does_not_know_never_counts_in_strict_mode() -> None:
+def test_a_recovering_owner_never_counts_in_a_strict_read() -> None:
     node = LoneNode(view(took_over=True))
 
     begun = node.submit(get(pr=2))
@@ -109,7 +109,7 @@ def test_one_request_written_by_two_coordinators_is_one_value() -> None:
     assert [sibling.value for sibling in found.siblings] == [b"same"]  # type: ignore[union-attr]
 
 
-def test_a_read_short_of_r_at_its_deadline_says_needed_and_got() -> None:
+def test_a_read_short_of_r_at_its_deadline_reports_needed_and_got() -> None:
     node = LoneNode()
     node.submit(get())
 
@@ -138,7 +138,7 @@ def test_a_late_answer_to_a_finished_read_is_dropped() -> None:
     assert node.receive("c", ReplicaFetched(fetch_of(begun), True, 0, b"")) == []
 
 
-def test_an_owner_that_took_over_an_empty_disk_says_that_it_does_not_know() -> None:
+def test_a_wiped_owner_reports_that_it_is_not_settled() -> None:
     node = LoneNode(view(took_over=True))
 
     effects = node.receive("b", FetchReplica(7, 1000, 1, node.key(b"k")))
@@ -146,7 +146,7 @@ def test_an_owner_that_took_over_an_empty_disk_says_that_it_does_not_know() -> N
     assert [message for _, message in sent(effects, ReplicaFetched)] == [ReplicaFetched(7, False, 0, b"")]
 
 
-def test_an_owner_that_may_have_lost_the_last_write_never_counts_in_strict_mode_even_with_an_older_one() -> None:
+def test_a_recovering_owner_with_an_older_record_does_not_count_in_a_strict_read() -> None:
     node = LoneNode()
 
     begun = node.submit(get(pr=2))
@@ -156,7 +156,7 @@ def test_an_owner_that_may_have_lost_the_last_write_never_counts_in_strict_mode_
     assert isinstance(responses(done)[0], Found)
 
 
-def test_one_answer_of_an_owner_that_may_have_lost_the_last_write_is_not_enough_for_a_strict_read() -> None:
+def test_one_recovering_owner_does_not_satisfy_a_strict_read() -> None:
     node = LoneNode(view(took_over=True))
     node.receive("b", StoreReplica(1, 1000, 1, 0, node.key(b"k"), record_of(b"old")))
 
@@ -166,7 +166,7 @@ def test_one_answer_of_an_owner_that_may_have_lost_the_last_write_is_not_enough_
     assert responses(node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"new", 10))))
 
 
-def test_a_record_that_both_have_does_not_travel() -> None:
+def test_a_matching_record_is_not_transferred() -> None:
     here, there = LoneNode(), LoneNode(view(me="b", others="ac"))
     written = here.submit(put(1, b"k", b"v" * 1000, w=1))
     there.receive("a", *[message for to, message in sent(written, StoreReplica) if to == "b"])  # type: ignore[misc]
@@ -177,14 +177,14 @@ def test_a_record_that_both_have_does_not_travel() -> None:
     (found,) = responses(here.receive("b", told))  # type: ignore[arg-type]
     finished = here.receive("c", told)  # type: ignore[arg-type]
 
-    assert sent(finished, StoreReplica) == []  # nobody lacks anything
+    assert sent(finished, StoreReplica) == []  # No repair is needed.
     assert isinstance(told, ReplicaFetched)
     assert (told.same, told.record) == (True, b"")
     assert isinstance(found, Found)
     assert found.siblings[0].value == b"v" * 1000
 
 
-def test_who_has_another_record_sends_it() -> None:
+def test_a_replica_with_a_different_record_sends_it() -> None:
     there = LoneNode(view(me="b", others="ac"))
     there.submit(put(1, b"k", b"v", w=1))
 
@@ -193,7 +193,7 @@ def test_who_has_another_record_sends_it() -> None:
     assert told == ReplicaFetched(7, True, 0, there.record(there.key(b"k")))
 
 
-def test_the_same_as_nothing_is_no_answer() -> None:
+def test_a_match_with_an_empty_record_is_not_a_valid_response() -> None:
     node = LoneNode()
     begun = node.submit(get())
 
@@ -205,7 +205,7 @@ def test_the_same_as_nothing_is_no_answer() -> None:
 
 
 @pytest.mark.parametrize("first", [3, 9])
-def test_the_oldest_sibling_comes_first_whoever_coordinated_it(first: int) -> None:
+def test_the_oldest_sibling_comes_first_regardless_of_its_coordinator(first: int) -> None:
     node = LoneNode(view(took_over=True))
     both = merged(sibling(1, b"old", actor=first), sibling(1, b"new", actor=12 - first, ahead_ms=5))
 

@@ -1,4 +1,4 @@
-"""Listing keys: what R owners agree on, how pages end, and that nothing that arrives can spoil a list."""
+"""Listing keys: comparing R owners, pagination and invalid responses."""
 
 from itertools import islice
 
@@ -22,7 +22,7 @@ PARTITION = 5
 
 
 def names(count: int, start: bytes = b"") -> list[bytes]:
-    """So many keys of one partition, in order."""
+    """Return this many sorted keys of one partition."""
     possible = (start + b"%06d" % number for number in range(1_000_000))
     return list(islice((key for key in possible if partition_of(b"default", key, 16) == PARTITION), count))
 
@@ -32,7 +32,7 @@ def key_of(name: bytes, bucket: bytes = b"default") -> bytes:
 
 
 def hold(node: LoneNode, *names: bytes, encoded: bytes | None = None, bucket: bytes = b"default") -> None:
-    """The node is sent these keys for keeping."""
+    """Replicate these keys to the node."""
     messages = [StoreReplica(0, 1000, 1, 0, key_of(name, bucket), encoded or record()) for name in names]
     node.receive("b", *messages)
 
@@ -46,7 +46,7 @@ def number_of(effects: list[Effect]) -> int:
 
 
 def list_of(node: LoneNode, begun: list[Effect]) -> ReplicaListed:
-    """What another owner would say if it held the same as this node."""
+    """Return the response of an owner with the same records as this node."""
     ((_, wanted), *_) = sent(begun, ListReplica)
     ((_, listed),) = sent(node.receive("c", wanted), ReplicaListed)  # type: ignore[arg-type]
     return listed  # type: ignore[return-value]
@@ -62,7 +62,7 @@ def page(*keys: bytes, last: bytes | None = None, more: bool = False, number: in
     return [KeysListed(request_id(number), keys, keys[-1] if last is None else last, more)]
 
 
-def test_r_owners_are_compared_and_what_they_agree_on_is_listed_in_order() -> None:
+def test_keys_on_which_r_owners_agree_are_listed_in_order() -> None:
     node = LoneNode()
     one, other = names(2)
     hold(node, other, one)
@@ -77,20 +77,20 @@ def test_r_owners_are_compared_and_what_they_agree_on_is_listed_in_order() -> No
     assert node.node.idle
 
 
-def test_one_owner_is_enough_when_the_request_says_so() -> None:
+def test_one_owner_is_enough_with_r_1() -> None:
     node = LoneNode()
     hold(node, *names(3))
 
     assert responses(node.submit(list_keys(r=1))) == page(*names(3))
 
 
-def test_how_many_owners_are_compared_is_a_rule_of_the_bucket() -> None:
+def test_a_listing_uses_the_r_of_its_bucket() -> None:
     node = LoneNode(buckets=(Bucket("default", r=1),))
 
     assert responses(node.submit(list_keys())) == page(last=b"")
 
 
-def test_a_node_that_owns_nothing_lists_what_the_owners_say() -> None:
+def test_a_non_owner_lists_the_keys_of_the_owners() -> None:
     node = LoneNode(view(me="d", others="abc"))
     (key,) = names(1)
 
@@ -113,7 +113,7 @@ def test_other_buckets_are_not_listed() -> None:
     assert responses(node.submit(list_keys(r=1))) == page(key)
 
 
-def test_a_key_on_which_owners_differ_is_read_and_listed_if_it_shows() -> None:
+def test_a_differing_key_is_read_and_listed_if_live() -> None:
     node = LoneNode()
     (key,) = names(1)
     hold(node, key)
@@ -144,11 +144,11 @@ def test_a_stale_owner_does_not_bring_a_deleted_key_into_the_list() -> None:
 
 
 def fetches_of_b(effects: list[Effect]) -> list[int]:
-    """The numbers of the reads that the owner b is asked for."""
+    """Return the request numbers of the reads sent to b."""
     return [message.request for to, message in sent(effects, FetchReplica) if to == "b"]  # type: ignore[attr-defined]
 
 
-def test_a_key_that_all_owners_show_but_not_alike_is_read() -> None:
+def test_a_key_with_different_live_records_is_read() -> None:
     node = LoneNode()
     one, other = names(2)
     hold(node, one, other)
@@ -162,7 +162,7 @@ def test_a_key_that_all_owners_show_but_not_alike_is_read() -> None:
     assert responses(done) == page(other)
 
 
-def test_keys_that_were_read_stand_in_order_between_the_others() -> None:
+def test_keys_that_were_read_are_merged_in_order() -> None:
     node = LoneNode()
     keys = names(3)
     hold(node, *keys)
@@ -176,7 +176,7 @@ def test_keys_that_were_read_stand_in_order_between_the_others() -> None:
     assert responses(done) == page(*keys)
 
 
-def test_a_differing_key_of_a_bucket_of_last_writes_is_listed_only_if_the_last_write_shows() -> None:
+def test_a_differing_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
     node = LoneNode(buckets=(Bucket("default", conflict="lww"),))
     (key,) = names(1)
     hold(node, key)
@@ -188,7 +188,7 @@ def test_a_differing_key_of_a_bucket_of_last_writes_is_listed_only_if_the_last_w
     assert responses(done) == page(last=key)
 
 
-def test_reads_of_differing_keys_take_no_room_from_requests_of_clients() -> None:
+def test_reads_of_differing_keys_do_not_count_toward_the_request_limit() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=2))
 
     begun = node.submit(list_keys())
@@ -197,7 +197,7 @@ def test_reads_of_differing_keys_take_no_room_from_requests_of_clients() -> None
     assert responses(node.submit(list_keys(2))) == []
 
 
-def test_a_key_that_the_asking_node_lacks_is_listed() -> None:
+def test_a_key_that_the_coordinator_lacks_is_listed() -> None:
     node = LoneNode()
     (key,) = names(1)
 
@@ -209,7 +209,7 @@ def test_a_key_that_the_asking_node_lacks_is_listed() -> None:
     assert responses(done) == page(key)
 
 
-def test_what_is_dead_everywhere_is_not_even_read() -> None:
+def test_a_key_that_is_dead_everywhere_is_not_read() -> None:
     node = LoneNode()
     deleted, expired, kept = names(3)
     hold(node, deleted, encoded=record(tombstone=True))
@@ -222,7 +222,7 @@ def test_what_is_dead_everywhere_is_not_even_read() -> None:
     assert responses(done) == page(kept)
 
 
-def test_a_bucket_of_last_writes_lists_a_key_only_if_the_last_write_shows() -> None:
+def test_an_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
     node = LoneNode(buckets=(Bucket("default", conflict="lww"),))
     deleted_last, written_last = names(2)
     old_value, new_value = record(ahead_ms=-10), record(ahead_ms=10)
@@ -310,7 +310,7 @@ def test_an_owner_that_is_not_settled_does_not_count_when_a_differing_key_is_rea
     assert responses(done) == page(last=key)
 
 
-def test_a_page_ends_where_the_first_owner_has_more() -> None:
+def test_a_page_ends_at_the_earliest_truncated_response() -> None:
     node = LoneNode()
     keys = names(4)
     hold(node, *keys)
@@ -322,7 +322,7 @@ def test_a_page_ends_where_the_first_owner_has_more() -> None:
     assert responses(done) == page(*keys[:2], more=True)
 
 
-def test_a_page_may_reach_behind_its_last_key() -> None:
+def test_a_page_range_may_extend_past_its_last_key() -> None:
     node = LoneNode()
     keys = names(4)
     hold(node, keys[0], keys[3])
@@ -348,7 +348,7 @@ def test_a_page_has_no_more_keys_than_asked_for_when_owners_hold_different_ones(
     assert responses(done) == page(keys[0], keys[1], more=True)
 
 
-def test_a_page_ends_before_more_keys_differ_than_are_read_at_a_time() -> None:
+def test_a_page_ends_before_differing_keys_exceed_the_read_limit() -> None:
     node = LoneNode()
     keys = names(READS_MAX + 1)
 
@@ -414,7 +414,7 @@ def test_a_page_of_large_records_is_short() -> None:
         ({"prefix": b"nothing"}, []),
     ],
 )
-def test_a_list_has_the_keys_behind_one_that_begin_with_a_prefix(fields: dict[str, bytes], places: list[int]) -> None:
+def test_a_listing_applies_both_the_start_key_and_the_prefix(fields: dict[str, bytes], places: list[int]) -> None:
     sample = [b"a", b"a\xff\x01", b"b", b"b\x00", b"c", b"\xff\xff", b"\xff\xff\x01"]
     found = []
     node = LoneNode()
@@ -433,7 +433,9 @@ keys_of_few_bytes = st.binary(max_size=4).map(lambda key: bytes(b"\x00\x01a\xfe\
 
 
 @given(key=keys_of_few_bytes.filter(bool), prefix=keys_of_few_bytes, after=keys_of_few_bytes)
-def test_a_range_holds_just_the_keys_with_its_prefix_behind_a_key(key: bytes, prefix: bytes, after: bytes) -> None:
+def test_a_range_contains_exactly_the_prefixed_keys_after_the_start_key(
+    key: bytes, prefix: bytes, after: bytes
+) -> None:
     start, end = range_of(b"b", PARTITION, prefix=prefix, after=after)
     place = PARTITION.to_bytes(2, "big") + b"\x01b" + key
 
@@ -466,7 +468,7 @@ OUTSIDE = storage_key(b"other", b"k", 16)
         {"last": False, "reached": key_of(names(1)[0]), "entries": ((key_of(names(2)[1]), 1),)},
     ],
 )
-def test_a_list_that_cannot_be_one_counts_as_no_answer(spoilt: dict[str, object]) -> None:
+def test_an_invalid_list_counts_as_no_response(spoilt: dict[str, object]) -> None:
     node = LoneNode()
 
     begun = node.submit(list_keys(limit=2))
@@ -477,7 +479,7 @@ def test_a_list_that_cannot_be_one_counts_as_no_answer(spoilt: dict[str, object]
     assert responses(done) == page(last=b"")
 
 
-def test_an_owner_counts_once_and_a_node_that_was_not_asked_never() -> None:
+def test_duplicate_and_unsolicited_responses_are_ignored() -> None:
     node = LoneNode(view(others="bcd", layout="abc"))
 
     begun = node.submit(list_keys(r=3))
@@ -521,7 +523,7 @@ def test_a_garbled_record_counts_as_no_answer() -> None:
     assert responses(done) == page(key)
 
 
-def test_with_too_few_owners_up_the_quorum_is_not_met_at_once() -> None:
+def test_with_too_few_owners_up_a_listing_fails_immediately() -> None:
     node = LoneNode(view(down="bc"))
 
     assert responses(node.submit(list_keys())) == [QuorumNotMet(request_id(1), 2, 1, "down: c, b")]
@@ -566,7 +568,7 @@ def test_a_replica_that_refuses_is_not_waited_for() -> None:
     assert responses(refused) == [QuorumNotMet(request_id(1), 3, 1)]
 
 
-def test_a_list_short_of_r_at_its_deadline_says_needed_and_got() -> None:
+def test_a_listing_short_of_r_at_its_deadline_reports_needed_and_got() -> None:
     node = LoneNode()
     node.submit(list_keys())
 
@@ -589,7 +591,7 @@ def test_a_list_whose_differing_keys_are_not_read_by_its_deadline_ends_once() ->
     assert node.next_due_ms is None
 
 
-def test_a_request_that_waited_past_its_deadline_is_refused_and_may_be_asked_again() -> None:
+def test_a_request_queued_past_its_deadline_is_rejected_as_retryable() -> None:
     late = responses(LoneNode().submit(list_keys(), waited_ms=1000))
 
     assert late == [Refused(request_id(1), LATE, retry=True)]
@@ -610,21 +612,21 @@ REFUSALS = [
 
 
 @pytest.mark.parametrize(("fields", "reason"), REFUSALS)
-def test_what_is_beyond_a_limit_is_refused_in_words(fields: dict[str, object], reason: str) -> None:
+def test_a_request_over_a_limit_is_rejected_with_the_reason(fields: dict[str, object], reason: str) -> None:
     node = LoneNode(limits=NodeLimits(key_bytes_max=10, deadline_ms_max=1000))
 
     assert node.submit(replace(list_keys(), **fields)) == [Reply(b"client", Refused(request_id(1), reason))]
     assert node.next_due_ms is None
 
 
-def test_a_node_with_as_many_requests_as_it_takes_sheds_listings_too() -> None:
+def test_an_overloaded_node_sheds_listings() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
     node.submit(list_keys())
 
     assert [type(answer) for answer in responses(node.submit(list_keys(2)))] == [Overloaded]
 
 
-def test_a_node_keeps_only_so_many_lists_at_a_time() -> None:
+def test_concurrent_listings_are_bounded() -> None:
     node = LoneNode()
     begun = [node.submit(list_keys(number)) for number in range(LISTINGS_MAX)]
 
@@ -637,14 +639,14 @@ def test_a_node_keeps_only_so_many_lists_at_a_time() -> None:
 
 
 def test_a_cluster_that_is_forming_lists_nothing() -> None:
-    """Not even an empty page: others may have joined, and taken data, by now."""
+    """Even an empty page could be wrong, because other nodes may have joined and accepted writes."""
     node = LoneNode(view(layout="a", min_members=4))
 
     reason = "the cluster is forming: 3 of 4 members have joined, start the others"
     assert responses(node.submit(list_keys())) == [Refused(request_id(1), reason, retry=True)]
 
 
-def test_an_owner_tells_a_peer_what_it_shows() -> None:
+def test_an_owner_returns_its_live_keys_to_a_peer() -> None:
     node = LoneNode()
     deleted, one, other, behind = names(4)
     hold(node, one, other, behind)
@@ -660,7 +662,7 @@ def test_an_owner_tells_a_peer_what_it_shows() -> None:
 
 
 @pytest.mark.parametrize("seen", [view(took_over=True), view(others="bcd", layout="bcd")])
-def test_who_does_not_know_says_so(seen: object) -> None:
+def test_a_replica_reports_that_it_is_not_settled(seen: object) -> None:
     node = LoneNode(seen)  # type: ignore[arg-type]
     hold(node, *names(2))
     start, end = range_of(b"default", PARTITION)
@@ -670,7 +672,7 @@ def test_who_does_not_know_says_so(seen: object) -> None:
     assert effects == [Send("b", ReplicaListed(7, False, 0, (), b"", last=True))]
 
 
-def test_a_range_ends_with_its_bucket_whatever_a_peer_asks_for() -> None:
+def test_a_requested_range_never_extends_past_its_bucket() -> None:
     node = LoneNode()
     hold(node, *names(1))
     start, end = range_of(b"default", PARTITION)
@@ -698,7 +700,7 @@ START = range_of(b"default", PARTITION).start
         (START, 1001),
     ],
 )
-def test_a_range_that_is_none_is_refused(start: bytes, limit: int) -> None:
+def test_an_invalid_range_is_rejected(start: bytes, limit: int) -> None:
     effects = LoneNode().receive("b", ListReplica(7, 1000, start, b"\xff", limit, 1))
 
     assert effects == [Send("b", ReplicaRefused(7, "malformed"))]

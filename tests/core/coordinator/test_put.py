@@ -1,4 +1,4 @@
-"""Coordinating puts and deletes: when they are answered, with what, and what the replicas are sent."""
+"""Coordinating puts and deletes: client responses and replica messages."""
 
 from support.nodes import LoneNode, delete, get, put, request_id, responses, sent, view
 
@@ -20,7 +20,7 @@ from zdynamo.keyspace import hash_of, partition_of_storage_key
 from zdynamo.protocol.client import Absent, Done, Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaRefused, ReplicaStored, StoreReplica
 
-ANOTHER_CLIENT = 1 << 64  # in the numbers of requests
+ANOTHER_CLIENT = 1 << 64  # Offset for the request numbers of a second client.
 
 
 def stored(effects: list[object]) -> StoreReplica:
@@ -52,7 +52,7 @@ def test_one_replica_that_answers_twice_is_one_copy() -> None:
     assert [responses(effects) for effects in repeated] == [[], [], []]
 
 
-def test_a_put_with_w_1_is_answered_after_the_own_commit_alone() -> None:
+def test_a_put_with_w_1_completes_after_the_local_commit() -> None:
     node = LoneNode()
 
     begun = node.submit(put(1, w=1))
@@ -129,7 +129,7 @@ def test_puts_in_a_row_without_context_leave_one_value() -> None:
     assert [sibling.value for sibling in decode_record(stored(second).record).siblings] == [b"two"]
 
 
-def test_a_put_over_a_lagging_coordinator_writes_once_more_over_what_a_replica_holds_beyond() -> None:
+def test_a_put_through_a_lagging_coordinator_is_rewritten_to_cover_remote_siblings() -> None:
     node = LoneNode()
     begun = node.submit(put(1))
 
@@ -176,7 +176,7 @@ def test_two_puts_never_share_a_dot_even_after_a_restart() -> None:
     assert decode_record(first.record).siblings[0].dot[2] < decode_record(second.record).siblings[0].dot[2]
 
 
-def test_a_copy_that_was_dropped_takes_its_birth_along() -> None:
+def test_dropping_a_copy_drops_its_birth() -> None:
     node = LoneNode()
     first = decode_record(stored(node.submit(put(1, w=1))).record).siblings[0].dot
     node.store.delete(node.key(b"k"))
@@ -238,7 +238,7 @@ def test_a_retried_delete_still_waits_for_w_copies_of_the_tombstone() -> None:
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_a_node_over_its_requests_answers_overloaded_and_stages_nothing() -> None:
+def test_a_node_over_its_request_limit_returns_overloaded_and_stages_nothing() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=2))
     node.submit(put(1, key=b"1"))
     node.submit(put(2, key=b"2"))
@@ -249,7 +249,7 @@ def test_a_node_over_its_requests_answers_overloaded_and_stages_nothing() -> Non
     assert node.store.get(node.key(b"3")) is None
 
 
-def test_answered_requests_make_room_again() -> None:
+def test_completed_requests_free_capacity() -> None:
     node = LoneNode(limits=NodeLimits(requests_max=1))
     for number in range(5):
         begun = node.submit(put(number, key=b"%d" % number))
@@ -259,7 +259,7 @@ def test_answered_requests_make_room_again() -> None:
     assert [type(answer) for answer in responses(node.submit(put(9, w=1)))] == [Done]
 
 
-def test_a_peer_far_behind_is_left_out_and_caught_up_with_later() -> None:
+def test_a_backlogged_peer_is_skipped_until_it_catches_up() -> None:
     node = LoneNode(limits=NodeLimits(peer_bytes_max=2000))
     begun = [node.submit(put(number, key=b"%d" % number, value=bytes(600))) for number in range(2)]
     for effects in begun:
@@ -274,7 +274,7 @@ def test_a_peer_far_behind_is_left_out_and_caught_up_with_later() -> None:
     assert {to for to, _ in sent(after, StoreReplica)} == {"b", "c"}
 
 
-def test_a_replica_answers_after_merging_and_names_what_it_holds_beyond() -> None:
+def test_a_replica_merges_and_reports_its_additional_siblings() -> None:
     other = LoneNode(view(me="b", others="ac"))
     mine = stored(LoneNode().submit(put(1, value=b"mine")))
     held = other.submit(put(2 + ANOTHER_CLIENT, value=b"held", w=1))
@@ -287,7 +287,7 @@ def test_a_replica_answers_after_merging_and_names_what_it_holds_beyond() -> Non
     assert set(own) < set(answer.beyond)  # type: ignore[attr-defined]
 
 
-def test_a_pending_put_ends_when_its_replicas_are_called_down() -> None:
+def test_a_pending_put_ends_when_its_replicas_are_marked_down() -> None:
     node = LoneNode()
     node.submit(put(1))
 
@@ -296,7 +296,7 @@ def test_a_pending_put_ends_when_its_replicas_are_called_down() -> None:
     assert responses(effects) == [OutcomeUnknown(request_id(1), needed=2, got=1)]
 
 
-def test_what_was_put_is_found_again() -> None:
+def test_a_get_returns_the_value_that_was_put() -> None:
     node = LoneNode()
     node.submit(put(1, value=b"milk", w=1))
 
@@ -307,7 +307,7 @@ def test_what_was_put_is_found_again() -> None:
     assert clock_in(found.context).entries
 
 
-def test_a_late_first_attempt_does_not_eat_what_its_client_has_written_since() -> None:
+def test_a_late_first_attempt_keeps_later_writes_of_its_client() -> None:
     node = LoneNode()
     node.submit(put(2, value=b"second", w=1))
 
@@ -326,7 +326,7 @@ def test_the_context_of_a_late_first_attempt_does_not_cover_what_was_written_sin
     assert {sibling.value for sibling in decode_record(stored(after).record).siblings} == {b"second", b"third"}
 
 
-def test_a_replica_does_not_ask_a_late_attempt_to_write_over_what_its_client_has_written_since() -> None:
+def test_a_replica_does_not_ask_a_late_attempt_to_overwrite_later_writes_of_its_client() -> None:
     other = LoneNode(view(me="b", others="ac"))
     other.submit(put(2, value=b"second", w=1))
 
@@ -335,7 +335,7 @@ def test_a_replica_does_not_ask_a_late_attempt_to_write_over_what_its_client_has
     assert [message.beyond for _, message in sent(effects, ReplicaStored)] == [()]  # type: ignore[attr-defined]
 
 
-def test_a_retried_delete_says_that_there_was_something() -> None:
+def test_a_retried_delete_reports_that_the_key_existed() -> None:
     node = LoneNode()
     node.submit(put(1, w=1))
     (first,) = responses(node.submit(delete(2, r=1, w=1)))
@@ -345,8 +345,8 @@ def test_a_retried_delete_says_that_there_was_something() -> None:
     assert (first.changed, again.changed) == (True, True)
 
 
-def test_writing_once_more_covers_the_whole_past_of_what_a_replica_holds() -> None:
-    """Else what that past has covered would come back from a replica that missed it."""
+def test_a_rewrite_covers_the_full_history_of_the_remote_siblings() -> None:
+    """Otherwise a superseded value could return from a replica that missed its overwrite."""
     node = LoneNode()
     begun = node.submit(put(1))
 
@@ -362,7 +362,7 @@ def in_round(node: LoneNode, round: int) -> None:
     node.store.commit()
 
 
-def test_what_came_too_late_for_a_replicas_round_is_sent_again_as_it_is_held_by_now() -> None:
+def test_a_write_rejected_for_an_old_round_is_resent_with_the_current_record() -> None:
     node = LoneNode()
     first = stored(node.submit(put(1, value=b"one")))
     node.submit(put(2, value=b"two"))
@@ -377,7 +377,7 @@ def test_what_came_too_late_for_a_replicas_round_is_sent_again_as_it_is_held_by_
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_it_is_sent_again_once_then_the_replica_counts_as_missing() -> None:
+def test_a_write_is_resent_once_and_then_the_replica_counts_as_missing() -> None:
     node = LoneNode(view(down="c"))
     first = stored(node.submit(put(1)))
     in_round(node, 2)
@@ -388,7 +388,7 @@ def test_it_is_sent_again_once_then_the_replica_counts_as_missing() -> None:
     assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
 
 
-def test_who_is_more_than_one_round_behind_sends_nothing_again_that_may_be_gone_for_good() -> None:
+def test_a_coordinator_two_rounds_behind_does_not_resend_possibly_reaped_records() -> None:
     node = LoneNode()
     older = stored(LoneNode(view(me="b", others="ac")).submit(put(5 + ANOTHER_CLIENT, value=b"older")))
     node.receive("b", older)
@@ -400,7 +400,7 @@ def test_who_is_more_than_one_round_behind_sends_nothing_again_that_may_be_gone_
     assert not any(b"older" in message.record for _, message in sent(effects, StoreReplica))  # type: ignore[attr-defined]
 
 
-def test_what_is_no_longer_held_is_not_sent_again() -> None:
+def test_a_record_that_is_no_longer_stored_is_not_resent() -> None:
     node = LoneNode(view(down="c"))
     first = stored(node.submit(put(1)))
     in_round(node, 2)
@@ -413,7 +413,7 @@ def test_what_is_no_longer_held_is_not_sent_again() -> None:
     assert sent(lost, StoreReplica) == []
 
 
-def test_a_delete_brings_what_it_read_under_the_round_it_was_read_under() -> None:
+def test_a_delete_replicates_under_the_round_of_its_read() -> None:
     node = LoneNode()
     in_round(node, 2)
     tombstone = decode_record(stored(_deleting(LoneNode())).record)
@@ -430,7 +430,7 @@ def _deleting(node: LoneNode) -> list[Effect]:
     return node.submit(delete(2, r=1))
 
 
-def test_a_value_or_a_number_of_siblings_that_is_large_is_told_of_with_its_key_and_without_its_content() -> None:
+def test_a_large_value_or_sibling_count_is_logged_with_only_the_key_hash() -> None:
     node = LoneNode(limits=NodeLimits(value_warn_bytes=100, siblings_warn=3))
 
     small = node.submit(put(1, value=bytes(99)))
@@ -450,8 +450,8 @@ def notes(effects: list[Effect]) -> list[dict[str, object]]:
     return [effect.fields for effect in effects if isinstance(effect, LogEvent) and effect.name == "record.large"]
 
 
-def test_a_record_that_has_seen_a_replica_but_not_its_past_brings_nothing_back() -> None:
-    """A late attempt may name a write and not what that had covered: the replica that knows better keeps its own."""
+def test_a_record_that_covers_a_write_but_not_its_history_resurrects_nothing() -> None:
+    """A late attempt may cover a write but not its predecessors. The replica keeps the fuller history."""
     past, held, late = (Sibling((actor, 1, 1), 1 << 16, 0, False, "", b"", bytes(16)) for actor in (1, 2, 3))
     knows = write(write(EMPTY, NOTHING_SEEN, past), Clock((past.dot,)), held)
     brings = Record(Clock((past.dot, held.dot, late.dot)), (past, late))
@@ -465,7 +465,7 @@ def test_a_record_that_has_seen_a_replica_but_not_its_past_brings_nothing_back()
     assert len(found.siblings) == 1
 
 
-def test_a_context_of_somebodys_making_does_not_eat_what_is_written_with_it() -> None:
+def test_a_forged_context_does_not_supersede_its_own_write() -> None:
     node = LoneNode()
     (done,) = responses(node.submit(put(1, w=1)))
     assert isinstance(done, Done)
@@ -480,7 +480,7 @@ def test_a_context_of_somebodys_making_does_not_eat_what_is_written_with_it() ->
     assert not covers(Clock(((actor, birth, counter + 1000),)), record.siblings[0].dot)
 
 
-def test_a_context_longer_than_any_read_gives_is_refused() -> None:
+def test_an_oversized_context_is_rejected() -> None:
     (refused,) = responses(LoneNode().submit(put(1, context=bytes(100_000))))
 
     assert refused == Refused(request_id(1), "the context has 100000 bytes: pass a context returned by a get or put")

@@ -1,4 +1,4 @@
-"""Touches: a value lives longer without being written again, and competes with nothing."""
+"""A touch extends a value's TTL without rewriting the value or creating a conflict."""
 
 import pytest
 from support.nodes import WALL_MS, LoneNode, get, put, responses, sent, touch
@@ -32,7 +32,7 @@ def changed(effects: list[object]) -> bool:
     ("bucket", "ttl_ms", "expected"),
     [("default", 0, 0), ("default", 2000, 2400), ("short", -1, 1400), ("short", 100, 1000)],
 )
-def test_a_touched_value_lives_so_long_from_now_but_never_shorter(bucket: str, ttl_ms: int, expected: int) -> None:
+def test_a_touch_sets_the_ttl_from_now_and_never_shortens_it(bucket: str, ttl_ms: int, expected: int) -> None:
     node = LoneNode(buckets=(SHORT,))
     node.submit(put(1, bucket=bucket, w=1, ttl_ms=1000))
     before = held(node, bucket)
@@ -48,7 +48,7 @@ def test_a_touched_value_lives_so_long_from_now_but_never_shorter(bucket: str, t
     )
 
 
-def test_what_has_expired_or_never_was_is_not_touched() -> None:
+def test_an_expired_or_absent_key_is_not_touched() -> None:
     node = LoneNode()
     node.submit(put(1, w=1, ttl_ms=5_000))
     pass_ms(node, 5_000)
@@ -58,7 +58,7 @@ def test_what_has_expired_or_never_was_is_not_touched() -> None:
     assert isinstance(responses(node.submit(get(4, r=1)))[0], Absent)
 
 
-def test_with_a_context_only_what_that_has_seen_is_touched() -> None:
+def test_a_touch_with_a_context_extends_only_the_values_it_covers() -> None:
     node = LoneNode()
     (mine,) = responses(node.submit(put(1, w=1, ttl_ms=5_000)))
     assert isinstance(mine, Done)
@@ -70,7 +70,7 @@ def test_with_a_context_only_what_that_has_seen_is_touched() -> None:
     assert [each.expires_ms for each in held(node).siblings] == [WALL_MS + 5_000]
 
 
-def test_what_may_have_expired_by_another_clock_is_not_touched() -> None:
+def test_a_value_that_may_have_expired_by_another_clock_is_not_touched() -> None:
     node = LoneNode()
     node.submit(put(1, w=1, ttl_ms=5_000))
 
@@ -80,14 +80,14 @@ def test_what_may_have_expired_by_another_clock_is_not_touched() -> None:
     assert not changed(node.submit(touch(3, ttl_ms=2_000, r=1, w=1)))  # type: ignore[arg-type]
 
 
-def test_a_touch_with_a_wrong_span_is_refused() -> None:
+def test_a_touch_with_an_invalid_ttl_is_rejected() -> None:
     (refused,) = responses(LoneNode().submit(touch(1, ttl_ms=-2)))
 
     assert isinstance(refused, Refused)
     assert "ttl_ms is -2" in refused.reason
 
 
-def test_who_has_written_meanwhile_stays_alone_and_the_touch_says_so() -> None:
+def test_a_concurrent_write_gets_no_sibling_and_the_touch_reports_it() -> None:
     node = LoneNode()
     node.submit(put(1, w=1, ttl_ms=5_000))
     asked = node.submit(touch(2, ttl_ms=1000, r=1, w=2))
@@ -102,7 +102,7 @@ def test_who_has_written_meanwhile_stays_alone_and_the_touch_says_so() -> None:
     assert merge(there, decode_record(message.record)) == there
 
 
-def test_what_was_written_here_while_the_touch_was_reading_keeps_its_own_time() -> None:
+def test_a_value_written_during_a_touch_keeps_its_own_expiry() -> None:
     node = LoneNode()
     node.submit(put(1, value=b"old", w=1, ttl_ms=5_000))
     ((to, message), *_) = sent(node.submit(touch(2, ttl_ms=60_000, r=2, w=1)), FetchReplica)
@@ -116,7 +116,7 @@ def test_what_was_written_here_while_the_touch_was_reading_keeps_its_own_time() 
     assert [(each.value, each.expires_ms) for each in held(node).siblings] == [(b"new", WALL_MS + 100)]
 
 
-def test_a_touch_without_a_span_needs_a_bucket_whose_values_expire() -> None:
+def test_a_touch_without_a_ttl_requires_a_bucket_ttl() -> None:
     node = LoneNode(buckets=(SHORT,))
     node.submit(put(1, w=1, ttl_ms=5_000))
 
@@ -127,7 +127,7 @@ def test_a_touch_without_a_span_needs_a_bucket_whose_values_expire() -> None:
     assert [each.expires_ms for each in held(node).siblings] == [WALL_MS + 5_000]
 
 
-def test_the_context_of_a_touch_covers_nothing_since_its_client_has_read_nothing() -> None:
+def test_the_context_of_a_touch_covers_nothing() -> None:
     node = LoneNode()
     node.submit(put(1, w=1))
 
@@ -137,7 +137,7 @@ def test_the_context_of_a_touch_covers_nothing_since_its_client_has_read_nothing
     assert clock_in(done.context) == NOTHING_SEEN
 
 
-def test_on_a_disk_that_is_nearly_full_a_touch_is_refused_as_a_put_is() -> None:
+def test_a_nearly_full_disk_rejects_a_touch() -> None:
     node = LoneNode()
     node.submit(put(1, w=1))
     node.store.room = "little"
@@ -148,7 +148,7 @@ def test_on_a_disk_that_is_nearly_full_a_touch_is_refused_as_a_put_is() -> None:
     assert "nearly full" in refused.reason
 
 
-def test_a_touch_prolongs_what_r_replicas_show_also_where_the_coordinator_has_less() -> None:
+def test_a_touch_extends_the_values_of_r_replicas_on_a_lagging_coordinator() -> None:
     node = LoneNode()
     there = merged(sibling(1, expires_ms=WALL_MS + 1_000))
     ((to, message), *_) = sent(node.submit(touch(1, ttl_ms=0, r=2, w=1)), FetchReplica)

@@ -1,4 +1,4 @@
-"""Who may stand in for owners: whoever knows the reaping round of their partition (paper 4.6)."""
+"""A node can act as a fallback only if it knows the partition's reaping round (paper 4.6)."""
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ NOTICE = "may hold no hints for others in"
 
 
 def fallback(*, down: int = 0, store: object = None) -> NodeOfFive:
-    """A node that has taken over the place of a lost member, and owns nothing of the key."""
+    """Return a node that has replaced a lost member and does not own the key."""
     return NodeOfFive(owning=False, took_over=True, down=down, store=store)  # type: ignore[arg-type]
 
 
@@ -42,7 +42,7 @@ def tell_all(node: NodeOfFive, round: int = 0) -> None:
 
 
 @pytest.mark.parametrize("round", [0, 1, 5])
-def test_a_fallback_that_has_lost_what_it_knew_takes_nothing_before_an_owner_has_told_it_the_round(round: int) -> None:
+def test_a_wiped_fallback_rejects_hints_until_an_owner_reports_the_round(round: int) -> None:
     node = fallback()
 
     before = hold(node)
@@ -54,8 +54,8 @@ def test_a_fallback_that_has_lost_what_it_knew_takes_nothing_before_an_owner_has
     assert node.node.replica.partitions[node.partition].round == round
 
 
-def test_who_leaves_the_cluster_takes_nothing_for_others() -> None:
-    """It could end with the only copy."""
+def test_a_leaving_node_rejects_hints() -> None:
+    """The node could exit with the only copy."""
     stays = view(others="bcde", layout="bcde")
     leaves = replace(stays, number=2, me=replace(stays.me, status="leaving"))
     node = LoneNode(stays)
@@ -71,7 +71,7 @@ def test_who_leaves_the_cluster_takes_nothing_for_others() -> None:
     assert sent(after, ReplicaRefused) == [("b", ReplicaRefused(8, "limit"))]
 
 
-def test_it_coordinates_nothing_in_their_place_either() -> None:
+def test_an_ineligible_fallback_does_not_coordinate() -> None:
     node = fallback(down=3)
 
     (before,) = responses(node.submit(put(1, node.name, w=2)))
@@ -82,14 +82,14 @@ def test_it_coordinates_nothing_in_their_place_either() -> None:
     assert set(hint_targets(after)) == set(node.fallbacks)
 
 
-def test_whoever_owns_a_key_takes_it_whatever_it_has_lost() -> None:
+def test_a_wiped_owner_still_accepts_writes() -> None:
     node = NodeOfFive(took_over=True, down=2)
 
     assert hint_targets(node.submit(put(1, node.name, w=2)))
     assert [to for to, _ in sent(hold(node), ReplicaStored)] == ["b"]
 
 
-def test_a_node_that_has_lost_nothing_asks_nobody() -> None:
+def test_an_intact_node_requests_no_rounds() -> None:
     node = NodeOfFive(owning=False)
 
     assert asks(node.advance(5_000)) == []
@@ -97,7 +97,7 @@ def test_a_node_that_has_lost_nothing_asks_nobody() -> None:
     assert NOTICE not in notices(node)
 
 
-def test_owners_are_asked_each_second_until_they_have_told_all() -> None:
+def test_rounds_are_requested_every_second_until_all_are_known() -> None:
     node = fallback()
 
     asked = [asks(node.advance(1)), asks(node.advance(500)), asks(node.advance(500))]
@@ -109,7 +109,7 @@ def test_owners_are_asked_each_second_until_they_have_told_all() -> None:
     assert asks(node.advance(5_000)) == []
 
 
-def test_who_is_down_is_waited_for_but_not_asked() -> None:
+def test_a_down_owner_is_awaited_but_not_queried() -> None:
     node = fallback(down=3)
     up = [peer for peer in "bcde" if peer not in node.others]
 
@@ -118,7 +118,7 @@ def test_who_is_down_is_waited_for_but_not_asked() -> None:
 
 
 @pytest.mark.parametrize("round", [-1, 2**53 + 1])
-def test_what_is_no_round_tells_nothing(round: int) -> None:
+def test_an_invalid_round_is_ignored(round: int) -> None:
     node = fallback()
 
     node.receive(node.others[0], told(node, round=round))
@@ -126,7 +126,7 @@ def test_what_is_no_round_tells_nothing(round: int) -> None:
     assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
 
-def test_who_owns_nothing_of_a_partition_has_nothing_to_tell_of_it() -> None:
+def test_only_owners_can_report_the_round_of_a_partition() -> None:
     node = fallback()
 
     node.receive(node.fallbacks[0], told(node, round=5))
@@ -135,7 +135,7 @@ def test_who_owns_nothing_of_a_partition_has_nothing_to_tell_of_it() -> None:
     assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
 
-def test_an_owner_tells_the_rounds_of_what_it_owns() -> None:
+def test_an_owner_reports_the_rounds_of_its_partitions() -> None:
     node = NodeOfFive()
     node.node.replica.partitions[node.partition].begin_round(4)
 
@@ -146,8 +146,8 @@ def test_an_owner_tells_the_rounds_of_what_it_owns() -> None:
     assert [partition for partition, round in enumerate(rounds) if round >= 0] == node.owned
 
 
-def test_the_highest_round_that_an_owner_tells_counts() -> None:
-    """The first may have been given an old copy, and not have noticed yet."""
+def test_the_highest_reported_round_wins() -> None:
+    """The first owner may have a stale store that it has not detected yet."""
     node = fallback()
 
     for round, peer in enumerate(node.others):
@@ -158,7 +158,9 @@ def test_the_highest_round_that_an_owner_tells_counts() -> None:
 
 
 @pytest.mark.parametrize(("worse", "rounds"), [(POWER_CUT, {0}), (OLD_FOLDER, {-1})])
-def test_an_owner_knows_its_rounds_after_a_power_cut_and_after_nothing_worse(worse: str, rounds: set[int]) -> None:
+def test_an_owner_knows_its_rounds_after_a_power_failure_but_not_after_a_worse_loss(
+    worse: str, rounds: set[int]
+) -> None:
     node = NodeOfFive()
     for reason in (POWER_CUT, worse):
         node.node.replica.partitions.doubt_owned(reason)
@@ -168,13 +170,13 @@ def test_an_owner_knows_its_rounds_after_a_power_cut_and_after_nothing_worse(wor
     assert {answer.rounds[partition] for partition in node.owned} == rounds  # type: ignore[attr-defined]
 
 
-def test_an_owner_that_is_not_sure_itself_tells_none() -> None:
+def test_an_owner_that_is_unsure_of_its_rounds_reports_none() -> None:
     node = NodeOfFive(took_over=True)
 
     assert sent(node.receive("b", RoundsRequest()), RoundsResponse) == [("b", RoundsResponse((-1,) * PARTITIONS))]
 
 
-def test_a_restart_does_not_make_up_for_what_was_lost() -> None:
+def test_lost_rounds_stay_unknown_after_a_restart() -> None:
     before = fallback()
 
     node = NodeOfFive(owning=False, store=before.store)
@@ -184,8 +186,8 @@ def test_a_restart_does_not_make_up_for_what_was_lost() -> None:
     assert sent(hold(NodeOfFive(owning=False, store=before.store)), ReplicaStored) == [("b", ReplicaStored(7))]
 
 
-def test_what_is_held_from_two_rounds_before_goes_when_an_owner_tells_the_round() -> None:
-    """It was there before the disk was set back: all owners would refuse it."""
+def test_a_hint_two_rounds_old_is_dropped_when_an_owner_reports_the_round() -> None:
+    """The hint comes from a rolled-back disk, and every owner would reject it."""
     held = NodeOfFive(owning=False)
     held.store_hint(held.others[0])
     node = fallback(store=held.store)

@@ -1,4 +1,4 @@
-"""Expiry: inside the record, absent for readers at once."""
+"""Expiry times are stored in the record, and expired values are immediately absent."""
 
 import pytest
 from support.nodes import WALL_MS, LoneNode, delete, get, put, responses, sent
@@ -34,7 +34,7 @@ def pass_ms(node: LoneNode, ms: int) -> None:
         ("short", 2000, WALL_MS + 2000),
     ],
 )
-def test_a_put_expires_as_it_says_or_else_as_its_bucket_says(bucket: str, ttl_ms: int, expected: int) -> None:
+def test_a_put_uses_its_own_ttl_or_that_of_its_bucket(bucket: str, ttl_ms: int, expected: int) -> None:
     node = LoneNode(buckets=(SHORT,))
 
     effects = node.submit(put(1, bucket=bucket, w=1, ttl_ms=ttl_ms))
@@ -42,7 +42,7 @@ def test_a_put_expires_as_it_says_or_else_as_its_bucket_says(bucket: str, ttl_ms
     assert expires_ms(effects) == [expected]  # type: ignore[arg-type]
 
 
-def test_a_value_is_there_until_it_expires_and_absent_from_then_on() -> None:
+def test_a_value_is_readable_until_it_expires() -> None:
     node = LoneNode()
     node.submit(put(1, w=1, ttl_ms=500))
 
@@ -54,7 +54,7 @@ def test_a_value_is_there_until_it_expires_and_absent_from_then_on() -> None:
     assert [type(answer) for answer in before + after] == [Found, Absent]
 
 
-def test_the_context_of_what_has_expired_covers_it() -> None:
+def test_the_context_of_an_expired_value_covers_it() -> None:
     node = LoneNode()
     dot = decode_record(sent(node.submit(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1].record).siblings[0].dot  # type: ignore[attr-defined]
     pass_ms(node, 500)
@@ -76,7 +76,7 @@ def test_an_expired_sibling_is_left_out_and_the_other_is_shown() -> None:
     assert [value.value for value in found.siblings] == [b"stays"]  # type: ignore[union-attr]
 
 
-def test_a_jump_of_the_wall_clock_ahead_lets_nothing_expire_at_once() -> None:
+def test_a_forward_clock_step_expires_nothing_immediately() -> None:
     node = LoneNode()
     node.submit(put(1, w=1, ttl_ms=60_000))
 
@@ -95,7 +95,7 @@ def test_a_ttl_starts_from_an_unconfirmed_step_forward() -> None:
     assert expires_ms(effects) == [node.wall_ms + 500]  # type: ignore[arg-type]
 
 
-def test_a_delete_of_what_has_expired_writes_a_tombstone_for_the_clock_here_may_be_wrong() -> None:
+def test_deleting_an_expired_value_writes_a_tombstone() -> None:
     node = LoneNode()
     written = sent(node.submit(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1]
     pass_ms(node, 500 + node.limits.clock_skew_ms)
@@ -108,7 +108,7 @@ def test_a_delete_of_what_has_expired_writes_a_tombstone_for_the_clock_here_may_
     assert written.record not in {message.record for _, message in sent(effects, StoreReplica)}  # type: ignore[attr-defined]
 
 
-def test_a_delete_of_what_may_not_have_expired_by_other_clocks_writes_a_tombstone() -> None:
+def test_deleting_a_value_within_the_skew_of_its_expiry_writes_a_tombstone() -> None:
     node = LoneNode()
     written = sent(node.submit(put(1, w=1, ttl_ms=500)), StoreReplica)[0][1]
     pass_ms(node, 500)
@@ -118,7 +118,7 @@ def test_a_delete_of_what_may_not_have_expired_by_other_clocks_writes_a_tombston
     assert {message.record for _, message in sent(effects, StoreReplica)} != {written.record}  # type: ignore[attr-defined]
 
 
-def test_a_put_over_what_has_expired_replaces_it() -> None:
+def test_a_put_replaces_an_expired_value() -> None:
     node = LoneNode()
     node.submit(put(1, w=1, ttl_ms=500))
     pass_ms(node, 500)

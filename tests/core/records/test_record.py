@@ -1,4 +1,4 @@
-"""Records: the laws of merging, what a write covers, what a clock claims, and bytes that are canonical."""
+"""Records: merge laws, causality and canonical encoding."""
 
 import pytest
 from hypothesis import given
@@ -29,7 +29,7 @@ ALL_DOTS = [(actor, birth, counter) for actor in ACTORS for birth in BIRTHS for 
 
 
 def sibling(dot: Dot, *, tombstone: bool = False, expires_ms: int = 0, request: bytes = b"") -> Sibling:
-    """The write that a dot names: one dot, one content; only how long it lives may differ."""
+    """Return the sibling for a dot. The dot determines everything except the expiry."""
     request = request or repr(dot).encode()
     return Sibling(dot, dot[2] << 16, expires_ms, tombstone, "b", repr(dot).encode(), request)
 
@@ -83,7 +83,7 @@ def test_merge_is_idempotent(one: Record, other: Record) -> None:
 
 
 @given(records, records)
-def test_a_merge_is_one_of_its_records_itself_where_the_other_adds_nothing(one: Record, other: Record) -> None:
+def test_merge_returns_its_argument_if_the_other_adds_nothing(one: Record, other: Record) -> None:
     merged = merge(one, other)
 
     assert (merged is one) == (merged == one)
@@ -91,12 +91,12 @@ def test_a_merge_is_one_of_its_records_itself_where_the_other_adds_nothing(one: 
 
 
 @given(records)
-def test_nothing_is_the_neutral_element(record: Record) -> None:
+def test_the_empty_record_is_the_identity(record: Record) -> None:
     assert merge(EMPTY, record) == merge(record, EMPTY) == record
 
 
 @given(records, records)
-def test_merge_keeps_what_both_have_or_the_other_has_not_seen(one: Record, other: Record) -> None:
+def test_merge_keeps_shared_and_unseen_siblings(one: Record, other: Record) -> None:
     mine, theirs = dots_of(one), dots_of(other)
 
     merged = merge(one, other)
@@ -106,13 +106,13 @@ def test_merge_keeps_what_both_have_or_the_other_has_not_seen(one: Record, other
 
 
 @given(clocks, clocks)
-def test_a_joined_clock_has_seen_what_either_had(one: Clock, other: Clock) -> None:
+def test_a_joined_clock_is_the_union(one: Clock, other: Clock) -> None:
     assert seen_by(join(one, other)) == seen_by(one) | seen_by(other)
     assert join(one, other) == join(other, one)
 
 
 @given(records, clocks)
-def test_a_write_covers_what_its_context_has_seen_and_nothing_else(record: Record, context: Clock) -> None:
+def test_a_write_supersedes_exactly_its_context(record: Record, context: Clock) -> None:
     new = sibling((1, 1, 9))
 
     written = write(record, context, new)
@@ -122,7 +122,7 @@ def test_a_write_covers_what_its_context_has_seen_and_nothing_else(record: Recor
 
 
 @given(records, records)
-def test_of_two_copies_of_a_sibling_the_one_that_lives_longer_stays(one: Record, other: Record) -> None:
+def test_merge_keeps_the_later_expiry_of_a_sibling(one: Record, other: Record) -> None:
     mine = {each.dot: each.expires_ms for each in one.siblings}
     theirs = {each.dot: each.expires_ms for each in other.siblings}
 
@@ -132,7 +132,7 @@ def test_of_two_copies_of_a_sibling_the_one_that_lives_longer_stays(one: Record,
 
 
 @given(records, records, st.sampled_from((0, 7, 20)))
-def test_what_is_prolonged_competes_with_nothing(record: Record, other: Record, expires_ms: int) -> None:
+def test_extending_an_expiry_creates_no_conflict(record: Record, other: Record, expires_ms: int) -> None:
     longer = extend_ttl(record, SIBLINGS.candidates(record), expires_ms, 6)
 
     assert dots_of(merge(longer, other)) == dots_of(merge(record, other))
@@ -140,7 +140,7 @@ def test_what_is_prolonged_competes_with_nothing(record: Record, other: Record, 
     assert dots_of(longer) == dots_of(record)
     lasting = {each.dot for each in SIBLINGS.visible(record, 6)}
     assert {each.dot for each in SIBLINGS.visible(longer, 19)} >= (lasting if expires_ms in (0, 20) else set())
-    assert {each.dot for each in SIBLINGS.visible(longer, 6)} == lasting  # what has expired does not come back
+    assert {each.dot for each in SIBLINGS.visible(longer, 6)} == lasting  # Expired values stay expired.
 
 
 @given(records)
@@ -151,7 +151,7 @@ def test_a_write_without_a_context_covers_nothing(record: Record) -> None:
 
 
 @given(records, records)
-def test_a_write_over_a_read_replaces_what_was_read_wherever_it_arrives(here: Record, elsewhere: Record) -> None:
+def test_a_write_supersedes_the_values_read_on_every_replica(here: Record, elsewhere: Record) -> None:
     read = merge(here, elsewhere)
     new = sibling((1, 1, 9))
 
@@ -183,14 +183,14 @@ def test_a_dot_that_a_context_named_stays_covered_when_it_arrives_late() -> None
     assert dots_of(merge(written, late)) == {(2, 1, 4)}
 
 
-def test_an_earlier_birth_says_nothing_of_a_later_one() -> None:
+def test_an_earlier_birth_does_not_cover_a_later_one() -> None:
     before = Record(Clock(((1, 1, 6),)), (sibling((1, 1, 6)),))
     reborn = Record(Clock(((1, 4, 5),)), (sibling((1, 4, 5)),))
 
     assert dots_of(merge(before, reborn)) == {(1, 1, 6), (1, 4, 5)}
 
 
-def test_a_dot_that_the_clock_comes_to_claim_leaves_the_cloud() -> None:
+def test_a_dot_leaves_the_cloud_once_the_clock_covers_it() -> None:
     clock = with_dots(Clock(((1, 1, 2),)), [(1, 1, 4), (1, 1, 2)])
 
     assert clock == Clock(((1, 1, 2),), ((1, 1, 4),))
@@ -201,7 +201,7 @@ def test_equal_sets_of_dots_are_equal_clocks() -> None:
     assert with_dots(Clock(((1, 1, 2),)), [(1, 1, 4), (1, 1, 3)]) == Clock(((1, 1, 4),))
 
 
-def test_merge_with_what_is_known_makes_no_new_record() -> None:
+def test_merging_a_known_record_allocates_no_new_record() -> None:
     old = write(EMPTY, NOTHING_SEEN, sibling((1, 1, 1)))
     new = write(old, old.clock, sibling((1, 1, 2)))
 
@@ -214,11 +214,11 @@ def test_equal_records_have_equal_bytes(one: Record, other: Record) -> None:
 
 
 @given(records)
-def test_a_record_survives_its_bytes(record: Record) -> None:
+def test_a_record_round_trips(record: Record) -> None:
     assert decode_record(encode_record(record)) == record
 
 
-def test_the_bytes_of_a_record_are_the_same_for_ever() -> None:
+def test_the_record_encoding_is_frozen() -> None:
     record = Record(
         Clock(((1, 2, 3),), ((4, 5, 6),)),
         (Sibling((1, 2, 3), 7 << 16, 0, False, "text", b"milk", b"request-16-bytes"),),
@@ -273,7 +273,7 @@ def test_garbage_is_refused_and_never_crashes(garbage: bytes) -> None:
 
 
 @given(records, st.integers(0, 1000), st.integers(0, 255))
-def test_a_record_with_a_wrong_byte_is_refused_or_still_a_record(record: Record, at: int, byte: int) -> None:
+def test_a_corrupted_record_is_rejected_or_still_valid(record: Record, at: int, byte: int) -> None:
     encoded = bytearray(encode_record(record))
     encoded[at % len(encoded)] = byte
 
@@ -284,7 +284,7 @@ def test_a_record_with_a_wrong_byte_is_refused_or_still_a_record(record: Record,
     assert decode_record(encode_record(read)) == read
 
 
-def test_a_reader_is_shown_values_only_and_none_that_has_expired() -> None:
+def test_reads_omit_tombstones_and_expired_values() -> None:
     siblings = (sibling((1, 1, 1)), sibling((1, 1, 2), tombstone=True), sibling((1, 1, 3), expires_ms=500))
     record = Record(Clock(((1, 1, 3),)), siblings)
 
@@ -304,7 +304,7 @@ def test_one_request_that_two_coordinators_minted_is_shown_once() -> None:
 
 @st.composite
 def remembering(draw: st.DrawFn) -> Record:
-    """Siblings of a few requests that remember each other as they please."""
+    """Generate siblings of a few requests, each of which lists arbitrary others as replaced."""
     names = [b"request %d" % number for number in range(5)]
     siblings = [
         Sibling((number, 1, 1), number, 0, draw(st.booleans()), "", b"v", draw(st.sampled_from(names)), tuple(gone))
@@ -315,18 +315,18 @@ def remembering(draw: st.DrawFn) -> Record:
 
 
 @given(remembering())
-def test_whatever_siblings_remember_one_is_left(record: Record) -> None:
+def test_at_least_one_sibling_survives_deduplication(record: Record) -> None:
     assert current(record)
 
 
 @given(remembering())
-def test_a_sibling_that_nobody_remembers_is_left(record: Record) -> None:
+def test_a_sibling_that_no_other_replaced_survives(record: Record) -> None:
     remembered = {request for sibling in record.siblings for request in sibling.gone}
 
     assert {sibling for sibling in record.siblings if sibling.request not in remembered} <= set(current(record))
 
 
-def test_requests_that_have_covered_each_other_in_turn_are_all_left() -> None:
+def test_requests_that_replaced_each_other_in_a_cycle_all_survive() -> None:
     one, two, three = (
         Sibling((at, 1, 1), at, 0, False, "", name, name, (b"abc"[at : at + 1], b"bca"[at : at + 1]))
         for at, name in enumerate((b"a", b"b", b"c"))

@@ -1,4 +1,4 @@
-"""The index of what is dead, or will be."""
+"""The index of deleted and expiring records."""
 
 import pytest
 from support.records import sibling
@@ -47,11 +47,11 @@ def record(*siblings: object) -> Record:
         ((sibling(5, expires_ms=-1),), None),
     ],
 )
-def test_a_record_ends_with_its_last_value(siblings: tuple[object, ...], ends: int | None) -> None:
+def test_a_record_expires_with_its_last_value(siblings: tuple[object, ...], ends: int | None) -> None:
     assert SIBLINGS.dead_at_ms(record(*siblings)) == ends
 
 
-def test_a_record_is_dead_from_its_end_on() -> None:
+def test_a_record_is_dead_from_its_expiry() -> None:
     both = record(TOMBSTONE, EXPIRING)
     assert [SIBLINGS.is_dead(both, EXPIRES_MS + late) for late in (-1, 0, 1)] == [False, True, True]
     assert SIBLINGS.is_dead(record(TOMBSTONE), 0)
@@ -68,16 +68,16 @@ def test_a_record_is_dead_from_its_end_on() -> None:
         ((EXPIRING_LATER, LAST_EXPIRES), EXPIRES_MS),
         ((LAST_DELETED,), 0),
         ((TOMBSTONE, LAST_VALUE), None),
-        ((LAST_EXPIRES, LAST_DELETED, EXPIRING_LATER), 0),  # the later of two equal times is that of the greater dot
+        ((LAST_EXPIRES, LAST_DELETED, EXPIRING_LATER), 0),  # The greater dot breaks a timestamp tie.
     ],
 )
-def test_where_the_last_write_wins_a_record_ends_with_that(siblings: tuple[object, ...], ends: int | None) -> None:
+def test_an_lww_record_expires_with_its_last_write(siblings: tuple[object, ...], ends: int | None) -> None:
     assert LAST_WRITE_WINS.dead_at_ms(record(*siblings)) == ends
     late = [LAST_WRITE_WINS.is_dead(record(*siblings), EXPIRES_MS + late) for late in (-1, 0)]
     assert late == [ends == 0, ends is not None]
 
 
-def test_of_a_record_with_a_hidden_value_there_is_an_entry_only_where_the_last_write_wins() -> None:
+def test_a_record_with_a_hidden_value_is_indexed_only_in_an_lww_bucket() -> None:
     store = MemoryStore()
     tombstones = index(store)
 
@@ -88,7 +88,7 @@ def test_of_a_record_with_a_hidden_value_there_is_an_entry_only_where_the_last_w
     assert list(tombstones.entries(0, b"")) == [(LWW_KEY, 0)]
 
 
-def test_a_record_that_was_stored_by_another_rule_has_its_entry_when_it_is_found() -> None:
+def test_a_scan_indexes_a_record_stored_under_other_bucket_settings() -> None:
     store = MemoryStore()
     before, after = index(store, ()), index(store)
     before.note(LWW_KEY, record(VALUE, LAST_EXPIRES))
@@ -100,7 +100,7 @@ def test_a_record_that_was_stored_by_another_rule_has_its_entry_when_it_is_found
     assert list(after.entries(0, b"")) == [(LWW_KEY, EXPIRES_MS)]
 
 
-def test_an_entry_that_is_there_is_not_written_again_when_its_record_is_found() -> None:
+def test_a_scan_does_not_rewrite_an_existing_entry() -> None:
     store = SimulatedStore()
     tombstones = index(store)
     tombstones.note(LWW_KEY, record(VALUE, LAST_DELETED))
@@ -111,7 +111,7 @@ def test_an_entry_that_is_there_is_not_written_again_when_its_record_is_found() 
     assert not store.has_staged
 
 
-def test_an_entry_goes_when_the_bucket_shows_its_siblings_again() -> None:
+def test_an_entry_is_removed_when_the_bucket_is_no_longer_lww() -> None:
     store = MemoryStore()
     index(store).note(LWW_KEY, record(VALUE, LAST_DELETED))
     store.commit()
@@ -123,7 +123,7 @@ def test_an_entry_goes_when_the_bucket_shows_its_siblings_again() -> None:
     assert list(again.entries(0, b"")) == []
 
 
-def test_entries_are_in_order_from_behind_a_key_on() -> None:
+def test_entries_are_listed_in_order_after_a_key() -> None:
     store = MemoryStore()
     tombstones = index(store)
     for key in reversed(KEYS):
@@ -139,7 +139,7 @@ def test_entries_are_in_order_from_behind_a_key_on() -> None:
     assert list(tombstones.entries(0, KEYS[4])) == list(tombstones.entries(1, b"")) == []
 
 
-def test_what_has_a_value_for_ever_has_no_entry() -> None:
+def test_a_value_without_a_ttl_has_no_entry() -> None:
     store = MemoryStore()
     tombstones = index(store)
 
@@ -149,7 +149,7 @@ def test_what_has_a_value_for_ever_has_no_entry() -> None:
     assert (list(tombstones.entries(0, b"")), tombstones.fresh) == ([], set())
 
 
-def test_an_entry_is_brought_up_to_date() -> None:
+def test_an_entry_is_updated() -> None:
     store = MemoryStore()
     tombstones = index(store)
     for key in KEYS[:2]:
