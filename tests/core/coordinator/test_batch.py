@@ -54,7 +54,7 @@ def grouped(effects: list[Effect], kind: type[StoreReplicas] | type[FetchReplica
     return message  # type: ignore[return-value]
 
 
-def told(effects: list[Effect]) -> dict[int, type]:
+def response_types(effects: list[Effect]) -> dict[int, type]:
     """Return the client responses by request number."""
     return {int.from_bytes(answer.request, "big"): type(answer) for answer in responses(effects)}
 
@@ -82,7 +82,7 @@ def test_batched_puts_share_one_message_and_response_per_owner() -> None:
 
     assert [one.key for one in grouped(begun).group] == [node.key(name) for name in (b"one", b"two", b"three")]
     assert [decode_record(one.record).siblings[0].value for one in grouped(begun).group] == [b"ONE", b"TWO", b"THREE"]
-    assert (told(begun), told(first), second) == ({}, {1: Done, 2: Done, 3: Done}, [])
+    assert (response_types(begun), response_types(first), second) == ({}, {1: Done, 2: Done, 3: Done}, [])
     assert node.busy == {}
 
 
@@ -97,7 +97,7 @@ def test_batched_gets_complete_when_another_owner_has_matching_records() -> None
     found = {int.from_bytes(answer.request, "big"): answer for answer in responses(first)}
     assert {number: type(answer) for number, answer in found.items()} == {100: Found, 101: Found, 102: Absent}
     assert found[101].siblings[0].value == b"TWO"  # type: ignore[union-attr]
-    assert (told(begun), second, node.busy) == ({}, [], {})
+    assert (response_types(begun), second, node.busy) == ({}, [], {})
 
 
 def test_the_context_of_a_batched_put_covers_it() -> None:
@@ -142,8 +142,8 @@ def test_puts_with_different_quorums_are_batched_separately() -> None:
         node.receive("c", ReplicasAgreed(message.request)) for to, message in sent(begun, StoreReplicas) if to == "c"
     ]  # type: ignore[attr-defined]
 
-    assert [told(effects) for effects in agreed] == [{1: Done, 2: Done}, {}]
-    assert [told(effects) for effects in rest] == [{}, {8: Done, 9: Done}]
+    assert [response_types(effects) for effects in agreed] == [{1: Done, 2: Done}, {}]
+    assert [response_types(effects) for effects in rest] == [{}, {8: Done, 9: Done}]
 
 
 def test_an_individual_replica_response_does_not_delay_the_batch() -> None:
@@ -159,9 +159,9 @@ def test_an_individual_replica_response_does_not_delay_the_batch() -> None:
     node.receive("b", ReplicaStored(again.request))  # type: ignore[attr-defined]
     node.receive("c", ReplicasAgreed(request))
 
-    assert told(first) == {1: Done, 3: Done}
+    assert response_types(first) == {1: Done, 3: Done}
     assert (77, 1, 1) in decode_record(again.record).clock.entries  # type: ignore[attr-defined]
-    assert told(last) == {2: Done}
+    assert response_types(last) == {2: Done}
     assert node.busy == {}
 
 
@@ -172,7 +172,7 @@ def test_a_rejected_put_continues_individually_and_the_others_complete() -> None
     first = node.receive("b", ReplicasAgreed(request, (0,)), ReplicaRefused(request + 1, "disk"))
     second = node.receive("c", ReplicasAgreed(request))
 
-    assert (told(first), told(second)) == ({2: Done}, {1: Done})
+    assert (response_types(first), response_types(second)) == ({2: Done}, {1: Done})
 
 
 def test_a_read_of_divergent_replicas_returns_both_values_and_repairs_them() -> None:
@@ -187,7 +187,7 @@ def test_a_read_of_divergent_replicas_returns_both_values_and_repairs_them() -> 
 
     (one,) = [answer for answer in responses(first) if answer.request == request_id(100)]
     assert isinstance(one, Found) and {sibling.value for sibling in one.siblings} == {b"ONE", b"other"}
-    assert told(first)[101] is Found
+    assert response_types(first)[101] is Found
     assert {to for to, repair in sent(second, StoreReplica) if repair.key == key} == {"b", "c"}  # type: ignore[attr-defined]
 
 
@@ -201,9 +201,9 @@ def test_a_request_split_from_a_slow_batch_still_accepts_its_response(late: str)
 
     ended = node.receive("c", ReplicasAgreed(request)) if late == "agrees" else node.step(PeerUnreachable("c"))
 
-    assert told(waits) == {}
-    assert set(told(ended)) == {1, 2}
-    assert (set(told(ended).values()) == {Done}) is (late == "agrees")
+    assert response_types(waits) == {}
+    assert set(response_types(ended)) == {1, 2}
+    assert (set(response_types(ended).values()) == {Done}) is (late == "agrees")
 
 
 def test_a_peer_lost_after_the_response_gets_hints_for_the_whole_batch() -> None:
@@ -236,7 +236,7 @@ def test_a_batch_acknowledgement_is_void_when_its_process_exits() -> None:
     node.receive("b", node.hello("b", generation=2))
     short = node.receive("c", ReplicasAgreed(request))
 
-    assert told(short) == {}
+    assert response_types(short) == {}
 
 
 def test_an_acknowledgement_under_the_old_layout_does_not_count_for_new_owners() -> None:
@@ -248,7 +248,7 @@ def test_an_acknowledgement_under_the_old_layout_does_not_count_for_new_owners()
     changing = {message.request for _, message in sent(again, StoreReplica)}  # type: ignore[attr-defined]
     late = node.receive("b", ReplicasAgreed(request))
 
-    assert changing and len(told(late)) == 4 - len(changing)
+    assert changing and len(response_types(late)) == 4 - len(changing)
 
 
 @pytest.mark.parametrize(
@@ -284,7 +284,7 @@ def test_batched_requests_count_as_in_progress() -> None:
 
     begun = node.submit(*puts(b"one", b"two", b"three"))
 
-    assert told(begun) == {3: Overloaded}
+    assert response_types(begun) == {3: Overloaded}
 
 
 def test_a_batch_respects_the_backlog_limit_of_a_peer() -> None:
@@ -305,7 +305,7 @@ def test_many_puts_form_several_batches_and_keep_their_own_deadlines() -> None:
     late = node.step(Tick())
 
     assert len(sizes) > 1 and max(sizes) < BATCH_BYTES_MAX + 2**14
-    assert told(late) == dict.fromkeys(range(89, 100), OutcomeUnknown)
+    assert response_types(late) == dict.fromkeys(range(89, 100), OutcomeUnknown)
 
 
 def test_a_late_acknowledgement_counts_until_the_last_deadline() -> None:
@@ -315,7 +315,7 @@ def test_a_late_acknowledgement_counts_until_the_last_deadline() -> None:
         node.monotonic_ms += TIMEOUT_MS
         node.step(Tick())
 
-    assert told(node.receive("b", ReplicasAgreed(request))) == {2: Done}
+    assert response_types(node.receive("b", ReplicasAgreed(request))) == {2: Done}
 
 
 def test_a_get_with_r_1_sends_no_message() -> None:
@@ -323,7 +323,7 @@ def test_a_get_with_r_1_sends_no_message() -> None:
 
     begun = node.submit(*gets(b"one", b"two", r=1))
 
-    assert (told(begun), sent(begun, FetchReplicas)) == ({100: Absent, 101: Absent}, [])
+    assert (response_types(begun), sent(begun, FetchReplicas)) == ({100: Absent, 101: Absent}, [])
 
 
 def test_a_strict_get_split_from_its_batch_counts_only_settled_owners() -> None:
@@ -335,7 +335,7 @@ def test_a_strict_get_split_from_its_batch_counts_only_settled_owners() -> None:
     first = node.receive("b", ReplicasAgreed(request, (0,)), unsure)
     second = node.receive("c", ReplicasAgreed(request))
 
-    assert (told(first), told(second)) == ({101: Found}, {100: Found})
+    assert (response_types(first), response_types(second)) == ({101: Found}, {100: Found})
 
 
 def test_a_get_split_from_its_batch_keeps_the_responses_so_far() -> None:
@@ -347,7 +347,7 @@ def test_a_get_split_from_its_batch_keeps_the_responses_so_far() -> None:
 
     last = node.receive("c", ReplicasAgreed(request, (0,)), ReplicaFetched(request + 1, True, 0, encode_record(other)))
 
-    assert told(last) == {100: Found, 101: Found}
+    assert response_types(last) == {100: Found, 101: Found}
 
 
 def test_a_batch_with_a_single_peer_leaves_no_state() -> None:
@@ -356,7 +356,7 @@ def test_a_batch_with_a_single_peer_leaves_no_state() -> None:
     node.receive("b", ReplicasAgreed(stores.request))  # type: ignore[attr-defined]
     ((_, asks),) = sent(node.submit(*gets(b"one", b"two")), FetchReplicas)
 
-    assert told(node.receive("b", ReplicasAgreed(asks.request))) == {100: Found, 101: Found}  # type: ignore[attr-defined]
+    assert response_types(node.receive("b", ReplicasAgreed(asks.request))) == {100: Found, 101: Found}  # type: ignore[attr-defined]
     assert node.busy == {}
 
 
@@ -372,7 +372,7 @@ def test_w_is_capped_at_the_number_of_owners(together: bool) -> None:
     agreed = ReplicasAgreed(message.request) if together else ReplicaStored(message.request)  # type: ignore[attr-defined]
     ended = node.receive("b", agreed)
 
-    assert told(ended) == ({1: Done, 2: Done} if together else {1: Done})
+    assert response_types(ended) == ({1: Done, 2: Done} if together else {1: Done})
 
 
 def test_puts_of_one_key_stay_ordered_across_quorums() -> None:
@@ -438,13 +438,13 @@ def test_a_full_disk_rejects_batched_puts() -> None:
     node = LoneNode()
     node.store.room = "little"
 
-    assert told(node.submit(*puts(b"one", b"two"))) == {1: Refused, 2: Refused}
+    assert response_types(node.submit(*puts(b"one", b"two"))) == {1: Refused, 2: Refused}
 
 
 def test_batched_puts_to_an_unconfigured_bucket_are_rejected() -> None:
     node = LoneNode(limits=NodeLimits(buckets="named"))
 
-    assert told(node.submit(*puts(b"one", b"two", bucket="other"))) == {1: Refused, 2: Refused}
+    assert response_types(node.submit(*puts(b"one", b"two", bucket="other"))) == {1: Refused, 2: Refused}
 
 
 def test_a_stale_context_covers_nothing_that_came_later() -> None:
@@ -478,10 +478,10 @@ class TestReplica:
         replica.receive("c", StoreReplica(1, 1000, 1, 0, key, encode_record(other)))
         message = grouped(coordinator.submit(*puts(b"one", b"two")))
 
-        told = replica.receive("a", message)
+        replies = replica.receive("a", message)
 
-        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (1,)))]
-        ((_, stored),) = sent(told, ReplicaStored)
+        assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (1,)))]
+        ((_, stored),) = sent(replies, ReplicaStored)
         assert stored.request == message.request + 2 and (77, 1, 1) in stored.beyond  # type: ignore[attr-defined]
 
     def test_a_replica_reports_matching_records(self) -> None:
@@ -491,28 +491,28 @@ class TestReplica:
         same, other = BatchedKey(0, key, digest_of(encode_record(held))), BatchedKey(0, key, 5)
         nothing = BatchedKey(0, replica.key(b"no"), 0)
 
-        told = replica.receive("a", FetchReplicas(7, 1000, 1, (same, other, nothing)))
+        replies = replica.receive("a", FetchReplicas(7, 1000, 1, (same, other, nothing)))
 
-        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(7, (1,)))]
-        assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(9, True, 0, encode_record(held)))]
+        assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(7, (1,)))]
+        assert sent(replies, ReplicaFetched) == [("a", ReplicaFetched(9, True, 0, encode_record(held)))]
 
     @pytest.mark.parametrize(("round", "took_over"), [(1, False), (0, True)], ids=["an old copy", "recovering"])
     def test_a_recovering_replica_reports_no_match(self, round: int, took_over: bool) -> None:
         replica = LoneNode(view("b", "ac", took_over=took_over))
 
-        told = replica.receive("a", FetchReplicas(7, 1000, 1, (BatchedKey(round, replica.key(b"no"), 0),)))
+        replies = replica.receive("a", FetchReplicas(7, 1000, 1, (BatchedKey(round, replica.key(b"no"), 0),)))
 
-        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(7, (0,)))]
-        assert sent(told, ReplicaFetched) == [("a", ReplicaFetched(8, not took_over, 0, b""))]
+        assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(7, (0,)))]
+        assert sent(replies, ReplicaFetched) == [("a", ReplicaFetched(8, not took_over, 0, b""))]
 
     def test_a_non_owner_stores_nothing(self) -> None:
         coordinator, other = LoneNode(), LoneNode(view("d", "abc", layout="abc"))
         message = grouped(coordinator.submit(*puts(b"one", b"two")))
 
-        told = other.receive("a", message)
+        replies = other.receive("a", message)
 
-        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (0, 1)))]
-        assert len(sent(told, ReplicaRefused)) == 2
+        assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(message.request, (0, 1)))]
+        assert len(sent(replies, ReplicaRefused)) == 2
         assert not other.record(message.group[0].key)
 
     def test_an_invalid_storage_key_is_rejected_and_the_rest_are_stored(self) -> None:
@@ -520,10 +520,10 @@ class TestReplica:
         message = grouped(coordinator.submit(*puts(b"one", b"two")))
         broken = StoreReplicas(5, 1000, 1, (type(message.group[0])(0, b"", b""), message.group[1]))
 
-        told = replica.receive("a", broken)
+        replies = replica.receive("a", broken)
 
-        assert sent(told, ReplicasAgreed) == [("a", ReplicasAgreed(5, (0,)))]
-        assert sent(told, ReplicaRefused) == [("a", ReplicaRefused(6, "malformed"))]
+        assert sent(replies, ReplicasAgreed) == [("a", ReplicasAgreed(5, (0,)))]
+        assert sent(replies, ReplicaRefused) == [("a", ReplicaRefused(6, "malformed"))]
         assert replica.record(message.group[1].key)
 
     def test_items_from_another_layout_are_checked_individually(self) -> None:

@@ -173,13 +173,13 @@ def test_a_matching_record_is_not_transferred() -> None:
 
     begun = here.submit(get(2))
     (question,) = [message for to, message in sent(begun, FetchReplica) if to == "b"]
-    ((_, told),) = sent(there.receive("a", question), ReplicaFetched)  # type: ignore[arg-type]
-    (found,) = responses(here.receive("b", told))  # type: ignore[arg-type]
-    finished = here.receive("c", told)  # type: ignore[arg-type]
+    ((_, response),) = sent(there.receive("a", question), ReplicaFetched)  # type: ignore[arg-type]
+    (found,) = responses(here.receive("b", response))  # type: ignore[arg-type]
+    finished = here.receive("c", response)  # type: ignore[arg-type]
 
     assert sent(finished, StoreReplica) == []  # No repair is needed.
-    assert isinstance(told, ReplicaFetched)
-    assert (told.same, told.record) == (True, b"")
+    assert isinstance(response, ReplicaFetched)
+    assert (response.same, response.record) == (True, b"")
     assert isinstance(found, Found)
     assert found.siblings[0].value == b"v" * 1000
 
@@ -188,9 +188,9 @@ def test_a_replica_with_a_different_record_sends_it() -> None:
     there = LoneNode(view(me="b", others="ac"))
     there.submit(put(1, b"k", b"v", w=1))
 
-    ((_, told),) = sent(there.receive("a", FetchReplica(7, 1000, 1, there.key(b"k"), known=5)), ReplicaFetched)
+    ((_, response),) = sent(there.receive("a", FetchReplica(7, 1000, 1, there.key(b"k"), known=5)), ReplicaFetched)
 
-    assert told == ReplicaFetched(7, True, 0, there.record(there.key(b"k")))
+    assert response == ReplicaFetched(7, True, 0, there.record(there.key(b"k")))
 
 
 def test_a_match_with_an_empty_record_is_not_a_valid_response() -> None:

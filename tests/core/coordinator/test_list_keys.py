@@ -31,7 +31,7 @@ def key_of(name: bytes, bucket: bytes = b"default") -> bytes:
     return storage_key(bucket, name, 16)
 
 
-def hold(node: LoneNode, *names: bytes, encoded: bytes | None = None, bucket: bytes = b"default") -> None:
+def replicate(node: LoneNode, *names: bytes, encoded: bytes | None = None, bucket: bytes = b"default") -> None:
     """Replicate these keys to the node."""
     messages = [StoreReplica(0, 1000, 1, 0, key_of(name, bucket), encoded or record()) for name in names]
     node.receive("b", *messages)
@@ -54,8 +54,8 @@ def list_of(node: LoneNode, begun: list[Effect]) -> ReplicaListed:
 
 def listed(number: int, *entries: tuple[bytes, int], **fields: object) -> ReplicaListed:
     shown = tuple((key_of(name), digest) for name, digest in entries)
-    made = ReplicaListed(number, True, 0, shown, shown[-1][0] if shown else b"", last=True)
-    return replace(made, **fields)
+    response = ReplicaListed(number, True, 0, shown, shown[-1][0] if shown else b"", last=True)
+    return replace(response, **fields)
 
 
 def page(*keys: bytes, last: bytes | None = None, more: bool = False, number: int = 1) -> list[ClientAnswer]:
@@ -65,7 +65,7 @@ def page(*keys: bytes, last: bytes | None = None, more: bool = False, number: in
 def test_keys_on_which_r_owners_agree_are_listed_in_order() -> None:
     node = LoneNode()
     one, other = names(2)
-    hold(node, other, one)
+    replicate(node, other, one)
 
     begun = node.submit(list_keys())
     done = node.receive("b", list_of(node, begun))
@@ -79,7 +79,7 @@ def test_keys_on_which_r_owners_agree_are_listed_in_order() -> None:
 
 def test_one_owner_is_enough_with_r_1() -> None:
     node = LoneNode()
-    hold(node, *names(3))
+    replicate(node, *names(3))
 
     assert responses(node.submit(list_keys(r=1))) == page(*names(3))
 
@@ -107,8 +107,8 @@ def test_other_buckets_are_not_listed() -> None:
     (key,) = names(1)
     for bucket in (b"defaul", b"default2", b"defaulu", b"a", b"z" * 20):
         for number in range(100):
-            hold(node, b"%d" % number, bucket=bucket)
-    hold(node, key)
+            replicate(node, b"%d" % number, bucket=bucket)
+    replicate(node, key)
 
     assert responses(node.submit(list_keys(r=1))) == page(key)
 
@@ -116,7 +116,7 @@ def test_other_buckets_are_not_listed() -> None:
 def test_a_differing_key_is_read_and_listed_if_live() -> None:
     node = LoneNode()
     (key,) = names(1)
-    hold(node, key)
+    replicate(node, key)
 
     begun = node.submit(list_keys())
     asked = node.receive("b", listed(number_of(begun)))
@@ -131,7 +131,7 @@ def test_a_differing_key_is_read_and_listed_if_live() -> None:
 def test_a_stale_owner_does_not_bring_a_deleted_key_into_the_list() -> None:
     node = LoneNode()
     stale, kept = names(2)
-    hold(node, stale, kept)
+    replicate(node, stale, kept)
     tombstone = record(counter=2, tombstone=True)
 
     begun = node.submit(list_keys())
@@ -151,7 +151,7 @@ def fetches_of_b(effects: list[Effect]) -> list[int]:
 def test_a_key_with_different_live_records_is_read() -> None:
     node = LoneNode()
     one, other = names(2)
-    hold(node, one, other)
+    replicate(node, one, other)
 
     begun = node.submit(list_keys())
     asked = node.receive("b", listed(number_of(begun), (one, 1), (other, 1)))
@@ -165,7 +165,7 @@ def test_a_key_with_different_live_records_is_read() -> None:
 def test_keys_that_were_read_are_merged_in_order() -> None:
     node = LoneNode()
     keys = names(3)
-    hold(node, *keys)
+    replicate(node, *keys)
 
     begun = node.submit(list_keys())
     own = list_of(node, begun)
@@ -179,7 +179,7 @@ def test_keys_that_were_read_are_merged_in_order() -> None:
 def test_a_differing_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
     node = LoneNode(buckets=(Bucket("default", conflict="lww"),))
     (key,) = names(1)
-    hold(node, key)
+    replicate(node, key)
 
     begun = node.submit(list_keys())
     (number,) = fetches_of_b(node.receive("b", listed(number_of(begun))))
@@ -212,9 +212,9 @@ def test_a_key_that_the_coordinator_lacks_is_listed() -> None:
 def test_a_key_that_is_dead_everywhere_is_not_read() -> None:
     node = LoneNode()
     deleted, expired, kept = names(3)
-    hold(node, deleted, encoded=record(tombstone=True))
-    hold(node, expired, encoded=record(expires_ms=WALL_MS))
-    hold(node, kept, encoded=record(expires_ms=WALL_MS + 1))
+    replicate(node, deleted, encoded=record(tombstone=True))
+    replicate(node, expired, encoded=record(expires_ms=WALL_MS))
+    replicate(node, kept, encoded=record(expires_ms=WALL_MS + 1))
 
     begun = node.submit(list_keys())
     done = node.receive("b", list_of(node, begun))
@@ -227,9 +227,9 @@ def test_an_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
     deleted_last, written_last = names(2)
     old_value, new_value = record(ahead_ms=-10), record(ahead_ms=10)
     tombstone = record(tombstone=True, actor=8)
-    hold(node, deleted_last, encoded=old_value)
-    hold(node, written_last, encoded=new_value)
-    hold(node, deleted_last, written_last, encoded=tombstone)
+    replicate(node, deleted_last, encoded=old_value)
+    replicate(node, written_last, encoded=new_value)
+    replicate(node, deleted_last, written_last, encoded=tombstone)
 
     assert responses(node.submit(list_keys(r=1))) == page(written_last)
 
@@ -237,8 +237,8 @@ def test_an_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
 def test_a_key_with_siblings_is_listed_once() -> None:
     node = LoneNode()
     (key,) = names(1)
-    hold(node, key, encoded=record(actor=7))
-    hold(node, key, encoded=record(actor=8))
+    replicate(node, key, encoded=record(actor=7))
+    replicate(node, key, encoded=record(actor=8))
 
     assert responses(node.submit(list_keys(r=1))) == page(key)
 
@@ -246,7 +246,7 @@ def test_a_key_with_siblings_is_listed_once() -> None:
 def test_a_list_from_an_owner_that_is_not_settled_does_not_count() -> None:
     node = LoneNode()
     (key,) = names(1)
-    hold(node, key)
+    replicate(node, key)
 
     begun = node.submit(list_keys())
     nothing = node.receive("b", listed(number_of(begun), settled=False))
@@ -270,7 +270,7 @@ def test_with_too_few_settled_owners_there_is_no_list() -> None:
 def test_an_owner_more_than_one_reaping_round_behind_another_does_not_count() -> None:
     node = LoneNode()
     (removed,) = names(1)
-    hold(node, removed)
+    replicate(node, removed)
 
     begun = node.submit(list_keys())
     newer = node.receive("b", listed(number_of(begun), round=2))
@@ -283,7 +283,7 @@ def test_an_owner_more_than_one_reaping_round_behind_another_does_not_count() ->
 def test_a_read_of_a_differing_key_leaves_out_an_owner_that_is_rounds_behind() -> None:
     node = LoneNode()
     (removed,) = names(1)
-    hold(node, removed)
+    replicate(node, removed)
 
     begun = node.submit(list_keys())
     asked = node.receive("b", listed(number_of(begun), round=1))
@@ -298,7 +298,7 @@ def test_a_read_of_a_differing_key_leaves_out_an_owner_that_is_rounds_behind() -
 def test_an_owner_that_is_not_settled_does_not_count_when_a_differing_key_is_read() -> None:
     node = LoneNode()
     (key,) = names(1)
-    hold(node, key)
+    replicate(node, key)
 
     begun = node.submit(list_keys())
     asked = node.receive("b", listed(number_of(begun)))
@@ -313,7 +313,7 @@ def test_an_owner_that_is_not_settled_does_not_count_when_a_differing_key_is_rea
 def test_a_page_ends_at_the_earliest_truncated_response() -> None:
     node = LoneNode()
     keys = names(4)
-    hold(node, *keys)
+    replicate(node, *keys)
 
     begun = node.submit(list_keys())
     own = list_of(node, begun)
@@ -325,7 +325,7 @@ def test_a_page_ends_at_the_earliest_truncated_response() -> None:
 def test_a_page_range_may_extend_past_its_last_key() -> None:
     node = LoneNode()
     keys = names(4)
-    hold(node, keys[0], keys[3])
+    replicate(node, keys[0], keys[3])
 
     begun = node.submit(list_keys())
     own = list_of(node, begun)
@@ -337,7 +337,7 @@ def test_a_page_range_may_extend_past_its_last_key() -> None:
 def test_a_page_has_no_more_keys_than_asked_for_when_owners_hold_different_ones() -> None:
     node = LoneNode()
     keys = names(4)
-    hold(node, keys[1], keys[3])
+    replicate(node, keys[1], keys[3])
 
     begun = node.submit(list_keys(limit=2))
     asked = node.receive("b", listed(number_of(begun), (keys[0], 1), (keys[2], 1)))
@@ -365,7 +365,7 @@ def test_a_page_ends_before_differing_keys_exceed_the_read_limit() -> None:
 def test_keys_are_read_page_by_page_without_a_gap_or_a_repetition() -> None:
     node = LoneNode()
     keys = names(25)
-    hold(node, *keys)
+    replicate(node, *keys)
     found: list[bytes] = []
     after, more, pages = b"", True, 0
 
@@ -382,8 +382,8 @@ def test_keys_are_read_page_by_page_without_a_gap_or_a_repetition() -> None:
 def test_a_range_of_deleted_keys_is_crossed_in_bounded_steps() -> None:
     node = LoneNode()
     keys = names(SCAN_RECORDS + 2)
-    hold(node, *keys[:-1], encoded=record(tombstone=True))
-    hold(node, keys[-1])
+    replicate(node, *keys[:-1], encoded=record(tombstone=True))
+    replicate(node, keys[-1])
 
     first = responses(node.submit(list_keys(r=1)))
     second = responses(node.submit(list_keys(r=1, after=keys[SCAN_RECORDS - 1])))
@@ -395,7 +395,7 @@ def test_a_range_of_deleted_keys_is_crossed_in_bounded_steps() -> None:
 def test_a_page_of_large_records_is_short() -> None:
     node = LoneNode()
     keys = names(3)
-    hold(node, *keys, encoded=record(value=bytes(SCAN_BYTES // 2)))
+    replicate(node, *keys, encoded=record(value=bytes(SCAN_BYTES // 2)))
 
     assert responses(node.submit(list_keys(r=1))) == page(*keys[:2], more=True)
 
@@ -418,7 +418,7 @@ def test_a_listing_applies_both_the_start_key_and_the_prefix(fields: dict[str, b
     sample = [b"a", b"a\xff\x01", b"b", b"b\x00", b"c", b"\xff\xff", b"\xff\xff\x01"]
     found = []
     node = LoneNode()
-    hold(node, *sample)
+    replicate(node, *sample)
 
     for partition in range(16):
         (listed,) = responses(node.submit(replace(list_keys(r=1, **fields), partition=partition)))
@@ -649,22 +649,28 @@ def test_a_cluster_that_is_forming_lists_nothing() -> None:
 def test_an_owner_returns_its_live_keys_to_a_peer() -> None:
     node = LoneNode()
     deleted, one, other, behind = names(4)
-    hold(node, one, other, behind)
-    hold(node, deleted, encoded=record(tombstone=True))
+    replicate(node, one, other, behind)
+    replicate(node, deleted, encoded=record(tombstone=True))
     start, end = range_of(b"default", PARTITION)
 
     effects = node.receive("b", ListReplica(7, 1000, start, end, 2, 1))
 
-    ((_, told),) = sent(effects, ReplicaListed)
-    assert isinstance(told, ReplicaListed)
-    assert [key for key, _ in told.entries] == [key_of(one), key_of(other)]
-    assert (told.request, told.settled, told.round, told.reached, told.last) == (7, True, 0, key_of(other), False)
+    ((_, response),) = sent(effects, ReplicaListed)
+    assert isinstance(response, ReplicaListed)
+    assert [key for key, _ in response.entries] == [key_of(one), key_of(other)]
+    assert (response.request, response.settled, response.round, response.reached, response.last) == (
+        7,
+        True,
+        0,
+        key_of(other),
+        False,
+    )
 
 
 @pytest.mark.parametrize("seen", [view(took_over=True), view(others="bcd", layout="bcd")])
 def test_a_replica_reports_that_it_is_not_settled(seen: object) -> None:
     node = LoneNode(seen)  # type: ignore[arg-type]
-    hold(node, *names(2))
+    replicate(node, *names(2))
     start, end = range_of(b"default", PARTITION)
 
     effects = node.receive("b", ListReplica(7, 1000, start, end, 2, 1))
@@ -674,7 +680,7 @@ def test_a_replica_reports_that_it_is_not_settled(seen: object) -> None:
 
 def test_a_requested_range_never_extends_past_its_bucket() -> None:
     node = LoneNode()
-    hold(node, *names(1))
+    replicate(node, *names(1))
     start, end = range_of(b"default", PARTITION)
 
     within = node.receive("b", ListReplica(7, 1000, start, end, 10, 1))

@@ -13,7 +13,7 @@ from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, S
 SHORT = Bucket("short", expiry_ms=1000)
 
 
-def held(node: LoneNode, bucket: str = "default") -> Record:
+def stored_record(node: LoneNode, bucket: str = "default") -> Record:
     return decode_record(node.record(node.key(b"k", bucket)))
 
 
@@ -35,12 +35,12 @@ def changed(effects: list[object]) -> bool:
 def test_a_touch_sets_the_ttl_from_now_and_never_shortens_it(bucket: str, ttl_ms: int, expected: int) -> None:
     node = LoneNode(buckets=(SHORT,))
     node.submit(put(1, bucket=bucket, w=1, ttl_ms=1000))
-    before = held(node, bucket)
+    before = stored_record(node, bucket)
     pass_ms(node, 400)
 
     assert changed(node.submit(touch(2, bucket=bucket, ttl_ms=ttl_ms, r=1, w=1)))  # type: ignore[arg-type]
 
-    after = held(node, bucket)
+    after = stored_record(node, bucket)
     assert [each.expires_ms for each in after.siblings] == [WALL_MS + expected if expected else 0]
     assert (after.clock, [each.dot for each in after.siblings]) == (
         before.clock,
@@ -67,7 +67,7 @@ def test_a_touch_with_a_context_extends_only_the_values_it_covers() -> None:
     node.submit(put(3, value=b"other", w=1, ttl_ms=5_000))
     assert not changed(node.submit(touch(4, ttl_ms=9_000, context=mine.context, r=1, w=1)))  # type: ignore[arg-type]
 
-    assert [each.expires_ms for each in held(node).siblings] == [WALL_MS + 5_000]
+    assert [each.expires_ms for each in stored_record(node).siblings] == [WALL_MS + 5_000]
 
 
 def test_a_value_that_may_have_expired_by_another_clock_is_not_touched() -> None:
@@ -94,7 +94,7 @@ def test_a_concurrent_write_gets_no_sibling_and_the_touch_reports_it() -> None:
     ((to, message), *_) = sent(asked, StoreReplica)
     assert isinstance(message, StoreReplica)
     another = sibling(1, b"another", actor=9)
-    there = write(held(node), held(node).clock, another)
+    there = write(stored_record(node), stored_record(node).clock, another)
 
     done = node.receive(to, ReplicaStored(message.request, there.clock.entries))
 
@@ -113,7 +113,7 @@ def test_a_value_written_during_a_touch_keeps_its_own_expiry() -> None:
     done = node.receive(to, ReplicaFetched(message.request, True, 0, before))
 
     assert not changed(done)  # type: ignore[arg-type]
-    assert [(each.value, each.expires_ms) for each in held(node).siblings] == [(b"new", WALL_MS + 100)]
+    assert [(each.value, each.expires_ms) for each in stored_record(node).siblings] == [(b"new", WALL_MS + 100)]
 
 
 def test_a_touch_without_a_ttl_requires_a_bucket_ttl() -> None:
@@ -124,7 +124,7 @@ def test_a_touch_without_a_ttl_requires_a_bucket_ttl() -> None:
 
     assert isinstance(refused, Refused)
     assert "specify a TTL" in refused.reason
-    assert [each.expires_ms for each in held(node).siblings] == [WALL_MS + 5_000]
+    assert [each.expires_ms for each in stored_record(node).siblings] == [WALL_MS + 5_000]
 
 
 def test_the_context_of_a_touch_covers_nothing() -> None:
@@ -157,4 +157,4 @@ def test_a_touch_extends_the_values_of_r_replicas_on_a_lagging_coordinator() -> 
     effects = node.receive(to, ReplicaFetched(message.request, True, 0, encode_record(there)))
 
     assert changed(effects)  # type: ignore[arg-type]
-    assert held(node) == merged(sibling(1))
+    assert stored_record(node) == merged(sibling(1))

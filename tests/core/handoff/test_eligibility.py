@@ -23,11 +23,11 @@ def asks(effects: list[Effect]) -> list[str]:
     return [to for to, _ in sent(effects, RoundsRequest)]
 
 
-def hold(node: NodeOfFive, round: int = 0) -> list[Effect]:
+def send_hint(node: NodeOfFive, round: int = 0) -> list[Effect]:
     return node.receive("b", StoreHint(7, 1000, 1, round, node.key, RECORD, (node.others[0],)))
 
 
-def told(node: NodeOfFive, *, round: int = 0, but_not: int | None = None) -> RoundsResponse:
+def rounds_response(node: NodeOfFive, *, round: int = 0, but_not: int | None = None) -> RoundsResponse:
     return RoundsResponse(tuple(-1 if partition == but_not else round for partition in range(PARTITIONS)))
 
 
@@ -35,9 +35,9 @@ def notices(node: NodeOfFive) -> str:
     return "\n".join(node.describe().notices)
 
 
-def tell_all(node: NodeOfFive, round: int = 0) -> None:
+def report_all_rounds(node: NodeOfFive, round: int = 0) -> None:
     for peer in "bcde":
-        node.receive(peer, told(node, round=round))
+        node.receive(peer, rounds_response(node, round=round))
     node.advance(1)
 
 
@@ -45,9 +45,9 @@ def tell_all(node: NodeOfFive, round: int = 0) -> None:
 def test_a_wiped_fallback_rejects_hints_until_an_owner_reports_the_round(round: int) -> None:
     node = fallback()
 
-    before = hold(node)
-    node.receive(node.others[0], told(node, round=round))
-    after = hold(node, round=round)
+    before = send_hint(node)
+    node.receive(node.others[0], rounds_response(node, round=round))
+    after = send_hint(node, round=round)
 
     assert before == [Send("b", ReplicaRefused(7, "recovering"))]
     assert sent(after, ReplicaStored) == [("b", ReplicaStored(7))]
@@ -75,7 +75,7 @@ def test_an_ineligible_fallback_does_not_coordinate() -> None:
     node = fallback(down=3)
 
     (before,) = responses(node.submit(put(1, node.name, w=2)))
-    node.receive(node.others[0], told(node))
+    node.receive(node.others[0], rounds_response(node))
     after = node.submit(put(2, node.name, w=2))
 
     assert isinstance(before, Refused) and before.retry and "cannot be a fallback" in before.reason
@@ -86,14 +86,14 @@ def test_a_wiped_owner_still_accepts_writes() -> None:
     node = NodeOfFive(took_over=True, down=2)
 
     assert hint_targets(node.submit(put(1, node.name, w=2)))
-    assert [to for to, _ in sent(hold(node), ReplicaStored)] == ["b"]
+    assert [to for to, _ in sent(send_hint(node), ReplicaStored)] == ["b"]
 
 
 def test_an_intact_node_requests_no_rounds() -> None:
     node = NodeOfFive(owning=False)
 
     assert asks(node.advance(5_000)) == []
-    assert sent(hold(node), ReplicaStored) == [("b", ReplicaStored(7))]
+    assert sent(send_hint(node), ReplicaStored) == [("b", ReplicaStored(7))]
     assert NOTICE not in notices(node)
 
 
@@ -102,7 +102,7 @@ def test_rounds_are_requested_every_second_until_all_are_known() -> None:
 
     asked = [asks(node.advance(1)), asks(node.advance(500)), asks(node.advance(500))]
     waiting = notices(node)
-    tell_all(node)
+    report_all_rounds(node)
 
     assert asked == [list("bcde"), [], list("bcde")]
     assert NOTICE in waiting and NOTICE not in notices(node)
@@ -121,18 +121,18 @@ def test_a_down_owner_is_awaited_but_not_queried() -> None:
 def test_an_invalid_round_is_ignored(round: int) -> None:
     node = fallback()
 
-    node.receive(node.others[0], told(node, round=round))
+    node.receive(node.others[0], rounds_response(node, round=round))
 
-    assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
+    assert send_hint(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
 
 def test_only_owners_can_report_the_round_of_a_partition() -> None:
     node = fallback()
 
-    node.receive(node.fallbacks[0], told(node, round=5))
+    node.receive(node.fallbacks[0], rounds_response(node, round=5))
     node.receive(node.others[0], RoundsResponse((0,)))
 
-    assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
+    assert send_hint(node) == [Send("b", ReplicaRefused(7, "recovering"))]
 
 
 def test_an_owner_reports_the_rounds_of_its_partitions() -> None:
@@ -151,8 +151,8 @@ def test_the_highest_reported_round_wins() -> None:
     node = fallback()
 
     for round, peer in enumerate(node.others):
-        node.receive(peer, told(node, round=2 + 2 * round))
-    node.receive(node.others[0], told(node, round=2))
+        node.receive(peer, rounds_response(node, round=2 + 2 * round))
+    node.receive(node.others[0], rounds_response(node, round=2))
 
     assert node.node.replica.partitions[node.partition].round == 6
 
@@ -181,9 +181,9 @@ def test_lost_rounds_stay_unknown_after_a_restart() -> None:
 
     node = NodeOfFive(owning=False, store=before.store)
 
-    assert hold(node) == [Send("b", ReplicaRefused(7, "recovering"))]
-    tell_all(node)
-    assert sent(hold(NodeOfFive(owning=False, store=before.store)), ReplicaStored) == [("b", ReplicaStored(7))]
+    assert send_hint(node) == [Send("b", ReplicaRefused(7, "recovering"))]
+    report_all_rounds(node)
+    assert sent(send_hint(NodeOfFive(owning=False, store=before.store)), ReplicaStored) == [("b", ReplicaStored(7))]
 
 
 def test_a_hint_two_rounds_old_is_dropped_when_an_owner_reports_the_round() -> None:
@@ -193,7 +193,7 @@ def test_a_hint_two_rounds_old_is_dropped_when_an_owner_reports_the_round() -> N
     node = fallback(store=held.store)
     node.node.replica.partitions.mark_rounds(lost=True)
 
-    node.receive(node.others[0], told(node, round=2))
+    node.receive(node.others[0], rounds_response(node, round=2))
     effects = [effect for _ in range(20) for effect in node.advance(100)]
 
     assert node.store.get(node.key) in (None, b"")
