@@ -1,4 +1,4 @@
-"""The page of limits states the defaults of the code."""
+"""The limits page matches the defaults in the code."""
 
 import re
 from pathlib import Path

@@ -25,7 +25,7 @@ def put(db: Client, name: str) -> None:
     db.put_many({f"{name}-{number}": number for number in range(KEYS)}, deadline_ms=20_000)
 
 
-def test_a_cluster_is_restored_from_the_folders_of_stopped_nodes(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_cluster_is_restored_from_the_directories_of_stopped_nodes(nodes: Nodes, tmp_path: Path) -> None:
     trio = nodes.trio()
     with Client(*(child.address for child in trio)) as db:
         put(db, "before")
@@ -50,7 +50,7 @@ def test_a_cluster_is_restored_from_the_folders_of_stopped_nodes(nodes: Nodes, t
         assert db.get("before-7", r=3).value == 7
 
 
-def test_a_lost_node_comes_back_at_another_address_with_an_old_table_of_members(nodes: Nodes) -> None:
+def test_a_lost_node_returns_at_another_address_with_a_stale_member_table(nodes: Nodes) -> None:
     a, b, c = nodes.trio()
     with Client(b.address) as db:
         put(db, "key")
