@@ -85,9 +85,9 @@ def short_latency(p50_ms: float | None, p99_ms: float | None) -> str:
     return "-" if p50_ms is None or p99_ms is None else f"{_short_ms(p50_ms)}/{_short_ms(p99_ms)}"
 
 
-def short_span(span_ms: int) -> str:
+def short_duration(duration_ms: int) -> str:
     """Format a duration, such as `17 s`, `3 min 5 s`, `2 h 40 min` or `12 d 3 h`."""
-    seconds = span_ms // 1000
+    seconds = duration_ms // 1000
     if seconds < 60:
         return f"{seconds} s"
     if seconds < 3_600:

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 from support.nodes import layout_changing
 from support.snapshots import description, snapshot
 
-from zdynamo.admin.plans import Plan, plan_of
+from zdynamo.admin.plans import Plan, plan_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot
-from zdynamo.cli.commands.plan import wanted_by
+from zdynamo.cli.commands.plan import owners_after
 from zdynamo.core.ring.layout import with_reads_moved
 from zdynamo.errors import Refused
 
@@ -16,7 +16,7 @@ THREE = snapshot(*(description(name) for name in "abc"))  # of 16 partitions eac
 
 
 def planned(change: str, *names: str, seen: ClusterSnapshot = THREE) -> Plan:
-    return plan_of(seen, wanted_by(change, list(names), seen.topology))
+    return plan_rebalance(seen, owners_after(change, list(names), seen.topology))
 
 
 def test_a_fourth_node_takes_a_quarter_and_the_estimate_follows() -> None:
@@ -40,7 +40,7 @@ def test_a_receiver_without_enough_space_is_flagged() -> None:
     seen = snapshot(*nodes)
     alone = replace(seen.topology, layout=layout_changing("a", "a"))
 
-    plan = plan_of(seen._replace(topology=alone))
+    plan = plan_rebalance(seen._replace(topology=alone))
 
     assert [(share.name, share.has_room) for share in plan.members] == [("a", True), ("b", False), ("c", True)]
 
@@ -48,7 +48,7 @@ def test_a_receiver_without_enough_space_is_flagged() -> None:
 def test_without_a_requested_change_the_plan_is_the_change_in_progress() -> None:
     taking = layout_changing("ab", "abc")
     for layout in (taking, with_reads_moved(taking)):
-        plan = plan_of(THREE._replace(topology=replace(THREE.topology, layout=layout)))
+        plan = plan_rebalance(THREE._replace(topology=replace(THREE.topology, layout=layout)))
 
         assert {share.name: (share.before, share.after) for share in plan.members} == {
             "a": (16, 16), "b": (16, 16), "c": (0, 16),

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 from support.nodes import layout_changing, layout_of, member
 from support.snapshots import CONSTANTS, description
 
-from zdynamo.admin.rebalance import change_of, in_words
+from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.core.ring.layout import at_rest, with_reads_moved
 from zdynamo.protocol.client import NodeDescription, Topology
@@ -37,8 +37,8 @@ def node(name: str, layout: Layout, held: tuple[HintsHeld, ...] = (), **counters
 
 
 def progress_text(snapshot: ClusterSnapshot) -> str:
-    change = change_of(snapshot)
-    return in_words(change) if change else ""
+    change = current_rebalance(snapshot)
+    return summarize_rebalance(change) if change else ""
 
 
 def all_of(layout: Layout, **of_d: int) -> list[NodeDescription]:
@@ -48,7 +48,7 @@ def all_of(layout: Layout, **of_d: int) -> list[NodeDescription]:
 def test_a_balanced_cluster_has_no_change_in_progress() -> None:
     layout = layout_of("abcd")
 
-    assert change_of(snapshot_under(layout, *all_of(layout))) is None
+    assert current_rebalance(snapshot_under(layout, *all_of(layout))) is None
 
 
 def test_join_progress_counts_transferred_partitions() -> None:

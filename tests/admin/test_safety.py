@@ -4,7 +4,7 @@ from msgspec.structs import replace
 from support.nodes import layout_changing, layout_owned_by, view
 from support.snapshots import description, snapshot
 
-from zdynamo.admin.safety import SafetyViolation, bars_to_removal, dangers
+from zdynamo.admin.safety import SafetyViolation, find_violations, removal_violations
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.statistics import HintsHeld
@@ -16,7 +16,7 @@ MAJORITY = "a majority of the owners must be up to reassign partitions"
 
 
 def reasons(loss: str, node: str, seen: ClusterSnapshot) -> list[str]:
-    return [danger.reason for danger in dangers(loss, node, seen)]  # type: ignore[arg-type]
+    return [danger.reason for danger in find_violations(loss, node, seen)]  # type: ignore[arg-type]
 
 
 def test_any_of_three_healthy_nodes_may_be_stopped_or_lost() -> None:
@@ -26,11 +26,11 @@ def test_any_of_three_healthy_nodes_may_be_stopped_or_lost() -> None:
 def test_with_one_of_three_down_no_other_may_be_stopped_but_it_may_be_removed() -> None:
     seen = snapshot(*NODES[:2], "down", down="c")
 
-    assert dangers("stop", "b", seen) == [
+    assert find_violations("stop", "b", seen) == [
         SafetyViolation("writes need 2 owners that are up", ALL),
         SafetyViolation("reads need 2 owners that are up and have all their data", ALL),
     ]
-    assert dangers("remove", "c", seen) == []
+    assert find_violations("remove", "c", seen) == []
     assert MAJORITY in reasons("remove", "b", seen)
 
 
@@ -40,7 +40,7 @@ def test_a_recovering_owner_does_not_count_for_reads() -> None:
 
     for seen in (recovering, behind):
         assert reasons("stop", "a", seen) == ["reads need 2 owners that are up and have all their data"]
-        assert dangers("stop", "c", seen) == []
+        assert find_violations("stop", "c", seen) == []
 
 
 def test_a_bucket_that_needs_all_owners_is_named() -> None:
@@ -54,7 +54,7 @@ def test_a_bucket_that_needs_all_owners_is_named() -> None:
 def test_a_moving_partition_needs_both_old_and_new_owners() -> None:
     topology = replace(WHOLE.topology, layout=layout_changing("ab", "bc"))
 
-    assert dangers("stop", "c", WHOLE._replace(topology=topology)) == [
+    assert find_violations("stop", "c", WHOLE._replace(topology=topology)) == [
         SafetyViolation("writes need 2 owners that are up", ALL)
     ]
 
@@ -65,7 +65,7 @@ def test_a_non_owner_of_an_unavailable_partition_may_be_removed() -> None:
     topology = replace(WHOLE.topology, members=up.members, layout=layout)
     seen = snapshot_of(topology, [description(name) if name in "abef" else "down" for name in "abefxyz"])
 
-    assert [bars_to_removal(node, seen) for node in "xy"] == [
+    assert [removal_violations(node, seen) for node in "xy"] == [
         [],
         [SafetyViolation("no other owner is up and has all its data", [1])],
     ]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.settings import GatewaySettings
 from zdynamo.http.app_state import AppState
-from zdynamo.http.server import Server, own_names
+from zdynamo.http.server import Server, allowed_host_names
 from zdynamo.testkit.cluster import InProcessCluster
 
 WITHIN_S = 10.0
@@ -45,7 +45,7 @@ def http_server(cluster: InProcessCluster, served_by: str = "") -> Iterator[Runn
         client = LoopClient(*cluster.addresses, deadline_ms=3_000, context=cluster.context)
         await client.topology()
         settings = GatewaySettings(0, (), served_by or f"127.0.0.1:{port}", names=("proxy.example",))
-        state = AppState(client, settings.served_by, names=own_names(settings, listening))
+        state = AppState(client, settings.served_by, names=allowed_host_names(settings, listening))
         server = Server(state)
         started.put(RunningServer(port, server, asyncio.get_running_loop()))
         await server.run(listening)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from zdynamo.system.machine import place_of
+from zdynamo.system.machine import directory_id
 
 
 @pytest.fixture
@@ -18,7 +18,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_directory_identity_survives_changes_to_content_and_ownership(folder: Path) -> None:
-    place = place_of(folder)
+    place = directory_id(folder)
 
     (folder / "file").unlink()
     (folder / "other").write_text("2")
@@ -26,17 +26,17 @@ def test_directory_identity_survives_changes_to_content_and_ownership(folder: Pa
     os.chown(folder, os.getuid(), os.getgid())
 
     assert place
-    assert place_of(folder) == place
+    assert directory_id(folder) == place
 
 
 def test_a_copied_directory_has_a_different_identity(folder: Path, tmp_path: Path) -> None:
-    place = place_of(folder)
+    place = directory_id(folder)
     shutil.copytree(folder, tmp_path / "backup")
     folder.rename(tmp_path / "broken")
     (tmp_path / "backup").rename(folder)
 
-    assert place_of(folder) != place
+    assert directory_id(folder) != place
 
 
 def test_a_missing_directory_has_no_identity(tmp_path: Path) -> None:
-    assert place_of(tmp_path / "none") == ""
+    assert directory_id(tmp_path / "none") == ""

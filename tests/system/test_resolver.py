@@ -13,7 +13,7 @@ import zmq
 from support.dns import FakeDns
 
 from zdynamo.system.addresses import joined, split
-from zdynamo.system.resolver import AGAIN_S, FRESH_S, LOOK_UPS_MAX, NAMES_MAX, NameResolver, Resolution
+from zdynamo.system.resolver import FRESH_S, LOOK_UPS_MAX, NAMES_MAX, RETRY_S, NameResolver, Resolution
 
 WITHIN_S = 10.0
 
@@ -30,7 +30,7 @@ class Clock:
 
 def news(resolver: NameResolver) -> list[Resolution]:
     assert select.select([resolver.fd], [], [], WITHIN_S)[0], "no look-up has ended"
-    return resolver.news()
+    return resolver.poll()
 
 
 def looked_up(resolver: NameResolver, address: str) -> tuple[str, ...]:
@@ -97,7 +97,7 @@ def test_a_name_is_refreshed_periodically_and_less_often_while_connected() -> No
         resolver.endpoints("a.test:1")
         asked = [len(server.lookups)]
 
-        clock.now_s += AGAIN_S
+        clock.now_s += RETRY_S
         resolver.endpoints("a.test:1", reached=True)
         asked.append(len(server.lookups))
         looked_up(resolver, "a.test:1")
@@ -114,7 +114,7 @@ def test_a_changed_address_is_used_once_a_node_responds_there() -> None:
         found = [looked_up(resolver, f"a.test:{port}")[0]]
         for number in ("127.0.0.3", "::1"):
             server.table["a.test"] = [number]
-            clock.now_s += AGAIN_S
+            clock.now_s += RETRY_S
             found.append(looked_up(resolver, f"a.test:{port}")[0])
 
         assert found == [f"tcp://127.0.0.2:{port}", f"tcp://127.0.0.2:{port}", f"tcp://[::1]:{port}"]
@@ -127,7 +127,7 @@ def test_a_failed_lookup_keeps_the_last_addresses_and_is_reported_once() -> None
         del server.table["a.test"]
         reported = []
         for _ in range(2):
-            clock.now_s += AGAIN_S
+            clock.now_s += RETRY_S
             resolver.endpoints("a.test:1")
             reported += news(resolver)
 
@@ -159,7 +159,7 @@ def test_the_current_address_stays_first_while_it_responds() -> None:
     ):
         before = looked_up(resolver, f"a.test:{port}")[0]
         server.table["a.test"] = ["127.0.0.3", "127.0.0.2"]
-        clock.now_s += AGAIN_S
+        clock.now_s += RETRY_S
         after = looked_up(resolver, f"a.test:{port}")[0]
 
         assert before == after == f"tcp://127.0.0.2:{port}"

@@ -34,7 +34,7 @@ def test_invalid_bytes_are_not_a_context(trace: bytes) -> None:
 
 
 def test_disabled_tracing_creates_no_provider() -> None:
-    assert open_export(TracingSettings(), instance="a", say=unsaid) is None
+    assert open_export(TracingSettings(), instance="a", on_error=unsaid) is None
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_the_export_url_follows_the_settings(
 ) -> None:
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    export = Export(TracingSettings(exporter="otlp", endpoint=endpoint), instance="a", say=unsaid)
+    export = Export(TracingSettings(exporter="otlp", endpoint=endpoint), instance="a", on_error=unsaid)
 
     assert export._exporter._endpoint == posted_to  # type: ignore[attr-defined]
     export.close()
@@ -65,9 +65,9 @@ def test_the_export_url_follows_the_settings(
 
 def test_variables_name_the_service(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment.name=test")
-    export = Export(TracingSettings(exporter="console"), instance="a", say=unsaid)
+    export = Export(TracingSettings(exporter="console"), instance="a", on_error=unsaid)
     monkeypatch.setenv("OTEL_SERVICE_NAME", "shop")
-    renamed = Export(TracingSettings(exporter="console"), instance="a", say=unsaid)
+    renamed = Export(TracingSettings(exporter="console"), instance="a", on_error=unsaid)
 
     for opened_export in (export, renamed):
         opened_export.close()

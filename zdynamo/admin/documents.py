@@ -6,14 +6,14 @@ from msgspec.structs import asdict
 
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.rates import Load, loads_between, total_load
-from zdynamo.admin.rebalance import change_document
+from zdynamo.admin.rebalance import rebalance_document
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import Digests
 
 # Counters that indicate a node's health.
-CONDITION = ("partitions.recovering", "partitions.taking_over", "compare.known", "compare.known_ms")
+HEALTH_COUNTERS = ("partitions.recovering", "partitions.taking_over", "compare.known", "compare.known_ms")
 UNKNOWN = dict.fromkeys(("uptime_ms", "load", "hints", "store", "counters", "notices"))  # For an unresponsive node.
 
 
@@ -46,7 +46,7 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
         "seen_by": topology.answered_by,
         "layout": topology.layout.number,
         "agree": agreement(after),
-        "change": change_document(after),
+        "change": rebalance_document(after),
         "quorum": max((max(node.statistics.r, node.statistics.w) for node in nodes), default=0),  # 0 if none responds.
         "total": total.document() if total else None,
         "nodes": [
@@ -57,7 +57,7 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
                 "phi": round(member.phi, 2),
                 "owns": owned[member.record.id],
                 "error": after.errors.get(member.record.id),
-                **_condition(after.descriptions.get(member.record.id), loads.get(member.record.id)),
+                **_node_status(after.descriptions.get(member.record.id), loads.get(member.record.id)),
             }
             for member in after.members
         ],
@@ -70,7 +70,7 @@ def agreement(snapshot: ClusterSnapshot) -> dict[str, bool]:
     return {name: len({getattr(each, name) for each in digests}) < 2 for name in Digests.__struct_fields__}
 
 
-def _condition(node: NodeDescription | None, load: Load | None) -> dict[str, Any]:
+def _node_status(node: NodeDescription | None, load: Load | None) -> dict[str, Any]:
     if node is None:
         return UNKNOWN
     return {
@@ -78,6 +78,6 @@ def _condition(node: NodeDescription | None, load: Load | None) -> dict[str, Any
         "load": load.document() if load else None,
         "hints": [asdict(hints) for hints in node.hints],
         "store": asdict(node.statistics.store),
-        "counters": {name: node.counters[name] for name in CONDITION if name in node.counters},
+        "counters": {name: node.counters[name] for name in HEALTH_COUNTERS if name in node.counters},
         "notices": node.notices,
     }

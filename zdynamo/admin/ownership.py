@@ -18,23 +18,23 @@ def partitions_owned(table: Owners) -> Counter[NodeId]:
     return Counter(owner for owners in table for owner in owners)
 
 
-def wanted_owners(topology: Topology) -> list[LayoutMember]:
+def target_owners(topology: Topology) -> list[LayoutMember]:
     """Return the target owners: nodes with the status "member" that are alive or already own data."""
-    present = topology.layout.voters
+    current = topology.layout.voters
     return sorted(
         each.record.in_layout
         for each in topology.members
-        if each.record.status == "member" and (each.state == "alive" or each.record.id in present)
+        if each.record.status == "member" and (each.state == "alive" or each.record.id in current)
     )
 
 
-def leavers(topology: Topology) -> set[NodeId]:
+def leaving_members(topology: Topology) -> set[NodeId]:
     """Return the IDs of the leaving members."""
     return {member.record.id for member in topology.members if member.record.status == "leaving"}
 
 
-def is_due(topology: Topology) -> bool:
+def needs_rebalance(topology: Topology) -> bool:
     """Return True if the target owners, their zones or their weights differ from the current layout."""
-    present = topology.layout.voters
-    owning = [member for member in topology.layout.members if member.id in present]
-    return not topology.is_forming and wanted_owners(topology) != owning
+    current = topology.layout.voters
+    owning = [member for member in topology.layout.members if member.id in current]
+    return not topology.is_forming and target_owners(topology) != owning

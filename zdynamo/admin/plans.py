@@ -6,14 +6,14 @@ from statistics import fmean
 
 from msgspec import Struct
 
-from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, wanted_owners
+from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.core.ring.layout import at_rest, change_to, with_reads_moved
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 
 
-class Spread(Struct):
+class Distribution(Struct):
     """The redundancy and balance of a layout."""
 
     copies: int  # Minimum number of replicas of any partition.
@@ -39,70 +39,76 @@ class Plan(Struct):
     copies: int  # Partition replicas to transfer.
     keys: int  # `keys` and `bytes` (on disk) are estimates, summed over those replicas.
     bytes: int
-    before: Spread
-    after: Spread
+    before: Distribution
+    after: Distribution
     members: list[Share]
 
 
-def plan_of(snapshot: ClusterSnapshot, wanted: Iterable[LayoutMember] | None = None) -> Plan:
-    """Plan a rebalance to the owners `wanted`, starting after any rebalance in progress has completed.
+def plan_rebalance(snapshot: ClusterSnapshot, targets: Iterable[LayoutMember] | None = None) -> Plan:
+    """Plan a rebalance to the owners `targets`, starting after any rebalance in progress has completed.
 
-    If `wanted` is None, describe the current or pending rebalance instead.
+    If `targets` is None, describe the current or pending rebalance instead.
     """
     topology, layout = snapshot.topology, snapshot.topology.layout
-    if wanted is not None or layout.step == "rest":
-        owning = wanted_owners(topology) if wanted is None else wanted
-        away = [member.record.id for member in topology.members if member.state != "alive"]
-        layout = change_to(owning, _settled(layout), topology.constants, away)
+    if targets is not None or layout.step == "rest":
+        owning = target_owners(topology) if targets is None else targets
+        unavailable = [member.record.id for member in topology.members if member.state != "alive"]
+        layout = change_to(owning, _final_layout(layout), topology.constants, unavailable)
     before, after = owners_before_and_after(layout)
-    owned, owns, takes = partitions_owned(before), partitions_owned(after), Counter[NodeId]()
+    owned_before, owned_after, received = partitions_owned(before), partitions_owned(after), Counter[NodeId]()
     keys, size = defaultdict[NodeId, float](float), defaultdict[NodeId, float](float)  # Incoming data per node.
-    sizes = {node: _partition_sizes(told, owned[node]) for node, told in snapshot.descriptions.items() if owned[node]}
+    sizes = {
+        node: _partition_sizes(description, owned_before[node])
+        for node, description in snapshot.descriptions.items()
+        if owned_before[node]
+    }
     for old, new in zip(before, after, strict=True):
         known = [sizes[owner] for owner in old if owner in sizes]
-        for taker in set(new).difference(old):
-            takes[taker] += 1
-            keys[taker] += fmean(each[0] for each in known) if known else 0
-            size[taker] += fmean(each[1] for each in known) if known else 0
+        for receiver in set(new).difference(old):
+            received[receiver] += 1
+            keys[receiver] += fmean(each[0] for each in known) if known else 0
+            size[receiver] += fmean(each[1] for each in known) if known else 0
     names = {member.record.id: member.record.name for member in topology.members}
     shares = [
         Share(
-            names.get(node, node), owned[node], owns[node], takes[node], round(keys[node]), round(size[node]),
-            _has_room(size[node], snapshot.descriptions.get(node)),
+            names.get(node, node), owned_before[node], owned_after[node], received[node],
+            round(keys[node]), round(size[node]), _has_space(size[node], snapshot.descriptions.get(node)),
         )
-        for node in owned | owns
+        for node in owned_before | owned_after
     ]  # fmt: skip
     return Plan(
-        takes.total(),
+        received.total(),
         round(sum(keys.values())),
         round(sum(size.values())),
-        _spread(before, layout),
-        _spread(after, layout),
+        _distribution(before, layout),
+        _distribution(after, layout),
         sorted(shares, key=lambda share: share.name),
     )
 
 
-def _settled(layout: Layout) -> Layout:
+def _final_layout(layout: Layout) -> Layout:
     """Return the layout that results when the current rebalance completes."""
     return at_rest(with_reads_moved(layout) if layout.step == "taking" else layout)
 
 
-def _partition_sizes(told: NodeDescription, partitions: int) -> tuple[float, float]:
+def _partition_sizes(description: NodeDescription, partitions: int) -> tuple[float, float]:
     """Return the mean number of keys and bytes per partition on a node."""
-    store = told.statistics.store
+    store = description.statistics.store
     return store.keys / partitions, store.disk_bytes / partitions
 
 
-def _has_room(size: float, told: NodeDescription | None) -> bool:
-    free_bytes = told.statistics.store.free_bytes if told else -1
+def _has_space(size: float, description: NodeDescription | None) -> bool:
+    free_bytes = description.statistics.store.free_bytes if description else -1
     return free_bytes < 0 or size < free_bytes
 
 
-def _spread(table: Owners, layout: Layout) -> Spread:
-    members, owned = {member.id: member for member in layout.members}, partitions_owned(table)
-    weight = sum(members[node].weight for node in owned)
-    return Spread(
+def _distribution(table: Owners, layout: Layout) -> Distribution:
+    members, owned_before = {member.id: member for member in layout.members}, partitions_owned(table)
+    weight = sum(members[node].weight for node in owned_before)
+    return Distribution(
         copies=min(map(len, table)),
         zones=min(len({members[owner].zone for owner in owners}) for owners in table),
-        fullest=max(count / members[node].weight for node, count in owned.items()) * weight / owned.total(),
+        fullest=max(count / members[node].weight for node, count in owned_before.items())
+        * weight
+        / owned_before.total(),
     )

@@ -57,8 +57,8 @@ def load_between(before: NodeDescription | None, after: NodeDescription) -> Load
     seconds = max(1, after.uptime_ms - (before.uptime_ms if before else 0)) / 1000
 
     def per_second(count: Callable[[NodeDescription], Mapping[K, int]]) -> dict[K, float]:
-        past = count(before) if before else {}
-        return {key: max(0, number - past.get(key, 0)) / seconds for key, number in count(after).items()}
+        previous = count(before) if before else {}
+        return {key: max(0, number - previous.get(key, 0)) / seconds for key, number in count(after).items()}
 
     outcomes = per_second(_outcomes)
     kinds = [requests.kind for requests in after.statistics.requests]
@@ -119,7 +119,7 @@ def _durations(node: NodeDescription) -> dict[tuple[str, float], int]:
 
 
 def _repaired(node: NodeDescription) -> dict[str, int]:
-    return _sum({way: node.counters.get(name, 0)} for name, way in REPAIRS.items())
+    return _sum({mechanism: node.counters.get(name, 0)} for name, mechanism in REPAIRS.items())
 
 
 def _sum(counts: Iterable[Mapping[K, Any]]) -> dict[K, Any]:

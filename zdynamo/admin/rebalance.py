@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from msgspec import Struct, to_builtins
 
-from zdynamo.admin.ownership import is_due, leavers, owners_before_and_after, wanted_owners
+from zdynamo.admin.ownership import leaving_members, needs_rebalance, owners_before_and_after, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot, by_name
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import NodeId
@@ -26,14 +26,20 @@ class Blocker(Struct):
     for_ms: int | None  # Approximate downtime, or None if unknown.
 
 
-def absentees(snapshot: ClusterSnapshot, busy: set[NodeId]) -> Iterator[Blocker]:
+def find_blockers(snapshot: ClusterSnapshot, busy: set[NodeId]) -> Iterator[Blocker]:
     """Yield the members that delay the change. `busy` contains the members with unfinished transfers."""
-    needed = busy | leavers(snapshot.topology) | _voters(snapshot) | _takers_to_be(snapshot) | _former_owners(snapshot)
-    needed |= _targets_of_leavers(snapshot)
+    needed = (
+        busy
+        | leaving_members(snapshot.topology)
+        | _required_voters(snapshot)
+        | _required_receivers(snapshot)
+        | _required_sources(snapshot)
+    )
+    needed |= _pending_hint_targets(snapshot)
     for member in by_name(snapshot.topology):
         id, state = member.record.id, member.state
         if id in needed and (state != "alive" or id in snapshot.errors):
-            yield Blocker(member.record.name, state if state != "alive" else "silent", _away_ms(id, snapshot))
+            yield Blocker(member.record.name, state if state != "alive" else "silent", _downtime_ms(id, snapshot))
         elif (id in needed or snapshot.topology.layout.step == "rest") and (obstacle := _obstacle(id, snapshot)):
             yield Blocker(member.record.name, obstacle, None)
 
@@ -43,52 +49,54 @@ def _obstacle(node: NodeId, snapshot: ClusterSnapshot) -> str:
     return next((reason for gauge, reason in OBSTACLES.items() if counters.get(gauge)), "")
 
 
-def _voters(snapshot: ClusterSnapshot) -> set[NodeId]:
+def _required_voters(snapshot: ClusterSnapshot) -> set[NodeId]:
     """Return all owners if too few are alive to agree on the next layout, and an empty set otherwise."""
     layout = snapshot.topology.layout
     return set() if layout.may_change(_alive(snapshot), snapshot.topology.removed) else layout.voters
 
 
-def _takers_to_be(snapshot: ClusterSnapshot) -> set[NodeId]:
+def _required_receivers(snapshot: ClusterSnapshot) -> set[NodeId]:
     """Return the target owners if an owner is about to depart and too few of them are alive to keep N replicas.
 
     Otherwise unavailable members receive no partitions, so they delay nothing.
     """
     topology = snapshot.topology
-    wanted = {member.id for member in wanted_owners(topology)}
-    if topology.layout.step != "rest" or topology.layout.voters <= wanted:
+    targets = {member.id for member in target_owners(topology)}
+    if topology.layout.step != "rest" or topology.layout.voters <= targets:
         return set()
-    return wanted if len(wanted & _alive(snapshot)) < min(topology.constants.n, len(wanted)) else set()
+    return targets if len(targets & _alive(snapshot)) < min(topology.constants.n, len(targets)) else set()
 
 
-def _former_owners(snapshot: ClusterSnapshot) -> set[NodeId]:
+def _required_sources(snapshot: ClusterSnapshot) -> set[NodeId]:
     """Return the previous owners of moving partitions that have too few of them alive to complete this step.
 
     They are needed first as transfer sources, and then to acknowledge that reads have moved.
     """
-    layout, told = snapshot.topology.layout, [node.statistics for node in snapshot.descriptions.values()]
-    if not told or layout.step == "rest":
+    layout, reported = snapshot.topology.layout, [node.statistics for node in snapshot.descriptions.values()]
+    if not reported or layout.step == "rest":
         return set()
-    quorum = min(each.w if layout.step == "taking" else each.r for each in told)
+    quorum = min(each.w if layout.step == "taking" else each.r for each in reported)
     before, after = owners_before_and_after(layout)
-    alive, found = _alive(snapshot), set[NodeId]()
+    alive, sources = _alive(snapshot), set[NodeId]()
     for old, new in zip(before, after, strict=True):
         if new != old and len(set(old) - alive) >= min(quorum, len(old)):
-            found |= set(old)
-    return found
+            sources |= set(old)
+    return sources
 
 
-def _targets_of_leavers(snapshot: ClusterSnapshot) -> set[NodeId]:
+def _pending_hint_targets(snapshot: ClusterSnapshot) -> set[NodeId]:
     """Return the nodes for which a leaving member stores hints."""
-    told = [snapshot.descriptions[node] for node in leavers(snapshot.topology) if node in snapshot.descriptions]
-    return {hints.target for node in told for hints in node.hints}
+    reported = [
+        snapshot.descriptions[node] for node in leaving_members(snapshot.topology) if node in snapshot.descriptions
+    ]
+    return {hints.target for node in reported for hints in node.hints}
 
 
 def _alive(snapshot: ClusterSnapshot) -> set[NodeId]:
     return {member.record.id for member in snapshot.topology.members if member.state == "alive"}
 
 
-def _away_ms(node: NodeId, snapshot: ClusterSnapshot) -> int | None:
+def _downtime_ms(node: NodeId, snapshot: ClusterSnapshot) -> int | None:
     """Estimate a node's downtime from how long hints have been stored for it. Return None if unknown."""
     hints = (hints for each in snapshot.descriptions.values() for hints in each.hints if hints.target == node)
     return max((each.held_ms for each in hints if each.held_ms >= 0), default=None)
@@ -98,7 +106,7 @@ def _away_ms(node: NodeId, snapshot: ClusterSnapshot) -> int | None:
 Stage = Literal["due", "taking", "leaving", "clearing"]
 
 
-class Change(Struct):
+class Rebalance(Struct):
     """A rebalance, which lasts from the membership request until no leaving node stores any data."""
 
     stage: Stage
@@ -111,93 +119,95 @@ class Change(Struct):
     waits_for: list[Blocker]
 
 
-def change_of(snapshot: ClusterSnapshot) -> Change | None:
+def current_rebalance(snapshot: ClusterSnapshot) -> Rebalance | None:
     """Return the current or pending rebalance, or None if there is none."""
     topology = snapshot.topology
     stage = _stage(topology)
     if stage is None:
         return None
-    tasks, taking, leaving = _tasks(topology), _takers(topology), leavers(topology)
-    lacking = {node: _lacking(node, copies, snapshot) for node, copies in tasks.items()}
-    left = [snapshot.descriptions[node] for node in leaving if node in snapshot.descriptions]
-    return Change(
+    transfers, receiving, leaving = _count_transfers(topology), _receivers(topology), leaving_members(topology)
+    pending = {node: _pending_transfers(node, count, snapshot) for node, count in transfers.items()}
+    leaving_nodes = [snapshot.descriptions[node] for node in leaving if node in snapshot.descriptions]
+    return Rebalance(
         stage,
-        copies=tasks.total(),
-        moved=tasks.total() - sum(lacking.values()),
-        takers=[member.record.name for member in by_name(topology) if member.record.id in taking],
+        copies=transfers.total(),
+        moved=transfers.total() - sum(pending.values()),
+        takers=[member.record.name for member in by_name(topology) if member.record.id in receiving],
         leavers=[member.record.name for member in by_name(topology) if member.record.id in leaving],
-        left_over=sum(node.counters.get("partitions.left_over", 0) for node in left),
-        hints=sum(hints.count for node in left for hints in node.hints),
-        waits_for=list(absentees(snapshot, {node for node, copies in lacking.items() if copies})),
+        left_over=sum(node.counters.get("partitions.left_over", 0) for node in leaving_nodes),
+        hints=sum(hints.count for node in leaving_nodes for hints in node.hints),
+        waits_for=list(find_blockers(snapshot, {node for node, count in pending.items() if count})),
     )
 
 
-def in_words(change: Change, *, counted: bool = True) -> str:
-    """Summarize a rebalance and its blockers in one line. If `counted`, include the transfer counts."""
-    said = []
-    if change.stage == "due":
-        said.append("rebalancing is about to start")
-    elif change.stage == "clearing":
-        said.append(f"{change.left_over} partitions and {change.hints} hints left to hand off")
-    elif counted:
-        said.append(f"{change.moved} of {change.copies} partition replicas transferred")
-    if change.takers:
-        said.append(f"receiving: {_listed(change.takers)}")
-    if change.leavers:
-        said.append(f"leaving: {_listed(change.leavers)}")
-    if change.waits_for:
-        said.append(f"waiting for {_listed(map(_absent, change.waits_for))}")
-    return "; ".join(said)
+def summarize_rebalance(rebalance: Rebalance, *, with_counts: bool = True) -> str:
+    """Summarize a rebalance and its blockers in one line. If `with_counts`, include the transfer counts."""
+    parts = []
+    if rebalance.stage == "due":
+        parts.append("rebalancing is about to start")
+    elif rebalance.stage == "clearing":
+        parts.append(f"{rebalance.left_over} partitions and {rebalance.hints} hints left to hand off")
+    elif with_counts:
+        parts.append(f"{rebalance.moved} of {rebalance.copies} partition replicas transferred")
+    if rebalance.takers:
+        parts.append(f"receiving: {_join_names(rebalance.takers)}")
+    if rebalance.leavers:
+        parts.append(f"leaving: {_join_names(rebalance.leavers)}")
+    if rebalance.waits_for:
+        parts.append(f"waiting for {_join_names(map(_format_blocker, rebalance.waits_for))}")
+    return "; ".join(parts)
 
 
-def change_document(snapshot: ClusterSnapshot) -> dict[str, Any] | None:
+def rebalance_document(snapshot: ClusterSnapshot) -> dict[str, Any] | None:
     """Return the rebalance and its one-line summary as a JSON document, or None if there is none."""
-    change = change_of(snapshot)
-    return {**to_builtins(change), "says": in_words(change)} if change else None
+    rebalance = current_rebalance(snapshot)
+    return {**to_builtins(rebalance), "says": summarize_rebalance(rebalance)} if rebalance else None
 
 
 def _stage(topology: Topology) -> Stage | None:
     step = topology.layout.step
     if step != "rest":
         return step
-    return "due" if is_due(topology) else "clearing" if leavers(topology) else None
+    return "due" if needs_rebalance(topology) else "clearing" if leaving_members(topology) else None
 
 
-def _takers(topology: Topology) -> set[NodeId]:
+def _receivers(topology: Topology) -> set[NodeId]:
     """Return the nodes that are receiving partitions or, before transfers start, the target owners that have none."""
     before, after = owners_before_and_after(topology.layout)
     if before == after:
-        return {member.id for member in wanted_owners(topology)}.difference(*before)
+        return {member.id for member in target_owners(topology)}.difference(*before)
     return {node for old, new in zip(before, after, strict=True) for node in set(new).difference(old)}
 
 
-def _tasks(topology: Topology) -> Counter[NodeId]:
+def _count_transfers(topology: Topology) -> Counter[NodeId]:
     """Count the partitions that each node must receive, or must send to the remaining owners if none replaces it."""
     members = {member.record.id for member in topology.members}
-    tasks: Counter[NodeId] = Counter()
+    transfers: Counter[NodeId] = Counter()
     for old, new in zip(*owners_before_and_after(topology.layout), strict=True):
-        coming, going = sorted(set(new).difference(old)), sorted(set(old).difference(new))
-        tasks.update(coming)
-        tasks.update(node for node in going[len(coming) :] if node in members)
-    return tasks
+        incoming, outgoing = sorted(set(new).difference(old)), sorted(set(old).difference(new))
+        transfers.update(incoming)
+        transfers.update(node for node in outgoing[len(incoming) :] if node in members)
+    return transfers
 
 
-def _lacking(node: NodeId, copies: int, snapshot: ClusterSnapshot) -> int:
-    """Return how many of a node's `copies` transfers it has not yet reported as complete."""
-    layout, told = snapshot.topology.layout, snapshot.descriptions.get(node)
+def _pending_transfers(node: NodeId, count: int, snapshot: ClusterSnapshot) -> int:
+    """Return how many of a node's `count` transfers it has not yet reported as complete."""
+    layout, reported = snapshot.topology.layout, snapshot.descriptions.get(node)
     if layout.step != "taking":
         return 0
-    if told is None or told.statistics.digests.layout != layout.digest:
-        return copies
-    return min(copies, told.counters.get("partitions.taking_over", 0) + told.counters.get("partitions.given_up", 0))
+    if reported is None or reported.statistics.digests.layout != layout.digest:
+        return count
+    return min(
+        count, reported.counters.get("partitions.taking_over", 0) + reported.counters.get("partitions.given_up", 0)
+    )
 
 
-def _absent(absentee: Blocker) -> str:
-    minutes = (absentee.for_ms or 0) // 60_000
-    state = "not responding" if absentee.state == "silent" else absentee.state
-    return f"{absentee.name} ({state}{f' for {minutes} min' if minutes else ''})"
+def _format_blocker(blocker: Blocker) -> str:
+    minutes = (blocker.for_ms or 0) // 60_000
+    state = "not responding" if blocker.state == "silent" else blocker.state
+    return f"{blocker.name} ({state}{f' for {minutes} min' if minutes else ''})"
 
 
-def _listed(names: Iterable[str]) -> str:
-    *most, last = names
-    return f"{', '.join(most)} and {last}" if most else last
+def _join_names(names: Iterable[str]) -> str:
+    *others, last = names
+    return f"{', '.join(others)} and {last}" if others else last

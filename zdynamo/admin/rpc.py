@@ -25,37 +25,39 @@ def topology_of(address: str, deadline_ms: int) -> Topology:
     return ask(address, lambda request: DescribeCluster(request, ""), Topology, deadline_ms)
 
 
-def ask(address: str, question: Callable[[bytes], ClientRequest], kind: type[Answer], deadline_ms: int) -> Answer:
-    """Send the request that `question` builds from a request ID, and return the response.
+def ask(address: str, build_request: Callable[[bytes], ClientRequest], kind: type[Answer], deadline_ms: int) -> Answer:
+    """Send the request that `build_request` builds from a request ID, and return the response.
 
     Raises:
         Unreachable: No response arrives before the deadline.
         Refused: The response is not of type `kind`.
     """
-    answer = answer_of(address, question, deadline_ms)
-    if isinstance(answer, kind):
-        return answer
-    raise Refused(f"{address} refused the request: {getattr(answer, 'reason', answer)}")
+    response = send_request(address, build_request, deadline_ms)
+    if isinstance(response, kind):
+        return response
+    raise Refused(f"{address} refused the request: {getattr(response, 'reason', response)}")
 
 
-def answer_of(address: str, question: Callable[[bytes], ClientRequest], deadline_ms: int) -> ClientAnswer:
+def send_request(address: str, build_request: Callable[[bytes], ClientRequest], deadline_ms: int) -> ClientAnswer:
     """Send a request and return the response, whatever its type. Raise Unreachable on timeout."""
-    return _answered(address, question, deadline_ms)[0]
+    return _exchange(address, build_request, deadline_ms)[0]
 
 
 def credential_for(address: str, deadline_ms: int) -> Credential:
     """Return this process's credential for a node. If there are several, probe the node, or raise Unreachable."""
-    ours = own_credentials()
+    credentials = own_credentials()
     return (
-        ours[0] if len(ours) == 1 else _answered(address, lambda request: DescribeCluster(request, ""), deadline_ms)[1]
+        credentials[0]
+        if len(credentials) == 1
+        else _exchange(address, lambda request: DescribeCluster(request, ""), deadline_ms)[1]
     )
 
 
-def _answered(
-    address: str, question: Callable[[bytes], ClientRequest], deadline_ms: int
+def _exchange(
+    address: str, build_request: Callable[[bytes], ClientRequest], deadline_ms: int
 ) -> tuple[ClientAnswer, Credential]:
     request = os.urandom(16)
-    give_up = time.monotonic() + deadline_ms / 1000
+    deadline_s = time.monotonic() + deadline_ms / 1000
     poller = zmq.Poller()
     with ExitStack() as stack:
         context = stack.enter_context(zmq.Context())
@@ -64,13 +66,13 @@ def _answered(
             dealer = stack.enter_context(context.socket(zmq.DEALER))
             used[dealer] = credential
             connect(dealer, address, deadline_ms, credential)
-            tell(dealer, [replace(question(request), token=credential.token)])
+            send_nowait(dealer, [replace(build_request(request), token=credential.token)])
             poller.register(dealer, zmq.POLLIN)
-        while (left_ms := (give_up - time.monotonic()) * 1000) > 0:
-            for ready, _ in poller.poll(int(left_ms) + 1):
-                for answer in decode_answers(ready.recv()):
-                    if answer.request == request:
-                        return answer, used[ready]
+        while (remaining_ms := (deadline_s - time.monotonic()) * 1000) > 0:
+            for ready, _ in poller.poll(int(remaining_ms) + 1):
+                for response in decode_answers(ready.recv()):
+                    if response.request == request:
+                        return response, used[ready]
     raise Unreachable(
         f"{address} did not respond within {deadline_ms} ms: check that a node is running, that this is its client "
         "port and not its HTTP port, and whether it requires a token"
@@ -79,27 +81,27 @@ def _answered(
 
 def connect(dealer: "zmq.Socket[bytes]", address: str, deadline_ms: int, credential: Credential) -> None:
     """Connect a socket to a node. Raise Unreachable if the host is not resolved before the deadline."""
-    endpoint = leads_to(address, deadline_ms)
+    endpoint = resolve_endpoint(address, deadline_ms)
     dealer.linger = 0
     set_curve_client(dealer, credential.port_key)
     dealer.setsockopt(zmq.IPV6, int("[" in endpoint))
     dealer.connect(endpoint)
 
 
-def tell(dealer: "zmq.Socket[bytes]", requests: Sequence[ClientRequest]) -> None:
+def send_nowait(dealer: "zmq.Socket[bytes]", requests: Sequence[ClientRequest]) -> None:
     """Send requests without blocking. Drop them if ZeroMQ abandoned the connection because only one side encrypts."""
     with suppress(zmq.Again):
         dealer.send(encode(requests), zmq.NOBLOCK)
 
 
-def leads_to(address: str, deadline_ms: int) -> str:
+def resolve_endpoint(address: str, deadline_ms: int) -> str:
     """Resolve an address to a numeric endpoint, or raise Unreachable."""
-    give_up = time.monotonic() + deadline_ms / 1000
+    deadline_s = time.monotonic() + deadline_ms / 1000
     names = NameResolver()
     while not (endpoints := names.endpoints(address)):
-        if not select.select([names.fd], [], [], max(0.0, give_up - time.monotonic()))[0]:
+        if not select.select([names.fd], [], [], max(0.0, deadline_s - time.monotonic()))[0]:
             raise Unreachable(f"the host of {address} was not resolved within {deadline_ms} ms: check the DNS server")
-        for found in names.news():
+        for found in names.poll():
             if found.problem:
                 raise Unreachable(found.problem)
     return endpoints[0]

@@ -8,7 +8,7 @@ from msgspec import Struct
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.protocol.cluster import NodeId, Owners
 
-Loss = Literal["stop", "remove"]
+Action = Literal["stop", "remove"]
 
 
 class SafetyViolation(Struct):
@@ -18,26 +18,34 @@ class SafetyViolation(Struct):
     partitions: list[int]  # Every partition, if the requirement is cluster-wide.
 
 
-def dangers(loss: Loss, node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
+def find_violations(action: Action, node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
     """Return the requirements that stopping or removing the node would violate. An empty list means it is safe."""
     topology = snapshot.topology
     readers, others = topology.owners, topology.layout.other_owners
     up = _up_without(node, snapshot)
-    settled = up - _behind(snapshot)
+    up_to_date = up - _stale_nodes(snapshot)
     (r, for_reads), (w, for_writes) = _quorums(snapshot)
     found = [
-        (f"writes{for_writes} need {w} owners that are up", {*_short(readers, up, w), *_short(others, up, w)}),
-        (f"reads{for_reads} need {r} owners that are up and have all their data", {*_short(readers, settled, r)}),
+        (
+            f"writes{for_writes} need {w} owners that are up",
+            {*_below_quorum(readers, up, w), *_below_quorum(others, up, w)},
+        ),
+        (
+            f"reads{for_reads} need {r} owners that are up and have all their data",
+            {*_below_quorum(readers, up_to_date, r)},
+        ),
     ]
     needed = [SafetyViolation(reason, sorted(partitions)) for reason, partitions in found if partitions]
-    return needed if loss == "stop" else [*needed, *bars_to_removal(node, snapshot)]
+    return needed if action == "stop" else [*needed, *removal_violations(node, snapshot)]
 
 
-def bars_to_removal(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
+def removal_violations(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyViolation]:
     """Return the violations that block removal: possible data loss, or no majority to reassign partitions."""
     layout, up = snapshot.topology.layout, _up_without(node, snapshot)
     readers, found = layout.owners, []
-    if last := [at for at in _short(readers, up - _behind(snapshot), 1) if node in readers[at]]:
+    if last := [
+        partition for partition in _below_quorum(readers, up - _stale_nodes(snapshot), 1) if node in readers[partition]
+    ]:
         found.append(SafetyViolation("no other owner is up and has all its data", last))
     if not layout.may_change(up, snapshot.topology.removed):
         found.append(
@@ -58,25 +66,25 @@ def _up_without(node: NodeId, snapshot: ClusterSnapshot) -> set[NodeId]:
     return (alive & snapshot.descriptions.keys()) - {node}
 
 
-def _short(table: Owners, there: set[NodeId], needed: int) -> Iterable[int]:
-    """Yield the partitions with fewer than `needed` owners in `there`. `needed` is capped at the owner count."""
+def _below_quorum(table: Owners, available: set[NodeId], needed: int) -> Iterable[int]:
+    """Yield the partitions with fewer than `needed` owners in `available`. `needed` is capped at the owner count."""
     for partition, owners in enumerate(table):
-        if len(there.intersection(owners)) < min(needed, len(owners)):
+        if len(available.intersection(owners)) < min(needed, len(owners)):
             yield partition
 
 
-def _behind(snapshot: ClusterSnapshot) -> set[NodeId]:
+def _stale_nodes(snapshot: ClusterSnapshot) -> set[NodeId]:
     """Return the nodes that may lack writes, because they are recovering or have undelivered hints."""
-    told = snapshot.descriptions
-    recovering = {node for node, each in told.items() if each.counters.get("partitions.recovering", 0)}
-    return recovering | {hints.target for each in told.values() for hints in each.hints if hints.count}
+    reported = snapshot.descriptions
+    recovering = {node for node, each in reported.items() if each.counters.get("partitions.recovering", 0)}
+    return recovering | {hints.target for each in reported.values() for hints in each.hints if hints.count}
 
 
 def _quorums(snapshot: ClusterSnapshot) -> tuple[tuple[int, str], tuple[int, str]]:
     """Return the highest read and write quorums, each with a message fragment that names its bucket, if any."""
-    told, buckets = [each.statistics for each in snapshot.descriptions.values()], snapshot.topology.buckets
-    reads = [(1, ""), *((each.r, "") for each in told)]
-    writes = [(1, ""), *((each.w, "") for each in told)]
+    reported, buckets = [each.statistics for each in snapshot.descriptions.values()], snapshot.topology.buckets
+    reads = [(1, ""), *((each.r, "") for each in reported)]
+    writes = [(1, ""), *((each.w, "") for each in reported)]
     reads += [(max(each.r, each.pr), f" in bucket {each.name}") for each in buckets]
     writes += [(max(each.w, each.pw), f" in bucket {each.name}") for each in buckets]
     return max(reads, key=lambda each: each[0]), max(writes, key=lambda each: each[0])

@@ -22,13 +22,13 @@ class ClusterSnapshot(NamedTuple):
 
     def notices(self, members: Iterable[MemberView]) -> list[str]:
         """Return the members' operator notices, and the errors of unresponsive members that are not marked down."""
-        found = []
+        lines = []
         for member in members:
             id, name = member.record.id, member.record.name
-            described, error = self.descriptions.get(id), self.errors.get(id, DOWN)
-            notices = described.notices if described else (error,) if error != DOWN else ()
-            found += [f"{name}: {notice}" for notice in notices]
-        return found
+            description, error = self.descriptions.get(id), self.errors.get(id, DOWN)
+            notices = description.notices if description else (error,) if error != DOWN else ()
+            lines += [f"{name}: {notice}" for notice in notices]
+        return lines
 
 
 def by_name(topology: Topology) -> list[MemberView]:
@@ -36,14 +36,14 @@ def by_name(topology: Topology) -> list[MemberView]:
     return sorted(topology.members, key=lambda member: (member.record.name, member.record.id))
 
 
-def snapshot_of(topology: Topology, answers: Iterable[NodeDescription | str]) -> ClusterSnapshot:
+def snapshot_of(topology: Topology, responses: Iterable[NodeDescription | str]) -> ClusterSnapshot:
     """Build a snapshot from one description or error message per member, in `by_name` order."""
     descriptions, errors = {}, {}
-    for member, answer in zip(by_name(topology), answers, strict=True):
-        if isinstance(answer, str):
-            errors[member.record.id] = answer
+    for member, response in zip(by_name(topology), responses, strict=True):
+        if isinstance(response, str):
+            errors[member.record.id] = response
         else:
-            descriptions[member.record.id] = answer
+            descriptions[member.record.id] = response
     return ClusterSnapshot(topology, descriptions, errors)
 
 
@@ -52,6 +52,6 @@ def keep_descriptions(before: ClusterSnapshot | None, after: ClusterSnapshot) ->
     return after._replace(descriptions=(before.descriptions if before else {}) | after.descriptions)
 
 
-def is_called(member: MemberView, name: str) -> bool:
+def matches_name(member: MemberView, name: str) -> bool:
     """Return True if `name` is the member's name, ID or address."""
     return name in (member.record.name, member.record.id, member.record.addresses.client)

@@ -19,14 +19,14 @@ from msgspec import Struct
 
 from zdynamo import __version__
 from zdynamo.backup.manifest import (
-    NAME,
+    MANIFEST_NAME,
     NAME_FORMAT,
     UNFINISHED,
     BackedUpFile,
     Manifest,
     backups_in,
     digest_of,
-    is_name,
+    is_safe_name,
     manifest_format,
     new_digest,
 )
@@ -49,8 +49,8 @@ from zdynamo.system.durable import create_directory, rename_durably, sync_tree
 UNSENT = bytes(16)
 FLUSH_SECONDS = 0.3  # Time for nodes to flush their memtables, so that creating the checkpoints is fast.
 PROGRESS = ".copied.json"  # Suffix of the per-node list of files copied so far.
-RESTS = 10  # Pause after each chunk, as a multiple of its transfer time, to protect other clients.
-TRIES = 3  # An attempt fails if the layout changes or a node restarts.
+PAUSE_FACTOR = 10  # Pause after each chunk, as a multiple of its transfer time, to protect other clients.
+ATTEMPTS_MAX = 3  # An attempt fails if the layout changes or a node restarts.
 
 Files = tuple[CheckpointFile, ...]
 Copied = dict[str, BackedUpFile]  # By file name.
@@ -68,7 +68,7 @@ async def create_backup(
     client: LoopClient,
     folder: Path,
     *,
-    rests: bool,
+    throttle: bool,
     progress: Callable[..., Any],
     keep: int | None = None,
     allow_partial: bool = False,
@@ -76,7 +76,7 @@ async def create_backup(
     """Add a backup to a directory of backups. It is verified and synced before it is published.
 
     Args:
-        rests: Pause between requests, to limit the effect on other clients.
+        throttle: Pause between requests, to limit the effect on other clients.
         progress: Called with the keywords of `rich.progress.Progress.update`, in bytes.
         keep: Afterwards, delete all but this many complete backups of the cluster.
         allow_partial: Back up the available members even if acknowledged writes may be missing.
@@ -87,11 +87,11 @@ async def create_backup(
     try:
         create_directory(folder)
         with FileLock(folder / "lock", timeout=0):
-            made = await _BackupWriter(client, folder, rests=rests, progress=progress).make(
+            created = await _BackupWriter(client, folder, throttle=throttle, progress=progress).make(
                 _start_time(folder), allow_partial
             )
-            _prune(folder, made, keep)
-            return made
+            _prune(folder, created, keep)
+            return created
     except Timeout:
         raise BackupError(f"another backup is in progress in {folder}: wait for it to finish") from None
     except OSError as error:
@@ -109,25 +109,25 @@ def _start_time(folder: Path) -> datetime:
     return now
 
 
-def _prune(folder: Path, made: BackupResult, keep: int | None) -> None:
+def _prune(folder: Path, created: BackupResult, keep: int | None) -> None:
     """Delete interrupted backups, and the cluster's oldest complete backups beyond `keep`. All others are kept."""
     for unfinished in folder.glob(f"*{UNFINISHED}"):
         shutil.rmtree(unfinished)
-    if keep is None or made.manifest.partial:
+    if keep is None or created.manifest.partial:
         return
-    cluster = made.manifest.cluster.id
+    cluster = created.manifest.cluster.id
     older = [path for path, manifest in backups_in(folder) if manifest.cluster.id == cluster and not manifest.partial]
-    for path in [path for path in older if path != made.path and not path.is_symlink()][keep - 1 :]:
-        doomed = path.with_name(path.name + UNFINISHED)
-        rename_durably(path, doomed)  # A partly deleted backup must not look complete.
-        shutil.rmtree(doomed)
+    for path in [path for path in older if path != created.path and not path.is_symlink()][keep - 1 :]:
+        expired = path.with_name(path.name + UNFINISHED)
+        rename_durably(path, expired)  # A partly deleted backup must not look complete.
+        shutil.rmtree(expired)
 
 
 class _BackupWriter:
-    def __init__(self, client: LoopClient, folder: Path, *, rests: bool, progress: Callable[..., Any]) -> None:
+    def __init__(self, client: LoopClient, folder: Path, *, throttle: bool, progress: Callable[..., Any]) -> None:
         self._client = client
         self._folder = folder
-        self._rests = rests
+        self._throttle = throttle
         self._progress = progress
         self._id = os.urandom(8).hex()
         self._earlier = list(_earlier(folder))
@@ -137,10 +137,13 @@ class _BackupWriter:
     async def make(self, now: datetime, allow_partial: bool) -> BackupResult:
         path = self._folder / now.strftime(NAME_FORMAT)
         draft = path.with_suffix(UNFINISHED)
-        cluster, nodes, made, partial = await self._checkpoints(allow_partial)
-        self._progress(total=sum(file.size for files in made for file in files))
-        _clear(self._folder, {(node.id, *_identity(file)) for node, of in zip(nodes, made, strict=True) for file in of})
-        copying = [asyncio.ensure_future(self._copy_all(*each, draft)) for each in zip(nodes, made, strict=True)]
+        cluster, nodes, created, partial = await self._checkpoints(allow_partial)
+        self._progress(total=sum(file.size for files in created for file in files))
+        _delete_unusable(
+            self._folder,
+            {(node.id, *_identity(file)) for node, files in zip(nodes, created, strict=True) for file in files},
+        )
+        copying = [asyncio.ensure_future(self._copy_all(*each, draft)) for each in zip(nodes, created, strict=True)]
         try:  # Copy concurrently, because a node deletes an idle checkpoint.
             copied = await asyncio.gather(*copying)
         finally:
@@ -156,7 +159,7 @@ class _BackupWriter:
             files=dict(zip((node.id for node in nodes), copied, strict=True)),
         )
         await self._verify(draft, manifest)
-        (draft / NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest), indent=1))
+        (draft / MANIFEST_NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest), indent=1))
         for progress in draft.glob(f"*{PROGRESS}"):
             progress.unlink()
         sync_tree(draft)
@@ -166,7 +169,7 @@ class _BackupWriter:
     async def _verify(self, draft: Path, manifest: Manifest) -> None:
         """Read every copied store. File digests cannot reveal damage that was already on the node's disk."""
         self._progress(description="verifying", completed=0)
-        for node in manifest.there:
+        for node in manifest.nodes:
             try:
                 await asyncio.to_thread(verify_checkpoint, draft / node.id, manifest.files[node.id], draft)
             except StoreDamaged as error:
@@ -184,33 +187,33 @@ class _BackupWriter:
         The last result is True if the checkpoints may lack acknowledged writes.
         """
         reason = ""
-        for _ in range(TRIES):
+        for _ in range(ATTEMPTS_MAX):
             topology = await self._client.topology()
-            there = holders(topology)
-            if not there:
+            nodes = holders(topology)
+            if not nodes:
                 raise BackupError("every node that stores data is down: start at least one")
-            told = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in there))
-            w = min([each.statistics.w for each in told] + [bucket.w for bucket in topology.buckets if bucket.w])
-            whole = {each.id for each in told if not each.counters.get("partitions.recovering", 0)}
-            if (missing := needed(topology, whole, w)) and not allow_partial:
+            statuses = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in nodes))
+            w = min([each.statistics.w for each in statuses] + [bucket.w for bucket in topology.buckets if bucket.w])
+            recovered = {each.id for each in statuses if not each.counters.get("partitions.recovering", 0)}
+            if (missing := needed(topology, recovered, w)) and not allow_partial:
                 raise BackupError(
                     f"the backup could miss keys stored on {', '.join(missing)}: "
                     "wait until those nodes are up and have recovered, or pass --partial"
                 )
             try:
-                await asyncio.gather(*(self._step(node, "hold") for node in there))
+                await asyncio.gather(*(self._step(node, "hold") for node in nodes))
                 await asyncio.sleep(FLUSH_SECONDS)
-                made = await asyncio.gather(*(self._step(node, "make") for node in there))
-                topologies = await asyncio.gather(*map(self._topology_of, there))
+                created = await asyncio.gather(*(self._step(node, "make") for node in nodes))
+                topologies = await asyncio.gather(*map(self._topology_of, nodes))
             except RequestError as error:
-                await self._drop(there)
+                await self._drop(nodes)
                 if not isinstance(error, Refused):
                     raise
                 reason = str(error)
                 continue
             cluster = backed_up(self._id, topology)
-            if all(cluster.is_current(each) and not is_outdated(there, each) for each in topologies):
-                return cluster, there, made, bool(missing)
+            if all(cluster.is_current(each) and not is_outdated(nodes, each) for each in topologies):
+                return cluster, nodes, created, bool(missing)
             reason = "a member, the layout or the feature level changed during every attempt"
         raise BackupError(f"cannot checkpoint all nodes at the same time: {reason}")
 
@@ -229,38 +232,40 @@ class _BackupWriter:
         create_directory(draft / node.id)
         copied: Copied = {}
         for file in files:
-            if not is_name(file.name):
+            if not is_safe_name(file.name):
                 raise BackupError(f"{node.name} reported the unsafe file name {file.name!r}: it may be compromised")
             target = draft / node.id / file.name
-            copied[file.name] = await self._linked(node, file, target) or await self._fetched(node, file, target)
+            copied[file.name] = await self._link_existing(node, file, target) or await self._download(
+                node, file, target
+            )
             (draft / f"{node.id}{PROGRESS}").write_bytes(msgspec.json.encode(copied))
         return copied
 
-    async def _linked(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile | None:
+    async def _link_existing(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile | None:
         """Link an identical, intact file from an earlier backup to `target`. Return None if there is none."""
         for folder, known in self._earlier:
-            same, as_was = folder / node.id / file.name, known.get(node.id, {}).get(file.name)
-            if as_was is None or not same.exists():
+            candidate, previous = folder / node.id / file.name, known.get(node.id, {}).get(file.name)
+            if previous is None or not candidate.exists():
                 continue
-            if _identity_of(same) != _identity(file):
+            if _identity_of(candidate) != _identity(file):
                 continue
-            if await asyncio.to_thread(digest_of, same) != as_was.digest:
+            if await asyncio.to_thread(digest_of, candidate) != previous.digest:
                 continue
             try:
-                target.hardlink_to(same)
+                target.hardlink_to(candidate)
             except OSError:  # The file system may not support hard links.
-                shutil.copy2(same, target)
+                shutil.copy2(candidate, target)
             self._done += file.size
             self._progress(completed=self._done)
-            return as_was
+            return previous
         return None
 
-    async def _fetched(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile:
+    async def _download(self, node: MemberRecord, file: CheckpointFile, target: Path) -> BackedUpFile:
         """Download a checkpoint file to `target` and sync it. Raise BackupError, RequestError or OSError on failure."""
         draft, read, digest = target.with_name(f"{target.name}.part"), 0, new_digest()
         with draft.open("wb") as opened:
             while read < file.size:
-                began = time.monotonic()
+                started = time.monotonic()
                 request = ReadCheckpoint(UNSENT, "", self._id, file.name, read)
                 data = answer_of(await self._client.ask(request, at=node.addresses.client), CheckpointPart).data
                 if not data:
@@ -271,8 +276,8 @@ class _BackupWriter:
                 self._done += len(data)
                 self._copied += len(data)
                 self._progress(completed=self._done)
-                if self._rests:
-                    await asyncio.sleep(RESTS * (time.monotonic() - began))
+                if self._throttle:
+                    await asyncio.sleep(PAUSE_FACTOR * (time.monotonic() - started))
             opened.flush()
             await asyncio.to_thread(os.fsync, opened.fileno())
         os.utime(draft, ns=(file.modified_ns, file.modified_ns))
@@ -289,10 +294,10 @@ def _identity_of(path: Path) -> tuple[str, int, int]:
     return path.name, path.stat().st_size, path.stat().st_mtime_ns
 
 
-def _clear(folder: Path, wanted: Set[tuple[NodeId, str, int, int]]) -> None:
-    """Delete the files of interrupted backups that are not in `wanted`."""
+def _delete_unusable(folder: Path, keep: Set[tuple[NodeId, str, int, int]]) -> None:
+    """Delete the files of interrupted backups that are not in `keep`."""
     for file in folder.glob(f"*{UNFINISHED}/*/*"):
-        if (file.parent.name, *_identity_of(file)) not in wanted:
+        if (file.parent.name, *_identity_of(file)) not in keep:
             file.unlink()
 
 

@@ -52,9 +52,9 @@ class Stored(Struct):
     siblings: list[tuple[str, bytes, int]]  # (content type, value, expires_ms)
 
 
-def line_of(bucket: str, key: bytes, found: Found) -> bytes:
+def format_line(bucket: str, key: bytes, found: Found) -> bytes:
     siblings = [
-        LineSibling(_shown(each), each.content_type, each.written_ms, each.expires_ms) for each in found.siblings
+        LineSibling(_encode_value(each), each.content_type, each.written_ms, each.expires_ms) for each in found.siblings
     ]
     return msgspec.json.encode(KeyLine(json_value(key), bucket, siblings, encode_context(found.context))) + b"\n"
 
@@ -70,7 +70,7 @@ def parse_line(line: bytes) -> Stored:
         given = msgspec.json.decode(line, type=KeyLine)
         if given.value is not UNSET and given.siblings:
             raise ValueError('the line has both "value" and "siblings": remove one')
-        siblings = [(each.type, _stored(each.type, each.value), each.expires_ms) for each in given.siblings]
+        siblings = [(each.type, _decode_value(each.type, each.value), each.expires_ms) for each in given.siblings]
         if not given.context:  # A line from `dump` has a context, and is restored exactly even if it is unreadable.
             for content_type, value, _ in siblings:
                 check_nesting(decode_value(content_type, value))
@@ -78,13 +78,13 @@ def parse_line(line: bytes) -> Stored:
             siblings = [(*encode_value(given.value), -1)]
         if not siblings:
             raise ValueError('the line has no "value"')
-        return Stored(check_bucket(given.bucket), check_key(key_of(given.key)), siblings)
+        return Stored(check_bucket(given.bucket), check_key(decode_key(given.key)), siblings)
     except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
         raise ValueError(str(error)) from None
 
 
 def text_line(key: bytes, *, is_terminal: bool = False) -> bytes:
-    """Return the key as a line. Use JSON if `key_in` would misread the plain form, or a terminal would interpret it."""
+    """Return the key as a line. Use JSON if `parse_key_line` or a terminal would misinterpret the plain form."""
     is_ambiguous = b"\n" in key or key.endswith(b"\r") or key.isspace() or key.startswith(BOMS) or JSON_LINE.match(key)
     if is_ambiguous or (is_terminal and CONTROL_CHARACTERS.search(key.decode(errors="replace"))):
         return json_line(key)
@@ -95,7 +95,7 @@ def json_line(key: bytes) -> bytes:
     return json.dumps({"key": json_value(key)}).encode() + b"\n"
 
 
-def key_in(line: bytes, bucket: str) -> bytes:
+def parse_key_line(line: bytes, bucket: str) -> bytes:
     """Return the key in a line without its line ending, or b"" for the cursor line of a listing.
 
     Raises:
@@ -109,34 +109,34 @@ def key_in(line: bytes, bucket: str) -> bytes:
             raise ValueError(str(error)) from None
         if bucket == DEFAULT_BUCKET != parsed.bucket:
             raise ValueError(f"the key belongs to the bucket {parsed.bucket!r}: select that bucket with --bucket")
-        key = key_of(parsed.key)
+        key = decode_key(parsed.key)
     if len(key) > KEY_BYTES_MAX:
         raise ValueError(f"the key has {len(key)} bytes, more than any cluster allows: write one key per line")
     return key
 
 
-def key_of(coded: Any) -> bytes:
+def decode_key(encoded: Any) -> bytes:
     """Decode a key from a JSON string or Base64 object, or raise ValueError."""
-    return coded.encode() if isinstance(coded, str) else _bytes(coded)
+    return encoded.encode() if isinstance(encoded, str) else _decode_base64(encoded)
 
 
-def _shown(sibling: SiblingValue) -> Any:
+def _encode_value(sibling: SiblingValue) -> Any:
     """Return the value as text or JSON data if that round-trips exactly, and as a Base64 object otherwise."""
     stored = sibling.value
     try:
         shown = decode_value(MSGPACK, stored) if sibling.content_type == MSGPACK else stored.decode()
         written = json.loads(json.dumps(shown, allow_nan=False))
-        if _stored(sibling.content_type, written) == stored:
+        if _decode_value(sibling.content_type, written) == stored:
             return written
     except (Malformed, TypeError, ValueError, RecursionError, OverflowError):
         pass
     return {BYTES: base64.b64encode(stored).decode()}
 
 
-def _stored(content_type: str, value: Any) -> bytes:
+def _decode_value(content_type: str, value: Any) -> bytes:
     """Encode a JSON value as the stored bytes of its content type, or raise ValueError or TypeError."""
     if isinstance(value, dict) and value.keys() == {BYTES}:
-        return _bytes(value)
+        return _decode_base64(value)
     if content_type == MSGPACK:
         return bytes(msgpack.packb(value, use_bin_type=True))
     if not isinstance(value, str):
@@ -144,8 +144,8 @@ def _stored(content_type: str, value: Any) -> bytes:
     return value.encode()
 
 
-def _bytes(coded: Any) -> bytes:
+def _decode_base64(encoded: Any) -> bytes:
     """Decode a `{"base64": ...}` object, or raise ValueError."""
-    if not isinstance(coded, dict) or coded.keys() != {BYTES} or not isinstance(coded[BYTES], str):
+    if not isinstance(encoded, dict) or encoded.keys() != {BYTES} or not isinstance(encoded[BYTES], str):
         raise ValueError(f'a key must be a string or {{"{BYTES}": ...}}')
-    return base64.b64decode(coded[BYTES], validate=True)
+    return base64.b64decode(encoded[BYTES], validate=True)

@@ -28,16 +28,21 @@ class Line(Struct):
 
 
 async def load_lines(
-    client: LoopClient, lines: Iterable[tuple[int, bytes]], bucket: str, report: Callable[[Line], None], *, rests: bool
+    client: LoopClient,
+    lines: Iterable[tuple[int, bytes]],
+    bucket: str,
+    report: Callable[[Line], None],
+    *,
+    throttle: bool,
 ) -> None:
-    """Write numbered lines and report each, in order. If `rests`, pause after each batch for as long as it took."""
+    """Write numbered lines and report each, in order. If `throttle`, pause after each batch for as long as it took."""
     batches = _batches(_parse(lines, bucket))
     while batch := await asyncio.to_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
         await _write(client, batch)
         for line in batch:
             report(line)
-        if rests:
+        if throttle:
             await asyncio.sleep(time.monotonic() - started)
 
 
@@ -96,7 +101,7 @@ async def _write(client: LoopClient, batch: list[Line]) -> None:
 def _puts(stored: Stored, context: bytes) -> Iterator[Put]:
     """Yield a put for each unexpired sibling. They share one context, so they become siblings again."""
     for content_type, value, expires_ms in stored.siblings:
-        left_ms = expires_ms - time.time_ns() // 1_000_000
-        if expires_ms <= 0 or left_ms > 0:
-            ttl_ms = None if expires_ms < 0 else left_ms if expires_ms else 0
+        remaining_ms = expires_ms - time.time_ns() // 1_000_000
+        if expires_ms <= 0 or remaining_ms > 0:
+            ttl_ms = None if expires_ms < 0 else remaining_ms if expires_ms else 0
             yield make_put(stored.key, (content_type, value), stored.bucket, context=context, ttl_ms=ttl_ms)

@@ -25,7 +25,7 @@ from zdynamo.errors import BackupError, StoreDamaged
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 from zdynamo.storage.verify import verify_checkpoint
 
-NAME = "manifest.json"
+MANIFEST_NAME = "manifest.json"
 UNFINISHED = ".unfinished"  # Suffix of a backup directory that is being written or deleted.
 NAME_FORMAT = "%Y-%m-%dT%H-%M-%S-%f"  # The directory of a backup is named after its start time, in UTC.
 READ_BYTES = 2**20
@@ -49,21 +49,21 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
     partial: bool = False  # True if acknowledged writes may be missing, because too many members were unavailable.
 
     @cached_property
-    def there(self) -> list[MemberRecord]:
+    def nodes(self) -> list[MemberRecord]:
         """The members that were backed up, sorted by name."""
         return sorted(
             (each for each in self.cluster.members if each.id in self.files), key=lambda each: (each.name, each.id)
         )
 
-    def member(self, called: str) -> MemberRecord:
+    def member(self, name: str) -> MemberRecord:
         """Return the one backed-up member with this name, ID or address, or raise BackupError."""
-        named = [each for each in self.there if called in (each.name, each.id, each.addresses.client)]
-        if len(named) != 1:
-            problem = "the backup has several nodes named" if named else "the backup has no node"
+        matches = [each for each in self.nodes if name in (each.name, each.id, each.addresses.client)]
+        if len(matches) != 1:
+            problem = "the backup has several nodes named" if matches else "the backup has no node"
             raise BackupError(
-                f"{problem} {called}: use one of {', '.join(f'{each.name} ({each.id})' for each in self.there)}"
+                f"{problem} {name}: use one of {', '.join(f'{each.name} ({each.id})' for each in self.nodes)}"
             )
-        return named[0]
+        return matches[0]
 
     def new_cluster(self, name: str = "") -> str:
         """Return an ID for a restored cluster. It is derived from the backup and `name`, or random without a name."""
@@ -86,22 +86,22 @@ def read_manifest(folder: Path) -> tuple[Path, Manifest]:
     Raises:
         BackupError: There is no backup, or the newest one is unreadable. An older one is never chosen instead.
     """
-    if (folder / NAME).exists():
-        return folder, _read(folder / NAME)
+    if (folder / MANIFEST_NAME).exists():
+        return folder, _read(folder / MANIFEST_NAME)
     readable = dict(backups_in(folder))
     newest = next(iter(readable), None)
     for path in sorted(_directories_in(folder), reverse=True):
         if path not in readable and _may_be_newer(path, readable[newest].made_at if newest else ""):
             try:
-                return path, _read(path / NAME)  # This succeeds only if the backup was published just now.
+                return path, _read(path / MANIFEST_NAME)  # This succeeds only if the backup was published just now.
             except BackupError as error:
                 hint = f"; to use the newest readable backup, pass {newest}" if newest else ""
                 raise BackupError(f"{error}{hint}") from None
     if newest:
         return newest, readable[newest]
     if folder.suffix == UNFINISHED or any(folder.glob(f"*{UNFINISHED}")):
-        raise BackupError(f"{folder} is an incomplete backup (no {NAME}): run zdynamo backup again")
-    raise BackupError(f"{folder} is not a backup (no {NAME}): pass the directory that zdynamo backup wrote to")
+        raise BackupError(f"{folder} is an incomplete backup (no {MANIFEST_NAME}): run zdynamo backup again")
+    raise BackupError(f"{folder} is not a backup (no {MANIFEST_NAME}): pass the directory that zdynamo backup wrote to")
 
 
 def backups_in(folder: Path) -> list[tuple[Path, Manifest]]:
@@ -109,7 +109,7 @@ def backups_in(folder: Path) -> list[tuple[Path, Manifest]]:
     found = []
     for path in _directories_in(folder):
         with suppress(BackupError):
-            found.append((path, _read(path / NAME)))
+            found.append((path, _read(path / MANIFEST_NAME)))
     return sorted(found, key=lambda backup: backup[1].made_at, reverse=True)
 
 
@@ -144,9 +144,9 @@ def _read(file: Path) -> Manifest:
 def _validate(manifest: Manifest) -> None:
     """Raise ValueError if a cluster could not be restored from the manifest."""
     names = [each for node, files in manifest.files.items() for each in (node, *files)]
-    if not manifest.files or not all(manifest.files.values()) or not all(map(is_name, names)):
+    if not manifest.files or not all(manifest.files.values()) or not all(map(is_safe_name, names)):
         raise ValueError("its list of files is empty or has an invalid name")
-    if len(manifest.there) != len(manifest.files):
+    if len(manifest.nodes) != len(manifest.files):
         raise ValueError("it lists files of a node that is not a member")
     if not is_valid_layout(manifest.cluster.layout, manifest.cluster.constants):
         raise ValueError("its layout is invalid")
@@ -169,7 +169,7 @@ def check_node(backup: Path, manifest: Manifest, node: MemberRecord, scratch: Pa
         raise BackupError(f"the store of {node.name} in {store} is damaged ({error}): restore another backup") from None
 
 
-def is_name(text: str) -> bool:
+def is_safe_name(text: str) -> bool:
     """Return True if the text is a single path component that cannot escape its directory."""
     return text not in ("", "..") and Path(text).name == text and "\0" not in text
 

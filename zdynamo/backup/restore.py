@@ -31,12 +31,12 @@ def restore(
             stack.callback(DataDirectory(target).close)  # Lock the directory so that no node starts in it.
             stack.callback(shutil.rmtree, target / DRAFT, ignore_errors=True)
         for target, node in nodes.items():
-            _make(target / DRAFT, backup, manifest, node, cluster)
+            _build_directory(target / DRAFT, backup, manifest, node, cluster)
             done()
         _swap_all(list(nodes))
 
 
-def _make(draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, cluster: str) -> None:
+def _build_directory(draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, cluster: str) -> None:
     check_node(backup, manifest, node, scratch=draft.parent)
     shutil.rmtree(draft, ignore_errors=True)
     (draft / "store").mkdir(parents=True)

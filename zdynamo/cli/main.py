@@ -34,7 +34,7 @@ SECTIONS = {
     "Test and measure": {"check-merge": "check_merge", "bench": "bench", "simulate": "simulate"},
 }  # fmt: skip
 COMMANDS = {command: module for commands in SECTIONS.values() for command, module in commands.items()}
-CALLED_ELSEWHERE = {
+SUGGESTIONS = {
     "set": "put",
     "del": "delete",
     "rm": "delete",
@@ -44,9 +44,9 @@ CALLED_ELSEWHERE = {
     "expire": "touch",
 }
 # Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax.
-SEVERAL = {"join", "plan"}
-KEYED = {"key", "value"}  # Arguments that may start with a dash.
-UNTIL_TOLD = {"start", "local", "gateway", "top"}  # Commands for which Ctrl-C is a normal exit.
+VARIADIC_COMMANDS = {"join", "plan"}
+DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
+LONG_RUNNING = {"start", "local", "gateway", "top"}  # Commands for which Ctrl-C is a normal exit.
 
 NO_ROCKSDB = (
     "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
@@ -67,13 +67,15 @@ class LazyCommands(TyperGroup):
         if self.commands.get(cmd_name) is None and cmd_name in COMMANDS:
             function = getattr(import_module(f"zdynamo.cli.commands.{COMMANDS[cmd_name]}"), cmd_name.replace("-", "_"))
             if isinstance(function, typer.Typer):  # A group of subcommands.
-                alone = function
+                sub_app = function
             else:
-                alone = typer.Typer(add_completion=False, **PLAIN)
-                alone.command(cmd_name, context_settings={"allow_extra_args": cmd_name in SEVERAL})(function)
-            self.commands[cmd_name] = typer.main.get_command(alone)
-        if cmd_name in CALLED_ELSEWHERE:
-            raise WrongUsage(f"unknown command {cmd_name}: use {CALLED_ELSEWHERE[cmd_name]}")
+                sub_app = typer.Typer(add_completion=False, **PLAIN)
+                sub_app.command(cmd_name, context_settings={"allow_extra_args": cmd_name in VARIADIC_COMMANDS})(
+                    function
+                )
+            self.commands[cmd_name] = typer.main.get_command(sub_app)
+        if cmd_name in SUGGESTIONS:
+            raise WrongUsage(f"unknown command {cmd_name}: use {SUGGESTIONS[cmd_name]}")
         return self.commands.get(cmd_name)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
@@ -123,7 +125,7 @@ def run() -> None:
     except OSError as error:
         if code == DONE and not isinstance(error, BrokenPipeError):
             print(f"zdynamo: standard output: {error.strerror}", file=sys.stderr)
-        code = _reader_left()
+        code = _discard_output()
     sys.exit(code)
 
 
@@ -147,20 +149,20 @@ def main(arguments: list[str]) -> int:
     try:
         code = int(app(arguments, prog_name="zdynamo", standalone_mode=False) or DONE)
     except BrokenPipeError:
-        return _reader_left()
+        return _discard_output()
     except (KeyboardInterrupt, typer.Abort):
         code = INTERRUPTED
     except Exception as error:
-        line, code = _explain(error, arguments)
+        line, code = _describe_error(error, arguments)
         if line:
             note(line)
-    return DONE if code == INTERRUPTED and UNTIL_TOLD & set(arguments[:1]) else code
+    return DONE if code == INTERRUPTED and LONG_RUNNING & set(arguments[:1]) else code
 
 
-def _explain(error: Exception, arguments: list[str]) -> tuple[str, int]:
+def _describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
     """Return the one-line message and the exit code for an error."""
     if hasattr(error, "format_message"):  # A usage error. Its class depends on the typer version.
-        return _usage(error, arguments), int(getattr(error, "exit_code", FAILED))
+        return _format_usage_error(error, arguments), int(getattr(error, "exit_code", FAILED))
     if isinstance(error, QuorumNotMet):
         return one_line(error), QUORUM_NOT_MET
     if isinstance(error, ZdynamoError):
@@ -175,21 +177,21 @@ def _explain(error: Exception, arguments: list[str]) -> tuple[str, int]:
     return f"unexpected {type(error).__name__} at {where}: {one_line(error)}; please report this", FAILED
 
 
-def _usage(error: Exception, arguments: list[str]) -> str:
+def _format_usage_error(error: Exception, arguments: list[str]) -> str:
     """Reformat a typer usage error with unquoted options, a lower-case first letter and a remedy."""
     message = one_line(error.format_message()).rstrip(".")  # type: ignore[attr-defined]
     message = re.sub(r"'(-[\w-]+)'", r"\1", message)
     context = getattr(error, "ctx", None)
     see = f": see {context.command_path} --help" if message and context else ""
     unknown = re.match("No such option: (-[^-])", message)
-    if unknown and context and KEYED & {param.name for param in context.command.params}:
+    if unknown and context and DATA_ARGUMENTS & {param.name for param in context.command.params}:
         place = next((at for at, argument in enumerate(arguments) if argument.startswith(unknown[1])), len(arguments))
-        meant = shlex.join(["zdynamo", *arguments[:place], "--", *arguments[place:]])
-        return f"no such option: {unknown[1]}: to pass it as a key or value, run {meant}"
+        suggestion = shlex.join(["zdynamo", *arguments[:place], "--", *arguments[place:]])
+        return f"no such option: {unknown[1]}: to pass it as a key or value, run {suggestion}"
     return f"{message[:1].lower()}{message[1:]}{see}"
 
 
-def _reader_left() -> int:
+def _discard_output() -> int:
     """Redirect a broken standard output to /dev/null so that the flush at exit succeeds. Return FAILED."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return FAILED

@@ -19,9 +19,9 @@ LETTERS = "abcxyz019 -_éß漢🙂"
 ints = st.integers(-3, 3) | st.integers(-(2**63), 2**63 - 1)  # The small range produces duplicates.
 floats = st.floats(allow_nan=False).map(lambda number: number + 0.0)  # Excludes -0.0.
 text = st.text(st.sampled_from(LETTERS), max_size=SIZE_MAX)
-octets = st.binary(max_size=SIZE_MAX)
-moments = st.datetimes(min_value=datetime(1970, 1, 1), timezones=st.just(UTC))
-scalars = st.none() | st.booleans() | ints | floats | text | octets
+byte_strings = st.binary(max_size=SIZE_MAX)
+datetimes = st.datetimes(min_value=datetime(1970, 1, 1), timezones=st.just(UTC))
+scalars = st.none() | st.booleans() | ints | floats | text | byte_strings
 anything = st.recursive(
     scalars, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(text, inner, max_size=3), max_leaves=6
 )
@@ -30,9 +30,9 @@ SIMPLE: dict[Any, Values] = {
     int: ints,
     float: floats,
     str: text,
-    bytes: octets,
+    bytes: byte_strings,
     bool: st.booleans(),
-    datetime: moments,
+    datetime: datetimes,
     type(None): st.none(),
     None: st.none(),
     Any: anything,
@@ -42,13 +42,13 @@ LISTS = (list, tuple, Sequence, Iterable)
 DICTS = (dict, Mapping)
 
 
-def kinds() -> dict[str, Values]:
+def candidate_strategies() -> dict[str, Values]:
     """Return the candidate strategies for a function without annotations, by name."""
     return {
         "int": ints,
         "float": floats,
         "text": text,
-        "bytes": octets,
+        "bytes": byte_strings,
         "list of int": st.lists(ints, max_size=SIZE_MAX),
         "list of text": st.lists(text, max_size=SIZE_MAX),
         "list of anything": st.lists(anything, max_size=SIZE_MAX),
@@ -58,7 +58,7 @@ def kinds() -> dict[str, Values]:
     }
 
 
-def annotated(function: Callable[..., Any]) -> tuple[str, Values] | None:
+def from_annotations(function: Callable[..., Any]) -> tuple[str, Values] | None:
     """Return a name and a strategy for the types of the first two parameters, or None if they are unspecified.
 
     Raises:
@@ -69,33 +69,37 @@ def annotated(function: Callable[..., Any]) -> tuple[str, Values] | None:
     except Exception:  # A builtin, or an annotation that is imported only under TYPE_CHECKING.
         return None
     hints.pop("return", None)
-    said = list(dict.fromkeys(list(hints.values())[:2]))
-    if not said or any(hint in (Any, object) or isinstance(hint, typing.TypeVar) for hint in said):
+    parameter_types = list(dict.fromkeys(list(hints.values())[:2]))
+    if not parameter_types or any(
+        hint in (Any, object) or isinstance(hint, typing.TypeVar) for hint in parameter_types
+    ):
         return None
-    return " or ".join(_name(hint) for hint in said), st.one_of([of_type(hint) for hint in said])
+    return " or ".join(_name(hint) for hint in parameter_types), st.one_of(
+        [from_type(hint) for hint in parameter_types]
+    )
 
 
-def of_type(hint: Any) -> Values:
+def from_type(hint: Any) -> Values:
     """Return a strategy for a type. Raise MergeFunctionError if clients cannot store the type."""
     if hint in SIMPLE:
         return SIMPLE[hint]
     origin, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
     if origin in (typing.Union, types.UnionType):
-        return st.one_of([of_type(each) for each in inner])
+        return st.one_of([from_type(each) for each in inner])
     if origin is typing.Literal:
         return st.sampled_from(inner)
     if origin in LISTS:
-        element = of_type(inner[0]) if inner else anything
+        element = from_type(inner[0]) if inner else anything
         return st.lists(element, max_size=SIZE_MAX)
     if origin in DICTS:
-        key, item = (of_type(each) for each in inner) if inner else (text, anything)
+        key, item = (from_type(each) for each in inner) if inner else (text, anything)
         return st.dictionaries(key, item, max_size=SIZE_MAX)
     if typing.is_typeddict(hint):
-        return st.fixed_dictionaries({name: of_type(each) for name, each in typing.get_type_hints(hint).items()})
+        return st.fixed_dictionaries({name: from_type(each) for name, each in typing.get_type_hints(hint).items()})
     raise MergeFunctionError(f"clients cannot store the parameter type {_name(hint)}: pass sample values with --like")
 
 
-def like(samples: Sequence[Any]) -> Values:
+def from_samples(samples: Sequence[Any]) -> Values:
     """Return a strategy for the samples and for other values with the same structure."""
     return st.sampled_from(samples) | _of_kind(samples)
 
@@ -116,9 +120,11 @@ def _of_one_type(kind: type, samples: list[Any]) -> Values:
         for sample in samples:
             for key, item in sample.items():
                 items.setdefault(key, []).append(item)
-        made = {key: _of_kind(found) for key, found in items.items()}
-        always = {key: values for key, values in made.items() if len(items[key]) == len(samples)}
-        return st.fixed_dictionaries(always, optional={key: made[key] for key in made if key not in always})
+        strategies = {key: _of_kind(found) for key, found in items.items()}
+        required = {key: values for key, values in strategies.items() if len(items[key]) == len(samples)}
+        return st.fixed_dictionaries(
+            required, optional={key: strategies[key] for key in strategies if key not in required}
+        )
     return SIMPLE[kind]
 
 

@@ -36,14 +36,14 @@ def parse_option(parse: Callable[[str], T], text: object, option: str | None = N
         raise typer.BadParameter(f"{text!r:.80}: {error}", param_hint=option) from None
 
 
-def duration_parser(unit: str, least: float, most: float = math.inf) -> Callable[[str], float]:
+def duration_parser(unit: str, minimum: float, maximum: float = math.inf) -> Callable[[str], float]:
     """Return the parser of an option whose value and range are in `unit`, which is "ms" or "s"."""
 
     def duration(text: str) -> float:
         ms = parse_option(partial(parse_duration_ms, default_unit=unit), text)
         value = ms if unit == "ms" else ms / 1000
-        if not least <= value <= most:
-            bound = f"at least {least}" if value < least else f"at most {most}"
+        if not minimum <= value <= maximum:
+            bound = f"at least {minimum}" if value < minimum else f"at most {maximum}"
             raise typer.BadParameter(f"{text} is out of range: use {bound}{unit}")
         return value
 
@@ -88,20 +88,20 @@ BucketOption = Annotated[str, typer.Option("--bucket", metavar="NAME", help="The
 
 def connect(nodes: Sequence[str], timeout_ms: int) -> "Client":
     """Return a client that uses `nodes` as its seeds."""
-    addresses = addresses_in(nodes, timeout_ms)
+    addresses = check_addresses(nodes, timeout_ms)
     from zdynamo.client import Client
 
     return Client(*addresses, deadline_ms=timeout_ms)
 
 
-def addresses_in(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
+def check_addresses(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
     """Parse and validate the values of `--node`.
 
     Raises:
         typer.BadParameter: An address is malformed.
         Unreachable: No host name can be resolved.
     """
-    from zdynamo.admin.rpc import leads_to
+    from zdynamo.admin.rpc import resolve_endpoint
     from zdynamo.security.tokens import own_credentials
     from zdynamo.system.addresses import parse_addresses
 
@@ -113,20 +113,20 @@ def addresses_in(nodes: Sequence[str], timeout_ms: int) -> tuple[str, ...]:
         own_credentials()
     for address in addresses:
         with suppress(Unreachable) if address != addresses[-1] else nullcontext():
-            leads_to(address, timeout_ms)
+            resolve_endpoint(address, timeout_ms)
             break
     return addresses
 
 
-def member_called(name: str, topology: "Topology") -> "MemberView":
+def find_member(name: str, topology: "Topology") -> "MemberView":
     """Return the one member with this name, ID or address, or raise typer.BadParameter."""
-    from zdynamo.admin.snapshot import by_name, is_called
+    from zdynamo.admin.snapshot import by_name, matches_name
 
     members = by_name(topology)
-    called = [member for member in members if is_called(member, name)]
-    if len(called) == 1:
-        return called[0]
-    if called:
+    matches = [member for member in members if matches_name(member, name)]
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
         raise typer.BadParameter(f"several nodes are named {name}: use an ID from zdynamo members", param_hint="NODE")
     names = ", ".join(member.record.name for member in members)
     raise typer.BadParameter(f"there is no node {name!r}: use one of {names}", param_hint="NODE")
@@ -135,12 +135,12 @@ def member_called(name: str, topology: "Topology") -> "MemberView":
 def parse_json(text: str | bytes, option: str) -> Any:
     """Parse an option's value as strict JSON, or raise typer.BadParameter."""
     try:
-        return json.loads(text, parse_constant=_no_number)
+        return json.loads(text, parse_constant=_reject_constant)
     except RecursionError:
         raise typer.BadParameter("the JSON is nested too deeply", param_hint=option) from None
     except ValueError as error:
         raise typer.BadParameter(f"not valid JSON: {error}", param_hint=option) from None
 
 
-def _no_number(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a number in JSON")

@@ -10,7 +10,7 @@ from zdynamo.simulation.runs import RunPlan, RunResult, run
 from zdynamo.system.processes import end_with_parent
 
 FROM_DATE = "from-date"
-OF_A_WEEK = 1_000_000  # Seeds reserved for each week.
+SEEDS_PER_WEEK = 1_000_000  # Seeds reserved for each week.
 CHUNK = 4  # Maximum seeds sent to a worker at a time.
 
 
@@ -18,11 +18,11 @@ def first_seed(text: str, today: date) -> int:
     """Parse `--seed`, or raise ValueError. `from-date` selects the first seed of the current ISO week."""
     if text == FROM_DATE:
         year, week, _ = today.isocalendar()
-        return (year * 100 + week) * OF_A_WEEK
+        return (year * 100 + week) * SEEDS_PER_WEEK
     return int(text)
 
 
-def results(plans: list[RunPlan], jobs: int) -> Iterator[tuple[RunResult, float]]:
+def run_plans(plans: list[RunPlan], jobs: int) -> Iterator[tuple[RunResult, float]]:
     """Run the plans in up to `jobs` processes, and yield (result, CPU seconds) pairs in order."""
     jobs = min(jobs, len(plans))
     if jobs == 1:
@@ -39,6 +39,6 @@ def results(plans: list[RunPlan], jobs: int) -> Iterator[tuple[RunResult, float]
 
 
 def _timed(plan: RunPlan) -> tuple[RunResult, float]:
-    began = time.process_time()
+    started = time.process_time()
     result = run(plan)
-    return result, time.process_time() - began
+    return result, time.process_time() - started

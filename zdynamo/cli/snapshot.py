@@ -12,7 +12,7 @@ from zdynamo.protocol.cluster import MemberView
 if TYPE_CHECKING:
     from zdynamo.client import Client
 
-ASKED_AT_A_TIME = 16  # Concurrent requests, so that an unresponsive member does not delay the others.
+CONCURRENCY = 16  # Concurrent requests, so that an unresponsive member does not delay the others.
 
 
 def take_snapshot(client: "Client", deadline_ms: int, describe_ms: int = 0) -> ClusterSnapshot:
@@ -30,5 +30,5 @@ def take_snapshot(client: "Client", deadline_ms: int, describe_ms: int = 0) -> C
             return one_line(error)
 
     topology = client.topology(deadline_ms=deadline_ms)
-    with ThreadPoolExecutor(ASKED_AT_A_TIME) as pool:
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
         return snapshot_of(topology, pool.map(describe, by_name(topology)))

@@ -10,7 +10,7 @@ from zdynamo.core.membership.events import SavedMembership
 from zdynamo.errors import ConfigError
 from zdynamo.protocol.client import DescribeCluster
 from zdynamo.system.addresses import endpoint, has_name, joined, split
-from zdynamo.system.resolver import ask_system, resolve
+from zdynamo.system.resolver import resolve, system_lookup
 
 TIMEOUT_S = 2.0  # A member that has not responded by then is assumed to be stopped.
 RESPONSE_BYTES_MAX = 2**24
@@ -41,7 +41,7 @@ def require_old_members_stopped(saved: SavedMembership) -> None:
 def _endpoints(address: str) -> list[str]:
     if not has_name(address):
         return [endpoint(address)]
-    return [endpoint(joined(ip, split(address)[1])) for ip in resolve(address, ask_system).ip_addresses[:1]]
+    return [endpoint(joined(ip, split(address)[1])) for ip in resolve(address, system_lookup).ip_addresses[:1]]
 
 
 def _old_responder(frame: bytes) -> str:

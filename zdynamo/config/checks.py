@@ -12,10 +12,10 @@ from zdynamo.security.keys import PLAIN
 from zdynamo.system.addresses import bare
 
 LOOPBACK_HOSTS = ("localhost", "ip6-localhost")
-NAME_SHOWN = 40  # Maximum characters of a bucket name in an error message.
+NAME_CHARS_MAX = 40  # Maximum characters of a bucket name in an error message.
 
 
-def problems_of(config: Config) -> Iterator[str]:
+def find_problems(config: Config) -> Iterator[str]:
     """Yield one message per configuration problem. Each starts with the setting and states the remedy."""
     cluster, quorum, node, tracing = config.cluster, config.quorum, config.node, config.tracing
     if cluster.partitions & (cluster.partitions - 1):
@@ -44,11 +44,11 @@ def _security_problems(config: Config) -> Iterator[str]:
     """Yield a message for each setting that exposes unencrypted traffic on a non-loopback address."""
     node, security = config.node, config.security
     hosts = {"node.host": node.host, "node.bind": node.bind}
-    beyond = {key: host for key, host in hosts.items() if host and "://" not in host and not is_loopback(host)}
-    if node.insecure or not beyond:
+    exposed = {key: host for key, host in hosts.items() if host and "://" not in host and not is_loopback(host)}
+    if node.insecure or not exposed:
         return
     if not security.keys or PLAIN in security.keys:
-        for key, host in beyond.items():
+        for key, host in exposed.items():
             yield (
                 f"{key} is {host}, which is not a loopback address: run zdynamo keygen and set security.keys (--key), "
                 "or set node.insecure = true (--insecure) on a trusted network"
@@ -72,26 +72,26 @@ def is_loopback(host: str) -> bool:
 def table_of(bucket: str) -> str:
     """Return the TOML table name of a bucket, truncated for use in error messages."""
     letters = bucket.replace("-", "").replace("_", "")
-    shown = bucket if len(bucket) <= NAME_SHOWN else f"{bucket[:NAME_SHOWN]}..."
+    shown = bucket if len(bucket) <= NAME_CHARS_MAX else f"{bucket[:NAME_CHARS_MAX]}..."
     return f"{BUCKETS}.{shown if letters.isascii() and letters.isalnum() else json.dumps(shown, ensure_ascii=False)}"
 
 
-def _quorum_problems(key: str, answers: int, n: int) -> Iterator[str]:
-    if answers > n:
-        yield f"{key} is {answers}, more than cluster.n = {n}: lower it to at most {n}"
+def _quorum_problems(key: str, count: int, n: int) -> Iterator[str]:
+    if count > n:
+        yield f"{key} is {count}, more than cluster.n = {n}: lower it to at most {n}"
 
 
 def _port_problems(node: NodeSettings) -> Iterator[str]:
     if not node.port and "://" not in node.host:
         yield "node.port is 0, which no client can connect to: use 1 to 65535"
-    taken: dict[int, str] = {}
+    used: dict[int, str] = {}
     for step, key in enumerate(("port", "peer_port", "gossip_port", "http_port") if node.port else ()):
         port = getattr(node, key) or node.port + step
         if port > 65535:
             yield f"node.{key} would be {port} (node.port + {step}): set it, or lower node.port"
-        if port in taken:
-            yield f"node.{key} is {port}, the same as node.{taken[port]}: use different ports"
-        taken[port] = key
+        if port in used:
+            yield f"node.{key} is {port}, the same as node.{used[port]}: use different ports"
+        used[port] = key
 
 
 def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> Iterator[str]:
@@ -99,8 +99,8 @@ def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> It
         yield f"[{table}]: a bucket name must have 1 to {BUCKET_BYTES_MAX} bytes"
     for key in ("r", "w", "pr", "pw"):
         yield from _quorum_problems(f"{table}.{key}", getattr(rules, key), n)
-    way, _, function = rules.conflict.partition(":")
-    if way == "merge":
+    mode, _, function = rules.conflict.partition(":")
+    if mode == "merge":
         try:
             parse_reference(function)
         except MergeFunctionError:

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeVar
 import msgspec
 
 from zdynamo.compat.names import ADDRESS_VARIABLE, COMPAT_VARIABLE
-from zdynamo.config.checks import problems_of, table_of
+from zdynamo.config.checks import find_problems, table_of
 from zdynamo.config.options import BUCKETS, BucketSettings, Config, is_list, kinds
 from zdynamo.config.spellings import normalize
 from zdynamo.errors import ConfigError
@@ -47,8 +47,8 @@ def load(
         tables.setdefault(section, {})[key] = value
         sources[f"{section}.{key}"] = name
     config = config_of(tables)
-    for problem in problems_of(config):
-        if path and problem in problems_of(from_file):
+    for problem in find_problems(config):
+        if path and problem in find_problems(from_file):
             raise ConfigError(f"{path}: {problem}")
         key, space, rest = problem.partition(" ")
         raise ConfigError(sources.get(key, key) + space + rest)
@@ -66,16 +66,16 @@ def config_of(tables: Mapping[str, Any], source: str = "") -> Config:
     }
     buckets = tables.get(BUCKETS)
     if isinstance(buckets, dict):
-        tables = {**tables, BUCKETS: {name: _rules(name, table, source) for name, table in buckets.items()}}
-    return _converted(tables, Config, source=source)
+        tables = {**tables, BUCKETS: {name: _bucket_settings(name, table, source) for name, table in buckets.items()}}
+    return _convert(tables, Config, source=source)
 
 
-def _rules(name: str, table: object, source: str) -> BucketSettings:
+def _bucket_settings(name: str, table: object, source: str) -> BucketSettings:
     """Convert a bucket's table to BucketSettings, or raise ConfigError."""
     if not isinstance(table, dict):
         raise ConfigError(f"{source}{table_of(name)} is not a table: put bucket settings under [buckets.NAME]")
     rules = _normalize_all(BUCKETS, table, source + table_of(name))
-    return _converted(rules, BucketSettings, table=table_of(name), source=source)
+    return _convert(rules, BucketSettings, table=table_of(name), source=source)
 
 
 def _normalize_all(section: str, table: Any, prefix: str) -> Any:
@@ -143,31 +143,31 @@ def _override(name: str, section: str, key: str, value: Any) -> Override:
     try:
         return name, section, key, msgspec.convert(_normalize(name, section, key, value), kinds(section)[key])
     except msgspec.ValidationError as error:
-        raise ConfigError(f"{name} is {value!r}: {_lowered(error)}, {_example(section, key, toml=False)}") from None
+        raise ConfigError(f"{name} is {value!r}: {_lower_first(error)}, {_example(section, key, toml=False)}") from None
 
 
-def _converted(settings: Mapping[str, Any], kind: type[T], *, table: str = "", source: str = "") -> T:
+def _convert(settings: Mapping[str, Any], kind: type[T], *, table: str = "", source: str = "") -> T:
     """Convert settings to the struct `kind`, or raise ConfigError. `table` is the bucket's table name, if any."""
     try:
         return msgspec.convert(settings, kind)
     except msgspec.ValidationError as error:
-        raise ConfigError(source + _teach(str(error), table)) from None
+        raise ConfigError(source + _explain_error(str(error), table)) from None
 
 
-def _teach(problem: str, table: str) -> str:
+def _explain_error(problem: str, table: str) -> str:
     """Rewrite a msgspec validation error so that it starts with the setting and suggests a valid value."""
-    what, _, where = problem.partition(" - at ")
+    message, _, where = problem.partition(" - at ")
     place = where.strip("`").removeprefix("$").removeprefix(".").partition("[")[0]
     section, _, key = (BUCKETS, "", place) if table else place.partition(".")
     named = table or section
-    if what.startswith(UNKNOWN):
-        unknown = what.removeprefix(UNKNOWN).strip("`")
+    if message.startswith(UNKNOWN):
+        unknown = message.removeprefix(UNKNOWN).strip("`")
         if not section:
             return f"[{unknown}] is not a section: use one of {_sections()}"
         return f"{named}.{unknown} is not a setting: [{named}] accepts {', '.join(kinds(section))}"
     if not key:
-        return f"{named or 'the file'}: {_lowered(what)}"
-    return f"{named}.{key}: {_lowered(what)}, {_example(section, key)}"
+        return f"{named or 'the file'}: {_lower_first(message)}"
+    return f"{named}.{key}: {_lower_first(message)}, {_example(section, key)}"
 
 
 def _example(section: str, key: str, *, toml: bool = True) -> str:
@@ -187,5 +187,5 @@ def _sections() -> str:
     return ", ".join(f"[{name}]" for name in names)
 
 
-def _lowered(text: object) -> str:
+def _lower_first(text: object) -> str:
     return str(text)[:1].lower() + str(text)[1:]

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 import zmq
 from msgspec import Struct, field
 
-from zdynamo.admin.rpc import connect, credential_for, tell
+from zdynamo.admin.rpc import connect, credential_for, send_nowait
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
@@ -154,7 +154,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         """Send the queued requests, then wait for responses and process them. Return the time after processing."""
         for link, batch in self._outbox.items():
             for start in range(0, len(batch), self._requests_per_frame):
-                tell(self._dealers[link], batch[start : start + self._requests_per_frame])
+                send_nowait(self._dealers[link], batch[start : start + self._requests_per_frame])
         # Sending can consume the signal on a socket's descriptor, so check those sockets before waiting.
         ready = [link for link in self._outbox if _is_readable(self._dealers[link])]
         self._outbox.clear()

@@ -24,9 +24,9 @@ from zdynamo.protocol.cluster import MemberView
 
 STREAMS_MAX = 32  # Maximum open streams per process.
 PEER_STREAMS_MAX = 16  # Maximum open streams per client address.
-EVERY_S = 1.0
-CLUSTER_MS = 800  # Timeout for the topology request.
-NODE_MS = 500  # Timeout for each node's status. A slower node is shown without it.
+INTERVAL_S = 1.0
+TOPOLOGY_TIMEOUT_MS = 800  # Timeout for the topology request.
+STATUS_TIMEOUT_MS = 500  # Timeout for each node's status. A slower node is shown without it.
 RETRY_AFTER_S = 5  # Sent when a stream limit is reached.
 
 
@@ -38,30 +38,30 @@ class Subscriber:
         self.peer = peer
         self._layout = b""
         self._snapshot = b""
-        self._news = asyncio.Event()
+        self._ready = asyncio.Event()
         self._ended = False
 
     def offer(self, snapshot: bytes, layout: bytes = b"") -> None:
         """Queue events, replacing unread events of the same kind."""
         self._layout = layout or self._layout
         self._snapshot = snapshot
-        self._news.set()
+        self._ready.set()
 
     def end(self) -> None:
         self._ended = True
-        self._news.set()
+        self._ready.set()
 
     def __aiter__(self) -> "Subscriber":
         return self
 
     async def __anext__(self) -> bytes:
-        await self._news.wait()
+        await self._ready.wait()
         if self._ended:
             raise StopAsyncIteration
-        self._news.clear()
-        taken = self._layout + self._snapshot
+        self._ready.clear()
+        events = self._layout + self._snapshot
         self._layout = self._snapshot = b""
-        return taken
+        return events
 
 
 class Broadcaster:
@@ -71,18 +71,18 @@ class Broadcaster:
         """Show the view of the node at address `node`. If it is empty, pick a node and keep it until it fails."""
         self._client = client
         self._node = node
-        self._asked = node
+        self._source = node
         self._subscribers: set[Subscriber] = set()
         self._task: asyncio.Task[None] | None = None
         self._ended = False
-        self._forget()
+        self._reset()
 
     def subscribe(self, peer: str) -> Subscriber:
         """Add a subscriber. Raises: Problem during shutdown or if too many streams are open."""
         if self._ended:
             raise Problem(503, "stopping", "the server is shutting down: use another node")
-        of_peer = sum(subscriber.peer == peer for subscriber in self._subscribers)
-        if len(self._subscribers) >= STREAMS_MAX or of_peer >= PEER_STREAMS_MAX:
+        peer_streams = sum(subscriber.peer == peer for subscriber in self._subscribers)
+        if len(self._subscribers) >= STREAMS_MAX or peer_streams >= PEER_STREAMS_MAX:
             message = f"{len(self._subscribers)} event streams are already open: close a dashboard, or use another node"
             raise Problem(503, "too_many_streams", message, headers={"retry-after": str(RETRY_AFTER_S)})
         subscriber = Subscriber(peer)
@@ -90,8 +90,8 @@ class Broadcaster:
         if self._event:
             subscriber.offer(self._event, self._layout_event)
         if self._task is None:
-            as_itself = contextvars.Context()  # Poll with the process's token, not the first subscriber's.
-            self._task = asyncio.get_running_loop().create_task(self._run(), context=as_itself)
+            empty_context = contextvars.Context()  # Poll with the process's token, not the first subscriber's.
+            self._task = asyncio.get_running_loop().create_task(self._run(), context=empty_context)
         return subscriber
 
     def unsubscribe(self, subscriber: Subscriber) -> None:
@@ -99,7 +99,7 @@ class Broadcaster:
         if not self._subscribers and self._task is not None:
             self._task.cancel()
             self._task = None
-            self._forget()
+            self._reset()
 
     def end(self) -> None:
         """Close all streams and refuse new ones."""
@@ -107,7 +107,7 @@ class Broadcaster:
         for subscriber in self._subscribers:
             subscriber.end()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._snapshot: ClusterSnapshot | None = None
         self._event = b""  # The events from the latest poll.
         self._layout_event = b""
@@ -117,7 +117,7 @@ class Broadcaster:
             await self._broadcast()
         except Exception:  # A bug. Dashboards reconnect, which restarts polling.
             self._task = None
-            self._forget()
+            self._reset()
             for subscriber in self._subscribers:
                 subscriber.end()
             traceback.print_exc(file=sys.stderr)  # Last, because standard error may be closed.
@@ -128,16 +128,16 @@ class Broadcaster:
         while True:
             layout = b""
             try:
-                layout = self._take(await self._look())
+                layout = self._update_events(await self._poll())
             except RequestError as error:
-                self._asked = self._node
+                self._source = self._node
                 self._event = _event("silent", {"at_ms": _wall_ms(), "error": _one_line(error)})
             for subscriber in self._subscribers:
                 subscriber.offer(self._event, layout)
-            due_s = max(due_s + EVERY_S, loop.time())
+            due_s = max(due_s + INTERVAL_S, loop.time())
             await asyncio.sleep(due_s - loop.time())
 
-    def _take(self, after: ClusterSnapshot) -> bytes:
+    def _update_events(self, after: ClusterSnapshot) -> bytes:
         """Build the events for a snapshot. Return the `layout` event if the layout changed, or else empty bytes."""
         before = self._snapshot
         document = cluster_document(before, after, _wall_ms())
@@ -148,16 +148,16 @@ class Broadcaster:
         self._layout_event = _event("layout", layout_document(after.topology))
         return self._layout_event
 
-    async def _look(self) -> ClusterSnapshot:
+    async def _poll(self) -> ClusterSnapshot:
         """Fetch the topology and each member's status. Raises: RequestError."""
-        topology, self._asked = await topology_at(self._client, self._asked, CLUSTER_MS)
+        topology, self._source = await topology_at(self._client, self._source, TOPOLOGY_TIMEOUT_MS)
         return snapshot_of(topology, await asyncio.gather(*map(self._describe, by_name(topology))))
 
     async def _describe(self, member: MemberView) -> NodeDescription | str:
         if member.state == "down":
             return DOWN
         try:
-            return await self._client.node_status(member.record.addresses.client, deadline_ms=NODE_MS)
+            return await self._client.node_status(member.record.addresses.client, deadline_ms=STATUS_TIMEOUT_MS)
         except RequestError as error:
             return _one_line(error)
 

@@ -20,7 +20,7 @@ from zdynamo.http.app import application
 from zdynamo.http.app_state import UNSENT_BYTES_MAX, AppState
 from zdynamo.http.connections import READING_S, Connection
 from zdynamo.security.tokens import own_credentials
-from zdynamo.system.processes import collect_seldom, end_with_stdin, ending_signals, files_max
+from zdynamo.system.processes import end_with_stdin, ending_signals, files_max, reduce_gc_frequency
 from zdynamo.tracing.setup import open_export
 
 HANDSHAKE_S = 3.0  # Time limit of a TLS handshake.
@@ -101,7 +101,7 @@ def serve(settings: GatewaySettings) -> None:
 async def _serve(settings: GatewaySettings) -> None:
     log = ProcessLog(settings.served_by, settings.log)
     certificate = Certificate(settings.certificate, log) if settings.certificate else None
-    export = open_export(settings.tracing, instance=f"{settings.served_by}/http", say=_say_lost)
+    export = open_export(settings.tracing, instance=f"{settings.served_by}/http", on_error=_report_export_failure)
     spans = None
     if export:
         from zdynamo.http.tracing import RequestSpans
@@ -109,7 +109,9 @@ async def _serve(settings: GatewaySettings) -> None:
         spans = RequestSpans(export.provider, sample_ratio=settings.tracing.sample_ratio, chance=random.random)
     client = LoopClient(*settings.members, tracing=export.provider if export else False)
     listening = socket.socket(fileno=settings.listen)
-    server = Server(AppState(client, settings.served_by, settings.node, spans, own_names(settings, listening), log))
+    server = Server(
+        AppState(client, settings.served_by, settings.node, spans, allowed_host_names(settings, listening), log)
+    )
     watchers = [asyncio.create_task(watch_expiry(own_credentials(), log))]
     if certificate:
         watchers.append(asyncio.create_task(certificate.watch()))
@@ -117,7 +119,7 @@ async def _serve(settings: GatewaySettings) -> None:
     for number in ending_signals():
         loop.add_signal_handler(number, server.end)
     end_with_stdin(GONE_S)
-    collect_seldom()
+    reduce_gc_frequency()
     try:
         await server.run(listening, certificate.context if certificate else None)
     finally:
@@ -127,12 +129,12 @@ async def _serve(settings: GatewaySettings) -> None:
             export.close()
 
 
-def own_names(settings: GatewaySettings, listening: socket.socket) -> frozenset[str] | None:
+def allowed_host_names(settings: GatewaySettings, listening: socket.socket) -> frozenset[str] | None:
     """Return the accepted Host names for a loopback socket. For other sockets return None, which accepts any."""
     if not ipaddress.ip_address(listening.getsockname()[0]).is_loopback:
         return None
     return frozenset(name.lower() for name in (*settings.names, settings.served_by.rpartition(":")[0]))
 
 
-def _say_lost(reason: str) -> None:
+def _report_export_failure(reason: str) -> None:
     sys.stderr.write(f"zdynamo: traces are not exported: {reason}\n")

@@ -23,12 +23,12 @@ class RequestSpans:
         self._sample_ratio = sample_ratio
         self._chance = chance
 
-    def begun(self, scope: Scope, template: str) -> Span | None:
+    def start(self, scope: Scope, template: str) -> Span | None:
         """Start a request's span, or return None if it is not sampled. The name has the route, never the key."""
-        told = {name.decode(): value.decode("latin-1") for name, value in scope["headers"] if name in HEADERS}
-        parent = self._propagator.extract(told, NO_PARENT) if told else NO_PARENT
-        above = trace.get_current_span(parent).get_span_context()
-        if not (above.trace_flags.sampled if above.is_valid else self._chance() < self._sample_ratio):
+        carrier = {name.decode(): value.decode("latin-1") for name, value in scope["headers"] if name in HEADERS}
+        parent = self._propagator.extract(carrier, NO_PARENT) if carrier else NO_PARENT
+        parent_span = trace.get_current_span(parent).get_span_context()
+        if not (parent_span.trace_flags.sampled if parent_span.is_valid else self._chance() < self._sample_ratio):
             return None
         method = scope["method"]
         about = {"http.request.method": method, "http.route": template}
@@ -38,7 +38,7 @@ class RequestSpans:
         """Return a context manager that makes the span current and ends it on exit."""
         return trace.use_span(span, end_on_exit=True)
 
-    def answered(self, span: Span, status: int) -> None:
+    def on_response(self, span: Span, status: int) -> None:
         span.set_attribute("http.response.status_code", status)
         if status >= 500:
             span.set_status(Status(StatusCode.ERROR))

@@ -27,7 +27,7 @@ def merge_function(function: F) -> F:
     Raises:
         TypeError: The object is not callable, is a coroutine function or does not accept attributes.
     """
-    check_plain("the merge function", function)
+    check_synchronous("the merge function", function)
     try:
         setattr(function, MARK, True)
     except AttributeError:
@@ -35,12 +35,12 @@ def merge_function(function: F) -> F:
     return function
 
 
-def check_plain(what: str, function: Callable[..., Any]) -> None:
-    """Raise TypeError unless `function` is a synchronous callable. `what` names it in the message."""
+def check_synchronous(label: str, function: Callable[..., Any]) -> None:
+    """Raise TypeError unless `function` is a synchronous callable. `label` names it in the message."""
     if not callable(function):
-        raise TypeError(f"{what} must be callable, not {type(function).__name__}")
+        raise TypeError(f"{label} must be callable, not {type(function).__name__}")
     if iscoroutinefunction(function) or iscoroutinefunction(type(function).__call__):
-        raise TypeError(f"{what} {function!r} is a coroutine function, which is never awaited: define it with def")
+        raise TypeError(f"{label} {function!r} is a coroutine function, which is never awaited: define it with def")
 
 
 def is_merge_function(function: object) -> bool:
@@ -62,8 +62,8 @@ def load_function(reference: str) -> MergeFunction:
     try:
         found: Any = importlib.import_module(module_name)
     except (Exception, SystemExit) as error:  # Importing runs the module's code, which may raise anything.
-        why = f"{type(error).__name__}: {error}"
-        raise MergeFunctionError(f"{reference}: the module {module_name} cannot be imported ({why})") from error
+        reason = f"{type(error).__name__}: {error}"
+        raise MergeFunctionError(f"{reference}: the module {module_name} cannot be imported ({reason})") from error
     for name in path.split("."):
         found = getattr(found, name, None)
     if not callable(found):

@@ -11,17 +11,17 @@ from zdynamo.security.keys import CurvePair
 
 Socket = zmq.Socket[Any]
 
-TURNED_AWAY = (  # Socket monitor events for a failed handshake.
+HANDSHAKE_FAILED = (  # Socket monitor events for a failed handshake.
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL | zmq.EVENT_HANDSHAKE_FAILED_AUTH
 )
 
 
-def is_for_the_key(event: int, port_key: bytes) -> bool:
+def is_key_rejected(event: int, port_key: bytes) -> bool:
     """Return True if a monitor event indicates that `port_key` was rejected.
 
     On an unencrypted connection, a failure without detail may be an ordinary disconnect and does not count.
     """
-    return bool(event & TURNED_AWAY) and (bool(port_key) or event != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
+    return bool(event & HANDSHAKE_FAILED) and (bool(port_key) or event != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
 
 
 def serve(socket: Socket, pair: CurvePair | None) -> None:
@@ -41,23 +41,23 @@ def set_curve_client(socket: Socket, port_key: bytes) -> None:
 class KeyChoice:
     """Cycles through the candidate keys for one address."""
 
-    __slots__ = ("_count", "_missed", "place")
+    __slots__ = ("_count", "_failures", "place")
 
     def __init__(self, count: int) -> None:
         self._count = count
         self.place = 0  # Index of the current key.
-        self._missed = 0  # Consecutive failures.
+        self._failures = 0  # Consecutive failures.
 
-    def fits(self) -> None:
-        self._missed = 0
+    def on_success(self) -> None:
+        self._failures = 0
 
-    def misses(self) -> bool:
+    def on_failure(self) -> bool:
         """Record a failure and select the next key. Return True after each full cycle, so the caller can back off."""
         self.place = (self.place + 1) % self._count
-        self._missed += 1
-        return self._missed % self._count == 0
+        self._failures += 1
+        return self._failures % self._count == 0
 
     @property
-    def is_news(self) -> bool:
+    def is_first_failed_cycle(self) -> bool:
         """True if every key has failed exactly once since the last success."""
-        return self._missed == self._count
+        return self._failures == self._count

@@ -41,13 +41,13 @@ class ClusterKey:
 
     def __init__(self, secret: bytes) -> None:
         assert len(secret) == KEY_BYTES, f"a key has {KEY_BYTES} bytes, not {len(secret)}"
-        self.peers = _pair(_derived(secret, b"zdynamo peers"))
-        self.clients = _pair(_derived(secret, b"zdynamo clients"))
-        self._signing = _derived(secret, b"zdynamo tokens")
+        self.peers = _pair(_derive(secret, b"zdynamo peers"))
+        self.clients = _pair(_derive(secret, b"zdynamo clients"))
+        self._signing = _derive(secret, b"zdynamo tokens")
 
     def signature_of(self, body: bytes) -> bytes:
         """Return the keyed BLAKE2b authentication code of `body`, which has `SIGNATURE_BYTES` bytes."""
-        return _hashed(body, key=self._signing, digest_size=SIGNATURE_BYTES)
+        return _hash(body, key=self._signing, digest_size=SIGNATURE_BYTES)
 
     def has_signed(self, body: bytes, signature: bytes) -> bool:
         """Verify a signature in constant time."""
@@ -102,11 +102,11 @@ def _read(path: Path, option: str) -> ClusterKey:
     return ClusterKey(secret)
 
 
-def _derived(secret: bytes, purpose: bytes) -> bytes:
-    return _hashed(b"", key=secret, person=purpose, digest_size=KEY_BYTES)
+def _derive(secret: bytes, purpose: bytes) -> bytes:
+    return _hash(b"", key=secret, person=purpose, digest_size=KEY_BYTES)
 
 
-def _hashed(data: bytes, **parameters: Any) -> bytes:
+def _hash(data: bytes, **parameters: Any) -> bytes:
     from hashlib import blake2b  # Imported lazily, because hashlib loads OpenSSL.
 
     return blake2b(data, **parameters).digest()

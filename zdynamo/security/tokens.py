@@ -87,12 +87,12 @@ def credentials_of(text: str) -> tuple[Credential, ...]:
 
 
 def _credential(word: str) -> Credential:
-    coded = word.removeprefix(TOKEN_PREFIX)
+    encoded = word.removeprefix(TOKEN_PREFIX)
     try:
-        whole = b64decode(coded + "=" * (-len(coded) % 4), b"-_", validate=True)
+        whole = b64decode(encoded + "=" * (-len(encoded) % 4), b"-_", validate=True)
     except ValueError:
         whole = b""
-    if coded == word:
+    if encoded == word:
         raise ValueError(f"not a token (tokens start with {TOKEN_PREFIX}): create one with zdynamo token")
     if len(whole) <= KEY_BYTES + SIGNATURE_BYTES or claimed_grant(whole[KEY_BYTES:]) is None:
         raise ValueError("the token is damaged or truncated: copy it again, or create a new one with zdynamo token")

@@ -27,7 +27,7 @@ from zdynamo.errors import CheckpointFailed, ConfigError, StoreDamaged, StoreFai
 from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.server.log import Log
 from zdynamo.system.durable import create_directory, sync_path, write_atomically
-from zdynamo.system.machine import place_of
+from zdynamo.system.machine import directory_id
 
 LOCK = "lock"
 MEMBERSHIP = "membership.json"
@@ -73,7 +73,7 @@ class DataDirectory:
     @property
     def place(self) -> str:
         """An identifier that distinguishes this directory from its copies. Empty if it cannot be determined."""
-        return place_of(self.path / "store")
+        return directory_id(self.path / "store")
 
     def load(self) -> SavedMembership:
         """Return the saved membership, without modifying the directory. Call this before opening the store.

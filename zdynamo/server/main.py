@@ -17,7 +17,13 @@ from zdynamo.server.server import Server
 from zdynamo.server.settings import addresses_of
 from zdynamo.server.supervisor import Command, Supervisor, listen
 from zdynamo.server.threads.router import NodeFailed
-from zdynamo.system.processes import MORE_FILES, collect_seldom, files_max, is_ending, raise_file_limit
+from zdynamo.system.processes import (
+    FILE_LIMIT_REMEDY,
+    files_max,
+    raise_file_limit,
+    received_termination,
+    reduce_gc_frequency,
+)
 
 SWITCH_INTERVAL_S = 0.0005  # A short GIL switch interval, because the node's threads constantly wait for each other.
 FILES_MIN = 128  # File descriptors. A node in a three-node cluster uses 80 before any client connects.
@@ -33,7 +39,7 @@ def run_node(config: Config, wake: socket.socket, http: Command | None = None) -
     configure(config.log)
     raise_file_limit()
     if files_max() < FILES_MIN:
-        raise ConfigError(f"only {files_max()} files may be open, and a node needs {FILES_MIN}: {MORE_FILES}")
+        raise ConfigError(f"only {files_max()} files may be open, and a node needs {FILES_MIN}: {FILE_LIMIT_REMEDY}")
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raised = raise_disk_free_min(config.storage)
     with ExitStack() as stack:
@@ -50,7 +56,7 @@ def run_node(config: Config, wake: socket.socket, http: Command | None = None) -
             log.note("warning", "key.readable", {"path": path, "remedy": "chmod 600"})
         server.limit_connections(log)
         server.start()
-        collect_seldom()
+        reduce_gc_frequency()
         try:
             _run(server, supervisor, wake)
         except NodeFailed as failure:
@@ -66,7 +72,7 @@ def _run(server: Server, supervisor: Supervisor | None, wake: socket.socket) -> 
     """Supervise the node and its sidecar until a termination signal arrives, then stop both. Raises NodeFailed."""
     if supervisor:
         supervisor.start()
-    while not is_ending(wake):
+    while not received_termination(wake):
         due_s = supervisor.due_s if supervisor else None
         server.wait(wake.fileno(), None if due_s is None else max(0.0, due_s - time.monotonic()))
         if supervisor:

@@ -199,7 +199,7 @@ class Server:
         log = self._log_of(self._name)
         export = open_export(
             self._config.tracing, instance=self._name,
-            say=lambda reason: log.note("warning", "traces.not_exported", {"reason": reason}),
+            on_error=lambda reason: log.note("warning", "traces.not_exported", {"reason": reason}),
         )  # fmt: skip
         if export is None:
             return None

@@ -25,7 +25,7 @@ GARBAGE_BYTES_MIN = 256 * 2**10  # Less garbage is not worth compacting or savin
 BUSY_SHARE = 0.1  # While garbage keeps growing, a range is compacted once this share of it is garbage.
 IDLE_SHARE = 0.03  # A lower share frees more space, but rewrites more live bytes for each byte freed.
 NEARLY_FULL_SHARE = 0.01
-REST_FACTOR = 3  # While garbage keeps growing, the worker rests for this multiple of the time that it worked.
+PAUSE_FACTOR = 3  # While garbage keeps growing, the worker rests for this multiple of the time that it worked.
 RANGE_BYTES_MAX = 256 * 2**20  # RocksDB's own compactions wait while a range is compacted.
 RESERVE_BYTES = 32 * 2**20  # Stays free for flushing the write buffers.
 
@@ -52,7 +52,7 @@ class Compactor:
         self._queue: deque[KeyRange] = deque()
         self._job: _Job | None = None
         self.poll_at_s = 0.0
-        self._plan_at_s = self._rest_until_s = self._busy_until_s = 0.0
+        self._plan_at_s = self._pause_until_s = self._busy_until_s = 0.0
 
     def request(self) -> None:
         """Compact every range, starting as soon as the worker is free."""
@@ -72,7 +72,7 @@ class Compactor:
             self._queue = deque(self._ranges())
             status.manual, status.ranges_total, status.error = "running", len(self._queue), ""
         share = self._share(now_s)
-        if share == BUSY_SHARE and status.manual != "running" and now_s < self._rest_until_s:
+        if share == BUSY_SHARE and status.manual != "running" and now_s < self._pause_until_s:
             return
         if not self._queue and status.manual != "running" and now_s >= self._plan_at_s:
             self._plan_at_s = now_s + PLAN_S
@@ -131,7 +131,7 @@ class Compactor:
 
     def _finish(self, job: _Job, now_s: float) -> None:
         self._job = None
-        self._rest_until_s = now_s + REST_FACTOR * (now_s - job.started_at_s)
+        self._pause_until_s = now_s + PAUSE_FACTOR * (now_s - job.started_at_s)
         if self._errors() > job.errors_before:  # `compact_range` does not report failures.
             self._status.error = "RocksDB reported an error: read store/LOG in the data directory"
             self._queue.clear()

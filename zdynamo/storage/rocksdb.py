@@ -54,7 +54,7 @@ class RocksStore(StagingStore):
         self._disk_free_min = disk_free_min
         self._database = open_database(folder, memory_bytes)
         self._space = space or FreeSpace(partial(free_bytes, folder))
-        self._look_for_room()
+        self._check_free_space()
         self._dirty = False  # A commit has not been fsynced yet.
         try:
             self._watermark = Watermark(folder, machine_boot())
@@ -84,7 +84,7 @@ class RocksStore(StagingStore):
             synced = synced or self.durability == "always"
         if synced and self._dirty:
             self._fsync()
-        self._look_for_room()  # Check even if nothing was written, because other processes share the disk.
+        self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
         if (now_s := self._clock()) >= self._compactor.poll_at_s:
             self._compactor.poll(now_s)
 
@@ -180,7 +180,7 @@ class RocksStore(StagingStore):
         self._dirty = True
         self._space.spend(size)
 
-    def _look_for_room(self) -> None:
+    def _check_free_space(self) -> None:
         left = self._space.left()
         self.room = "none" if left < WRITE_FREE_MIN else "little" if left < self._disk_free_min else "enough"
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zdynamo.errors import StoreFailed
 
-MEASURED_FOR_S = 1.0
+CACHE_S = 1.0
 
 
 def free_bytes(folder: Path) -> int:
@@ -34,7 +34,7 @@ class FreeSpace:
         now = self._clock()
         if now >= self._due:
             self._left = self._measure()
-            self._due = now + MEASURED_FOR_S
+            self._due = now + CACHE_S
         return self._left
 
     def spend(self, written_bytes: int) -> None:

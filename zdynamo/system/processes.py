@@ -14,7 +14,7 @@ from types import FrameType
 from typing import NoReturn
 
 FILES = 65_536  # The descriptor limit to request. Each connection uses one descriptor.
-MORE_FILES = "raise the limit (ulimit -n, or LimitNOFILE= in systemd)"
+FILE_LIMIT_REMEDY = "raise the limit (ulimit -n, or LimitNOFILE= in systemd)"
 
 
 def command(module: str, *arguments: str) -> list[str]:
@@ -83,16 +83,16 @@ def end_with_stdin(within_s: float) -> None:
 
 def signals() -> socket.socket:
     """Install handlers for termination signals and SIGCHLD, and return a socket that receives the signal numbers."""
-    wake, poke = socket.socketpair()
+    wake, writer = socket.socketpair()
     wake.setblocking(False)
-    poke.setblocking(False)
+    writer.setblocking(False)
     for number in (*ending_signals(), signal.SIGCHLD):
         signal.signal(number, lambda *_: None)
-    signal.set_wakeup_fd(poke.detach(), warn_on_full_buffer=False)
+    signal.set_wakeup_fd(writer.detach(), warn_on_full_buffer=False)
     return wake
 
 
-def is_ending(wake: socket.socket) -> bool:
+def received_termination(wake: socket.socket) -> bool:
     """Consume the pending signals on `wake`, and return True if any is a termination signal."""
     try:
         return any(number != signal.SIGCHLD for number in wake.recv(4096))
@@ -113,7 +113,7 @@ def raise_file_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def collect_seldom() -> None:
+def reduce_gc_frequency() -> None:
     """Reduce garbage collection after startup. Messages are numerous, short-lived and free of reference cycles."""
     gc.freeze()
     gc.set_threshold(50_000)

@@ -13,10 +13,10 @@ from contextlib import closing, suppress
 from msgspec import Struct
 
 from zdynamo.system.addresses import endpoint, has_name, joined, split
-from zdynamo.system.daemons import started
+from zdynamo.system.daemons import start_daemon
 from zdynamo.system.waker import Waker
 
-AGAIN_S = 1.0  # Interval between lookups of a name whose node is unreachable.
+RETRY_S = 1.0  # Interval between lookups of a name whose node is unreachable.
 FRESH_S = 60.0  # Interval between lookups of a name whose node is reachable.
 GREETING_S = 1.0  # Timeout for probing a candidate IP address.
 GREETING = b"\xff"  # The first byte of the ZeroMQ handshake.
@@ -44,7 +44,7 @@ class Name(Struct):
     looked_up_s: float = float("-inf")  # When the last lookup finished.
 
 
-def ask_system(host: str) -> list[str]:
+def system_lookup(host: str) -> list[str]:
     """Return a host's IP addresses, blocking. Raises OSError, or ValueError if the name is invalid."""
     name = host.encode() if host.isascii() else host  # A str needs a codec, which cannot load during shutdown.
     return [str(found[4][0]) for found in getaddrinfo(name, None, 0, SOCK_STREAM)]
@@ -54,15 +54,15 @@ class NameResolver:
     """A caching resolver for one thread, which polls `fd` and then calls `news`. IP addresses need no lookup."""
 
     def __init__(
-        self, look_up: LookUp = ask_system, *, source: str = "", clock: Callable[[], float] = time.monotonic
+        self, look_up: LookUp = system_lookup, *, source: str = "", clock: Callable[[], float] = time.monotonic
     ) -> None:
         """Create a resolver whose endpoints connect from the IP address `source`, or from any if it is empty."""
         self._look_up = look_up
         self._source = source
         self._clock = clock
         self._names: dict[str, Name] = {}  # By address, least recently used first.
-        self._under_way: set[str] = set()
-        self._ended: deque[Resolution] = deque()  # Results appended by the lookup threads.
+        self._in_progress: set[str] = set()
+        self._completed: deque[Resolution] = deque()  # Results appended by the lookup threads.
         self._waker = Waker()
         self.fd = self._waker.fd
 
@@ -74,7 +74,7 @@ class NameResolver:
     def endpoints(self, address: str, *, reached: bool = False) -> tuple[str, ...]:
         """Return the last known endpoints of an address, best first, without blocking.
 
-        The result is empty until the name resolves. A new lookup starts if the last one is older than `AGAIN_S`, or
+        The result is empty until the name resolves. A new lookup starts if the last one is older than `RETRY_S`, or
         older than `FRESH_S` if the caller has `reached` the node.
         """
         if not has_name(address):
@@ -82,23 +82,23 @@ class NameResolver:
         name = self._names[address] = self._names.pop(address, Name())
         if len(self._names) > NAMES_MAX:
             del self._names[next(iter(self._names))]
-        if self._clock() - name.looked_up_s >= (FRESH_S if reached else AGAIN_S):
+        if self._clock() - name.looked_up_s >= (FRESH_S if reached else RETRY_S):
             self._begin(address, name)
         return tuple(self._from_source(f"tcp://{joined(ip, split(address)[1])}") for ip in name.ip_addresses)
 
-    def news(self) -> list[Resolution]:
+    def poll(self) -> list[Resolution]:
         """Cache and return the lookups completed since the last call. A failure keeps the known IP addresses."""
         with suppress(BlockingIOError):
-            self._waker.silence()
-        ended = [self._ended.popleft() for _ in range(len(self._ended))]
-        for found in ended:
-            self._under_way.discard(found.address)
+            self._waker.drain()
+        completed = [self._completed.popleft() for _ in range(len(self._completed))]
+        for found in completed:
+            self._in_progress.discard(found.address)
             name = self._names.get(found.address)
             if name is not None:
                 found.ip_addresses = found.ip_addresses or name.ip_addresses
                 found.is_new = (found.ip_addresses, found.problem) != (name.ip_addresses, name.problem)
                 name.ip_addresses, name.problem, name.looked_up_s = found.ip_addresses, found.problem, self._clock()
-        return ended
+        return completed
 
     def _from_source(self, target: str) -> str:
         scheme, _, place = target.partition("://")
@@ -106,17 +106,17 @@ class NameResolver:
 
     def _begin(self, address: str, name: Name) -> None:
         """Start a lookup unless one is running. If no thread is available, the next request for the name retries."""
-        if address in self._under_way or len(self._under_way) >= LOOK_UPS_MAX:
+        if address in self._in_progress or len(self._in_progress) >= LOOK_UPS_MAX:
             return
         last = "".join(name.ip_addresses[:1])
 
         def run() -> None:
-            self._ended.append(resolve(address, self._look_up, last, self._source))
+            self._completed.append(resolve(address, self._look_up, last, self._source))
             self._waker.wake()
 
         with suppress(RuntimeError):
-            thread = started(run, f"look-up {address}")
-            self._under_way.add(address)
+            thread = start_daemon(run, f"look-up {address}")
+            self._in_progress.add(address)
             if thread is None:  # The interpreter is shutting down, so blocking is harmless.
                 run()
 
@@ -142,12 +142,12 @@ def resolve(address: str, look_up: LookUp, last: str = "", source: str = "") -> 
         return Resolution(address, (), f"the host {host} has no address that is reachable from {source}")
     ip_addresses = sorted(ip_addresses, key=lambda ip: ip != last)[:IP_ADDRESSES_MAX]
     if len({*ip_addresses, last or ip_addresses[0]}) > 1:
-        best = next((ip for ip in ip_addresses if _greets(ip, port, source)), last or ip_addresses[0])
+        best = next((ip for ip in ip_addresses if _responds(ip, port, source)), last or ip_addresses[0])
         ip_addresses = [best, *(ip for ip in ip_addresses if ip != best)]
     return Resolution(address, tuple(ip_addresses))
 
 
-def _greets(ip: str, port: int, source: str) -> bool:
+def _responds(ip: str, port: int, source: str) -> bool:
     """Return True if a ZeroMQ socket responds at this IP address and port."""
     with suppress(OSError), closing(socket(AF_INET6 if ":" in ip else AF_INET, SOCK_STREAM)) as connection:
         connection.settimeout(GREETING_S)

@@ -26,7 +26,7 @@ class Waker:
         except BlockingIOError:  # The pipe is full, so the reader wakes anyway.
             pass
 
-    def silence(self) -> None:
+    def drain(self) -> None:
         """Drain the pipe. Call this before checking for work, so that no wake-up is lost."""
         os.read(self.fd, DRAIN_BYTES)
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from zdynamo.config.checks import problems_of
+from zdynamo.config.checks import find_problems
 from zdynamo.config.loading import config_of
 from zdynamo.config.options import Config
 from zdynamo.errors import ConfigError
@@ -38,7 +38,7 @@ class Shape:
     def __post_init__(self) -> None:
         if type(self.nodes) is not int or not 1 <= self.nodes <= NODES_MAX:  # isinstance would accept a bool.
             raise ConfigError(f"nodes is {self.nodes!r}: use 1 to {NODES_MAX}")
-        for problem in problems_of(self.config("a", "inproc://a")):
+        for problem in find_problems(self.config("a", "inproc://a")):
             raise ConfigError(problem)
 
     @property

@@ -19,9 +19,9 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from zdynamo import __version__
 from zdynamo.config.options import TracingSettings
 
-SAID_EVERY_S = 60.0  # Minimum interval between export warnings.
+REPORT_INTERVAL_S = 60.0  # Minimum interval between export warnings.
 FLUSH_S = 0.3  # Time allowed for flushing spans at shutdown.
-GIVE_UP_S = 0.2  # Additional time allowed for aborting an export that is waiting to retry.
+TIMEOUT_S = 0.2  # Additional time allowed for aborting an export that is waiting to retry.
 PATH = "/v1/traces"
 LOGGER = logging.getLogger("opentelemetry")
 
@@ -29,15 +29,15 @@ LOGGER = logging.getLogger("opentelemetry")
 class Export:
     """Exports the spans of one process. Get tracers from `provider`."""
 
-    def __init__(self, settings: TracingSettings, *, instance: str, say: Callable[[str], None]) -> None:
+    def __init__(self, settings: TracingSettings, *, instance: str, on_error: Callable[[str], None]) -> None:
         """Start the exporter.
 
-        `instance` names this process. `say` receives rate-limited export errors, on any thread. Every span is exported,
+        `instance` names this process. `on_error` receives rate-limited export errors, on any thread. Every span is exported,
         because callers sample before opening a span. The `OTEL_*` environment variables configure the resource,
         batching and collector unless `settings` overrides them.
         """
         own = {"service.name": "zdynamo", "service.instance.id": instance, "service.version": __version__}
-        self._listener = _Listener(say)
+        self._listener = _Listener(on_error)
         LOGGER.addHandler(self._listener)
         LOGGER.propagate = False
         self._exporter = _exporter(settings)
@@ -56,24 +56,24 @@ class Export:
         ending.join(FLUSH_S)
         if ending.is_alive():
             self._exporter.shutdown()
-            ending.join(GIVE_UP_S)
+            ending.join(TIMEOUT_S)
         LOGGER.removeHandler(self._listener)
 
 
 class _Listener(logging.Handler):
     """Captures and rate-limits OpenTelemetry's warnings, which would otherwise go to standard error."""
 
-    def __init__(self, say: Callable[[str], None]) -> None:
+    def __init__(self, on_error: Callable[[str], None]) -> None:
         super().__init__(logging.WARNING)
-        self._say = say
+        self._report = on_error
         self._due_s = 0.0
         self.muted = False
 
     def emit(self, record: logging.LogRecord) -> None:
         now = time.monotonic()
         if now >= self._due_s and not self.muted:
-            self._due_s = now + SAID_EVERY_S
-            self._say(record.getMessage())
+            self._due_s = now + REPORT_INTERVAL_S
+            self._report(record.getMessage())
 
 
 def _exporter(settings: TracingSettings) -> SpanExporter:

@@ -11,14 +11,14 @@ if TYPE_CHECKING:
     from zdynamo.tracing.export import Export
 
 
-def open_export(settings: TracingSettings, *, instance: str, say: Callable[[str], None]) -> "Export | None":
+def open_export(settings: TracingSettings, *, instance: str, on_error: Callable[[str], None]) -> "Export | None":
     """Return an `Export` with these arguments, or None if tracing is disabled. Raises: ConfigError."""
     if settings.exporter == "off":
         return None
     try:
         from zdynamo.tracing.export import Export
 
-        return Export(settings, instance=instance, say=say)
+        return Export(settings, instance=instance, on_error=on_error)
     except Exception as problem:  # For example, an invalid OTEL_* variable.
         raise ConfigError(
             f"tracing: OpenTelemetry cannot be set up ({problem}): fix the cause, or disable tracing"

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zdynamo.backup.jsonl import line_of, parse_line
+from zdynamo.backup.jsonl import format_line, parse_line
 from zdynamo.backup.loader import load_lines
 from zdynamo.cli.commands.dump import write_keys
 from zdynamo.client.io.loop import LoopClient
@@ -35,7 +35,7 @@ def cluster() -> Iterator[InProcessCluster]:
 def written(cluster: InProcessCluster, bucket: str, prefix: bytes, capfdbinary: pytest.CaptureFixture[bytes]) -> bytes:
     async def write() -> None:
         async with LoopClient(*cluster.addresses, context=cluster.context) as client:
-            await write_keys(client, bucket, prefix, "", rests=False)
+            await write_keys(client, bucket, prefix, "", throttle=False)
 
     capfdbinary.readouterr()
     asyncio.run(write())
@@ -47,7 +47,7 @@ def put(cluster: InProcessCluster, lines: bytes, bucket: str = "") -> int:
 
     async def read() -> None:
         async with LoopClient(*cluster.addresses, context=cluster.context) as client:
-            await load_lines(client, enumerate(lines.splitlines(), 1), bucket, outcomes.append, rests=False)
+            await load_lines(client, enumerate(lines.splitlines(), 1), bucket, outcomes.append, throttle=False)
 
     asyncio.run(read())
     return sum(bool(line.error) for line in outcomes)
@@ -58,7 +58,7 @@ def test_any_key_and_value_round_trip(key: bytes, value: object, expires_ms: int
     content_type, stored = encode_value(value)
 
     read = parse_line(
-        line_of("carts", key, Found(bytes(16), b"c", (SiblingValue(content_type, stored, 1, expires_ms),)))
+        format_line("carts", key, Found(bytes(16), b"c", (SiblingValue(content_type, stored, 1, expires_ms),)))
     )
 
     assert (read.bucket, read.key, read.siblings) == ("carts", key, [(content_type, stored, expires_ms)])
@@ -69,7 +69,7 @@ def test_json_compatible_values_are_dumped_readably() -> None:
         bytes(16), b"", tuple(SiblingValue(*encode_value(each), 5) for each in ({"milk": 1}, "text", b"\xff"))
     )
 
-    line = json.loads(line_of("carts", b"a", found))
+    line = json.loads(format_line("carts", b"a", found))
 
     assert [each["value"] for each in line["siblings"]] == [{"milk": 1}, "text", {"base64": "/w=="}]
 

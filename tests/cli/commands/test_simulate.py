@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from zdynamo.cli.commands.simulate import FAULTS, _command, _document, _tell
+from zdynamo.cli.commands.simulate import FAULTS, _command, _document, _report_failures
 from zdynamo.cli.main import main
 from zdynamo.cli.seeds import first_seed
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -49,7 +49,7 @@ def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: py
     result = run(RunPlan(seed=7, nodes=3, faults=(), seconds=2.0))
     result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register-0"))]
 
-    _tell([result], given=["none"])
+    _report_failures([result], given=["none"])
 
     first, heading, *story, again, verdict = capsys.readouterr().out.splitlines()
     assert first == "seed 7 violates no-lost-write: it is gone"

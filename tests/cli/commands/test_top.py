@@ -5,7 +5,7 @@ from support.snapshots import description, snapshot
 
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.cli.commands import status, top
-from zdynamo.console import short_bytes, short_count, short_latency, short_span
+from zdynamo.console import short_bytes, short_count, short_duration, short_latency
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.statistics import HintsHeld
 
@@ -94,7 +94,7 @@ def test_a_short_terminal_shows_some_notices_and_their_count() -> None:
     console = Console(width=80, height=12, no_color=True)
 
     with console.capture() as capture:
-        console.print(top.picture(None, noted, 80, 12))
+        console.print(top.render_screen(None, noted, 80, 12))
 
     shown = [line.rstrip() for line in capture.get().splitlines()]
     assert len(shown) <= 12
@@ -138,4 +138,4 @@ def test_numbers_are_short() -> None:
     assert [short_bytes(size) for size in (17, 4096, 3 * 2**29)] == ["17 B", "4.0 KiB", "1.5 GiB"]
     assert [short_latency(*took) for took in ((1.23, 15.4), (None, None))] == ["1.2/15", "-"]
     spans = (17_000, 185_000, 9_600_000, 1_047_600_000)
-    assert [short_span(ms) for ms in spans] == ["17 s", "3 min 5 s", "2 h 40 min", "12 d 3 h"]
+    assert [short_duration(ms) for ms in spans] == ["17 s", "3 min 5 s", "2 h 40 min", "12 d 3 h"]

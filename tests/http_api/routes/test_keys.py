@@ -7,7 +7,7 @@ from support.asgi import VALUE_BYTES_MAX, Http, HttpResponse, http_app
 
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.values import MSGPACK, NESTED_MAX
-from zdynamo.http.routes.siblings import likes_multipart
+from zdynamo.http.routes.siblings import prefers_multipart
 from zdynamo.testkit.cluster import InProcessCluster
 
 KEYS = "/v1/buckets/full/keys"
@@ -127,7 +127,7 @@ def test_siblings_come_as_multipart_if_the_reader_prefers_it(http: Http) -> None
     ],
 )
 def test_what_a_reader_prefers_is_read_from_accept(accept: str, multipart: bool) -> None:
-    assert likes_multipart(accept) is multipart
+    assert prefers_multipart(accept) is multipart
 
 
 def test_a_stored_type_that_is_none_is_not_passed_on(http: Http, cluster: InProcessCluster) -> None:

@@ -100,7 +100,7 @@ def test_an_interrupted_backup_is_rejected_and_the_next_one_resumes_it(cluster: 
 
     async def make() -> None:
         async with LoopClient(cluster.addresses[0]) as client:
-            await create_backup(client, tmp_path, rests=False, progress=cut_off)
+            await create_backup(client, tmp_path, throttle=False, progress=cut_off)
 
     with pytest.raises(BackupError, match="the disk is full"):
         asyncio.run(make())

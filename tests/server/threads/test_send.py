@@ -14,7 +14,7 @@ from support.dns import FakeDns
 from zdynamo.server.threads import send
 from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
 from zdynamo.server.threads.send import PeerAddress, Sender
-from zdynamo.system.resolver import AGAIN_S, LookUp, NameResolver
+from zdynamo.system.resolver import RETRY_S, LookUp, NameResolver
 
 NO_ADDRESSES = [
     "",
@@ -201,7 +201,7 @@ def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> No
 
             with peer(context, f"tcp://127.0.0.3:{port_of(b)}"):
                 server.table["b.test"] = ["127.0.0.3"]
-                now_s += AGAIN_S
+                now_s += RETRY_S
                 resolver.endpoints(address)
                 select([resolver.fd], [], [], WITHIN_S)
                 goes_on = sending.turn()

@@ -19,10 +19,10 @@ FileArgument = Annotated[
     Path, typer.Argument(metavar="FILE", parser=path_parser, help="The file to create. It must not exist.")
 ]
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Identifies the token in logs and for revocation.")]
-Buckets = Annotated[
+ReadOption = Annotated[
     list[str] | None, Option("--read", metavar="BUCKET", help="Comma-separated readable buckets, or * for all.")
 ]
-Written = Annotated[
+WriteOption = Annotated[
     list[str] | None, Option("--write", metavar="BUCKET", help="Comma-separated read-write buckets, or * for all.")
 ]
 
@@ -47,8 +47,8 @@ def keygen(file: FileArgument) -> None:
 def token(
     name: Name,
     key: Annotated[str, Option("--key", metavar="FILE", help="The cluster key file.")],
-    read: Buckets = None,
-    write: Written = None,
+    read: ReadOption = None,
+    write: WriteOption = None,
     days: Annotated[
         int, Option("--days", metavar="N", min=0, max=DAYS_MAX, help="Days until expiry, or 0 for no expiry.")
     ] = 0,

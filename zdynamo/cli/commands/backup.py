@@ -14,7 +14,7 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
-    addresses_in,
+    check_addresses,
     path_parser,
 )
 from zdynamo.console import WrongUsage, counted, note, progress_bar, short_bytes, show_json, show_line
@@ -81,32 +81,33 @@ def backup(
 
     Example: zdynamo backup /backups --keep 7
     """
-    addresses = addresses_in(nodes, timeout_ms)
+    addresses = check_addresses(nodes, timeout_ms)
     import asyncio
 
     from zdynamo.backup.create import BackupResult, create_backup
     from zdynamo.client.io.loop import LoopClient
 
-    async def make() -> BackupResult:
+    async def run() -> BackupResult:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
             return await create_backup(
-                client, folder, rests=not full_speed, progress=update, keep=keep, allow_partial=partial
+                client, folder, throttle=not full_speed, progress=update, keep=keep, allow_partial=partial
             )
 
     with progress_bar("backing up") as update:
-        made = asyncio.run(make())
-    manifest = made.manifest
-    size = manifest.size_of(manifest.there)
-    missing = [member.name for member in manifest.cluster.members if member not in manifest.there]
+        result = asyncio.run(run())
+    manifest = result.manifest
+    size = manifest.size_of(manifest.nodes)
+    missing = [member.name for member in manifest.cluster.members if member not in manifest.nodes]
     if manifest.partial:
         note(PARTIAL_WARNING)
     if as_json:
-        names = [member.name for member in manifest.there]
+        names = [member.name for member in manifest.nodes]
         contents = {"nodes": names, "missing": missing, "partial": manifest.partial}
-        show_json({"backup": str(made.path), **contents, "bytes": size, "copied": made.copied})
+        show_json({"backup": str(result.path), **contents, "bytes": size, "copied": result.copied})
         return
     print(
-        f"{made.path}: {counted(len(manifest.there), 'node')}, {short_bytes(size)}, {short_bytes(made.copied)} copied"
+        f"{result.path}: {counted(len(manifest.nodes), 'node')}, {short_bytes(size)}, "
+        f"{short_bytes(result.copied)} copied"
     )
     if missing:
         show_line(f"skipped {', '.join(missing)}" + " (other nodes store the same keys)" * (not manifest.partial))
@@ -116,7 +117,7 @@ def restore(
     folder: BackupArgument,
     name: MemberArgument = "",
     data: DataOption = Path("data"),
-    begins: AsOption = "",
+    label: AsOption = "",
     rejoin: RejoinOption = False,
     check_only: CheckOption = False,
     force: ForceOption = False,
@@ -134,37 +135,37 @@ def restore(
 
     if rejoin and not name:
         raise WrongUsage("--rejoin restores a single node: pass NODE, or omit --rejoin to restore a new cluster")
-    if name and not (rejoin or begins or check_only):
+    if name and not (rejoin or label or check_only):
         raise WrongUsage("restoring one node requires --as LABEL (the same on every node of a new cluster) or --rejoin")
     path, manifest = read_manifest(folder)
     if manifest.partial and path != folder and not check_only:
         complete = next((each for each, other in backups_in(folder) if not other.partial), None)
         hint = f", or {complete} for the newest complete backup" if complete else ""
         raise BackupError(f"the newest backup is partial: pass {path} to restore it{hint}")
-    nodes = [manifest.member(name)] if name else manifest.there
+    nodes = [manifest.member(name)] if name else manifest.nodes
     document = {"backup": str(path), "made_at": manifest.made_at, "nodes": [node.name for node in nodes]}
     if manifest.partial:
         note(PARTIAL_WARNING)
     if check_only:
         _check(path, manifest, nodes)
         verdict = "readable, but partial" if manifest.partial else "intact"
-        said = f"{path} is {verdict}: {counted(len(nodes), 'node')}, {short_bytes(manifest.size_of(nodes))}"
+        summary = f"{path} is {verdict}: {counted(len(nodes), 'node')}, {short_bytes(manifest.size_of(nodes))}"
     else:
         if rejoin:
             note(REJOIN_WARNING)
         targets = [data] if name else _directories(data, nodes)
-        cluster = manifest.cluster.id if rejoin else manifest.new_cluster(begins)
+        cluster = manifest.cluster.id if rejoin else manifest.new_cluster(label)
         _restore(path, manifest, dict(zip(targets, nodes, strict=True)), cluster, force=force)
         document["folders"] = [str(target) for target in targets]
-        said = "\n".join(f"restored {node.name} to {target}" for node, target in zip(nodes, targets, strict=True))
-        said = f"from the backup of {manifest.made_at[:19].replace('T', ' ')} UTC:\n{said}"
-        missing = [member.name for member in manifest.cluster.members if member not in manifest.there]
+        summary = "\n".join(f"restored {node.name} to {target}" for node, target in zip(nodes, targets, strict=True))
+        summary = f"from the backup of {manifest.made_at[:19].replace('T', ' ')} UTC:\n{summary}"
+        missing = [member.name for member in manifest.cluster.members if member not in manifest.nodes]
         if missing and not name:
-            said += f"\nnot in the backup: {', '.join(missing)}; start an empty node for each with --replace NAME"
+            summary += f"\nnot in the backup: {', '.join(missing)}; start an empty node for each with --replace NAME"
     if as_json:
         show_json({**document, "partial": manifest.partial})
     else:
-        for line in said.splitlines():
+        for line in summary.splitlines():
             show_line(line)
 
 
@@ -180,9 +181,9 @@ def _check(path: Path, manifest: "Manifest", nodes: "list[MemberRecord]") -> Non
 
 def _directories(parent: Path, nodes: "list[MemberRecord]") -> list[Path]:
     """Return a data directory named after each node, or raise BackupError."""
-    from zdynamo.backup.manifest import is_name
+    from zdynamo.backup.manifest import is_safe_name
 
-    if len({node.name for node in nodes if is_name(node.name)}) < len(nodes):
+    if len({node.name for node in nodes if is_safe_name(node.name)}) < len(nodes):
         raise BackupError("node names are duplicated or are not valid directory names: restore each node by its ID")
     return [parent / node.name for node in nodes]
 
@@ -192,12 +193,12 @@ def _restore(path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]"
     from zdynamo.backup.restore import restore as restore_nodes
 
     for target in nodes:
-        _make_sure(target, force=force)
+        _confirm_overwrite(target, force=force)
     with progress_bar("restoring", len(nodes)) as update:
         restore_nodes(path, manifest, nodes, cluster, done=lambda: update(advance=1))
 
 
-def _make_sure(target: Path, *, force: bool) -> None:
+def _confirm_overwrite(target: Path, *, force: bool) -> None:
     """Require confirmation before a node's existing data is overwritten.
 
     Raises:

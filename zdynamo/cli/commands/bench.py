@@ -13,7 +13,7 @@ import typer
 from msgspec import to_builtins
 from typer import Option
 
-from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, addresses_in, duration_parser, size_parser
+from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, check_addresses, duration_parser, size_parser
 from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_table
 from zdynamo.errors import ZdynamoError
 
@@ -62,8 +62,8 @@ def bench(
 
     Example: zdynamo bench --node 127.0.0.1:7400 --in-flight 64,256
     """
-    levels = _levels(in_flight)
-    nodes = _checked(node, storage)
+    levels = _parse_levels(in_flight)
+    nodes = _check_target(node, storage)
     if ceiling:
         settings = {"seconds": seconds, "value-bytes": value_bytes, "keys": keys, "storage": storage or "memory"}
         _compare(levels, settings | {"requests": requests}, nodes, as_json=as_json)
@@ -103,8 +103,8 @@ def cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
 
             with Client(*nodes, deadline_ms=CLEAN_UP_MS) as client:
                 answers = client.delete_many(load.names, bucket=BUCKET)
-            if left := sum(isinstance(answer, ZdynamoError) for answer in answers.values()):
-                note(f"{counted(left, 'key')} could not be deleted: run zdynamo delete --all --bucket {BUCKET}")
+            if failed := sum(isinstance(answer, ZdynamoError) for answer in answers.values()):
+                note(f"{counted(failed, 'key')} could not be deleted: run zdynamo delete --all --bucket {BUCKET}")
 
 
 def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str], *, as_json: bool) -> NoReturn:
@@ -117,16 +117,16 @@ def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str
     os.execv(sys.executable, [*command, "--in-flight", *map(str, levels)])
 
 
-def _levels(texts: list[str] | None) -> list[int]:
+def _parse_levels(texts: list[str] | None) -> list[int]:
     parts = [part.strip() for text in texts or [IN_FLIGHT] for part in text.split(",")]
     if not all(part.isdigit() and int(part) > 0 for part in parts):
         raise typer.BadParameter("expected positive integers, such as 1,16,64", param_hint="--in-flight")
     return [int(part) for part in parts]
 
 
-def _checked(given: list[str] | None, storage: str | None) -> tuple[str, ...]:
+def _check_target(given: list[str] | None, storage: str | None) -> tuple[str, ...]:
     """Validate --node and --storage and return the addresses. Raise typer.BadParameter or Unreachable."""
-    nodes = addresses_in(given, DEFAULT_TIMEOUT_MS) if given else ()
+    nodes = check_addresses(given, DEFAULT_TIMEOUT_MS) if given else ()
     if storage not in (None, "memory", "rocksdb"):
         raise typer.BadParameter(f"{storage!r} is neither memory nor rocksdb", param_hint="--storage")
     if storage and nodes:
@@ -161,18 +161,18 @@ def _topology(addresses: Sequence[str], value_bytes: int) -> "Topology":
 
     with Client(*addresses) as client:
         topology = client.topology()
-    if topology.limits is not None and value_bytes > (most := topology.limits.value_bytes_max):
-        raise typer.BadParameter(f"the cluster accepts values of at most {most} bytes", param_hint="--value-bytes")
+    if topology.limits is not None and value_bytes > (limit := topology.limits.value_bytes_max):
+        raise typer.BadParameter(f"the cluster accepts values of at most {limit} bytes", param_hint="--value-bytes")
     return topology
 
 
 def _show(results: "list[Measurement]") -> None:
     columns = ("OP", "IN FLIGHT", "OPS/S", "P50 MS", "P99 MS", "ERRORS")
     rows = [
-        (of.op, of.in_flight, f"{of.ops_s:,.0f}", f"{of.p50_ms:.2f}", f"{of.p99_ms:.2f}", sum(of.errors.values()))
-        for of in results
+        (row.op, row.in_flight, f"{row.ops_s:,.0f}", f"{row.p50_ms:.2f}", f"{row.p99_ms:.2f}", sum(row.errors.values()))
+        for row in results
     ]
     show_table(columns, rows, right=columns[1:])
-    for of in results:
-        for kind, count in of.errors.items():
-            note(f"{of.op} at {of.in_flight} in flight: {counted(count, 'error')} ({kind})")
+    for row in results:
+        for kind, count in row.errors.items():
+            note(f"{row.op} at {row.in_flight} in flight: {counted(count, 'error')} ({kind})")

@@ -8,7 +8,7 @@ import typer
 from msgspec import Struct, structs
 
 from zdynamo.admin.documents import member_document
-from zdynamo.admin.snapshot import by_name, is_called
+from zdynamo.admin.snapshot import by_name, matches_name
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.console import FAILED, note, one_line, progress_bar, short_bytes, show_json, show_table
 from zdynamo.errors import Refused, ZdynamoError
@@ -62,7 +62,7 @@ def _select(target: str, topology: Topology) -> list[MemberView]:
     members = by_name(topology)
     if not target:
         return members
-    named = [member for member in members if is_called(member, target)]
+    named = [member for member in members if matches_name(member, target)]
     if len(named) != 1:
         problem = "several nodes are called" if named else "there is no node"
         raise typer.BadParameter(f"{problem} {target!r}: use an ID from zdynamo members", param_hint="NODE")

@@ -14,7 +14,7 @@ from zdynamo.cli.options import (
     FullSpeed,
     NodesOption,
     TimeoutOption,
-    addresses_in,
+    check_addresses,
 )
 from zdynamo.console import counted, note, progress_bar
 from zdynamo.keyspace import DEFAULT_BUCKET
@@ -45,23 +45,25 @@ def dump(
 
     Example: zdynamo dump --bucket carts > carts.json
     """
-    addresses = addresses_in(nodes, timeout_ms)
+    addresses = check_addresses(nodes, timeout_ms)
     import asyncio
 
     from zdynamo.client.io.loop import LoopClient
 
     async def write() -> int:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            return await write_keys(client, bucket, os.fsencode(prefix), after, rests=not full_speed, r=r)
+            return await write_keys(client, bucket, os.fsencode(prefix), after, throttle=not full_speed, r=r)
 
     note(f"{counted(asyncio.run(write()), 'key')} dumped from bucket {bucket}")
 
 
-async def write_keys(client: "LoopClient", bucket: str, prefix: bytes, after: str, *, rests: bool, r: int = 0) -> int:
+async def write_keys(
+    client: "LoopClient", bucket: str, prefix: bytes, after: str, *, throttle: bool, r: int = 0
+) -> int:
     """Print the keys and return their number. Before raising RequestError, report the cursor to resume from."""
     import asyncio
 
-    from zdynamo.backup.jsonl import escape_for_terminal, line_of
+    from zdynamo.backup.jsonl import escape_for_terminal, format_line
     from zdynamo.client.api.validation import make_get
     from zdynamo.client.engine.outcomes import answer_of
     from zdynamo.errors import RequestError
@@ -77,13 +79,13 @@ async def write_keys(client: "LoopClient", bucket: str, prefix: bytes, after: st
                 outcomes = await client.ask_many([make_get(key, bucket, r=r) for key in batch])
                 for key, outcome in zip(batch, outcomes, strict=True):
                     if not isinstance(outcome, Absent):  # Otherwise the key was deleted after it was listed.
-                        line = line_of(bucket, key, answer_of(outcome, Found))
+                        line = format_line(bucket, key, answer_of(outcome, Found))
                         sys.stdout.buffer.write(escape_for_terminal(line) if is_terminal else line)
                         largest, written = max(largest, len(line)), written + 1
                 sys.stdout.buffer.flush()
                 cursor, batch_keys = keys.cursor, min(BATCH_KEYS, BATCH_BYTES // largest + 1)
                 update(completed=written)
-                await asyncio.sleep(time.monotonic() - started if rests else 0)
+                await asyncio.sleep(time.monotonic() - started if throttle else 0)
                 started = time.monotonic()
     except RequestError:
         if written:

@@ -21,7 +21,7 @@ from zdynamo.cli.options import (
 from zdynamo.console import show_json, show_line, show_table
 from zdynamo.keyspace import DEFAULT_BUCKET
 
-ACTOR_SHOWN = 6  # Hex digits of an actor ID in tables. --json prints all 16.
+ACTOR_DIGITS = 6  # Hex digits of an actor ID in tables. --json prints all 16.
 TYPES = {"": "bytes", "text/plain": "text", "application/msgpack": "data"}
 
 
@@ -48,42 +48,42 @@ def explain(
     """
     with connect(nodes, timeout_ms) as client:
         explained = client.explain(os.fsencode(key), bucket)
-        shown = explanation(os.fsencode(key), explained, client.topology())
+        document = explanation(os.fsencode(key), explained, client.topology())
     if as_json:
-        show_json(to_builtins(shown))
+        show_json(to_builtins(document))
     else:
-        show(key, shown)
+        show(key, document)
 
 
-def show(key: str, shown: KeyExplanation) -> None:
+def show(key: str, document: KeyExplanation) -> None:
     """Print an explanation in human-readable form."""
-    rules = shown.rules
+    rules = document.rules
     strict = "".join(f" {name}={number}" for name, number in (("pr", rules.pr), ("pw", rules.pw)) if number)
     expiry = f"values expire after {rules.expiry_ms} ms" if rules.expiry_ms else "values do not expire"
-    show_line(f"key        {key}, in partition {shown.partition}")
-    show_line(f"bucket     {shown.bucket}: r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}")
-    show_line(f"owners     {_listed(owner.name for owner in shown.owners)}")
-    if shown.takes_over or shown.leaves:
-        change = [f"{node.name} becomes an owner" for node in shown.takes_over] + [
-            f"{node.name} stops being an owner" for node in shown.leaves
+    show_line(f"key        {key}, in partition {document.partition}")
+    show_line(f"bucket     {document.bucket}: r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}")
+    show_line(f"owners     {_join(owner.name for owner in document.owners)}")
+    if document.takes_over or document.leaves:
+        change = [f"{node.name} becomes an owner" for node in document.takes_over] + [
+            f"{node.name} stops being an owner" for node in document.leaves
         ]
-        show_line(f"change     {_listed(change)}")
-    show_line(f"fallbacks  {_listed(fallback.name for fallback in shown.fallbacks)}")
+        show_line(f"change     {_join(change)}")
+    show_line(f"fallbacks  {_join(fallback.name for fallback in document.fallbacks)}")
     print()
-    numbers = {sibling.dot: str(number) for number, sibling in enumerate(shown.siblings, 1)}
+    numbers = {sibling.dot: str(number) for number, sibling in enumerate(document.siblings, 1)}
     show_table(
         ("NODE", "STATE", "ROUND", "RECORD", "SIBLINGS", "DIFFERS FROM", "CLOCK"),
-        [_replica_row(replica, numbers) for replica in shown.replicas],
+        [_replica_row(replica, numbers) for replica in document.replicas],
         right=("ROUND",),
     )
-    if shown.siblings:
+    if document.siblings:
         print(flush=True)
         show_table(
             ("SIBLING", "DOT", "KIND", "TYPE", "SIZE", "WRITTEN", "EXPIRES"),
-            [(numbers[sibling.dot], *_sibling_row(sibling)) for sibling in shown.siblings],
+            [(numbers[sibling.dot], *_sibling_row(sibling)) for sibling in document.siblings],
             right=("SIBLING", "SIZE"),
         )
-    waiting = [(replica.name, replica.waits) for replica in shown.replicas if replica.waits]
+    waiting = [(replica.name, replica.waits) for replica in document.replicas if replica.waits]
     if waiting:
         print("\ntombstones or expired values are waiting to be removed", flush=True)
         show_table(("NODE", "REASON"), waiting)
@@ -94,11 +94,11 @@ def _replica_row(replica: ReplicaSummary, numbers: dict[str, str]) -> tuple[obje
         return (replica.name, replica.state, *"-----")
     return (
         replica.name,
-        replica.state + (f", hint for {_listed(replica.hints)}" if replica.hints else ""),
+        replica.state + (f", hint for {_join(replica.hints)}" if replica.hints else ""),
         replica.round,
         replica.digest[:8] if replica.digest else "none",
-        _listed(numbers[dot] for dot in replica.siblings),
-        _listed(replica.differs_from),
+        _join(numbers[dot] for dot in replica.siblings),
+        _join(replica.differs_from),
         " ".join(map(_short_dot, (*replica.clock, *replica.cloud))) or "-",
     )
 
@@ -112,13 +112,13 @@ def _sibling_row(sibling: SiblingSummary) -> tuple[object, ...]:
     return (_short_dot(sibling.dot), kind, content, size, _time(sibling.written_ms), expires)
 
 
-def _listed(names: Iterable[str]) -> str:
+def _join(names: Iterable[str]) -> str:
     return ", ".join(names) or "-"
 
 
 def _short_dot(dot: str) -> str:
     actor, _, rest = dot.partition(".")
-    return f"{actor[:ACTOR_SHOWN]}.{rest}"
+    return f"{actor[:ACTOR_DIGITS]}.{rest}"
 
 
 def _time(wall_ms: int) -> str:

@@ -14,7 +14,7 @@ from zdynamo.console import as_usage
 from zdynamo.errors import ConfigError, RequestError
 from zdynamo.parsing.values import parse_list
 from zdynamo.system.addresses import joined
-from zdynamo.system.processes import is_ending, raise_file_limit, signals
+from zdynamo.system.processes import raise_file_limit, received_termination, signals
 
 if TYPE_CHECKING:
     from zdynamo.server.log import Log
@@ -78,8 +78,8 @@ def gateway(
         settings = load(None, os.environ, flags, FLAGS)
         check_installed(settings.tracing)
         certificate = certificate_files(settings.security)
-        asks_for_tokens = OPEN not in own_credentials()
-    if not (insecure or is_loopback(host) or (certificate and asks_for_tokens)):
+        requires_tokens = OPEN not in own_credentials()
+    if not (insecure or is_loopback(host) or (certificate and requires_tokens)):
         remedy = f"set ZDYNAMO_SECURITY_HTTP_CERTIFICATE and {VARIABLE}, or pass --insecure on a trusted network"
         raise typer.BadParameter(f"{host} is not a loopback address: {remedy}", param_hint="--host")
     configure(settings.log)
@@ -96,8 +96,8 @@ def gateway(
     with listen("--host", host, "--port", port) as listening:
         log = Log(served_by)
         wake = signals()
-        Thread(target=_look_for_seeds, args=(seed, Log(served_by)), name="seeds", daemon=True).start()
-        _keep([Supervisor("gateway", worker, listening, log) for _ in range(workers)], wake)
+        Thread(target=_wait_for_seeds, args=(seed, Log(served_by)), name="seeds", daemon=True).start()
+        _supervise([Supervisor("gateway", worker, listening, log) for _ in range(workers)], wake)
 
 
 def _items(texts: list[str], option: str) -> list[str]:
@@ -106,11 +106,11 @@ def _items(texts: list[str], option: str) -> list[str]:
     return parse_list(*texts)
 
 
-def _look_for_seeds(seeds: list[str], log: "Log") -> None:
+def _wait_for_seeds(seeds: list[str], log: "Log") -> None:
     """Poll the seeds until one responds, logging each failure. Until then, workers only return 503."""
     from zdynamo.client import Client
 
-    began = time.monotonic()
+    started = time.monotonic()
     with Client(*seeds) as client:
         while True:
             try:
@@ -118,15 +118,15 @@ def _look_for_seeds(seeds: list[str], log: "Log") -> None:
                 return
             except RequestError as error:
                 time.sleep(NOTE_SECONDS)
-                for_ms = round((time.monotonic() - began) * 1000)
+                for_ms = round((time.monotonic() - started) * 1000)
                 log.note("warning", "seeds.unanswered", {"seeds": seeds, "for_ms": for_ms, "reason": str(error)})
 
 
-def _keep(workers: "list[Supervisor]", wake: socket.socket) -> None:
+def _supervise(workers: "list[Supervisor]", wake: socket.socket) -> None:
     """Supervise the workers until a termination signal arrives, then stop them."""
     for worker in workers:
         worker.start()
-    while not is_ending(wake):
+    while not received_termination(wake):
         due_s = min((worker.due_s for worker in workers if worker.due_s is not None), default=None)
         select.select([wake], [], [], None if due_s is None else max(0.0, due_s - time.monotonic()))
         for worker in workers:

@@ -49,24 +49,24 @@ def keys(
     from zdynamo.errors import ZdynamoError
 
     out, is_terminal = sys.stdout.buffer, sys.stdout.isatty()
-    told = 0
+    count = 0
     with connect(nodes, timeout_ms) as client:
         listing = client.keys(os.fsencode(prefix), bucket=bucket, after=after or None, r=r)
         try:
             for key in islice(listing, limit):
                 out.write(json_line(key) if as_json else text_line(key, is_terminal=is_terminal))
-                told += 1
+                count += 1
         except ZdynamoError:
-            if told:
-                _stopped(listing.cursor, told, as_json)
+            if count:
+                _print_cursor(listing.cursor, count, as_json)
             raise
-        _stopped(listing.cursor if told == limit else None, told, as_json)
+        _print_cursor(listing.cursor if count == limit else None, count, as_json)
 
 
-def _stopped(cursor: str | None, told: int, as_json: bool) -> None:
+def _print_cursor(cursor: str | None, count: int, as_json: bool) -> None:
     """Print the cursor to resume from. `cursor` is None if the listing is complete."""
     if as_json:
         sys.stdout.buffer.write(json.dumps({"cursor": cursor}).encode() + b"\n")
     sys.stdout.buffer.flush()
     if cursor is not None and not as_json:
-        note(f"{counted(told, 'key')} so far; resume with --after {cursor}")
+        note(f"{counted(count, 'key')} so far; resume with --after {cursor}")

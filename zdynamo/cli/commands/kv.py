@@ -83,23 +83,23 @@ def put(
             "these options are mutually exclusive", param_hint="--context, --if-absent, --if-context"
         )
     ttl_ms = None if ttl is None else _ttl_ms(ttl)
-    seen = _context(context, "--context", "omit --context to write unconditionally")
-    expected = _context(if_context, "--if-context", "use --if-absent for a key without a value")
+    read_context = _parse_context(context, "--context", "omit --context to write unconditionally")
+    expected = _parse_context(if_context, "--if-context", "use --if-absent for a key without a value")
     stored = _value(value, value_is_json)
     try:
         with connect(nodes, timeout_ms) as client:
             written = client.put(
-                os.fsencode(key), stored, bucket=bucket, context=seen, w=w, pw=pw, ttl_ms=ttl_ms,
+                os.fsencode(key), stored, bucket=bucket, context=read_context, w=w, pw=pw, ttl_ms=ttl_ms,
                 if_absent=if_absent, if_context=expected,
             )  # fmt: skip
     except ConditionFailed as failed:
         if as_json:
-            show_json({"key": _named(key), "written": False, "context": encode_context(failed.context)})
-        what = "already has a value" if if_absent else "has changed since this context was read"
-        note(f"{key} {what}, so nothing was written: run `{_look(key, bucket)}` to see its current state")
+            show_json({"key": _json_key(key), "written": False, "context": encode_context(failed.context)})
+        reason = "already has a value" if if_absent else "has changed since this context was read"
+        note(f"{key} {reason}, so nothing was written: run `{_get_command(key, bucket)}` to see its current state")
         raise typer.Exit(FAILED) from None
     if as_json:
-        show_json({"key": _named(key), "written": True, "context": encode_context(written)})
+        show_json({"key": _json_key(key), "written": True, "context": encode_context(written)})
     else:
         print("OK")
 
@@ -138,7 +138,7 @@ def get(
             return
         found = client.get(os.fsencode(key), bucket=bucket, r=r, pr=pr)
     if as_json:
-        show_json({"key": _named(key), **many_keys.shown(found)})
+        show_json({"key": _json_key(key), **many_keys.result_document(found)})
     elif not found.exists:
         note(f"{key} was not found in bucket {bucket}")
     if not found.exists:
@@ -151,7 +151,7 @@ def get(
         return
     note(
         f"{key} has {len(siblings)} siblings from concurrent writes: to resolve them, read their context with "
-        f"`{_look(key, bucket)}`, then put one value with --context (and --as-json for structured data)"
+        f"`{_get_command(key, bucket)}`, then put one value with --context (and --as-json for structured data)"
     )
     for number, sibling in enumerate(siblings, 1):
         print(f"{number}: ", end="", flush=True)
@@ -190,7 +190,7 @@ def delete(
         )
     if context is not None and (not key or key == FROM_INPUT):
         raise typer.BadParameter("a context applies to one key: omit it when deleting several", param_hint="--context")
-    seen = _context(context, "--context", "omit --context to delete unconditionally")
+    read_context = _parse_context(context, "--context", "omit --context to delete unconditionally")
     with connect(nodes, timeout_ms) as client:
         if not key or key == FROM_INPUT:
             from zdynamo.cli.commands import many_keys
@@ -198,11 +198,11 @@ def delete(
             if key:
                 many_keys.delete_lines(client, as_json=as_json, bucket=bucket, r=r, w=w)
             else:
-                many_keys.delete_prefix(client, os.fsencode(prefix or ""), bucket, asks=not yes, as_json=as_json)
+                many_keys.delete_prefix(client, os.fsencode(prefix or ""), bucket, confirm=not yes, as_json=as_json)
             return
-        deleted = client.delete(os.fsencode(key), bucket=bucket, context=seen, r=r, w=w)
+        deleted = client.delete(os.fsencode(key), bucket=bucket, context=read_context, r=r, w=w)
     if as_json:
-        show_json({"key": _named(key), "deleted": deleted})
+        show_json({"key": _json_key(key), "deleted": deleted})
     else:
         print("OK" if deleted else "OK, the key did not exist")
 
@@ -231,11 +231,11 @@ def touch(
     Example: zdynamo touch session/17 --ttl 30m
     """
     ttl_ms = None if ttl is None else _ttl_ms(ttl)
-    seen = _context(context, "--context", "omit --context to touch the current value")
+    read_context = _parse_context(context, "--context", "omit --context to touch the current value")
     with connect(nodes, timeout_ms) as client:
-        touched = client.touch(os.fsencode(key), ttl_ms=ttl_ms, bucket=bucket, context=seen, r=r, w=w)
+        touched = client.touch(os.fsencode(key), ttl_ms=ttl_ms, bucket=bucket, context=read_context, r=r, w=w)
     if as_json:
-        show_json({"key": _named(key), "touched": touched})
+        show_json({"key": _json_key(key), "touched": touched})
     elif touched:
         print("OK")
     else:
@@ -256,17 +256,17 @@ def _ttl_ms(text: str) -> int:
 def _value(argument: str, is_json: bool) -> object:
     """Return the value to store for the VALUE argument. Raise typer.BadParameter or Refused if it is invalid."""
     if argument != "-":
-        given = _text_or_bytes(argument)
+        raw = _text_or_bytes(argument)
     else:
         try:
-            given = join_chunks(read_chunks(standard_input("VALUE")), INPUT_BYTES_MAX)
+            raw = join_chunks(read_chunks(standard_input("VALUE")), INPUT_BYTES_MAX)
         except ValueError as error:
             raise Refused(f"standard input has {error}: split the value, or store it elsewhere") from None
     if not is_json:
-        return given
+        return raw
     from zdynamo.client.values import encode_value
 
-    parsed = parse_json(given, "VALUE")
+    parsed = parse_json(raw, "VALUE")
     try:
         encode_value(parsed)
     except TypeError as error:
@@ -283,16 +283,16 @@ def _text_or_bytes(argument: str) -> str | bytes:
         return raw
 
 
-def _look(key: str, bucket: str) -> str:
+def _get_command(key: str, bucket: str) -> str:
     """Return the shell command that prints the key with its context."""
     return shlex.join(["zdynamo", "get", key, "--json", *(["--bucket", bucket] if bucket != DEFAULT_BUCKET else [])])
 
 
-def _named(key: str) -> object:
+def _json_key(key: str) -> object:
     return json_value(os.fsencode(key))
 
 
-def _context(text: str | None, option: str, if_empty: str) -> bytes | None:
+def _parse_context(text: str | None, option: str, if_empty: str) -> bytes | None:
     """Decode a context, or raise typer.BadParameter. Empty text is refused: it may be an unset shell variable."""
     if text is None:
         return None

@@ -16,7 +16,7 @@ from zdynamo.cli.options import (
     JsonOption,
     NodesOption,
     TimeoutOption,
-    addresses_in,
+    check_addresses,
     path_parser,
     size_parser,
     standard_input,
@@ -52,7 +52,7 @@ def load(
 
     Example: zdynamo load carts.json
     """
-    addresses = addresses_in(nodes, timeout_ms)
+    addresses = check_addresses(nodes, timeout_ms)
     import asyncio
 
     from zdynamo.backup.loader import Line, load_lines
@@ -72,7 +72,7 @@ def load(
 
     async def run() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            await load_lines(client, read_lines(stream, line_bytes_max), bucket, report, rests=not full_speed)
+            await load_lines(client, read_lines(stream, line_bytes_max), bucket, report, throttle=not full_speed)
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
     with source as stream, progress_bar("loading", is_shown=not as_json and not stream.isatty()) as update:

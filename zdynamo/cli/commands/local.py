@@ -89,7 +89,7 @@ def local(
             starting = "1 node is starting; its log" if nodes == 1 else f"{nodes} nodes are starting; their logs"
             note(f"{starting}: {folder}/*.log")
             cluster.wait_ready()
-            _say_ready(cluster, as_json, http)
+            _report_ready(cluster, as_json, http)
             _watch(cluster, flags, memory=memory)
     except KeyboardInterrupt:
         note("stopped")
@@ -97,13 +97,13 @@ def local(
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _say_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
+def _report_ready(cluster: "LocalCluster", as_json: bool, http: bool) -> None:
     if not as_json:
         print(f"cluster ready: {' '.join(cluster.addresses)}", flush=True)
-    silent = cluster.silent_over_http(HTTP_SECONDS) if http else []
-    for child in silent:
+    unresponsive = cluster.silent_over_http(HTTP_SECONDS) if http else []
+    for child in unresponsive:
         note(f"node {child.name} does not respond over HTTP ({child.http}): {child.last_words()} (log: {child.log})")
-    served = {child.name: child.http for child in cluster.children if http and child not in silent}
+    served = {child.name: child.http for child in cluster.children if http and child not in unresponsive}
     if as_json:
         nodes = [
             {
@@ -132,10 +132,10 @@ def _watch(cluster: "LocalCluster", flags: tuple[str, ...], *, memory: bool) -> 
         for child, code in cluster.ended():
             if child.name not in reported:
                 reported.add(child.name)
-                how = f"was killed by {signal_name(-code)}" if code < 0 else f"exited with code {code}"
+                outcome = f"was killed by {signal_name(-code)}" if code < 0 else f"exited with code {code}"
                 reason = f": {child.last_words()}" if code > 0 else ""
                 hint = "" if memory else f"; {_restart_hint(child, flags)}"
-                note(f"node {child.name} ({child.address}) {how}{reason} (log: {child.log}){hint}")
+                note(f"node {child.name} ({child.address}) {outcome}{reason} (log: {child.log}){hint}")
         time.sleep(WATCH_SECONDS)
     note("all nodes have exited")
     raise typer.Exit(1)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from zdynamo.admin.json_values import encode_context, json_value
-from zdynamo.backup.jsonl import key_in
+from zdynamo.backup.jsonl import parse_key_line
 from zdynamo.cli.options import standard_input
 from zdynamo.client.values import Value
 from zdynamo.console import FAILED, NOT_FOUND, WrongUsage, counted, note, one_line, progress_bar, show_json
@@ -21,7 +21,7 @@ from zdynamo.parsing.text import read_lines
 if TYPE_CHECKING:
     from zdynamo.client import Client
 
-AT_ONCE = 1_000
+BATCH_KEYS = 1_000
 LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consist of the lines of a dump.
 
 
@@ -32,7 +32,7 @@ def get_lines(client: "Client", **options: Any) -> None:
         for key, found in client.get_many(page, **options).items():
             line: dict[str, object] = {"key": json_value(key)}
             try:
-                line |= shown(found)
+                line |= result_document(found)
             except ZdynamoError as error:
                 line |= {"error": str(error)}
             failed += "error" in line
@@ -42,7 +42,7 @@ def get_lines(client: "Client", **options: Any) -> None:
         raise typer.Exit(FAILED if failed else NOT_FOUND)
 
 
-def shown(found: Value | ZdynamoError) -> dict[str, object]:
+def result_document(found: Value | ZdynamoError) -> dict[str, object]:
     """Return the JSON fields for the result of a get. If `found` is an error, raise it."""
     if isinstance(found, ZdynamoError):
         raise found
@@ -50,9 +50,9 @@ def shown(found: Value | ZdynamoError) -> dict[str, object]:
     if not found.exists:
         return {"found": False, **context}
     merged = merge_siblings(found)
-    held = {"value": json_value(merged[0])} if len(merged) == 1 else {}
-    held |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
-    return {"found": True, **held, **({"expires_ms": found.expires_ms} if found.expires_ms else {}), **context}
+    fields = {"value": json_value(merged[0])} if len(merged) == 1 else {}
+    fields |= {"siblings": json_value(found.siblings)} if len(found.siblings) > 1 else {}
+    return {"found": True, **fields, **({"expires_ms": found.expires_ms} if found.expires_ms else {}), **context}
 
 
 def merge_siblings(found: Value) -> list[Any]:
@@ -70,21 +70,21 @@ def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
     """Delete each key listed on standard input, and report how many existed."""
     deleted = absent = failed = 0
     for page in _pages(options["bucket"]):
-        for key, answer in client.delete_many(page, **options).items():
-            problem = {"error": str(answer)} if isinstance(answer, ZdynamoError) else {}
-            failed, deleted, absent = failed + bool(problem), deleted + (answer is True), absent + (answer is False)
+        for key, result in client.delete_many(page, **options).items():
+            problem = {"error": str(result)} if isinstance(result, ZdynamoError) else {}
+            failed, deleted, absent = failed + bool(problem), deleted + (result is True), absent + (result is False)
             if as_json:
-                print(json.dumps({"key": json_value(key), **(problem or {"deleted": answer})}))
+                print(json.dumps({"key": json_value(key), **(problem or {"deleted": result})}))
             elif problem:
-                note(f"{key.decode(errors='replace')}: {answer}")
+                note(f"{key.decode(errors='replace')}: {result}")
     if not as_json:
         print(f"{counted(deleted, 'key')} deleted" + f", {absent} not found" * bool(absent))
     if failed:
         raise typer.Exit(FAILED)
 
 
-def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, as_json: bool) -> None:
-    """Count and delete the keys with a prefix. If `asks` is true, prompt for confirmation first.
+def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, confirm: bool, as_json: bool) -> None:
+    """Count and delete the keys with a prefix. If `confirm` is true, prompt for confirmation first.
 
     Raises:
         typer.Abort: The user declines.
@@ -92,15 +92,15 @@ def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, asks: bool, a
         RequestError: A request fails. Some keys may already be deleted.
     """
     count = sum(1 for _ in client.keys(prefix, bucket=bucket))
-    what = f"{counted(count, 'key')} in bucket {bucket}" + f" with the prefix {os.fsdecode(prefix)}" * bool(prefix)
-    if count and asks:
+    selection = f"{counted(count, 'key')} in bucket {bucket}" + f" with the prefix {os.fsdecode(prefix)}" * bool(prefix)
+    if count and confirm:
         if not sys.stdin.isatty():
-            raise WrongUsage(f"{what} would be deleted: pass --yes to confirm")
-        typer.confirm(one_line(f"Delete {what}?"), err=True, abort=True)
+            raise WrongUsage(f"{selection} would be deleted: pass --yes to confirm")
+        typer.confirm(one_line(f"Delete {selection}?"), err=True, abort=True)
     with progress_bar("deleting", count) as update:
         try:
             delete = partial(client.delete_prefix, prefix) if prefix else client.clear
-            deleted = delete(bucket=bucket, progress=lambda gone: update(completed=gone)) if count else 0
+            deleted = delete(bucket=bucket, progress=lambda done: update(completed=done)) if count else 0
         except ZdynamoError:
             note("some keys may already be deleted: repeat the command to delete the rest")
             raise
@@ -114,7 +114,7 @@ def _pages(bucket: str) -> Iterator[list[bytes]]:
     """Yield the keys of standard input in batches. Raises: typer.BadParameter."""
     keys = filter(None, starmap(partial(_key, bucket), read_lines(standard_input("KEY"), LINE_BYTES_MAX)))
     try:
-        while page := list(islice(keys, AT_ONCE)):
+        while page := list(islice(keys, BATCH_KEYS)):
             yield page
     except ValueError as error:
         raise typer.BadParameter(f"standard input is not a list of keys: {error}", param_hint="KEY") from None
@@ -122,7 +122,7 @@ def _pages(bucket: str) -> Iterator[list[bytes]]:
 
 def _key(bucket: str, number: int, line: bytes) -> bytes:
     try:
-        key = key_in(line, bucket)
+        key = parse_key_line(line, bucket)
     except (ValueError, RecursionError) as error:
         raise typer.BadParameter(f"line {number} of standard input: {error}", param_hint="KEY") from None
     if key == line != line.strip():

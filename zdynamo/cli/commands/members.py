@@ -10,9 +10,9 @@ import typer
 
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.ownership import partitions_owned
-from zdynamo.admin.safety import bars_to_removal, surviving_replicas
+from zdynamo.admin.safety import removal_violations, surviving_replicas
 from zdynamo.admin.snapshot import ClusterSnapshot
-from zdynamo.cli.commands.safe import in_words
+from zdynamo.cli.commands.safe import summarize_violations
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -20,11 +20,11 @@ from zdynamo.cli.options import (
     NodesOption,
     TimeoutOption,
     YesOption,
-    addresses_in,
+    check_addresses,
     connect,
-    member_called,
+    find_member,
 )
-from zdynamo.cli.rebalance_progress import watch
+from zdynamo.cli.rebalance_progress import _watch_rebalance
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.console import WrongUsage, note, one_line, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
@@ -34,11 +34,11 @@ from zdynamo.protocol.cluster import MemberView, NodeId
 if TYPE_CHECKING:
     from zdynamo.client import Client
 
-Wish = Literal["join", "leave", "remove"]
+Action = Literal["join", "leave", "remove"]
 # Member statuses that confirm each request.
-HEARD = {"join": ("member",), "leave": ("leaving", "removed"), "remove": ("removed",)}
-AGAIN_SECONDS = 1.0  # Retry interval, because a forwarded request can be lost.
-LOOK_SECONDS = 0.05  # Polling interval.
+CONFIRMING_STATUSES = {"join": ("member",), "leave": ("leaving", "removed"), "remove": ("removed",)}
+RETRY_SECONDS = 1.0  # Retry interval, because a forwarded request can be lost.
+POLL_SECONDS = 0.05  # Polling interval.
 
 JoinArgument = Annotated[str, typer.Argument(metavar="NODE...", help="Names, IDs or addresses of members.")]
 LeaveArgument = Annotated[
@@ -68,12 +68,12 @@ def join(
     names = [name, *context.args]
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
-        members = [member_called(each, topology) for each in names]
+        members = [find_member(each, topology) for each in names]
         for member in members:
-            _wish("join", member, topology, client, timeout_ms)
+            _request_change("join", member, topology, client, timeout_ms)
         ids = {member.record.id for member in members}
-        with _going_on(f"the join of {', '.join(names)} continues in the background: see zdynamo status"):
-            topology = watch(client, lambda seen: _own(ids, seen), "joining", timeout_ms)
+        with _note_on_interrupt(f"the join of {', '.join(names)} continues in the background: see zdynamo status"):
+            topology = _watch_rebalance(client, lambda latest: _have_joined(ids, latest), "joining", timeout_ms)
     _show("owns {owns} partitions", members, topology, as_json=as_json)
 
 
@@ -91,15 +91,15 @@ def leave(
 
     Example: zdynamo leave d
     """
-    if not name and len(addresses_in(nodes, timeout_ms)) > 1:
+    if not name and len(check_addresses(nodes, timeout_ms)) > 1:
         raise typer.BadParameter("specify the node to decommission", param_hint="NODE")
     with connect(nodes, timeout_ms) as client:
         topology = client.topology(deadline_ms=timeout_ms)
-        member = member_called(name or topology.answered_by, topology)  # A new client knows only the node at --node.
+        member = find_member(name or topology.answered_by, topology)  # A new client knows only the node at --node.
         name, id = member.record.name, member.record.id
-        _wish("leave", member, topology, client, timeout_ms, force=fewer_copies)
-        with _going_on(f"{name} is still leaving: see zdynamo status, or cancel with zdynamo join {name}"):
-            topology = watch(client, lambda seen: id in seen.removed, f"{name} is leaving", timeout_ms)
+        _request_change("leave", member, topology, client, timeout_ms, force=fewer_copies)
+        with _note_on_interrupt(f"{name} is still leaving: see zdynamo status, or cancel with zdynamo join {name}"):
+            topology = _watch_rebalance(client, lambda latest: id in latest.removed, f"{name} is leaving", timeout_ms)
     _show("has left", [member], topology, as_json=as_json)
 
 
@@ -124,27 +124,31 @@ def remove(
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
         topology = snapshot.topology
-        member = member_called(name, topology)
+        member = find_member(name, topology)
         name, id = member.record.name, member.record.id
-        bars = bars_to_removal(id, snapshot) if member.state == "down" else []
-        if bars:
+        violations = removal_violations(id, snapshot) if member.state == "down" else []
+        if violations:
             if not force:
                 raise Refused(
-                    f"{name} cannot be removed because it is needed by {in_words(bars)}; start other nodes, "
-                    "use zdynamo start --replace, or accept data loss with --force"
+                    f"{name} cannot be removed because it is needed by {summarize_violations(violations)}; "
+                    "start other nodes, use zdynamo start --replace, or accept data loss with --force"
                 )
             note(_data_loss_warning(member, snapshot))
         if not yes:
-            _ask_first(f"{name} ({member.record.addresses.client})")
-        _wish("remove", member, topology, client, timeout_ms, accept_data_loss=bool(bars))
+            _confirm_removal(f"{name} ({member.record.addresses.client})")
+        _request_change("remove", member, topology, client, timeout_ms, accept_data_loss=bool(violations))
         up = {each.record.id for each in topology.members if each.state != "down"}
-        if bars and (dead := topology.layout.voters.difference(up, topology.removed, [id])):
+        if violations and (dead := topology.layout.voters.difference(up, topology.removed, [id])):
             names = ", ".join(sorted(each.record.name for each in topology.members if each.record.id in dead))
             note(f"still down: {names}; start or remove each to complete the recovery")
             topology = client.topology(deadline_ms=timeout_ms)
         else:
-            with _going_on(f"{name} was removed, and rebalancing continues in the background: see zdynamo status"):
-                topology = watch(client, lambda seen: _is_rid_of(id, seen), f"removing {name}", timeout_ms)
+            with _note_on_interrupt(
+                f"{name} was removed, and rebalancing continues in the background: see zdynamo status"
+            ):
+                topology = _watch_rebalance(
+                    client, lambda latest: _is_removed(id, latest), f"removing {name}", timeout_ms
+                )
     _show("was removed", [member], topology, as_json=as_json)
 
 
@@ -157,16 +161,16 @@ def _data_loss_warning(member: MemberView, snapshot: ClusterSnapshot) -> str:
     )
 
 
-def _ask_first(whom: str) -> None:
+def _confirm_removal(node: str) -> None:
     """Prompt for confirmation. Raise Refused if the user declines, or WrongUsage if there is no terminal."""
     if not sys.stdin.isatty():
-        raise WrongUsage(f"{whom} would be removed permanently: pass --yes to confirm")
-    if not typer.confirm(one_line(f"Remove {whom} permanently?"), err=True):
+        raise WrongUsage(f"{node} would be removed permanently: pass --yes to confirm")
+    if not typer.confirm(one_line(f"Remove {node} permanently?"), err=True):
         raise Refused("nothing was changed")
 
 
-def _wish(
-    wish: Wish,
+def _request_change(
+    action: Action,
     member: MemberView,
     topology: Topology,
     client: "Client",
@@ -176,29 +180,29 @@ def _wish(
     accept_data_loss: bool = False,
 ) -> None:
     """Repeat a request until the member's status reflects it. Raises: Refused, Unreachable."""
-    from zdynamo.admin.rpc import answer_of
+    from zdynamo.admin.rpc import send_request
 
     id, cluster = member.record.id, topology.cluster
-    give_up_s = time.monotonic() + timeout_ms / 1000
+    deadline_s = time.monotonic() + timeout_ms / 1000
     must_send = force  # The status does not show whether a pending leave has the override.
-    while must_send or _status(id, topology) not in HEARD[wish]:
+    while must_send or _status(id, topology) not in CONFIRMING_STATUSES[action]:
         must_send = False
-        if time.monotonic() > give_up_s:
+        if time.monotonic() > deadline_s:
             raise Unreachable(
-                f"the {wish} request for {member.record.name} was not confirmed within {timeout_ms} ms: try again"
+                f"the {action} request for {member.record.name} was not confirmed within {timeout_ms} ms: try again"
             )
-        told = next(each for each in topology.members if each.record.id == topology.answered_by)
-        address = told.record.addresses.client
-        answer = answer_of(
+        contact = next(each for each in topology.members if each.record.id == topology.answered_by)
+        address = contact.record.addresses.client
+        response = send_request(
             address,
-            lambda request: ChangeMember(request, cluster, id, wish, force, accept_data_loss=accept_data_loss),
+            lambda request: ChangeMember(request, cluster, id, action, force, accept_data_loss=accept_data_loss),
             timeout_ms,
         )
-        if not isinstance(answer, MemberChanged):
-            raise Refused(getattr(answer, "reason", str(answer)))
-        again_s = time.monotonic() + AGAIN_SECONDS
-        while _status(id, topology) not in HEARD[wish] and time.monotonic() < again_s:
-            time.sleep(LOOK_SECONDS)
+        if not isinstance(response, MemberChanged):
+            raise Refused(getattr(response, "reason", str(response)))
+        retry_at_s = time.monotonic() + RETRY_SECONDS
+        while _status(id, topology) not in CONFIRMING_STATUSES[action] and time.monotonic() < retry_at_s:
+            time.sleep(POLL_SECONDS)
             topology = client.topology(deadline_ms=timeout_ms)
 
 
@@ -208,21 +212,21 @@ def _status(node: NodeId, topology: Topology) -> str:
 
 
 @contextmanager
-def _going_on(remark: str) -> Iterator[None]:
-    """On Ctrl-C, print `remark`, which explains that the change continues."""
+def _note_on_interrupt(message: str) -> Iterator[None]:
+    """On Ctrl-C, print `message`, which explains that the change continues."""
     try:
         yield
     except KeyboardInterrupt:
-        note(remark)
+        note(message)
         raise
 
 
-def _own(nodes: set[NodeId], topology: Topology) -> bool:
+def _have_joined(nodes: set[NodeId], topology: Topology) -> bool:
     """Return True if all of `nodes` are owners and no rebalance is in progress."""
     return topology.layout.step == "rest" and nodes <= topology.layout.voters
 
 
-def _is_rid_of(node: NodeId, topology: Topology) -> bool:
+def _is_removed(node: NodeId, topology: Topology) -> bool:
     """Return True if the node is removed and its partitions have been rebalanced."""
     layout = topology.layout
     return node in topology.removed and layout.step == "rest" and all(member.id != node for member in layout.members)

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from msgspec import to_builtins
 
-from zdynamo.admin.ownership import wanted_owners
-from zdynamo.admin.rebalance import change_of, in_words
-from zdynamo.admin.snapshot import is_called
+from zdynamo.admin.ownership import target_owners
+from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
+from zdynamo.admin.snapshot import matches_name
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -15,7 +15,7 @@ from zdynamo.cli.options import (
     NodesOption,
     TimeoutOption,
     connect,
-    member_called,
+    find_member,
 )
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.console import counted, note, short_bytes, short_count, show_json, show_table
@@ -55,23 +55,23 @@ def plan(
 
     Example: zdynamo plan leave b; with two more machines: zdynamo plan join 2
     """
-    from zdynamo.admin.plans import plan_of
+    from zdynamo.admin.plans import plan_rebalance
 
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    wanted = wanted_by(change, [name, *context.args] if name else [], snapshot.topology)
+    targets = owners_after(change, [name, *context.args] if name else [], snapshot.topology)
     if snapshot.topology.is_forming:
         raise Refused("the cluster is still forming and has no data to move: start the remaining nodes")
-    planned, under_way = plan_of(snapshot, wanted), change_of(snapshot)
+    planned, rebalance = plan_rebalance(snapshot, targets), current_rebalance(snapshot)
     if as_json:
         show_json(to_builtins(planned))
         return
-    if under_way:
-        note(f"rebalance in progress: {in_words(under_way)}")
+    if rebalance:
+        note(f"rebalance in progress: {summarize_rebalance(rebalance)}")
     show(planned)
 
 
-def wanted_by(change: str, names: list[str], topology: Topology) -> list[LayoutMember] | None:
+def owners_after(change: str, names: list[str], topology: Topology) -> list[LayoutMember] | None:
     """Return the owners after the change, or None if `change` is empty. Raise typer.BadParameter or Refused."""
     if not change:
         return None
@@ -79,24 +79,24 @@ def wanted_by(change: str, names: list[str], topology: Topology) -> list[LayoutM
         raise typer.BadParameter(f"unknown change {change!r}: use join, leave or remove", param_hint="CHANGE")
     if not names:
         raise typer.BadParameter(f"plan {change} requires at least one node", param_hint="NODE")
-    wanted = {member.id: member for member in wanted_owners(topology)}
+    targets = {member.id: member for member in target_owners(topology)}
     if change == "join" and len(names) == 1 and names[0].isdecimal() and not _is_member(names[0], topology):
-        return _with_new(list(wanted.values()), names[0])
-    for member in (member_called(name, topology) for name in names):
+        return _add_nodes(list(targets.values()), names[0])
+    for member in (find_member(name, topology) for name in names):
         if change == "join":
-            wanted[member.record.id] = member.record.in_layout
+            targets[member.record.id] = member.record.in_layout
         else:
-            wanted.pop(member.record.id, None)
-    if not wanted:
+            targets.pop(member.record.id, None)
+    if not targets:
         raise Refused("no node would remain to store the data: keep at least one")
-    return list(wanted.values())
+    return list(targets.values())
 
 
 def _is_member(name: str, topology: Topology) -> bool:
-    return any(is_called(member, name) for member in topology.members)
+    return any(matches_name(member, name) for member in topology.members)
 
 
-def _with_new(members: list[LayoutMember], count: str) -> list[LayoutMember]:
+def _add_nodes(members: list[LayoutMember], count: str) -> list[LayoutMember]:
     """Return `members` plus `count` nodes of weight 1, each in the lightest zone. Raise typer.BadParameter."""
     if len(count) > len(str(NEW_MAX)) or not 1 <= int(count) <= NEW_MAX:
         raise typer.BadParameter(f"use 1 to {NEW_MAX} new nodes", param_hint="NODE")
@@ -111,9 +111,12 @@ def _with_new(members: list[LayoutMember], count: str) -> list[LayoutMember]:
 def show(plan: "Plan") -> None:
     """Print a plan as tables."""
     print(
-        f"{counted(plan.copies, 'partition replica')} to transfer, about {_sized(plan.keys, plan.bytes)}\n", flush=True
+        f"{counted(plan.copies, 'partition replica')} to transfer, about {_format_size(plan.keys, plan.bytes)}\n",
+        flush=True,
     )
-    shares = [(each.name, each.before, each.after, each.takes, _sized(each.keys, each.bytes)) for each in plan.members]
+    shares = [
+        (each.name, each.before, each.after, each.takes, _format_size(each.keys, each.bytes)) for each in plan.members
+    ]
     show_table(("NODE", "BEFORE", "AFTER", "RECEIVES", "ESTIMATE"), shares, right=("BEFORE", "AFTER", "RECEIVES"))
     print(flush=True)
     spreads = (("before", plan.before), ("after", plan.after))
@@ -127,5 +130,5 @@ def show(plan: "Plan") -> None:
             note(f"{each.name} does not have enough free disk space for this change")
 
 
-def _sized(keys: int, size: int) -> str:
+def _format_size(keys: int, size: int) -> str:
     return f"{short_count(keys)} keys" + (f", {short_bytes(size)}" if size else "")

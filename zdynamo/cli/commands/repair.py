@@ -8,7 +8,7 @@ import typer
 from msgspec import Struct
 
 from zdynamo.admin.documents import member_document
-from zdynamo.admin.snapshot import by_name, is_called
+from zdynamo.admin.snapshot import by_name, matches_name
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.console import FAILED, counted, note, one_line, progress_bar, show_json, show_table
 from zdynamo.errors import Refused, ZdynamoError
@@ -17,7 +17,7 @@ from zdynamo.protocol.cluster import MemberView
 
 ALL = -1  # Partition number that selects every partition.
 DIGITS_MAX = 9  # Maximum digits of a partition number.
-LOOK_SECONDS = 0.2  # Polling interval.
+POLL_SECONDS = 0.2  # Polling interval.
 NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
 PROGRESS = ("done", "total", "compared", "differing", "stored_here", "stored_there")  # JSON fields.
 
@@ -38,7 +38,7 @@ class NodeRepair(Struct):
     error: str = ""  # The reason why polling stopped.
 
     @property
-    def over(self) -> bool:
+    def is_finished(self) -> bool:
         return bool(self.error) or (self.progress is not None and self.progress.done)
 
     @property
@@ -79,7 +79,7 @@ def repair(
 def targets(target: str, topology: Topology) -> tuple[list[MemberView], int]:
     """Return the members and the partition (or ALL) that `target` selects. Raise typer.BadParameter or Refused."""
     members = by_name(topology)
-    named = [member for member in members if is_called(member, target)]
+    named = [member for member in members if matches_name(member, target)]
     if len(named) > 1:
         raise typer.BadParameter(f"several nodes are named {target}: use an ID from zdynamo members", param_hint="NODE")
     if named:
@@ -106,19 +106,19 @@ def _watch(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: 
     with progress_bar("comparing") as update:
         while True:
             for each in repairs:
-                if not each.over:
-                    _ask(each, partition, cluster, timeout_ms)
-            total, through, waits = progress_of(repairs)
-            update(total=total or None, completed=through, description=waits or "comparing")
-            if waits and time.monotonic() >= note_due_s and not sys.stderr.isatty():
+                if not each.is_finished:
+                    _poll(each, partition, cluster, timeout_ms)
+            total, finished, wait_reason = progress_of(repairs)
+            update(total=total or None, completed=finished, description=wait_reason or "comparing")
+            if wait_reason and time.monotonic() >= note_due_s and not sys.stderr.isatty():
                 note_due_s = time.monotonic() + NOTE_SECONDS
-                note(waits)
-            if all(each.over for each in repairs):
+                note(wait_reason)
+            if all(each.is_finished for each in repairs):
                 return
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
 
 
-def _ask(repair: NodeRepair, partition: int, cluster: str, timeout_ms: int) -> None:
+def _poll(repair: NodeRepair, partition: int, cluster: str, timeout_ms: int) -> None:
     from zdynamo.admin.rpc import ask
 
     if repair.member.state == "down":
@@ -138,8 +138,8 @@ def progress_of(repairs: list[NodeRepair]) -> tuple[int, int, str]:
     """Return the total and finished comparison counts of all nodes, and one node's reason for waiting, if any."""
     answers = [(each.member.record.name, each.progress) for each in repairs if each.progress]
     total = sum(progress.total for _, progress in answers)
-    through = sum(progress.compared for _, progress in answers) + sum(each.failures for each in repairs)
-    return total, through, next((f"{name}: {progress.waits}" for name, progress in answers if progress.waits), "")
+    finished = sum(progress.compared for _, progress in answers) + sum(each.failures for each in repairs)
+    return total, finished, next((f"{name}: {progress.waits}" for name, progress in answers if progress.waits), "")
 
 
 def _document(repair: NodeRepair) -> dict[str, Any]:
@@ -161,5 +161,5 @@ def _show(repairs: list[NodeRepair]) -> None:
     for each in repairs:
         if each.error:
             note(f"{each.member.record.name}: {each.error}")
-        for why, count in each.progress.failed if each.progress else ():
-            note(f"{each.member.record.name}: {counted(count, 'partition')} not compared: {why}")
+        for reason, count in each.progress.failed if each.progress else ():
+            note(f"{each.member.record.name}: {counted(count, 'partition')} not compared: {reason}")

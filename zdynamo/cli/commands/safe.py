@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 from msgspec import to_builtins
 
-from zdynamo.admin.safety import SafetyViolation, dangers, surviving_replicas
+from zdynamo.admin.safety import SafetyViolation, find_violations, surviving_replicas
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -13,19 +13,19 @@ from zdynamo.cli.options import (
     NodesOption,
     TimeoutOption,
     connect,
-    member_called,
+    find_member,
 )
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.console import FAILED, counted, note, show_json, show_line
 
-NAMED_MAX = 5  # Maximum partitions listed in a message.
+LISTED_MAX = 5  # Maximum partitions listed in a message.
 
-LossArgument = Annotated[str, typer.Argument(metavar="stop|remove", help="The action to check.")]
+ActionArgument = Annotated[str, typer.Argument(metavar="stop|remove", help="The action to check.")]
 NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A member's name, ID or address.")]
 
 
 def safe(
-    loss: LossArgument,
+    action: ActionArgument,
     name: NodeArgument,
     nodes: NodesOption = DEFAULT_NODES,
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
@@ -40,27 +40,27 @@ def safe(
 
     Example: zdynamo safe stop b; to wait until it is safe: until zdynamo safe stop b; do sleep 1; done
     """
-    if loss not in ("stop", "remove"):
-        raise typer.BadParameter(f"{loss!r} is neither stop nor remove", param_hint="stop|remove")
+    if action not in ("stop", "remove"):
+        raise typer.BadParameter(f"{action!r} is neither stop nor remove", param_hint="stop|remove")
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    member = member_called(name, snapshot.topology)
-    found = dangers(loss, member.record.id, snapshot)  # type: ignore[arg-type]
+    member = find_member(name, snapshot.topology)
+    violations = find_violations(action, member.record.id, snapshot)  # type: ignore[arg-type]
     if as_json:
-        show_json({"safe": not found, "dangers": to_builtins(found)})
-    elif found:
-        note(f"{member.record.name} is needed by {in_words(found)}")
+        show_json({"safe": not violations, "dangers": to_builtins(violations)})
+    elif violations:
+        note(f"{member.record.name} is needed by {summarize_violations(violations)}")
     else:
         replicas = f"{min(surviving_replicas(member.record.id, snapshot))} of {snapshot.topology.constants.n} replicas"
-        show_line(f"safe to {loss} {member.record.name}: every partition keeps at least {replicas}")
-    if found:
+        show_line(f"safe to {action} {member.record.name}: every partition keeps at least {replicas}")
+    if violations:
         raise typer.Exit(FAILED)
 
 
-def in_words(found: list[SafetyViolation]) -> str:
+def summarize_violations(violations: list[SafetyViolation]) -> str:
     """Describe the affected partitions and the reasons in one line."""
-    partitions = sorted({partition for danger in found for partition in danger.partitions})
-    named, more = ", ".join(map(str, partitions[:NAMED_MAX])), len(partitions) - NAMED_MAX
+    partitions = sorted({partition for violation in violations for partition in violation.partitions})
+    named, more = ", ".join(map(str, partitions[:LISTED_MAX])), len(partitions) - LISTED_MAX
     others = f" and {more} others" if more > 0 else ""
-    reasons = "; ".join(danger.reason for danger in found)
+    reasons = "; ".join(violation.reason for violation in violations)
     return f"{counted(len(partitions), 'partition')} ({named}{others}): {reasons}"

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from zdynamo.simulation.runs import RunPlan, RunResult
 
 NODES_MIN, NODES_MAX = 3, 9
-BROKEN_SHOWN = 5  # Maximum violations printed per run.
+VIOLATIONS_MAX = 5  # Maximum violations printed per run.
 FAULTS = (  # Mirrors `zdynamo.simulation.faults.kinds`, to avoid importing the simulator for the help text.
     "kill, pause, pause-in-turn, pause-all, outage, restart, join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
@@ -57,10 +57,10 @@ def simulate(
 
     Example: zdynamo simulate --seed 7 --seeds 1 --nodes 5 --faults kill,pause
     """
-    from zdynamo.cli.seeds import first_seed, results
+    from zdynamo.cli.seeds import first_seed, run_plans
     from zdynamo.simulation.runs import RunPlan
 
-    kinds = _kinds(faults)
+    kinds = _parse_faults(faults)
     if 0 < nodes < NODES_MIN:
         raise typer.BadParameter(f"use {NODES_MIN} to {NODES_MAX}, or 0", param_hint="--nodes")
     try:
@@ -71,24 +71,24 @@ def simulate(
     if not as_json:
         note(f"seeds {first} to {first + seeds - 1}")
     done: list[RunResult] = []
-    spent_s = 0.0
+    cpu_s = 0.0
     failed: list[RunResult] = []
     with progress_bar("simulating", seeds) as update:
-        for result, took_s in results(plans, jobs):
+        for result, took_s in run_plans(plans, jobs):
             done.append(result)
             failed += [result] if result.violations else []
-            spent_s += took_s
+            cpu_s += took_s
             update(advance=1, description=f"simulating, {len(failed)} failed" if failed else "simulating")
     if as_json:
-        show_json(_document(done, failed, spent_s, given=faults))
+        show_json(_document(done, failed, cpu_s, fault_names=faults))
     else:
-        _show(done, spent_s)
-        _tell(failed, given=faults)
+        _show(done, cpu_s)
+        _report_failures(failed, fault_names=faults)
     if failed:
         raise typer.Exit(FAILED)
 
 
-def _kinds(texts: list[str] | None) -> tuple[str, ...]:
+def _parse_faults(texts: list[str] | None) -> tuple[str, ...]:
     from zdynamo.simulation.faults.kinds import KINDS
 
     if texts is None:
@@ -104,13 +104,13 @@ def _kinds(texts: list[str] | None) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
-def _show(done: "list[RunResult]", spent_s: float) -> None:
+def _show(done: "list[RunResult]", cpu_s: float) -> None:
     """Print the simulated time and the counts of operations and faults."""
     virtual_s = sum(result.virtual_ms for result in done) / 1_000
-    operations, faults = _sums(done)
+    operations, faults = _totals(done)
     print(
-        f"{counted(len(done), 'run')}, {virtual_s:,.0f} virtual seconds in {spent_s:,.1f} CPU seconds: "
-        f"{virtual_s / max(spent_s, 0.001):,.0f} times real time"
+        f"{counted(len(done), 'run')}, {virtual_s:,.0f} virtual seconds in {cpu_s:,.1f} CPU seconds: "
+        f"{virtual_s / max(cpu_s, 0.001):,.0f} times real time"
     )
     rows = [
         (f"{kind} {outcome or 'unfinished'}", f"{number:,}") for (kind, outcome), number in sorted(operations.items())
@@ -123,12 +123,12 @@ def _show(done: "list[RunResult]", spent_s: float) -> None:
     sys.stdout.flush()
 
 
-def _tell(failed: "list[RunResult]", given: list[str] | None) -> None:
+def _report_failures(failed: "list[RunResult]", fault_names: list[str] | None) -> None:
     """Print each failed run's violations and reproduction command, and an event trace for the first."""
     from zdynamo.simulation.runs import story
 
     for number, result in enumerate(failed):
-        for violation in result.violations[:BROKEN_SHOWN]:
+        for violation in result.violations[:VIOLATIONS_MAX]:
             print(f"seed {result.plan.seed} violates {violation}")
         if number == 0:
             key = next((violation.key for violation in result.violations if violation.key is not None), None)
@@ -137,23 +137,23 @@ def _tell(failed: "list[RunResult]", given: list[str] | None) -> None:
                 print(f"event trace of {named.decode(errors='backslashreplace')} in bucket {bucket} (times in ms):")
             for line in story(result.plan, key):
                 print(line)
-        print(f"to reproduce: {_command(result.plan, given)}")
+        print(f"to reproduce: {_command(result.plan, fault_names)}")
     sys.stdout.flush()
     verdict = f"{counted(len(failed), 'seed')} violated an invariant" if failed else "no invariant was violated"
     print(verdict, flush=True)
 
 
-def _command(plan: "RunPlan", given: list[str] | None) -> str:
+def _command(plan: "RunPlan", fault_names: list[str] | None) -> str:
     """Return the shell command that reproduces the plan."""
     command = f"zdynamo simulate --seed {plan.seed} --seeds 1 --seconds {plan.seconds:g}"
     if plan.nodes:
         command += f" --nodes {plan.nodes}"
-    if given is not None:
+    if fault_names is not None:
         command += f" --faults {','.join(plan.faults) or 'none'}"
     return command
 
 
-def _sums(done: "list[RunResult]") -> tuple[Counter[tuple[str, str]], Counter[str]]:
+def _totals(done: "list[RunResult]") -> tuple[Counter[tuple[str, str]], Counter[str]]:
     operations: Counter[tuple[str, str]] = Counter()
     faults: Counter[str] = Counter()
     for result in done:
@@ -163,14 +163,14 @@ def _sums(done: "list[RunResult]") -> tuple[Counter[tuple[str, str]], Counter[st
 
 
 def _document(
-    done: "list[RunResult]", failed: "list[RunResult]", spent_s: float, given: list[str] | None
+    done: "list[RunResult]", failed: "list[RunResult]", cpu_s: float, fault_names: list[str] | None
 ) -> dict[str, Any]:
-    operations, faults = _sums(done)
+    operations, faults = _totals(done)
     return {
         "first_seed": done[0].plan.seed,
         "seeds": len(done),
         "virtual_s": sum(result.virtual_ms for result in done) / 1_000,
-        "processor_s": round(spent_s, 3),
+        "processor_s": round(cpu_s, 3),
         "operations": {f"{kind} {outcome}": number for (kind, outcome), number in sorted(operations.items())},
         "faults": dict(sorted(faults.items())),
         "failed": [
@@ -180,7 +180,7 @@ def _document(
                     {"promise": each.promise, "what": each.what, "key": json_value(each.key)}
                     for each in result.violations
                 ],
-                "again": _command(result.plan, given),
+                "again": _command(result.plan, fault_names),
             }
             for result in failed
         ],

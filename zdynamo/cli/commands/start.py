@@ -20,21 +20,21 @@ if TYPE_CHECKING:
 
 PARENT_GONE_GRACE_SECONDS = 10.0  # Time allowed for a clean shutdown after the parent process exits.
 
-OF_NODE = ("name", "host", "port", "peer_port", "gossip_port", "http_port", "http", "bind", "data", "zone")
-SETTINGS = {flag: f"node.{flag}" for flag in OF_NODE}  # Flags that map directly to a setting.
+NODE_FLAGS = ("name", "host", "port", "peer_port", "gossip_port", "http_port", "http", "bind", "data", "zone")
+SETTINGS = {flag: f"node.{flag}" for flag in NODE_FLAGS}  # Flags that map directly to a setting.
 SETTINGS |= {
     "min_members": "cluster.min_members",
     "replace": "cluster.replace",
     "durability": "storage.durability",
     "log_level": "log.level",
 }
-OTHERS = {
+OTHER_FLAGS = {
     "node.insecure": "--insecure",
     "cluster.seeds": "--seed",
     "cluster.bootstrap": "--bootstrap",
     "security.keys": "--key",
 }
-FLAGS = {setting: f"--{flag.replace('_', '-')}" for flag, setting in SETTINGS.items()} | OTHERS
+FLAGS = {setting: f"--{flag.replace('_', '-')}" for flag, setting in SETTINGS.items()} | OTHER_FLAGS
 PORT_MAX = 65535
 
 Text = str | None

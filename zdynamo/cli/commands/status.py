@@ -9,8 +9,8 @@ from msgspec.structs import asdict
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.explanations import names_of
 from zdynamo.admin.rates import FAILED, load_between
-from zdynamo.admin.rebalance import change_of, in_words
-from zdynamo.admin.snapshot import ClusterSnapshot, is_called
+from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
+from zdynamo.admin.snapshot import ClusterSnapshot, matches_name
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
 from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.compat.documents import with_former_status_fields
@@ -19,8 +19,8 @@ from zdynamo.console import (
     one_line,
     short_bytes,
     short_count,
+    short_duration,
     short_latency,
-    short_span,
     show_json,
     show_line,
     show_table,
@@ -33,7 +33,7 @@ COLUMNS = (
     "NAME", "ADDRESS", "STATE", "UPTIME", "REQUESTS", "FAILED", "PUT MS", "GET MS", "HINTS", "DIFFER", "RECOVERING",
     "KEYS", "DISK", "FREE",
 )  # fmt: skip
-TEXTS = 3  # Number of leading text columns. The rest are numeric.
+TEXT_COLUMNS = 3  # Number of leading text columns. The rest are numeric.
 UNKNOWN = dict.fromkeys(  # JSON fields that are null for an unresponsive node.
     ("engine", "durability", "uptime_ms", "notices", "hints", "counters", "requests", "latency_ms", "store", "digests")
 )
@@ -59,7 +59,7 @@ def status(
     """
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    members = [member for member in snapshot.members if not only or is_called(member, only)]
+    members = [member for member in snapshot.members if not only or matches_name(member, only)]
     if not members:
         names = ", ".join(member.record.name for member in snapshot.members)
         raise typer.BadParameter(f"there is no node {only!r}: use one of {names}", param_hint="NODE")
@@ -70,9 +70,9 @@ def status(
         for member in members:
             show_table(("", member.record.name), list(_details(member, snapshot)), right=(member.record.name,))
     else:
-        show_table(COLUMNS, [row(member, snapshot) for member in members], right=COLUMNS[TEXTS:])
-        if change := change_of(snapshot):
-            show_line(in_words(change))
+        show_table(COLUMNS, [row(member, snapshot) for member in members], right=COLUMNS[TEXT_COLUMNS:])
+        if change := current_rebalance(snapshot):
+            show_line(summarize_rebalance(change))
     for notice in snapshot.notices(members):
         print(one_line(notice))
 
@@ -93,7 +93,7 @@ def _document(node: NodeDescription) -> dict[str, Any]:
         "notices": node.notices,
         "hints": [asdict(hints) for hints in node.hints],
         "counters": node.counters,
-        "requests": {of.kind: of.outcomes for of in statistics.requests},
+        "requests": {counts.kind: counts.outcomes for counts in statistics.requests},
         "latency_ms": load_between(None, node).document()["latency_ms"],
         "store": asdict(statistics.store),
         "digests": {name: f"{digest:016x}" for name, digest in asdict(statistics.digests).items()},
@@ -105,12 +105,12 @@ def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
     named = (member.record.name, member.record.addresses.client, member.state)
     node = snapshot.descriptions.get(member.record.id)
     if node is None:
-        return (*named, *("-",) * (len(COLUMNS) - TEXTS))
+        return (*named, *("-",) * (len(COLUMNS) - TEXT_COLUMNS))
     load = load_between(None, node)
-    outcomes = [of.outcomes for of in node.statistics.requests]
+    outcomes = [counts.outcomes for counts in node.statistics.requests]
     return (
         *named,
-        short_span(node.uptime_ms),
+        short_duration(node.uptime_ms),
         short_count(sum(sum(each.values()) for each in outcomes)),
         short_count(sum(each.get(outcome, 0) for each in outcomes for outcome in FAILED)),
         short_latency(*load.latency("put")),
@@ -139,17 +139,17 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
         return
     yield "engine", node.engine
     yield "durability", node.durability
-    yield "uptime", short_span(node.uptime_ms)
+    yield "uptime", short_duration(node.uptime_ms)
     yield from zip(("keys (estimate)", "on disk", "free"), _sizes(node.statistics.store), strict=True)
     load = load_between(None, node)
-    for of in node.statistics.requests:
-        for outcome, count in sorted(of.outcomes.items()):
-            yield f"{of.kind}: {outcome}", count
-        if any(of.durations.counts):
-            yield f"{of.kind}: ms p50/p99", short_latency(*load.latency(of.kind))
+    for counts in node.statistics.requests:
+        for outcome, count in sorted(counts.outcomes.items()):
+            yield f"{counts.kind}: {outcome}", count
+        if any(counts.durations.counts):
+            yield f"{counts.kind}: ms p50/p99", short_latency(*load.latency(counts.kind))
     names = names_of(snapshot.topology)
-    for held in node.hints:
-        size = f"{held.count:,} records, {short_bytes(held.bytes)}"
-        since = f", pending for {short_span(held.held_ms)}" if held.held_ms >= 0 else ""
-        yield f"hints for {names.get(held.target, held.target)}", size + since
+    for hints in node.hints:
+        size = f"{hints.count:,} records, {short_bytes(hints.bytes)}"
+        since = f", pending for {short_duration(hints.held_ms)}" if hints.held_ms >= 0 else ""
+        yield f"hints for {names.get(hints.target, hints.target)}", size + since
     yield from sorted(without_former_counters(node.counters).items())

@@ -10,7 +10,7 @@ import typer
 
 from zdynamo.admin.documents import agreement, cluster_document
 from zdynamo.admin.rates import Load, loads_between, total_load
-from zdynamo.admin.rebalance import change_of, in_words
+from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -24,15 +24,15 @@ from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.compat.documents import with_former_top_fields
 from zdynamo.console import format_table, one_line, short_count, short_latency, show_json
 from zdynamo.errors import RequestError
-from zdynamo.system.processes import is_ending, signals
+from zdynamo.system.processes import received_termination, signals
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from zdynamo.client import Client
 
-ANSWER_MS = 1_000  # Default status timeout. Slower nodes are shown as unresponsive.
-LEAST_ROOM = 3  # Minimum lines for notices, regardless of terminal height.
+STATUS_TIMEOUT_MS = 1_000  # Default status timeout. Slower nodes are shown as unresponsive.
+NOTICE_LINES_MIN = 3  # Minimum lines for notices, regardless of terminal height.
 COLUMNS = ("NODE", "STATE", "BUSY", "PUT/S", "PUT MS", "GET/S", "GET MS", "FAIL/S", "HINTS", "REPAIR/S")
 NUMBERS = COLUMNS[2:]
 
@@ -47,7 +47,7 @@ def top(
     nodes: NodesOption = DEFAULT_NODES,
     once: OnceOption = False,
     interval: IntervalOption = 1.0,
-    timeout_ms: TimeoutOption = ANSWER_MS,
+    timeout_ms: TimeoutOption = STATUS_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
     """Show live activity for every node, until Ctrl-C.
@@ -94,13 +94,13 @@ def _live(client: "Client", interval: float, timeout_ms: int) -> None:
     before, after, problem = None, take_snapshot(client, timeout_ms), ""
 
     def screen() -> "RenderableType":
-        return picture(before, after, console.width, console.height, problem)
+        return render_screen(before, after, console.width, console.height, problem)
 
     wake = signals()  # KeyboardInterrupt could leave the screen partly drawn, or be swallowed.
     with Live(screen(), console=console, screen=True, auto_refresh=False) as live:
         while True:
             select([wake], [], [], interval)
-            if is_ending(wake):
+            if received_termination(wake):
                 return
             try:
                 before, after, problem = after, take_snapshot(client, timeout_ms), ""
@@ -109,7 +109,7 @@ def _live(client: "Client", interval: float, timeout_ms: int) -> None:
             live.update(screen(), refresh=True)
 
 
-def picture(
+def render_screen(
     before: ClusterSnapshot | None, after: ClusterSnapshot, width: int, height: int, problem: str = ""
 ) -> "RenderableType":
     """Render the cluster summary, the node table and as many notices as fit on the screen."""
@@ -117,12 +117,12 @@ def picture(
     from rich.text import Text
 
     table = format_table(COLUMNS, _rows(before, after), NUMBERS, width)
-    room = max(LEAST_ROOM, height - len(table) - 4)
-    noted = [problem] if problem else []
-    noted += _noted(after)
-    shown = [Text(notice, no_wrap=True, overflow="ellipsis") for notice in noted[:room]]
-    if len(noted) > room:
-        shown.append(Text(f"and {len(noted) - room} more: see zdynamo status", style="dim"))
+    lines_max = max(NOTICE_LINES_MIN, height - len(table) - 4)
+    notices = [problem] if problem else []
+    notices += _notices(after)
+    shown = [Text(notice, no_wrap=True, overflow="ellipsis") for notice in notices[:lines_max]]
+    if len(notices) > lines_max:
+        shown.append(Text(f"and {len(notices) - lines_max} more: see zdynamo status", style="dim"))
     title = Text(headline(after), style="bold", no_wrap=True, overflow="ellipsis")
     return Group(title, Text(), *table, Text(), *shown)
 
@@ -130,13 +130,16 @@ def picture(
 def lines(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int | None) -> list[str]:
     """Return the cluster summary, the node table and all notices as plain text."""
     table = format_table(COLUMNS, _rows(before, after), NUMBERS, width)
-    return [headline(after), *map(str, table), *_noted(after)]
+    return [headline(after), *map(str, table), *_notices(after)]
 
 
-def _noted(snapshot: ClusterSnapshot) -> list[str]:
+def _notices(snapshot: ClusterSnapshot) -> list[str]:
     """Return the lines below the table, with rebalance progress and notices."""
-    change = change_of(snapshot)
-    return [one_line(line) for line in (*([in_words(change)] if change else []), *snapshot.notices(snapshot.members))]
+    change = current_rebalance(snapshot)
+    return [
+        one_line(line)
+        for line in (*([summarize_rebalance(change)] if change else []), *snapshot.notices(snapshot.members))
+    ]
 
 
 def headline(snapshot: ClusterSnapshot) -> str:
@@ -151,18 +154,18 @@ def headline(snapshot: ClusterSnapshot) -> str:
 def _rows(before: ClusterSnapshot | None, after: ClusterSnapshot) -> list[tuple[str, ...]]:
     """Return one row per node, and a row of totals."""
     loads = loads_between(before, after)
-    held = {id: sum(hints.count for hints in node.hints) for id, node in after.descriptions.items()}
+    hint_count = {id: sum(hints.count for hints in node.hints) for id, node in after.descriptions.items()}
     rows = [
-        (member.record.name, member.state, *_cells(loads.get(member.record.id), held.get(member.record.id)))
+        (member.record.name, member.state, *_cells(loads.get(member.record.id), hint_count.get(member.record.id)))
         for member in after.members
     ]
-    rows.append(("all", "", *_cells(total_load(loads.values()), sum(held.values()))))
+    rows.append(("all", "", *_cells(total_load(loads.values()), sum(hint_count.values()))))
     return rows
 
 
-def _cells(load: Load | None, held: int | None) -> tuple[str, ...]:
+def _cells(load: Load | None, hint_count: int | None) -> tuple[str, ...]:
     """Return the numeric cells of one row."""
-    hints = "-" if held is None else short_count(held)
+    hints = "-" if hint_count is None else short_count(hint_count)
     if load is None:
         return (*"------", hints, "-")
     requests: list[str] = []

@@ -23,7 +23,7 @@ from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import context_of, raw_outcome
 from zdynamo.client.values import Resolver, Value, encode_value, no_resolver, value_of
 from zdynamo.errors import MergeFunctionError
-from zdynamo.merge.marking import MergeFunction, check_plain, load_merge_function
+from zdynamo.merge.marking import MergeFunction, check_synchronous, load_merge_function
 from zdynamo.protocol.client import ClientRequest, Get, Put
 
 PAUSE_MS = 10.0  # Maximum delay before the first retry. It doubles with each retry.
@@ -74,8 +74,8 @@ class Update:
         `merges` returns whether the resolver can merge, and raises if the merge function is unusable. It is called
         after a read and before the put is sent. `chance` returns a random number in [0, 1).
         """
-        check_plain("the function", function)
-        check_plain("the resolver", resolver)
+        check_synchronous("the function", function)
+        check_synchronous("the resolver", resolver)
         self._key = key
         self._bucket = bucket
         self._function = function

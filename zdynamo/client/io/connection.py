@@ -20,7 +20,7 @@ from zdynamo.client.engine.events import Answered, Connected, Event, Progressed
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec, pieces
 from zdynamo.protocol.client import ClientRequest, DataRequest, DescribeNode, Get, Put
-from zdynamo.security.curve import TURNED_AWAY, set_curve_client
+from zdynamo.security.curve import HANDSHAKE_FAILED, set_curve_client
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import HEARTBEATS, RECONNECTING, set_options
 from zdynamo.system.monotonic import now_ms
@@ -77,7 +77,7 @@ class Connection:
         set_options(self.socket, options | RECONNECTING | HEARTBEATS)  # Heartbeats detect a vanished host.
         set_curve_client(self.socket, self._credential.port_key)
         if not self.endpoint.startswith("inproc:"):
-            self.monitor = self.socket.get_monitor_socket(COMING | GOING | TURNED_AWAY)
+            self.monitor = self.socket.get_monitor_socket(COMING | GOING | HANDSHAKE_FAILED)
             self.monitor.linger = 0
         self.socket.connect(self.endpoint)
         if self.monitor is None:  # The probe stays queued until a node binds the address.

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from zdynamo.client.io.completions import GRACE_MS, complete, overdue
 from zdynamo.errors import DeadlineExceeded
-from zdynamo.system.daemons import started
+from zdynamo.system.daemons import start_daemon
 
 PATIENCE_S = 0.02  # How long one future may delay others before a new worker starts.
 IDLE = float("inf")
@@ -130,7 +130,7 @@ class FutureQueue:
         worker = Worker()
         if len(hanging) < THREADS_MAX:
             with suppress(RuntimeError):
-                worker.thread = started(partial(self._work, worker), "zdynamo-futures")
+                worker.thread = start_daemon(partial(self._work, worker), "zdynamo-futures")
         if worker.thread is None:
             return False
         for other in hanging:

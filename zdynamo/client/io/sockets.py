@@ -15,10 +15,10 @@ import zmq
 from zdynamo.client.engine.events import Connected, Disconnected, Event
 from zdynamo.client.io.connection import COMING, Connection
 from zdynamo.protocol.client import ClientRequest
-from zdynamo.security.curve import TURNED_AWAY, KeyChoice, is_for_the_key
+from zdynamo.security.curve import HANDSHAKE_FAILED, KeyChoice, is_key_rejected
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.monotonic import now_ms
-from zdynamo.system.resolver import LookUp, NameResolver, ask_system
+from zdynamo.system.resolver import LookUp, NameResolver, system_lookup
 from zdynamo.system.waker import Waker
 
 GIVEN_UP_MS = 500  # If ZeroMQ reports no retry this long after a disconnect, it has stopped reconnecting.
@@ -38,7 +38,7 @@ class Sockets:
         credentials: tuple[Credential, ...] = (OPEN,),
         opened: Watch | None = None,
         closing: Watch | None = None,
-        look_up: LookUp = ask_system,
+        look_up: LookUp = system_lookup,
     ) -> None:
         """Set up polling.
 
@@ -58,7 +58,7 @@ class Sockets:
         self._news: list[Event] = []
         self._poller = zmq.Poller()
         if waker is not None:
-            self._watch(waker.fd, waker.silence)
+            self._watch(waker.fd, waker.drain)
         self._watch(self._names.fd, self._news_of_names)
 
     def __enter__(self) -> "Sockets":
@@ -125,13 +125,13 @@ class Sockets:
             connection.up = kind == COMING
             connection.reset()
             self._anew.pop(address, None)
-            if kind & TURNED_AWAY:
+            if kind & HANDSHAKE_FAILED:
                 connection.problem = WANTS_TOKEN
             if connection.up:
-                self._choices[address].fits()
-            elif is_for_the_key(kind, connection.port_key):
+                self._choices[address].on_success()
+            elif is_key_rejected(kind, connection.port_key):
                 connection.give_up()
-                none_fits = self._choices[address].misses()
+                none_fits = self._choices[address].on_failure()
                 self._anew[address] = now_ms() + GIVEN_UP_MS * none_fits
                 if not none_fits:
                     continue
@@ -144,7 +144,7 @@ class Sockets:
                 connection.problem = ""
 
     def _news_of_names(self) -> Iterator[Event]:
-        for found in self._names.news():
+        for found in self._names.poll():
             connection = self._connections.get(found.address)
             if not found.ip_addresses:
                 yield Disconnected(found.address, found.problem)

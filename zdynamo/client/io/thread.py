@@ -23,7 +23,7 @@ from zdynamo.client.io.sockets import Sockets
 from zdynamo.errors import RequestError
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import new_context
-from zdynamo.system.daemons import started
+from zdynamo.system.daemons import start_daemon
 from zdynamo.system.monotonic import now_ms
 from zdynamo.system.waker import Waker
 
@@ -74,7 +74,7 @@ class IoThread(Driver):
 
     def _begin(self) -> bool:
         """Start the thread, or return False at interpreter shutdown. If callers race, only one thread continues."""
-        return started(self._run, "zdynamo-client") is not None
+        return start_daemon(self._run, "zdynamo-client") is not None
 
     def _run(self) -> None:
         if not self._owner.acquire(blocking=False):

@@ -16,9 +16,9 @@ Headers = Iterable[tuple[bytes, bytes]]
 def check_host(headers: Headers, names: frozenset[str]) -> None:
     """Raise Problem unless the Host header is an IP address, localhost or one of `names`."""
     host = dict(headers).get(b"host", b"localhost")
-    if not _is_ours(host, names):
+    if not _is_allowed_host(host, names):
         message = (
-            f"the Host {_name_in(host)[:100]!r} is not allowed on a loopback address: use localhost, or "
+            f"the Host {_host_name(host)[:100]!r} is not allowed on a loopback address: use localhost, or "
             "add the name to node.http_names (--name for a gateway)"
         )
         raise Problem(403, "unknown_host", message)
@@ -34,8 +34,8 @@ def check_origin(headers: Headers) -> None:
 
 
 @functools.lru_cache(maxsize=256)
-def _is_ours(host: bytes, names: frozenset[str]) -> bool:
-    name = _name_in(host)
+def _is_allowed_host(host: bytes, names: frozenset[str]) -> bool:
+    name = _host_name(host)
     if not name or name == "localhost" or name.endswith(".localhost") or name in names:
         return True
     try:
@@ -45,7 +45,7 @@ def _is_ours(host: bytes, names: frozenset[str]) -> bool:
     return True
 
 
-def _name_in(host: bytes) -> str:
+def _host_name(host: bytes) -> str:
     """Return the lower-case name in a `Host` header, without the port."""
     whole = host.decode("latin-1").lower()
     name, colon, port = whole.rpartition(":")

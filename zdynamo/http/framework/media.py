@@ -21,7 +21,7 @@ from zdynamo.http.framework.documents import (
     is_msgpack_too_complex,
     prepare_json,
 )
-from zdynamo.http.framework.problems import Problem, at_place, malformed
+from zdynamo.http.framework.problems import Problem, malformed, with_position
 from zdynamo.http.framework.responses import JSON
 from zdynamo.protocol.client import SiblingValue
 
@@ -71,7 +71,7 @@ def needs_json(value: SiblingValue, accept: str) -> bool:
     return qualities.get(JSON, default) > 0 and qualities.get(MSGPACK, default) == 0
 
 
-def shown_type(stored: str) -> str:
+def response_type(stored: str) -> str:
     """Return the Content-Type for a stored type. An invalid media type becomes application/octet-stream."""
     if stored == TEXT:
         return "text/plain; charset=utf-8"
@@ -129,8 +129,8 @@ def _check(kind: str, body: bytes) -> None:
     except Malformed as error:
         if kind == TEXT:
             raise malformed("the body is not UTF-8: specify its charset, as in text/plain; charset=UTF-16") from None
-        _, _, why = at_place(error, body).partition(": ")
-        where = f": {why}" if "(line " in why else ""
+        _, _, detail = with_position(error, body).partition(": ")
+        where = f": {detail}" if "(line " in detail else ""
         raise malformed(f"the body does not match its Content-Type {kind}{where}") from None
     except ValueError as error:
         raise malformed(f"cannot store this {kind}: {error}") from None

@@ -14,11 +14,11 @@ from zdynamo.http.framework.parameters import PLACEHOLDER, Query
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON
 
-ABOUT = (
+DESCRIPTION = (
     "The HTTP API of a zdynamo cluster. After a 4xx or 503 response, nothing was written. After a 504 response, "
     "the write may or may not have been stored."
 )
-EVERYWHERE = {
+COMMON_RESPONSES = {
     400: "The request is malformed or refused; nothing was written.",
     401: "The token is missing or invalid. Send it as a bearer token, or as the Basic password with any user name.",
     403: "The token lacks permission, or the request's origin or host is not allowed.",
@@ -75,11 +75,11 @@ def document(operations: Iterable[Operation]) -> bytes:
                 {"name": name, "in": "path", "required": True, "schema": PLACES[name]}
                 for name in PLACEHOLDER.findall(path)
             ],
-            **{each.method.lower(): _operation(each, components) for each in of_path},
+            **{each.method.lower(): _operation(each, components) for each in path_operations},
         }
-        for path, of_path in by_path(operations).items()
+        for path, path_operations in by_path(operations).items()
     }
-    info = {"title": "zdynamo", "version": __version__, "description": ABOUT}
+    info = {"title": "zdynamo", "version": __version__, "description": DESCRIPTION}
     servers = [{"url": "."}]  # Relative to this document, so that it is also right behind a path prefix.
     return msgspec.json.encode(
         {"openapi": "3.1.0", "info": info, "servers": servers, "paths": paths, "components": {"schemas": components}}
@@ -87,7 +87,7 @@ def document(operations: Iterable[Operation]) -> bytes:
 
 
 def _operation(described: Operation, components: dict[str, Any]) -> dict[str, Any]:
-    responses: dict[str, Any] = {str(status): {"description": about} for status, about in EVERYWHERE.items()}
+    responses: dict[str, Any] = {str(status): {"description": about} for status, about in COMMON_RESPONSES.items()}
     responses |= {str(status): _answer(answer, components) for status, answer in described.answers.items()}
     for status, response in responses.items():
         if status >= "400":

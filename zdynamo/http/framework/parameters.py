@@ -20,7 +20,7 @@ TIMEOUT_MS_MAX = 60_000  # The longest deadline that a node accepts by default.
 
 
 class Query(NamedTuple):
-    """A query parameter: a number from `least` to `most`, UTF-8 text, or arbitrary bytes (`octets`)."""
+    """A query parameter: a number from `least` to `most`, UTF-8 text, or arbitrary bytes (`percent_decode`)."""
 
     name: str
     about: str
@@ -61,7 +61,7 @@ def parse_query(raw: bytes, known: Iterable[Query]) -> dict[str, Any]:
     """Parse a query string. Raises: Problem for an unknown, repeated or invalid parameter."""
     parameters = {query.name: query for query in known}
     found: dict[str, Any] = {}
-    octets(raw, "query")
+    percent_decode(raw, "query")
     try:
         pairs = parse_qsl(raw.decode("latin-1"), keep_blank_values=True, strict_parsing=True, encoding="latin-1")
     except ValueError:
@@ -78,23 +78,23 @@ def parse_query(raw: bytes, known: Iterable[Query]) -> dict[str, Any]:
 def pattern_of(template: str) -> re.Pattern[bytes]:
     """Compile a template such as `/buckets/{bucket}/keys/{key}`. A trailing parameter may contain slashes."""
     for name in PLACEHOLDER.findall(template):
-        what = ".*" if template.endswith(f"{{{name}}}") else "[^/]*"
-        template = template.replace(f"{{{name}}}", f"(?P<{name}>{what})")
+        label = ".*" if template.endswith(f"{{{name}}}") else "[^/]*"
+        template = template.replace(f"{{{name}}}", f"(?P<{name}>{label})")
     return re.compile(template.encode(), re.DOTALL)
 
 
-def octets(raw: bytes, what: str) -> bytes:
+def percent_decode(raw: bytes, label: str) -> bytes:
     """Percent-decode part of a path or query. Raises: Problem for an invalid escape."""
     if b"%" not in raw:
         return raw
     if BAD_PERCENT.search(raw):
-        raise malformed(f"the {what} has a % without two hex digits: write it as %25")
+        raise malformed(f"the {label} has a % without two hex digits: write it as %25")
     return unquote_to_bytes(raw)
 
 
-def text(decoded: bytes, what: str) -> str:
+def text(decoded: bytes, label: str) -> str:
     """Decode UTF-8. Raises: Problem if the bytes are invalid."""
     try:
         return decoded.decode()
     except UnicodeDecodeError:
-        raise malformed(f"the {what} is not UTF-8") from None
+        raise malformed(f"the {label} is not UTF-8") from None

@@ -35,7 +35,7 @@ def malformed(message: str) -> Problem:
     return Problem(400, "malformed", message)
 
 
-def at_place(error: Exception, body: bytes) -> str:
+def with_position(error: Exception, body: bytes) -> str:
     """Return a JSON decoder's error message with the byte offset replaced by a line and column."""
 
     def place(found: re.Match[str]) -> str:
@@ -45,16 +45,16 @@ def at_place(error: Exception, body: bytes) -> str:
     return re.sub(r"\(byte (\d+)\)", place, str(error))
 
 
-def absent(context: bytes) -> Problem:
+def not_found(context: bytes) -> Problem:
     """Return a 404 for a key without a value. The context includes the tombstone, if any."""
-    message, word = "there is no value under this key", encode_context(context)
-    if not word:  # A delete that found nothing has no context.
+    message, encoded = "there is no value under this key", encode_context(context)
+    if not encoded:  # A delete that found nothing has no context.
         return Problem(404, "absent", message)
-    return Problem(404, "absent", message, headers={CONTEXT: word}, context=word)
+    return Problem(404, "absent", message, headers={CONTEXT: encoded}, context=encoded)
 
 
 def busy(message: str, retry_after_ms: int = BUSY_RETRY_MS) -> Problem:
-    return later("overloaded", message, retry_after_ms, status=429)
+    return retry_later("overloaded", message, retry_after_ms, status=429)
 
 
 def denied(message: str) -> Problem:
@@ -67,7 +67,7 @@ def _not_allowed(error: errors.NotAllowed) -> Problem:
     return denied(str(error)) if error.unknown else Problem(403, "rights", str(error))
 
 
-def cut_off(*, reading: bool) -> Problem:
+def interrupted(*, reading: bool) -> Problem:
     """Return the error for a request interrupted by shutdown: 503 for a read, 504 for a write."""
     if reading:
         return Problem(503, "stopping", "the server is shutting down: retry, or use another node")
@@ -75,7 +75,7 @@ def cut_off(*, reading: bool) -> Problem:
     return Problem(504, "outcome_unknown", message)
 
 
-def later(code: str, message: str, retry_after_ms: int = BUSY_RETRY_MS, *, status: int = 503) -> Problem:
+def retry_later(code: str, message: str, retry_after_ms: int = BUSY_RETRY_MS, *, status: int = 503) -> Problem:
     """Return a temporary error with a Retry-After header."""
     seconds = str(-(-retry_after_ms // 1000) or 1)
     return Problem(status, code, message, headers={"retry-after": seconds}, retry_after_ms=retry_after_ms)
@@ -84,14 +84,14 @@ def later(code: str, message: str, retry_after_ms: int = BUSY_RETRY_MS, *, statu
 def _refused(error: errors.Refused) -> Problem:
     """Return 503 for a temporary refusal, such as while the cluster forms, and 400 otherwise."""
     if error.retry:
-        return later("refused_for_now", str(error))
+        return retry_later("refused_for_now", str(error))
     return Problem(400, "refused", str(error))
 
 
 def condition_failed(context: bytes) -> Problem:
     """Return a 412 with the key's current context."""
-    message, word = str(errors.ConditionFailed(context)), encode_context(context)
-    return Problem(412, "condition_failed", message, headers={CONTEXT: word}, context=word)
+    message, encoded = str(errors.ConditionFailed(context)), encode_context(context)
+    return Problem(412, "condition_failed", message, headers={CONTEXT: encoded}, context=encoded)
 
 
 TABLE: dict[type[Exception], Callable[[Any], Problem]] = {

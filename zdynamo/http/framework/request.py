@@ -10,8 +10,8 @@ from zdynamo.client.api.validation import check_bucket
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.http.app_state import JSON_BYTES_EXTRA, AppState
 from zdynamo.http.framework.documents import prepare_json
-from zdynamo.http.framework.parameters import octets, text
-from zdynamo.http.framework.problems import CONTEXT, Problem, at_place, later, malformed
+from zdynamo.http.framework.parameters import percent_decode, text
+from zdynamo.http.framework.problems import CONTEXT, Problem, malformed, retry_later, with_position
 from zdynamo.http.framework.responses import JSON
 from zdynamo.system.monotonic import now_ms
 
@@ -33,28 +33,28 @@ class Request:
         self.peer = str((scope.get("client") or ("",))[0])  # The client's address.
         self._parts = scope["path_params"]
         self._receive = receive
-        self._held_bytes = 0
+        self._reserved_bytes = 0
         self._due_ms: int | None = None
 
     def header(self, name: str) -> str | None:
         """Return a header's value, or None if it is absent. Raises: Problem if it is repeated."""
-        wanted = name.lower().encode()
-        found = [value for key, value in self.headers if key == wanted]
+        header_name = name.lower().encode()
+        found = [value for key, value in self.headers if key == header_name]
         if len(found) > 1:
             raise malformed(f"the header {name} appears {len(found)} times: send it once")
         return found[0].decode("latin-1") if found else None
 
     def header_list(self, name: str) -> list[str]:
         """Return the comma-separated elements of all headers with this lower-case name, including empty elements."""
-        wanted = name.encode()
-        if wanted not in self.header_names:
+        header_name = name.encode()
+        if header_name not in self.header_names:
             return []
-        joined = b",".join(value for key, value in self.headers if key == wanted)
+        joined = b",".join(value for key, value in self.headers if key == header_name)
         return [element.strip() for element in joined.decode("latin-1").split(",")]
 
     def part(self, name: str) -> bytes:
         """Return a percent-decoded path parameter. Raises: Problem."""
-        return octets(self._parts[name], name)
+        return percent_decode(self._parts[name], name)
 
     @property
     def key(self) -> bytes:
@@ -80,14 +80,14 @@ class Request:
         if self._due_ms is None:
             self._due_ms = now + (self.deadline_ms or DEADLINE_MS)
         if now >= self._due_ms:
-            raise later("refused_for_now", "the request timed out before anything was written: send it again")
+            raise retry_later("refused_for_now", "the request timed out before anything was written: send it again")
         return self._due_ms - now
 
     @property
     def context(self) -> bytes | None:
         """The decoded Zdynamo-Context header, or None if it is absent. Raises: Problem."""
-        word = self.header(CONTEXT)
-        return None if word is None else parse_context(word, "Zdynamo-Context")
+        encoded = self.header(CONTEXT)
+        return None if encoded is None else parse_context(encoded, "Zdynamo-Context")
 
     async def body(self) -> bytes:
         """Read the body. Raises: Problem if it is incomplete or too large."""
@@ -102,11 +102,11 @@ class Request:
         try:
             return msgspec.json.decode(body, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise malformed(f"invalid JSON body: {at_place(error, body)}") from None
+            raise malformed(f"invalid JSON body: {with_position(error, body)}") from None
 
     def close(self) -> None:
-        self.state.release(self._held_bytes)
-        self._held_bytes = 0
+        self.state.release(self._reserved_bytes)
+        self._reserved_bytes = 0
 
     async def _read(self, bytes_max: int) -> bytes:
         """Return the whole body. Raises Problem if it is incomplete, or as soon as it is known to be too large."""
@@ -115,11 +115,11 @@ class Request:
         chunks: list[bytes] = []
         more = True
         while True:
-            if max(declared, self._held_bytes) > bytes_max:
+            if max(declared, self._reserved_bytes) > bytes_max:
                 raise Problem(413, "too_large", f"the body is larger than the limit of {bytes_max} bytes")
             if not more:
-                if length and self._held_bytes != declared:
-                    raise malformed(f"the body has {self._held_bytes} bytes, but Content-Length is {length}")
+                if length and self._reserved_bytes != declared:
+                    raise malformed(f"the body has {self._reserved_bytes} bytes, but Content-Length is {length}")
                 return b"".join(chunks)
             received = await self._receive()
             if received["type"] == "http.disconnect":
@@ -127,12 +127,12 @@ class Request:
             chunks.append(received.get("body", b""))
             more = received.get("more_body", False)
             self.state.hold(len(chunks[-1]))
-            self._held_bytes += len(chunks[-1])
+            self._reserved_bytes += len(chunks[-1])
 
 
-def parse_context(word: str, where: str) -> bytes:
+def parse_context(encoded: str, where: str) -> bytes:
     """Decode a context. If it is invalid, raise a Problem that names the header or field `where`."""
     try:
-        return decode_context(word.strip())
+        return decode_context(encoded.strip())
     except ValueError:
         raise malformed(f"{where} is not a valid context: send the context that a read or write returned") from None

@@ -17,7 +17,7 @@ from zdynamo.http.framework.auth import authenticate
 from zdynamo.http.framework.csrf import check_host, check_origin
 from zdynamo.http.framework.operation import Operation
 from zdynamo.http.framework.parameters import parse_query, pattern_of
-from zdynamo.http.framework.problems import Problem, cut_off, later, malformed, problem_of
+from zdynamo.http.framework.problems import Problem, interrupted, malformed, problem_of, retry_later
 from zdynamo.http.framework.request import Request
 
 READING = ("GET", "HEAD")
@@ -56,12 +56,12 @@ class Resource(BaseRoute):
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         spans = self._state.spans if self._path.startswith(DATA) and scope["method"] in self._operations else None
-        span = spans.begun(scope, self._path) if spans else None
+        span = spans.start(scope, self._path) if spans else None
         if spans is None or span is None:
             await self._serve(scope, receive, send)
             return
         with spans.current(span):
-            spans.answered(span, await self._serve(scope, receive, send))
+            spans.on_response(span, await self._serve(scope, receive, send))
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> int:
         """Respond to the request, and return the status."""
@@ -83,7 +83,7 @@ class Resource(BaseRoute):
         except ZdynamoError as error:
             response = problem_of(error).response()
         except asyncio.CancelledError:  # The server is shutting down.
-            response = cut_off(reading=request.method in READING).response()
+            response = interrupted(reading=request.method in READING).response()
         except Exception:
             self._report()
             response = Problem(500, "unexpected", "internal error: see the traceback in the server log").response()
@@ -136,7 +136,7 @@ def check_write_headers(request: Request, operation: Operation) -> None:
 def check_fresh(waited_ms: int, deadline_ms: int) -> None:
     """Raise Problem if a write's deadline may have passed while this process was stalled."""
     if waited_ms >= deadline_ms:
-        raise later("refused_for_now", "the server was paused, so the request may be stale: send it again")
+        raise retry_later("refused_for_now", "the server was paused, so the request may be stale: send it again")
 
 
 def unknown_path(scope: Scope) -> Problem:

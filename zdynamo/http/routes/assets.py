@@ -47,7 +47,7 @@ def page_files() -> dict[str, File]:
 @operation("GET", "/", {200: Answer("The dashboard.")})
 async def index(request: Request) -> Response:
     """Serve the dashboard."""
-    return _answer(request, "index.html")
+    return _file_response(request, "index.html")
 
 
 @operation("GET", "/docs", {200: Answer("The API reference.")})
@@ -55,16 +55,16 @@ async def docs(request: Request) -> Response:
     """Serve the API explorer."""
     if request.path.endswith(b"/"):  # The page's links are relative, so that it works behind a path prefix.
         return Response(None, 308, {"location": "../docs"})
-    return _answer(request, "docs.html")
+    return _file_response(request, "docs.html")
 
 
 @operation("GET", "/page/{file}", {200: Answer("The file.")})
-async def part(request: Request) -> Response:
+async def static_file(request: Request) -> Response:
     """Serve a static file."""
-    return _answer(request, request.part("file").decode("latin-1"))
+    return _file_response(request, request.part("file").decode("latin-1"))
 
 
-def _answer(request: Request, name: str) -> Response:
+def _file_response(request: Request, name: str) -> Response:
     """Return a static file, or a 304 if its ETag matches. Raises: Problem if it does not exist."""
     file = page_files().get(name)
     if file is None:
@@ -75,4 +75,4 @@ def _answer(request: Request, name: str) -> Response:
     return Response(file.content, 200, headers, file.type)
 
 
-OPERATIONS = (index, docs, part)  # Omitted from the OpenAPI document.
+OPERATIONS = (index, docs, static_file)  # Omitted from the OpenAPI document.

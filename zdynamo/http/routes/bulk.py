@@ -18,7 +18,7 @@ from zdynamo.http.app_state import SMALL_BYTES_MAX
 from zdynamo.http.framework.media import json_of, stored_json
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, R, W
-from zdynamo.http.framework.problems import Problem, absent, malformed, problem_of
+from zdynamo.http.framework.problems import Problem, malformed, not_found, problem_of
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.http.framework.responses import JSON, stream_if_large
 from zdynamo.http.routes.siblings import merge_siblings, sibling_document
@@ -77,12 +77,12 @@ async def bulk(request: Request) -> Response:
         raise malformed(f"the request has {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
     if len({each.key for each in operations}) < len(operations):
         raise malformed("a key is repeated: operations are unordered, so send each key once")
-    asked = [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
+    requests = [_request(each, bucket, request.query, f"operations[{at}]") for at, each in enumerate(operations)]
     # Writes finish before the response starts, so that they do not depend on how fast the client reads.
-    writes: list[ClientRequest] = [each for each in asked if not isinstance(each, Get)]
+    writes: list[ClientRequest] = [each for each in requests if not isinstance(each, Get)]
     outcomes = await request.client.ask_many(writes, request.deadline_ms) if writes else []
     written = dict(zip((each.key for each in operations if each.op != "get"), outcomes, strict=True))
-    reads = _read_in_batches(request, [each for each in asked if isinstance(each, Get)])
+    reads = _read_in_batches(request, [each for each in requests if isinstance(each, Get)])
     return await stream_if_large(_encode_answers(request, [each.key for each in operations], written, reads), JSON)
 
 
@@ -106,16 +106,16 @@ async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> Async
 
     Only batches with a failure use up the timeout: a large read may take long, but an outage is reported in time.
     """
-    state, left_ms = request.state, request.deadline_ms or DEADLINE_MS
+    state, remaining_ms = request.state, request.deadline_ms or DEADLINE_MS
     count = usual_count = max(1, BATCH_BYTES // state.value_bytes_max)
     while gets:
         batch, gets = gets[:count], gets[count:]
-        began_ms, reserved = now_ms(), 0
+        started_ms, reserved = now_ms(), 0
         outcomes: list[Outcome | Problem] = [NO_TURN] * len(batch)
-        if left_ms > 0:
-            outcomes = list(await request.client.ask_many(batch, left_ms))
+        if remaining_ms > 0:
+            outcomes = list(await request.client.ask_many(batch, remaining_ms))
         if not all(isinstance(each, Found | Absent) for each in outcomes):
-            left_ms -= now_ms() - began_ms
+            remaining_ms -= now_ms() - started_ms
         size = sum(len(sibling.value) for each in outcomes if isinstance(each, Found) for sibling in each.siblings)
         count = usual_count * SMALL_VALUES_FACTOR if size <= SMALL_BYTES_MAX else usual_count
         try:
@@ -152,7 +152,7 @@ def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome | Proble
         if isinstance(outcome, Problem):
             raise outcome
         if isinstance(outcome, Absent) or (isinstance(outcome, Done) and not outcome.changed):
-            raise absent(outcome.context)
+            raise not_found(outcome.context)
         if isinstance(outcome, Done):
             return KeyAnswer(key, 204, encode_context(outcome.context))
         found = answer_of(outcome, Found)

@@ -12,7 +12,7 @@ from zdynamo.admin.json_values import encode_context
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of
 from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Header
-from zdynamo.http.framework.problems import condition_failed, later, malformed
+from zdynamo.http.framework.problems import condition_failed, malformed, retry_later
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.protocol.client import Absent, ConditionFailed, Delete, Done, Found, Touch
 
@@ -60,7 +60,7 @@ async def put_value(
         outcome = await request.client.ask(put, request.remaining_ms() if match else request.deadline_ms)
         if not (match and isinstance(outcome, ConditionFailed)):
             return context_of(outcome)
-    raise later("refused_for_now", "the key kept changing while If-Match was evaluated: send the request again")
+    raise retry_later("refused_for_now", "the key kept changing while If-Match was evaluated: send the request again")
 
 
 async def change_value(request: Request, message: Delete | Touch) -> Done:

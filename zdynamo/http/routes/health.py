@@ -6,7 +6,7 @@ fallbacks can replace owners. Counting only owners would take every node out of 
 
 from zdynamo.protocol.client import NodeDescription, Topology
 
-REACHED = ("alive", "suspect")
+REACHABLE_STATES = ("alive", "suspect")
 
 
 def readiness_problems(topology: Topology, description: NodeDescription) -> list[str]:
@@ -20,9 +20,9 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
         problems.append(f"{recovering} partitions are recovering: their records are being copied from other nodes")
     quorum = max(description.statistics.r, description.statistics.w)
     needed = min(quorum, max(1, topology.constants.n), max(1, members))
-    reached = sum(member.state in REACHED for member in topology.members)
-    if reached < needed:
-        problems.append(f"a quorum needs {needed} members: this node reaches {reached}")
+    reachable = sum(member.state in REACHABLE_STATES for member in topology.members)
+    if reachable < needed:
+        problems.append(f"a quorum needs {needed} members: this node reaches {reachable}")
     return problems
 
 
@@ -36,5 +36,5 @@ def clock_problems(description: NodeDescription) -> list[str]:
 
 def short_of_quorum(topology: Topology, needed: int) -> int:
     """Count the partitions with fewer than `needed` reachable owners, capping `needed` at the number of owners."""
-    reached = {member.record.id for member in topology.members if member.state in REACHED}
-    return sum(len(reached.intersection(owners)) < min(needed, len(owners)) for owners in topology.owners)
+    reachable = {member.record.id for member in topology.members if member.state in REACHABLE_STATES}
+    return sum(len(reachable.intersection(owners)) < min(needed, len(owners)) for owners in topology.owners)

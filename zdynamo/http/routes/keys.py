@@ -10,7 +10,7 @@ from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.http.framework.media import stored_body, stored_json
 from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Body, Header, operation
 from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, Query, R, W
-from zdynamo.http.framework.problems import CONTEXT, EXPIRES, absent, malformed
+from zdynamo.http.framework.problems import CONTEXT, EXPIRES, malformed, not_found
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.http.routes.conditions import (
@@ -27,7 +27,7 @@ from zdynamo.http.routes.siblings import MULTIPART, Siblings, choices_response, 
 from zdynamo.protocol.client import Absent, Explained, Found
 
 PATH = "/v1/buckets/{bucket}/keys/{key}"
-TOLD = (CONTEXT_HEADER.name,)  # Response headers.
+CONTEXT_HEADERS = (CONTEXT_HEADER.name,)  # Response headers.
 ACCEPT = Header(
     "Accept",
     "MessagePack is converted if only JSON is accepted. Siblings are `multipart/mixed` if that is preferred to JSON.",
@@ -46,9 +46,11 @@ class Touched(Struct):
     "GET",
     PATH,
     {
-        200: Answer("The value, with its content type.", {"*/*": {}}, (*TOLD, "ETag", EXPIRES)),
-        300: Answer("Siblings. Resolve them with a PUT that has this context.", {JSON: Siblings, MULTIPART: {}}, TOLD),
-        404: Answer("The key has no value. The context includes its tombstone, if any.", {}, TOLD),
+        200: Answer("The value, with its content type.", {"*/*": {}}, (*CONTEXT_HEADERS, "ETag", EXPIRES)),
+        300: Answer(
+            "Siblings. Resolve them with a PUT that has this context.", {JSON: Siblings, MULTIPART: {}}, CONTEXT_HEADERS
+        ),
+        404: Answer("The key has no value. The context includes its tombstone, if any.", {}, CONTEXT_HEADERS),
         **READ_ANSWERS,
     },
     query=(R, PR, TIMEOUT),
@@ -57,10 +59,10 @@ class Touched(Struct):
 async def get(request: Request) -> Response:
     """Return the value of a key."""
     bucket, query = request.bucket, request.query
-    asked = make_get(request.key, bucket, r=query.get("r"), pr=query.get("pr"))
-    outcome = await request.client.ask(asked, request.deadline_ms)
+    message = make_get(request.key, bucket, r=query.get("r"), pr=query.get("pr"))
+    outcome = await request.client.ask(message, request.deadline_ms)
     if isinstance(outcome, Absent):
-        raise absent(outcome.context)
+        raise not_found(outcome.context)
     found = answer_of(outcome, Found)
     value = merge_siblings(request.client, bucket, found.siblings)
     accept = ",".join(request.header_list("accept"))
@@ -72,7 +74,7 @@ async def get(request: Request) -> Response:
 @operation(
     "PUT",
     PATH,
-    {204: Answer("Stored by W replicas.", {}, TOLD), **WRITE_ANSWERS},
+    {204: Answer("Stored by W replicas.", {}, CONTEXT_HEADERS), **WRITE_ANSWERS},
     query=(W, PW, TTL, TIMEOUT, CONVERT),
     headers=WRITE_HEADERS,
     body=Body("The value, of any media type. JSON, UTF-8 text and MessagePack are validated.", {}),
@@ -109,7 +111,7 @@ async def touch(request: Request) -> Response:
 @operation(
     "DELETE",
     PATH,
-    {204: Answer("Deleted.", {}, TOLD), 404: Answer("The key had no value."), **WRITE_ANSWERS},
+    {204: Answer("Deleted.", {}, CONTEXT_HEADERS), 404: Answer("The key had no value."), **WRITE_ANSWERS},
     query=(R, W, TIMEOUT),
     headers=WRITE_HEADERS,
 )
@@ -118,7 +120,7 @@ async def delete(request: Request) -> Response:
     r, w = request.query.get("r"), request.query.get("w")
     done = await change_value(request, make_delete(request.key, request.bucket, context=request.context, r=r, w=w))
     if not done.changed:
-        raise absent(done.context)
+        raise not_found(done.context)
     return Response(None, 204, {CONTEXT: encode_context(done.context)})
 
 
@@ -130,8 +132,8 @@ async def delete(request: Request) -> Response:
 )
 async def explain(request: Request) -> Response:
     """Show a key's partition and the state of each owner's copy."""
-    asked = make_explain(request.key, request.bucket)
-    explained = answer_of(await request.client.ask(asked, request.deadline_ms), Explained)
+    message = make_explain(request.key, request.bucket)
+    explained = answer_of(await request.client.ask(message, request.deadline_ms), Explained)
     topology = request.client.topology_known or await request.client.topology()
     return JsonResponse(explanation(request.key, explained, topology))
 

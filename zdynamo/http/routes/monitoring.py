@@ -15,7 +15,7 @@ from zdynamo.http.routes.metrics import CONTENT_TYPE, exposition
 from zdynamo.http.topology import topology_at
 from zdynamo.protocol.client import DescribeNode, NodeDescription, Topology
 
-ANSWER_MS = 800  # Timeout per node request. Orchestrators wait one second for a probe by default.
+TIMEOUT_MS = 800  # Timeout per node request. Orchestrators wait one second for a probe by default.
 
 
 class Health(Struct):
@@ -38,7 +38,7 @@ async def metrics(request: Request) -> Response:
     if not request.state.node:
         raise Problem(404, "no_node", "a gateway has no metrics: scrape the nodes instead")
     try:
-        text = exposition(*await _described(request))
+        text = exposition(*await _describe_node(request))
     except RequestError as error:
         raise Problem(503, "no_statistics", str(error)) from None
     return Response(text, 200, {"content-type": CONTENT_TYPE})
@@ -49,7 +49,7 @@ async def alive(request: Request) -> Response:
     """Check that the node responds. Restart the node if this check fails."""
     node = request.state.node
     if node:  # A gateway's liveness does not depend on the cluster.
-        outcome = await request.client.ask(DescribeNode(UNSENT, ""), ANSWER_MS, at=node)
+        outcome = await request.client.ask(DescribeNode(UNSENT, ""), TIMEOUT_MS, at=node)
         refused = isinstance(outcome, DeadlinePassed) and outcome.last  # For example, the node has not joined yet.
         if isinstance(outcome, NoNodeReached | DeadlinePassed) and not refused:
             raise Problem(503, "not_alive", "the node does not respond: check its log")
@@ -65,7 +65,7 @@ async def alive(request: Request) -> Response:
 async def ready(request: Request) -> Response:
     """Report whether the node is ready for requests, and if it is not, why."""
     try:
-        topology, description = await _described(request)
+        topology, description = await _describe_node(request)
         problems = readiness_problems(topology, description)
         if request.state.node:  # A gateway routes around a node with a wrong clock.
             problems += clock_problems(description)
@@ -82,10 +82,10 @@ async def ready(request: Request) -> Response:
     return JsonResponse(Health(True))
 
 
-async def _described(request: Request) -> tuple[Topology, NodeDescription]:
+async def _describe_node(request: Request) -> tuple[Topology, NodeDescription]:
     """Fetch the topology and status of the parent node, or of any node in a gateway. Raises: RequestError."""
-    topology, node = await topology_at(request.client, request.state.node, ANSWER_MS)
-    return topology, await request.client.node_status(node, deadline_ms=ANSWER_MS)
+    topology, node = await topology_at(request.client, request.state.node, TIMEOUT_MS)
+    return topology, await request.client.node_status(node, deadline_ms=TIMEOUT_MS)
 
 
 OPERATIONS = (metrics, alive, ready)

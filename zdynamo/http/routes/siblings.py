@@ -11,7 +11,7 @@ from zdynamo.admin.json_values import encode_context
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import encode_value, ends_ms
 from zdynamo.errors import Malformed, MergeFunctionError
-from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, shown_type
+from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, response_type
 from zdynamo.http.framework.problems import CONTEXT, EXPIRES, Problem
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.http.routes.conditions import entity_tag
@@ -19,7 +19,7 @@ from zdynamo.protocol.client import Found, SiblingValue
 
 MULTIPART = "multipart/mixed"
 STORED_TYPE = "zdynamo-stored-type"  # Sent with a value that was converted to JSON.
-INERT = {  # Prevents stored HTML from running with this server's origin.
+SANDBOX_HEADERS = {  # Prevents stored HTML from running with this server's origin.
     "x-content-type-options": "nosniff",
     "content-security-policy": "sandbox; default-src 'none'",
 }
@@ -53,12 +53,12 @@ def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue
 def value_response(value: SiblingValue, found: Found, accept: str) -> Response:
     """Return a 200 with the stored bytes of the value, or with JSON if the client cannot accept those."""
     is_converted = needs_json(value, accept)
-    headers = {**version_headers(found, is_converted=is_converted), "vary": "Accept", **INERT}
+    headers = {**version_headers(found, is_converted=is_converted), "vary": "Accept", **SANDBOX_HEADERS}
     if value.expires_ms:
         headers[EXPIRES] = str(value.expires_ms)
     if is_converted:
         return JsonResponse(json_of(value), 200, {**headers, STORED_TYPE: value.content_type})
-    return Response(value.value, 200, {**headers, "content-type": shown_type(value.content_type)})
+    return Response(value.value, 200, {**headers, "content-type": response_type(value.content_type)})
 
 
 def version_headers(found: Found, *, is_converted: bool = False) -> dict[str, str]:
@@ -69,8 +69,8 @@ def version_headers(found: Found, *, is_converted: bool = False) -> dict[str, st
 
 def choices_response(found: Found, accept: str) -> Response:
     """Return a 300 with all siblings, as JSON or, if the client prefers it, as multipart."""
-    context = {**version_headers(found), "vary": "Accept", **INERT}
-    if likes_multipart(accept):
+    context = {**version_headers(found), "vary": "Accept", **SANDBOX_HEADERS}
+    if prefers_multipart(accept):
         boundary = uuid.uuid4().hex
         kind = f"{MULTIPART}; boundary={boundary}"
         return Response(_multipart(found.siblings, boundary), 300, {**context, "content-type": kind})
@@ -79,21 +79,21 @@ def choices_response(found: Found, accept: str) -> Response:
 
 def sibling_document(sibling: SiblingValue) -> dict[str, Any]:
     """Return a sibling and its metadata as JSON-compatible data."""
-    about = {"content_type": shown_type(sibling.content_type), "written_ms": sibling.written_ms}
+    about = {"content_type": response_type(sibling.content_type), "written_ms": sibling.written_ms}
     about |= {"expires_ms": sibling.expires_ms} if sibling.expires_ms else {}
     return {"value": json_of(sibling), **about}
 
 
-def likes_multipart(accept: str) -> bool:
+def prefers_multipart(accept: str) -> bool:
     """Return True if an Accept header ranks `multipart/mixed` above JSON."""
-    likes = parse_accept(accept)
-    multipart = likes.get(MULTIPART, likes.get("multipart/*", 0.0))
-    return multipart > likes.get(JSON, 0.0) or (multipart > 0 and JSON not in likes)
+    qualities = parse_accept(accept)
+    multipart = qualities.get(MULTIPART, qualities.get("multipart/*", 0.0))
+    return multipart > qualities.get(JSON, 0.0) or (multipart > 0 and JSON not in qualities)
 
 
 def _multipart(siblings: tuple[SiblingValue, ...], boundary: str) -> bytes:
     parts = []
     for sibling in siblings:
-        head = f"--{boundary}\r\nContent-Type: {shown_type(sibling.content_type)}\r\n\r\n"
+        head = f"--{boundary}\r\nContent-Type: {response_type(sibling.content_type)}\r\n\r\n"
         parts += [head.encode(), sibling.value, b"\r\n"]
     return b"".join([*parts, f"--{boundary}--\r\n".encode()])

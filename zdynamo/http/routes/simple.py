@@ -9,7 +9,7 @@ from zdynamo.client.api.validation import make_delete, make_get
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.http.framework.media import json_of, stored_json
 from zdynamo.http.framework.operation import Answer, Body, operation
-from zdynamo.http.framework.problems import absent, malformed
+from zdynamo.http.framework.problems import malformed, not_found
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.http.routes.conditions import (
@@ -114,7 +114,7 @@ async def show(request: Request) -> Response:
     key, node = request.key_text, request.state.served_by
     outcome = await request.client.ask(make_get(key, DEFAULT_BUCKET))
     if isinstance(outcome, Absent):
-        raise absent(outcome.context)
+        raise not_found(outcome.context)
     found = answer_of(outcome, Found)
     siblings, headers = found.siblings, version_headers(found, is_converted=True)
     value = merge_siblings(request.client, DEFAULT_BUCKET, siblings)

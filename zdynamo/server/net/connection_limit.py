@@ -12,7 +12,7 @@ import zmq
 
 from zdynamo.server.log import Log
 from zdynamo.server.threads.channels import Socket, waiting
-from zdynamo.system.processes import MORE_FILES, files_max
+from zdynamo.system.processes import FILE_LIMIT_REMEDY, files_max
 
 KEPT_MAX = 512  # Descriptors withheld from clients, capped at a quarter of all. Peers may use half of them.
 EVENTS_MAX = 256  # Monitor events handled per call.
@@ -54,7 +54,7 @@ class ConnectionLimit:
                     connection.shutdown(SHUT_RDWR)  # ZeroMQ notices, and closes it
             finally:
                 connection.detach()
-        reason = f"of {files_max()} descriptors too few are left: {MORE_FILES}"
+        reason = f"of {files_max()} descriptors too few are left: {FILE_LIMIT_REMEDY}"
         self._log.seldom("warning", "connections.refused", {"port": self._port, "reason": reason})
 
 

@@ -9,7 +9,7 @@ from zdynamo.errors import ConfigError
 from zdynamo.server.threads.channels import Context, Socket
 from zdynamo.system.addresses import bare, joined
 from zdynamo.system.connections import RECONNECTING, set_options
-from zdynamo.system.resolver import ask_system
+from zdynamo.system.resolver import system_lookup
 
 
 def own_ip_address(option: str, host: str) -> str:
@@ -20,7 +20,7 @@ def own_ip_address(option: str, host: str) -> str:
     if host == "*":
         return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
     try:
-        return min(ask_system(bare(host)), key=lambda found: ":" in found)
+        return min(system_lookup(bare(host)), key=lambda found: ":" in found)
     except (OSError, ValueError):
         raise ConfigError(f"{option}: the host {host} is not known: use a name or an address of this machine") from None
 

@@ -134,7 +134,7 @@ class Router:
             self._step(message)
 
     def _read_dns_results(self) -> None:
-        for result in self._resolver.news():
+        for result in self._resolver.poll():
             if result.problem and result.is_new:
                 self._log.change("warning", "name.unknown", {"address": result.address, "reason": result.problem})
         self._apply_dns_changes()

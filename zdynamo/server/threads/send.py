@@ -9,8 +9,8 @@ import msgspec
 import zmq
 
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.security.curve import TURNED_AWAY as FAILED
-from zdynamo.security.curve import KeyChoice, is_for_the_key, set_curve_client
+from zdynamo.security.curve import HANDSHAKE_FAILED as FAILED
+from zdynamo.security.curve import KeyChoice, is_key_rejected, set_curve_client
 from zdynamo.server.clock import now
 from zdynamo.server.net.sockets import STRANGE_MS, border, connect
 from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness, Socket, frames_of, offer
@@ -99,7 +99,7 @@ class Sender:
             timeout_ms = max(0, self._look_at_ms - now().monotonic_ms)
         for ready in self._readiness.wait(timeout_ms):
             if isinstance(ready, int):
-                self._resolver.news()
+                self._resolver.poll()
                 self._connect()
             elif ready is not self._outbox:
                 self._connection_event(ready)
@@ -219,11 +219,11 @@ class Sender:
             event = unpack_from("=H", parts[0])[0]
             connection.is_up = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
             if connection.is_up:
-                choice.fits()
+                choice.on_success()
                 continue
             self._lost.add(peer)
             connection.close_bulk()  # Its queued pieces must not be delivered after a reconnection.
-            if is_for_the_key(event, self._port_keys[choice.place]):
+            if is_key_rejected(event, self._port_keys[choice.place]):
                 self._turned_away(peer, connection.target, connection.endpoint)
                 return
 
@@ -233,12 +233,12 @@ class Sender:
         ZeroMQ does not reconnect automatically if only one side encrypts.
         """
         choice = self._choices[peer]
-        if not choice.misses() and self._replace(peer, target, endpoint):
+        if not choice.on_failure() and self._replace(peer, target, endpoint):
             return
         if peer in self._connections:
             self._disconnect(peer)
         self._look_at_ms = now().monotonic_ms + STRANGE_MS
-        if choice.is_news:
+        if choice.is_first_failed_cycle:
             offer(self._evidence, [TURNED_AWAY, peer, target.address.encode()])
 
     def _send_stranger(self, address: str, frame: bytes) -> None:
