@@ -1,11 +1,17 @@
 """A snapshot of the topology and of the status that each member reports."""
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, NamedTuple
 
+from zdynamo.errors import RequestError
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
 
+if TYPE_CHECKING:
+    from zdynamo.client import Client
+
+CONCURRENCY = 16  # Concurrent requests, so that an unresponsive member does not delay the others.
 DOWN = "down"  # The error recorded for a down member, which is not queried.
 
 
@@ -55,3 +61,22 @@ def keep_descriptions(before: ClusterSnapshot | None, after: ClusterSnapshot) ->
 def matches_name(member: MemberView, name: str) -> bool:
     """Return True if `name` is the member's name, ID or address."""
     return name in (member.record.name, member.record.id, member.record.addresses.client)
+
+
+def take_snapshot(client: "Client", deadline_ms: int, describe_ms: int = 0) -> ClusterSnapshot:
+    """Fetch the topology from one node and the status from each member. Raise RequestError if no node responds.
+
+    `describe_ms` is the timeout of each status request. If zero, `deadline_ms` applies.
+    """
+
+    def describe(member: MemberView) -> NodeDescription | str:
+        if member.state == "down":
+            return DOWN
+        try:
+            return client.node_status(member.record.addresses.client, deadline_ms=describe_ms or deadline_ms)
+        except RequestError as error:
+            return str(error)
+
+    topology = client.topology(deadline_ms=deadline_ms)
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        return snapshot_of(topology, pool.map(describe, by_name(topology)))

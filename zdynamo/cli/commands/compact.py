@@ -8,11 +8,19 @@ import typer
 from msgspec import Struct, structs
 
 from zdynamo.admin.documents import member_document
-from zdynamo.admin.snapshot import by_name, matches_name
-from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.admin.snapshot import by_name
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    find_member,
+)
 from zdynamo.console import FAILED, note, one_line, progress_bar, short_bytes, show_json, show_table
 from zdynamo.errors import Refused, ZdynamoError
-from zdynamo.protocol.client import Compact, CompactionProgress, Topology
+from zdynamo.protocol.client import Compact, CompactionProgress
 from zdynamo.protocol.cluster import MemberRecord, MemberView
 from zdynamo.protocol.request_types import REQUEST_TYPES
 
@@ -49,24 +57,14 @@ def compact(
         topology = client.topology(deadline_ms=timeout_ms)
     if error := REQUEST_TYPES[Compact].level_error(topology.level.active):
         raise Refused(f"zdynamo {error}")
-    results = [(member, _compact(member, topology.cluster, timeout_ms)) for member in _select(target, topology)]
+    members = [find_member(target, topology)] if target else by_name(topology)
+    results = [(member, _compact(member, topology.cluster, timeout_ms)) for member in members]
     if as_json:
         show_json([member_document(member) | structs.asdict(result) for member, result in results])
     else:
         _show(results)
     if any(result.error for _, result in results):
         raise typer.Exit(FAILED)
-
-
-def _select(target: str, topology: Topology) -> list[MemberView]:
-    members = by_name(topology)
-    if not target:
-        return members
-    named = [member for member in members if matches_name(member, target)]
-    if len(named) != 1:
-        problem = "several nodes are called" if named else "there is no node"
-        raise typer.BadParameter(f"{problem} {target!r}: use an ID from zdynamo members", param_hint="NODE")
-    return named
 
 
 def _compact(member: MemberView, cluster: str, timeout_ms: int) -> CompactionResult:

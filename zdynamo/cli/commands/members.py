@@ -2,7 +2,7 @@
 
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -10,8 +10,9 @@ import typer
 
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.ownership import partitions_owned
+from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.safety import removal_violations, surviving_replicas
-from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.cli.commands.safe import summarize_violations
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -24,9 +25,7 @@ from zdynamo.cli.options import (
     connect,
     find_member,
 )
-from zdynamo.cli.rebalance_progress import _watch_rebalance
-from zdynamo.cli.snapshot import take_snapshot
-from zdynamo.console import WrongUsage, note, one_line, show_json, show_line
+from zdynamo.console import WrongUsage, note, one_line, progress_bar, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
@@ -37,6 +36,10 @@ if TYPE_CHECKING:
 Action = Literal["join", "leave", "remove"]
 # Member statuses that confirm each request.
 CONFIRMING_STATUSES = {"join": ("member",), "leave": ("leaving", "removed"), "remove": ("removed",)}
+PROGRESS_POLL_SECONDS = 0.25  # Polling interval.
+NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
+IDLE_SECONDS = 5.0  # The change is considered cancelled after this long without a rebalance.
+STATUS_TIMEOUT_MS = 1_000  # Timeout for each member's status. Slower members are shown as unresponsive.
 RETRY_SECONDS = 1.0  # Retry interval, because a forwarded request can be lost.
 POLL_SECONDS = 0.05  # Polling interval.
 
@@ -245,3 +248,31 @@ def _show(done: str, members: Sequence[MemberView], topology: Topology, *, as_js
         return
     for document in documents:
         show_line(f"{document['name']} {done.format(**document)}")
+
+
+def _watch_rebalance(client: "Client", is_done: Callable[[Topology], bool], label: str, timeout_ms: int) -> Topology:
+    """Show rebalance progress until `is_done` returns True, and return the final topology.
+
+    Raises:
+        RequestError: No node responds.
+        Refused: No rebalance is in progress, because another request superseded the change.
+    """
+    seen_s = time.monotonic()  # When a rebalance was last observed.
+    note_due_s = seen_s + NOTE_SECONDS
+    with progress_bar(label) as update:
+        while not is_done(topology := client.topology(deadline_ms=timeout_ms)):
+            change = current_rebalance(take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS))
+            if change is None and time.monotonic() > seen_s + IDLE_SECONDS:
+                raise Refused(f"{label}: the change was cancelled by another membership request; see zdynamo status")
+            if change is not None:
+                seen_s = time.monotonic()
+                update(
+                    total=change.copies or None,
+                    completed=change.moved,
+                    description=summarize_rebalance(change, with_counts=False),
+                )
+            if time.monotonic() >= note_due_s and not sys.stderr.isatty():
+                note_due_s = time.monotonic() + NOTE_SECONDS
+                note(summarize_rebalance(change) if change else label)
+            time.sleep(PROGRESS_POLL_SECONDS)
+    return topology

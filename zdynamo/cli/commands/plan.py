@@ -7,7 +7,7 @@ from msgspec import to_builtins
 
 from zdynamo.admin.ownership import target_owners
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
-from zdynamo.admin.snapshot import matches_name
+from zdynamo.admin.snapshot import matches_name, take_snapshot
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -17,7 +17,6 @@ from zdynamo.cli.options import (
     connect,
     find_member,
 )
-from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.console import counted, note, short_bytes, short_count, show_json, show_table
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import Topology

@@ -6,6 +6,7 @@ import typer
 from msgspec import to_builtins
 
 from zdynamo.admin.safety import SafetyViolation, find_violations, surviving_replicas
+from zdynamo.admin.snapshot import take_snapshot
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -15,7 +16,6 @@ from zdynamo.cli.options import (
     connect,
     find_member,
 )
-from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.console import FAILED, counted, note, show_json, show_line
 
 LISTED_MAX = 5  # Maximum partitions listed in a message.

@@ -10,9 +10,8 @@ from zdynamo.admin.documents import member_document
 from zdynamo.admin.explanations import names_of
 from zdynamo.admin.rates import FAILED, load_between
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
-from zdynamo.admin.snapshot import ClusterSnapshot, matches_name
+from zdynamo.admin.snapshot import ClusterSnapshot, matches_name, take_snapshot
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
-from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.compat.documents import with_former_status_fields
 from zdynamo.compat.names import without_former_counters
 from zdynamo.console import (

@@ -11,7 +11,7 @@ import typer
 from zdynamo.admin.documents import agreement, cluster_document
 from zdynamo.admin.rates import Load, loads_between, total_load
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
-from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     JsonOption,
@@ -20,7 +20,6 @@ from zdynamo.cli.options import (
     connect,
     duration_parser,
 )
-from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.compat.documents import with_former_top_fields
 from zdynamo.console import format_table, one_line, short_count, short_latency, show_json
 from zdynamo.errors import RequestError

@@ -5,10 +5,9 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from zdynamo.admin.snapshot import ClusterSnapshot
+from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.admin.upgrades import find_obstacles, members_below_newest, upgrade_document
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
-from zdynamo.cli.snapshot import take_snapshot
 from zdynamo.console import progress_bar, show_json, show_line, show_table
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade

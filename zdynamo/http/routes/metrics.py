@@ -16,9 +16,9 @@ from prometheus_client.core import Metric as Family
 from zdynamo.admin.explanations import names_of
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.rates import FAILED
+from zdynamo.admin.readiness import short_of_quorum
 from zdynamo.compat.metrics import with_former_metrics
 from zdynamo.compat.names import without_former_counters
-from zdynamo.http.routes.health import short_of_quorum
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.statistics import Digests, Histogram, Statistics
 

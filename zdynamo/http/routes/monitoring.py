@@ -3,6 +3,7 @@
 from msgspec import Struct
 from starlette.responses import Response
 
+from zdynamo.admin.readiness import clock_problems, readiness_problems
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached
 from zdynamo.errors import NotAllowed, RequestError
@@ -10,7 +11,6 @@ from zdynamo.http.framework.operation import Answer, operation
 from zdynamo.http.framework.problems import Problem
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
-from zdynamo.http.routes.health import clock_problems, readiness_problems
 from zdynamo.http.routes.metrics import CONTENT_TYPE, exposition
 from zdynamo.http.topology import topology_at
 from zdynamo.protocol.client import DescribeNode, NodeDescription, Topology

@@ -13,9 +13,9 @@ from hypothesis import Phase
 from hypothesis import strategies as st
 from hypothesis.errors import Flaky, NoSuchExample
 
-from zdynamo.cli.merge_values import Values, anything, candidate_strategies, from_annotations, from_samples
 from zdynamo.client.values import decode_value, encode_value
 from zdynamo.console import one_line
+from zdynamo.devtools.merge_strategies import Values, anything, candidate_strategies, from_annotations, from_samples
 from zdynamo.errors import Malformed, MergeFunctionError
 from zdynamo.merge.marking import MergeFunction
 

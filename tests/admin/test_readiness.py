@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, layout_changing, layout_owned_by, request_id, responses, view
 
-from zdynamo.http.routes.health import clock_problems, readiness_problems
+from zdynamo.admin.readiness import clock_problems, readiness_problems
 from zdynamo.protocol.client import DescribeCluster, DescribeNode, NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberState
 from zdynamo.protocol.internal import View
