@@ -32,9 +32,9 @@ class Export:
     def __init__(self, settings: TracingSettings, *, instance: str, on_error: Callable[[str], None]) -> None:
         """Start the exporter.
 
-        `instance` names this process. `on_error` receives rate-limited export errors, on any thread. Every span is exported,
-        because callers sample before opening a span. The `OTEL_*` environment variables configure the resource,
-        batching and collector unless `settings` overrides them.
+        `instance` names this process. `on_error` receives rate-limited export errors, on any thread. Every span is
+        exported, because callers sample before opening a span. The `OTEL_*` environment variables configure the
+        resource, batching and collector unless `settings` overrides them.
         """
         own = {"service.name": "zdynamo", "service.instance.id": instance, "service.version": __version__}
         self._listener = _Listener(on_error)

@@ -88,10 +88,8 @@ def gateway(
 
     def worker(listening: socket.socket) -> list[str]:
         descriptor, tracing = listening.fileno(), settings.tracing
-        return command(
-            "zdynamo.http",
-            GatewaySettings(descriptor, tuple(seed), served_by, "", names, certificate, tracing, settings.log),
-        )
+        options = GatewaySettings(descriptor, tuple(seed), served_by, "", names, certificate, tracing, settings.log)
+        return command("zdynamo.http", options)
 
     with listen("--host", host, "--port", port) as listening:
         log = Log(served_by)
