@@ -256,7 +256,7 @@ def test_a_list_from_an_owner_that_is_not_settled_does_not_count() -> None:
     assert responses(done) == page(key)
 
 
-def test_with_too_few_settled_owners_there_is_no_list() -> None:
+def test_a_listing_fails_with_too_few_settled_owners() -> None:
     node = LoneNode(view(took_over=True))
 
     begun = node.submit(list_keys())

@@ -27,7 +27,7 @@ def stored(effects: list[object]) -> StoreReplica:
     return sent(effects, StoreReplica)[0][1]  # type: ignore[arg-type, return-value]
 
 
-def test_a_put_goes_to_all_owners_and_is_answered_at_the_second_copy() -> None:
+def test_a_put_goes_to_all_owners_and_completes_with_two_replicas() -> None:
     node = LoneNode()
 
     begun = node.submit(put(1))
@@ -100,7 +100,7 @@ def test_a_node_that_is_down_is_not_sent_to() -> None:
     assert [to for to, _ in sent(begun, StoreReplica)] == ["c"]
 
 
-def test_a_retried_put_mints_nothing_and_waits_for_w_again() -> None:
+def test_a_retried_put_creates_no_new_version_and_waits_for_w_again() -> None:
     node = LoneNode()
     first = node.submit(put(1))
 
@@ -217,7 +217,7 @@ def test_a_delete_covers_what_r_replicas_hold() -> None:
     assert isinstance(responses(node.submit(get(3, r=1)))[0], Absent)
 
 
-def test_a_delete_of_what_is_absent_writes_nothing() -> None:
+def test_deleting_an_absent_key_writes_nothing() -> None:
     node = LoneNode()
 
     begun = node.submit(delete(2, r=1))

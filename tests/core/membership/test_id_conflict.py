@@ -46,7 +46,7 @@ def test_an_unconfirmed_conflict_stops_no_process() -> None:
     assert a.me.version == 7
 
 
-def test_records_of_several_earlier_processes_are_no_conflict() -> None:
+def test_records_of_several_earlier_processes_are_not_a_conflict() -> None:
     """After a restore, peers may know of many earlier processes."""
     a = LoneMembership()
 

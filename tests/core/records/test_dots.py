@@ -26,7 +26,7 @@ def reserved(store: Store) -> int:
     return int.from_bytes(store.get(COUNTER_KEY) or b"", "big")
 
 
-def test_nothing_is_minted_before_the_first_block_is_on_disk() -> None:
+def test_no_dot_is_issued_before_the_first_block_is_on_disk() -> None:
     dots = Dots(SimulatedStore(), actor=1)
 
     with pytest.raises(AssertionError, match="before a commit"):

@@ -292,7 +292,7 @@ def test_reads_omit_tombstones_and_expired_values() -> None:
     assert [one.dot for one in SIBLINGS.visible(record, 500)] == [(1, 1, 1)]
 
 
-def test_one_request_that_two_coordinators_minted_is_shown_once() -> None:
+def test_a_request_written_by_two_coordinators_is_shown_once() -> None:
     record = merge(
         write(EMPTY, NOTHING_SEEN, sibling((1, 1, 1), request=b"one")),
         write(EMPTY, NOTHING_SEEN, sibling((2, 1, 1), request=b"one")),

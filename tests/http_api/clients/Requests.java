@@ -1,4 +1,4 @@
-// Sends the requests described in test_http_clients.py with Java's default client, which offers an upgrade to HTTP/2.
+// Sends the requests described in test_clients.py with Java's default client, which offers an upgrade to HTTP/2.
 
 import java.io.ByteArrayInputStream;
 import java.net.URI;

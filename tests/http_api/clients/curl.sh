@@ -1,4 +1,4 @@
-# Sends the requests described in test_http_clients.py with curl, offering an upgrade to HTTP/2.
+# Sends the requests described in test_clients.py with curl, offering an upgrade to HTTP/2.
 set -e
 
 send() {

@@ -1,4 +1,4 @@
-// Sends the requests described in test_http_clients.py with Node's fetch.
+// Sends the requests described in test_clients.py with Node's fetch.
 
 import { createReadStream, readFileSync } from "node:fs";
 

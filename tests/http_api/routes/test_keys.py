@@ -1,4 +1,4 @@
-"""The full routes of one key: bodies, contexts, siblings, conditions, quorums, and what is wrong with a request."""
+"""The single-key routes: bodies, contexts, siblings, conditions, quorums and invalid requests."""
 
 from email import message_from_bytes
 
@@ -14,7 +14,7 @@ KEYS = "/v1/buckets/full/keys"
 
 
 def siblings_at(http: Http, path: str, *bodies: bytes, kind: str = "text/plain") -> None:
-    """Writes that have all seen the same."""
+    """Create siblings by writing each value with the same context."""
     seen = http.put(path, b"0", content_type="text/plain").context
     for body in bodies:
         assert http.put(path, body, content_type=kind, zdynamo_context=seen).status == 204
@@ -32,7 +32,7 @@ def siblings_at(http: Http, path: str, *bodies: bytes, kind: str = "text/plain")
         ("image/svg+xml", "image/svg+xml"),
     ],
 )
-def test_a_body_comes_back_as_it_was_with_its_type(http: Http, given: str, shown: str) -> None:
+def test_a_body_and_its_content_type_round_trip(http: Http, given: str, shown: str) -> None:
     http.put(f"{KEYS}/typed", b"12", **({"content_type": given} if given else {}))
 
     found = http.get(f"{KEYS}/typed")
@@ -49,7 +49,7 @@ def test_python_clients_see_text_data_and_bytes(http: Http, cluster: InProcessCl
         assert [client.get(key, bucket="full").value for key in ("t", "m", "b")] == ["hällo", [1, 2, 3], b"\xff\x00"]
 
 
-def test_a_value_says_when_it_expires_and_can_be_touched(http: Http) -> None:
+def test_a_value_reports_its_expiry_and_can_be_touched(http: Http) -> None:
     http.put(f"{KEYS}/brief?ttl_ms=60000", b"1")
     before = int(http.get(f"{KEYS}/brief").headers["zdynamo-expires-ms"])
 
@@ -68,7 +68,7 @@ def test_a_key_may_be_any_bytes(http: Http, cluster: InProcessCluster) -> None:
         assert client.get(b"\xff\x00/x", bucket="full").value == b"1"
 
 
-def test_a_stored_page_does_not_run_as_one_of_ours(http: Http) -> None:
+def test_stored_html_cannot_run_in_the_origin_of_the_node(http: Http) -> None:
     http.put(f"{KEYS}/page", b"<script>1</script>", content_type="text/html")
 
     found = http.get(f"{KEYS}/page")
@@ -77,7 +77,7 @@ def test_a_stored_page_does_not_run_as_one_of_ours(http: Http) -> None:
     assert found.headers["x-content-type-options"] == "nosniff"
 
 
-def test_a_put_with_a_context_replaces_what_it_has_seen_and_nothing_else(http: Http) -> None:
+def test_a_put_supersedes_exactly_its_context(http: Http) -> None:
     seen = http.put(f"{KEYS}/seen", b"one").context
 
     http.put(f"{KEYS}/seen", b"two", zdynamo_context=seen)
@@ -87,7 +87,7 @@ def test_a_put_with_a_context_replaces_what_it_has_seen_and_nothing_else(http: H
     assert http.get(f"{KEYS}/seen").status == 300
 
 
-def test_siblings_come_as_json_with_a_context_that_settles_them(http: Http) -> None:
+def test_siblings_are_returned_as_json_with_a_context_that_resolves_them(http: Http) -> None:
     siblings_at(http, f"{KEYS}/cart", b"milk", b"bread")
 
     found = http.get(f"{KEYS}/cart")
@@ -126,11 +126,11 @@ def test_siblings_come_as_multipart_if_the_reader_prefers_it(http: Http) -> None
         ("multipart/mixed;q=nonsense, ,;;", False),
     ],
 )
-def test_what_a_reader_prefers_is_read_from_accept(accept: str, multipart: bool) -> None:
+def test_the_preferred_type_is_parsed_from_accept(accept: str, multipart: bool) -> None:
     assert prefers_multipart(accept) is multipart
 
 
-def test_a_stored_type_that_is_none_is_not_passed_on(http: Http, cluster: InProcessCluster) -> None:
+def test_an_invalid_stored_content_type_is_not_sent(http: Http, cluster: InProcessCluster) -> None:
     stored = make_put("odd", ("text/x\r\nset-cookie: a=b", b"1"), "full")
     http.run(http.client.ask(stored))
 
@@ -138,7 +138,7 @@ def test_a_stored_type_that_is_none_is_not_passed_on(http: Http, cluster: InProc
 
 
 @pytest.mark.parametrize("levels", [NESTED_MAX, NESTED_MAX + 1, 500, 5_000])
-def test_what_is_nested_is_refused_when_it_is_put_or_can_be_read_by_every_route(
+def test_a_nested_value_is_either_rejected_or_readable_by_every_route(
     http: Http, cluster: InProcessCluster, levels: int
 ) -> None:
     json, packed = b"[" * levels + b"]" * levels, b"\x91" * (levels - 1) + b"\x90"
@@ -159,14 +159,14 @@ def test_what_is_nested_is_refused_when_it_is_put_or_can_be_read_by_every_route(
             assert client.get(key)
 
 
-def test_what_another_client_has_nested_too_deeply_for_json_is_an_error_of_its_own(http: Http) -> None:
+def test_a_stored_value_too_deep_for_json_has_a_distinct_error(http: Http) -> None:
     http.run(http.client.ask(make_put("deep", (MSGPACK, b"\x91" * 600 + b"\x90"), "default")))
 
     assert http.get("/kvstore/deep").status_and_code == (500, "stored_malformed")
     assert http.get("/v1/buckets/default/keys/deep").status == 200
 
 
-def test_the_function_of_a_bucket_makes_one_value_of_siblings(http: Http) -> None:
+def test_the_merge_function_of_a_bucket_resolves_siblings(http: Http) -> None:
     siblings_at(http, "/v1/buckets/sets/keys/s", b'["a"]', b'["b"]', kind="application/json")
 
     found = http.get("/v1/buckets/sets/keys/s")
@@ -175,7 +175,7 @@ def test_the_function_of_a_bucket_makes_one_value_of_siblings(http: Http) -> Non
     assert sorted(found.json) == ["a", "b"]
 
 
-def test_siblings_are_shown_where_the_function_of_a_bucket_cannot_be_used(http: Http) -> None:
+def test_siblings_are_returned_if_the_merge_function_is_unusable(http: Http) -> None:
     siblings_at(http, "/v1/buckets/broken/keys/s", b"a", b"b")
 
     assert http.get("/v1/buckets/broken/keys/s").status == 300
@@ -193,11 +193,11 @@ def test_an_absent_key_has_the_context_of_its_tombstone(http: Http) -> None:
     assert http.get(f"{KEYS}/dead").body == b"2"
 
 
-def test_a_delete_of_nothing_is_404(http: Http) -> None:
+def test_deleting_an_absent_key_is_404(http: Http) -> None:
     assert http.ask("DELETE", f"{KEYS}/never").status_and_code == (404, "absent")
 
 
-def test_a_delete_with_a_context_leaves_what_that_has_not_seen(http: Http) -> None:
+def test_a_delete_with_a_context_keeps_unseen_values(http: Http) -> None:
     seen = http.put(f"{KEYS}/later", b"1").context
     http.put(f"{KEYS}/later", b"2", zdynamo_context=seen)
 
@@ -206,7 +206,7 @@ def test_a_delete_with_a_context_leaves_what_that_has_not_seen(http: Http) -> No
     assert http.get(f"{KEYS}/later").body == b"2"
 
 
-def test_if_none_match_writes_only_where_nothing_is(http: Http) -> None:
+def test_if_none_match_writes_only_an_absent_key(http: Http) -> None:
     first = http.put(f"{KEYS}/job", b"mine", if_none_match="*")
     second = http.put(f"{KEYS}/job", b"yours", if_none_match="*")
     third = http.put(f"{KEYS}/job", b"ours", if_match=f'"{second.context}"')
@@ -216,7 +216,7 @@ def test_if_none_match_writes_only_where_nothing_is(http: Http) -> None:
     assert http.get(f"{KEYS}/job").body == b"ours"
 
 
-def test_a_time_to_live_ends_a_value(http: Http) -> None:
+def test_a_value_expires_after_its_ttl(http: Http) -> None:
     http.put(f"{KEYS}/short?ttl_ms=1", b"1")
 
     assert http.get(f"{KEYS}/short").status in (200, 404)
@@ -229,7 +229,7 @@ def test_quorums_and_deadlines_are_taken_from_the_query(http: Http) -> None:
     assert http.ask("DELETE", f"{KEYS}/q?r=1&w=3").status == 204
 
 
-def test_no_quorum_is_the_default_as_what_refuses_too_many_says(http: Http) -> None:
+def test_a_quorum_of_0_selects_the_default_as_the_error_message_states(http: Http) -> None:
     refused = http.get(f"{KEYS}/q?r=9")
 
     assert refused.error["message"] == "r is 9: use 1 to 3, the replication factor, or 0 for the default"
@@ -256,7 +256,7 @@ def test_no_quorum_is_the_default_as_what_refuses_too_many_says(http: Http) -> N
         "&",
     ],
 )
-def test_a_query_that_is_wrong_is_400(http: Http, query: str) -> None:
+def test_an_invalid_query_is_400(http: Http, query: str) -> None:
     assert http.get(f"{KEYS}/any?{query}").status == 400
 
 
@@ -278,12 +278,12 @@ def test_a_query_that_is_wrong_is_400(http: Http, query: str) -> None:
         ({}, b"x" * (VALUE_BYTES_MAX + 1), 413),
     ],
 )
-def test_a_put_that_is_wrong_stores_nothing(http: Http, headers: dict[str, str], body: bytes, status: int) -> None:
+def test_an_invalid_put_stores_nothing(http: Http, headers: dict[str, str], body: bytes, status: int) -> None:
     assert http.put(f"{KEYS}/wrong", body, **headers).status == status
     assert http.get(f"{KEYS}/wrong").status == 404
 
 
-def test_a_body_in_pieces_is_put_together_and_a_large_one_is_refused_before_its_end(http: Http) -> None:
+def test_a_chunked_body_is_assembled_and_an_oversized_one_is_rejected_early(http: Http) -> None:
     pieces = [b"x" * 60_000, b"y" * 40_000]
 
     assert http.ask("PUT", f"{KEYS}/pieces", [*pieces]).status == 204
@@ -291,7 +291,7 @@ def test_a_body_in_pieces_is_put_together_and_a_large_one_is_refused_before_its_
     assert http.get(f"{KEYS}/pieces").body == b"".join(pieces)
 
 
-def test_a_bucket_that_is_none_is_400(http: Http) -> None:
+def test_an_invalid_bucket_is_400(http: Http) -> None:
     for bucket in ("", "%ff", "b" * 256):
         assert http.get(f"/v1/buckets/{bucket}/keys/k").status == 400
 
@@ -312,7 +312,7 @@ def test_with_too_few_nodes_a_get_is_503_with_needed_and_got_and_a_put_too() -> 
         assert (answer.error["needed"], answer.error["got"]) == (2, 1)
 
 
-def test_with_no_node_at_all_it_is_503_or_504_and_says_so() -> None:
+def test_without_any_node_the_response_is_503_or_504() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()
         with http_app(cluster, "a") as http:
@@ -323,7 +323,7 @@ def test_with_no_node_at_all_it_is_503_or_504_and_says_so() -> None:
 
 
 def wait_for(http: Http, path: str, status: int) -> HttpResponse:
-    """Polls: the moment comes by itself."""
+    """Poll until the condition is true."""
     for _ in range(1_000):
         answer = http.get(path)
         if answer.status == status:

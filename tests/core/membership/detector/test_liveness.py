@@ -407,7 +407,7 @@ def test_a_restarted_member_is_alive_with_its_first_pong() -> None:
     assert watched.state == "alive"
 
 
-def test_a_new_version_of_the_record_by_the_same_process_is_no_restart() -> None:
+def test_a_new_record_version_from_the_same_process_is_not_a_restart() -> None:
     watched = alive()
     watched.liveness.on_heartbeat(5, 0, watched.ms)
 
