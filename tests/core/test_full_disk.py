@@ -9,7 +9,7 @@ from zdynamo.core.coordinator.mutations import NEARLY_FULL
 from zdynamo.core.coordinator.put import FULL
 from zdynamo.core.events import Reply, Send, Tick
 from zdynamo.core.store import DiskSpace
-from zdynamo.core.transfer.fetch import AGAIN_MS
+from zdynamo.core.transfer.fetch import RETRY_MS
 from zdynamo.protocol.background import (
     BeginRound,
     CompareKeys,
@@ -212,7 +212,7 @@ def test_no_partition_is_fetched_while_the_disk_is_full() -> None:
     node.store.room = "none"
     effects = node.receive(peer, page_of(asked, (key, VALUE)))
     for _ in range(10):
-        node.monotonic_ms += AGAIN_MS
+        node.monotonic_ms += RETRY_MS
         effects += node.step(Tick())
 
     assert sent(effects, FetchPartition) == []
@@ -241,7 +241,7 @@ def test_a_transfer_without_space_skips_no_record_and_other_partitions_continue(
     node.store.room = "enough"
     pages = []
     for _ in range(3 * PARTITIONS):
-        node.monotonic_ms += AGAIN_MS
+        node.monotonic_ms += RETRY_MS
         effects = node.step(Tick())
         while asked := sent(effects, FetchPartition):
             ((to, fetch),) = asked

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from zdynamo.core.throttle import DEBT_MS_MAX, FLOOR, INTERVAL_MS, QUIET_MS, REST_MS_MAX, Throttle
+from zdynamo.core.throttle import DEBT_MS_MAX, INTERVAL_MS, INTERVAL_MS_MAX, PAUSE_MS_MAX, RATE_RANGE, Throttle
 
 MIB = 2**20
 MOST = 32 * MIB
@@ -127,7 +127,7 @@ def test_the_rate_starts_at_the_floor_without_a_latency_baseline() -> None:
 
     loop.run(6_000)
 
-    assert loop.throttle._usual_ms == pytest.approx(10, abs=1)
+    assert loop.throttle._baseline_ms == pytest.approx(10, abs=1)
     assert loop.rate(2_000) > MOST / 16
 
 
@@ -149,7 +149,7 @@ def test_the_rate_never_falls_below_the_floor() -> None:
 
     loop.run(20_000)
 
-    assert loop.moved >= 0.9 * MOST / FLOOR * 20
+    assert loop.moved >= 0.9 * MOST / RATE_RANGE * 20
 
 
 def test_the_rate_recovers_soon_after_clients_leave() -> None:
@@ -157,7 +157,7 @@ def test_the_rate_recovers_soon_after_clients_leave() -> None:
     loop.run(3_000)
 
     loop.clients = 0
-    loop.run(2 * QUIET_MS)
+    loop.run(2 * INTERVAL_MS_MAX)
 
     assert loop.throttle.bytes_per_s == MOST
 
@@ -199,7 +199,7 @@ def test_the_delay_is_bounded() -> None:
 
     throttle.spend(MIB)
 
-    assert throttle.pause_ms(0) == REST_MS_MAX
+    assert throttle.pause_ms(0) == PAUSE_MS_MAX
 
 
 def test_a_very_high_latency_counts_as_slow() -> None:
@@ -209,4 +209,4 @@ def test_a_very_high_latency_counts_as_slow() -> None:
         throttle.spend(1)
         throttle.answered(10**9, now_ms)
 
-    assert throttle.bytes_per_s == MOST / FLOOR
+    assert throttle.bytes_per_s == MOST / RATE_RANGE

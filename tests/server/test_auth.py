@@ -57,7 +57,7 @@ def shown(text: str) -> bytes:
 
 def judged(authorizer: Authorizer, request: ClientRequest, text: str = "") -> Refused | None:
     built = type(request)(**{**_fields(request), "token": shown(text) if text else b""})
-    allowed, refused = authorizer.judge([built], NOW_S)
+    allowed, refused = authorizer.authorize([built], NOW_S)
     assert len(allowed) + len(refused) == 1
     return refused[0] if refused else None
 
@@ -121,7 +121,7 @@ def test_a_previously_accepted_token_is_rejected_after_it_expires() -> None:
     authorizer, text = Authorizer((KEY,), ()), token(reads=("*",), until_s=NOW_S + 1)
     request = replace(REQUESTS[Get], token=shown(text))
 
-    judged_at = [len(authorizer.judge([request], now_s)[0]) for now_s in (NOW_S, NOW_S, NOW_S + 1)]
+    judged_at = [len(authorizer.authorize([request], now_s)[0]) for now_s in (NOW_S, NOW_S, NOW_S + 1)]
 
     assert judged_at == [1, 1, 0]
 
@@ -143,6 +143,6 @@ def test_the_token_cache_is_cleared_when_full() -> None:
 def test_a_token_with_an_expiry_is_retried_until_the_node_knows_the_time(until_s: int) -> None:
     expiring, permanent = (replace(REQUESTS[DescribeNode], token=shown(token(until_s=each))) for each in (until_s, 0))
 
-    served, (refusal,) = Authorizer((KEY,), ()).judge([expiring, permanent], NOW_S, is_time_known=False)
+    served, (refusal,) = Authorizer((KEY,), ()).authorize([expiring, permanent], NOW_S, is_time_known=False)
 
     assert (served, refusal.retry, refusal.denied) == ([permanent], True, "")

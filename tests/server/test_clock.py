@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from zdynamo.server.clock import SHIFT, now, shifted_by, true_now
+from zdynamo.server.clock import SHIFT, now, shifted_by, system_now
 
 
 def test_the_offset_file_shifts_the_wall_clock_but_not_the_monotonic_clock(
@@ -11,7 +11,7 @@ def test_the_offset_file_shifts_the_wall_clock_but_not_the_monotonic_clock(
     file = tmp_path / "shift"
     file.write_bytes(SHIFT.pack(0))
     wrong = shifted_by(file)
-    right_before = true_now()
+    right_before = system_now()
     with file.open("r+b") as opened:
         opened.write(SHIFT.pack(-3_600_000))
 
@@ -22,4 +22,4 @@ def test_the_offset_file_shifts_the_wall_clock_but_not_the_monotonic_clock(
 
 
 def test_the_clock_is_shifted_only_if_the_environment_variable_is_set() -> None:
-    assert now is true_now
+    assert now is system_now

@@ -22,7 +22,7 @@ from zdynamo.protocol.client import Done, Found, OutcomeUnknown, Overloaded, Ref
 from zdynamo.protocol.cluster import Addresses, Constants
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
-from zdynamo.server.net.sockets import border
+from zdynamo.server.net.sockets import external_socket
 from zdynamo.server.server import Server
 from zdynamo.server.threads.channels import Channels, offer
 from zdynamo.server.threads.router import STOP, NodeFailed, Router
@@ -227,7 +227,7 @@ def test_the_router_stops_even_if_its_views_are_not_consumed() -> None:
     with leak_checked_context() as context:
         channels = Channels(context, "a")
         news_sink, views_source, mail_source = channels.sink("news"), channels.source("views"), channels.source("mail")
-        pub, sub = border(context, zmq.PUB), border(context, zmq.SUB)
+        pub, sub = external_socket(context, zmq.PUB), external_socket(context, zmq.SUB)
         founder = Profile(
             name="a", addresses=Addresses("a:1", "a:2", "a:3", ""), zone="", weight=1, seeds=(), found=True,
             constants=Constants(16, 3, 1, 1),

@@ -22,7 +22,7 @@ from zdynamo.protocol.peer import (
     StoreReplica,
 )
 from zdynamo.protocol.traces import is_sampled, packed
-from zdynamo.server.tracing import LOOK_MS, OPEN_MAX, RequestKey, Tracer
+from zdynamo.server.tracing import EXPIRY_INTERVAL_MS, OPEN_MAX, RequestKey, Tracer
 
 CLIENT = b"client"
 KEY = storage_key(b"default", b"key", 16)
@@ -39,8 +39,8 @@ class TracerHarness:
             self.recorder.provider,
             node="a",
             sample_ratio=sample_ratio,
-            chance=lambda: drawn,
-            asked_by=self.serves.get,
+            random=lambda: drawn,
+            request_of=self.serves.get,
         )
 
     def frame(self, *messages: object, traces: tuple[tuple[int, bytes], ...]) -> Frame:
@@ -60,11 +60,11 @@ def traced() -> Iterator[TracerHarness]:
 
 def test_messages_of_a_traced_request_carry_its_span_context(traced: TracerHarness) -> None:
     request = get(b"key", trace=context())
-    traced.tracer.asked(CLIENT, [request], 0)
+    traced.tracer.on_requests(CLIENT, [request], 0)
     traced.serves[5] = (CLIENT, request.request)
 
-    traces = traced.tracer.leaving([Send("b", FETCH), Reply(CLIENT, Done(request.request, b""))])
-    frame = traced.tracer.marked(traced.frame(Ping(5), FETCH, ReplicaStored(5), traces=()), traces)
+    traces = traced.tracer.on_effects([Send("b", FETCH), Reply(CLIENT, Done(request.request, b""))])
+    frame = traced.tracer.attach(traced.frame(Ping(5), FETCH, ReplicaStored(5), traces=()), traces)
 
     span = traced.recorder.spans[0]
     assert span.parent and (span.parent.trace_id, span.parent.span_id) == (0xABC, 0xDEF)
@@ -78,26 +78,26 @@ def test_a_sampled_request_is_marked_so_that_it_is_not_batched() -> None:
     drawn: list[ClientRequest] = [request]
     others: list[ClientRequest] = [request]
 
-    below.tracer.asked(CLIENT, drawn, 0)
-    above.tracer.asked(CLIENT, others, 0)
+    below.tracer.on_requests(CLIENT, drawn, 0)
+    above.tracer.on_requests(CLIENT, others, 0)
     below.tracer.close()
 
     assert is_sampled(drawn[0].trace) and others == [request]  # type: ignore[union-attr]
 
 
 def test_messages_of_untraced_requests_carry_no_context(traced: TracerHarness) -> None:
-    traced.tracer.asked(CLIENT, [get(b"key", trace=context())], 0)
+    traced.tracer.on_requests(CLIENT, [get(b"key", trace=context())], 0)
     traced.serves[5] = (CLIENT, b"another request!")
     frame = traced.frame(FETCH, traces=())
 
-    assert traced.tracer.marked(frame, traced.tracer.leaving([Send("b", FETCH)])) is frame
+    assert traced.tracer.attach(frame, traced.tracer.on_effects([Send("b", FETCH)])) is frame
 
 
 def test_a_span_records_the_request_and_its_outcome(traced: TracerHarness) -> None:
     removed = delete(b"key", trace=context(), attempt=2, r=1, w=3)
 
-    traced.tracer.asked(CLIENT, [removed], 0)
-    traced.tracer.leaving([Reply(CLIENT, QuorumNotMet(removed.request, 3, 1))])
+    traced.tracer.on_requests(CLIENT, [removed], 0)
+    traced.tracer.on_effects([Reply(CLIENT, QuorumNotMet(removed.request, 3, 1))])
 
     span = traced.recorder.named("zdynamo.delete")[0]
     assert {name.removeprefix("zdynamo."): value for name, value in (span.attributes or {}).items()} == {
@@ -109,19 +109,19 @@ def test_a_span_records_the_request_and_its_outcome(traced: TracerHarness) -> No
 
 def test_another_request_with_the_same_id_only_ends_the_span(traced: TracerHarness) -> None:
     request = get(b"key", trace=context())
-    traced.tracer.asked(CLIENT, [request], 0)
+    traced.tracer.on_requests(CLIENT, [request], 0)
 
-    traced.tracer.leaving([Reply(CLIENT, RepairProgress(request.request, 1, True, 0, 0, 0, 0, 0, ()))])
+    traced.tracer.on_effects([Reply(CLIENT, RepairProgress(request.request, 1, True, 0, 0, 0, 0, 0, ()))])
 
     assert len(traced.recorder.spans) == 1
 
 
 def test_the_same_request_from_two_clients_has_two_spans(traced: TracerHarness) -> None:
     request = put(b"key", trace=context())
-    traced.tracer.asked(b"one", [request], 0)
-    traced.tracer.asked(b"other", [request], 0)
+    traced.tracer.on_requests(b"one", [request], 0)
+    traced.tracer.on_requests(b"other", [request], 0)
 
-    traced.tracer.leaving([Reply(b"one", Done(request.request, b""))])
+    traced.tracer.on_effects([Reply(b"one", Done(request.request, b""))])
 
     assert traced.outcomes == [("zdynamo.put", "done")]
 
@@ -139,22 +139,22 @@ def test_the_same_request_from_two_clients_has_two_spans(traced: TracerHarness) 
 def test_a_replica_span_ends_with_the_response(
     traced: TracerHarness, asked: object, answer: ReplicaStored, ended: tuple[str, str]
 ) -> None:
-    traced.tracer.heard(traced.frame(asked, traces=((5, context()),)), 0)
+    traced.tracer.on_frame(traced.frame(asked, traces=((5, context()),)), 0)
 
-    traced.tracer.leaving([Send("c", answer), Send("b", Ping(5))])
+    traced.tracer.on_effects([Send("c", answer), Send("b", Ping(5))])
     assert traced.outcomes == []
-    traced.tracer.leaving([Send("b", answer)])
+    traced.tracer.on_effects([Send("b", answer)])
 
     assert traced.outcomes == [ended]
 
 
 def test_a_forwarded_request_is_a_child_of_the_forwarding_span(traced: TracerHarness) -> None:
     forwarded = get(b"key", trace=context(span_id=1))
-    traced.tracer.heard(traced.frame(Forward(5, 1_000, 1, forwarded), traces=((5, context(span_id=2)),)), 0)
+    traced.tracer.on_frame(traced.frame(Forward(5, 1_000, 1, forwarded), traces=((5, context(span_id=2)),)), 0)
     traced.serves[9] = (("b", 5), forwarded.request)
 
-    traces = traced.tracer.leaving([Send("c", FetchReplica(9, 1_000, (), KEY))])
-    traced.tracer.leaving([Send("b", Forwarded(5, Done(forwarded.request, b"")))])
+    traces = traced.tracer.on_effects([Send("c", FetchReplica(9, 1_000, (), KEY))])
+    traced.tracer.on_effects([Send("b", Forwarded(5, Done(forwarded.request, b"")))])
 
     span = traced.recorder.spans[0]
     assert span.parent and span.parent.span_id == 2
@@ -167,7 +167,7 @@ def test_a_forwarded_request_is_a_child_of_the_forwarding_span(traced: TracerHar
     ids=["empty", "zeros", "long", "not sampled", "of another"],
 )
 def test_unusable_contexts_open_no_span(traced: TracerHarness, traces: tuple[tuple[int, bytes], ...]) -> None:
-    traced.tracer.heard(traced.frame(FETCH, traces=traces), 0)
+    traced.tracer.on_frame(traced.frame(FETCH, traces=traces), 0)
     traced.tracer.close()
 
     assert traced.outcomes == []
@@ -177,7 +177,7 @@ def test_a_fraction_of_untraced_requests_is_sampled() -> None:
     below, above = TracerHarness(sample_ratio=0.5, drawn=0.49), TracerHarness(sample_ratio=0.5, drawn=0.5)
 
     for traced in (below, above):
-        traced.tracer.asked(CLIENT, [get(b"key"), get(b"key", trace=context(sampled=False))], 0)
+        traced.tracer.on_requests(CLIENT, [get(b"key"), get(b"key", trace=context(sampled=False))], 0)
         traced.tracer.close()
 
     assert [span.parent for span in below.recorder.spans] == [None]
@@ -185,20 +185,20 @@ def test_a_fraction_of_untraced_requests_is_sampled() -> None:
 
 
 def test_the_span_of_an_unanswered_request_ends_at_its_deadline(traced: TracerHarness) -> None:
-    traced.tracer.asked(CLIENT, [get(b"key", trace=context(), deadline_ms=1_500)], 0)
-    traced.tracer.heard(traced.frame(FETCH, traces=((5, context()),)), 0)
+    traced.tracer.on_requests(CLIENT, [get(b"key", trace=context(), deadline_ms=1_500)], 0)
+    traced.tracer.on_frame(traced.frame(FETCH, traces=((5, context()),)), 0)
 
-    traced.tracer.look(LOOK_MS)
+    traced.tracer.expire(EXPIRY_INTERVAL_MS)
     assert traced.outcomes == [("zdynamo.replica.fetch", "unanswered")]
-    traced.tracer.look(2 * LOOK_MS)
+    traced.tracer.expire(2 * EXPIRY_INTERVAL_MS)
 
     assert ("zdynamo.get", "unanswered") in traced.outcomes
 
 
 def test_span_lifetime_is_bounded_regardless_of_the_deadline(traced: TracerHarness) -> None:
-    traced.tracer.asked(CLIENT, [get(b"key", trace=context(), deadline_ms=2**62)], 0)
+    traced.tracer.on_requests(CLIENT, [get(b"key", trace=context(), deadline_ms=2**62)], 0)
 
-    traced.tracer.look(60_000)
+    traced.tracer.expire(60_000)
 
     assert traced.outcomes == [("zdynamo.get", "unanswered")]
 
@@ -206,8 +206,8 @@ def test_span_lifetime_is_bounded_regardless_of_the_deadline(traced: TracerHarne
 def test_open_spans_are_bounded(traced: TracerHarness) -> None:
     requests: list[Get] = [get(b"key", trace=context()) for _ in range(OPEN_MAX + 10)]
 
-    traced.tracer.asked(CLIENT, requests, 0)
-    traced.tracer.heard(traced.frame(FETCH, traces=((5, context()),)), 0)
+    traced.tracer.on_requests(CLIENT, requests, 0)
+    traced.tracer.on_frame(traced.frame(FETCH, traces=((5, context()),)), 0)
     traced.tracer.close()
 
     assert len(traced.recorder.spans) == OPEN_MAX
@@ -216,8 +216,8 @@ def test_open_spans_are_bounded(traced: TracerHarness) -> None:
 def test_a_repeated_request_replaces_the_first_span(traced: TracerHarness) -> None:
     request = get(b"key", trace=context())
 
-    traced.tracer.asked(CLIENT, [request, request], 0)
-    traced.tracer.leaving([Reply(CLIENT, Done(request.request, b""))])
+    traced.tracer.on_requests(CLIENT, [request, request], 0)
+    traced.tracer.on_effects([Reply(CLIENT, Done(request.request, b""))])
 
     assert sorted(traced.outcomes) == [("zdynamo.get", "done"), ("zdynamo.get", "unanswered")]
 
@@ -230,6 +230,6 @@ def test_the_opentelemetry_environment_variable_disables_tracing(
     request = get(b"key", trace=context())
     traced.serves[5] = (CLIENT, request.request)
 
-    traced.tracer.asked(CLIENT, [request], 0)
+    traced.tracer.on_requests(CLIENT, [request], 0)
 
-    assert not traced.tracer.leaving([Send("b", FETCH)])
+    assert not traced.tracer.on_effects([Send("b", FETCH)])

@@ -47,7 +47,7 @@ def files_in(directory):
 
 
 def open_node(name):
-    return Server(load(Path(f"{name}.toml"), {}, {}), log_of=Logging)
+    return Server(load(Path(f"{name}.toml"), {}, {}), create_log=Logging)
 
 
 @contextmanager

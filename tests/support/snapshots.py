@@ -33,14 +33,14 @@ def description(
     """
     served = RequestStatistics()
     for took_us in puts_us:
-        served.taken([Put(bytes(16), "", 1, "b", b"k", b"", "")], 0)
-        served.answered([Done(bytes(16), b"")], took_us)
+        served.on_requests([Put(bytes(16), "", 1, "b", b"k", b"", "")], 0)
+        served.on_responses([Done(bytes(16), b"")], took_us)
     for took_us in gets_us:
-        served.taken([Get(bytes(16), "", 1, "b", b"k")], 0)
-        served.answered([Found(bytes(16), b"", ())], took_us)
+        served.on_requests([Get(bytes(16), "", 1, "b", b"k")], 0)
+        served.on_responses([Found(bytes(16), b"", ())], took_us)
     for _ in range(missed):
-        served.taken([Put(bytes(16), "", 1, "b", b"k", b"", "")], 0)
-        served.answered([QuorumNotMet(bytes(16), 2, 1)], 0)
+        served.on_requests([Put(bytes(16), "", 1, "b", b"k", b"", "")], 0)
+        served.on_responses([QuorumNotMet(bytes(16), 2, 1)], 0)
     statistics = Statistics(
         2, 2, BOUNDS_US, served.requests(), replace(NOTHING, sum_us=busy_us), StoreSizes(7, 4096, free_bytes),
         Digests(1, 2, 3), (), (),

@@ -140,12 +140,12 @@ def _request_served() -> Callable[[], object]:
     served, number = RequestStatistics(), count()
     requests = [Put(_request(at), "", 5000, "default", b"key", b"", "x") for at in range(2 * A_ROUND)]
     answers = [Done(put.request, b"") for put in requests]
-    served.taken(requests[:A_ROUND], 0)
+    served.on_requests(requests[:A_ROUND], 0)
 
     def serve() -> None:
         at = next(number)
-        served.taken((requests[(at + A_ROUND) % len(requests)],), at)
-        served.answered((answers[at % len(answers)],), at + 3_000)
+        served.on_requests((requests[(at + A_ROUND) % len(requests)],), at)
+        served.on_responses((answers[at % len(answers)],), at + 3_000)
 
     return serve
 

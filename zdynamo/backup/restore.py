@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zdynamo.backup.manifest import Manifest, check_node
 from zdynamo.compat.directory_v1 import ROLLBACK
-from zdynamo.core.admin.checkpoints import begin_anew, rejoin
+from zdynamo.core.admin.checkpoints import prepare_new_cluster, prepare_rejoin
 from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.server.data_directory import DRAFT, MEMBERSHIP, DataDirectory
 from zdynamo.storage.rocksdb import RocksStore
@@ -47,9 +47,9 @@ def _build_directory(draft: Path, backup: Path, manifest: Manifest, node: Member
     folder.close()
     store = RocksStore(draft / "store", durability="always", disk_free_min=0)
     if cluster == manifest.cluster.id:
-        rejoin(store)
+        prepare_rejoin(store)
     else:
-        begin_anew(store, cluster)
+        prepare_new_cluster(store, cluster)
     store.commit()
     store.close()
     sync_tree(draft)

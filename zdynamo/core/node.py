@@ -4,7 +4,7 @@
 """
 
 from collections import defaultdict
-from typing import Any
+from typing import Any, get_args
 
 from msgspec.structs import replace
 
@@ -56,10 +56,11 @@ from zdynamo.core.store import Store
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
-from zdynamo.core.transfer.cleanup import Leftovers
+from zdynamo.core.transfer.cleanup import PartitionCleanup
 from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
-from zdynamo.protocol import background, layouts, peer
+from zdynamo.protocol import layouts, peer
+from zdynamo.protocol.background import PartitionPage, PassMessage, RecordsSwapped, SwapRecords
 from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, ListKeys, Refused
 from zdynamo.protocol.cluster import Bucket, NodeId
 from zdynamo.protocol.internal import MembershipMessage
@@ -67,11 +68,11 @@ from zdynamo.protocol.peer import Frame, PeerMessage
 from zdynamo.protocol.request_types import REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
 STOPPING = "this node is stopping: ask another"
-ANSWERS = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed)
+RESPONSES = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed)
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
-ANSWERS_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)
-GROUPED = (peer.StoreReplicas, peer.FetchReplicas)
-NEED_ROOM = (*background.IN_PASSES, background.PartitionPage, background.SwapRecords, background.RecordsSwapped)
+RESPONSES_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)
+BATCHES = (peer.StoreReplicas, peer.FetchReplicas)
+NEED_DISK_SPACE = get_args(PassMessage | PartitionPage | SwapRecords | RecordsSwapped)
 
 
 class Node:
@@ -107,7 +108,7 @@ class Node:
         self._clock = HybridClock(limits.clock_skew_ms)
         self._clock.look(now)
         self.clock_monitor = ClockMonitor(self._clock)
-        self._session = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
+        self._startup = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
         self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
@@ -117,7 +118,7 @@ class Node:
         for component in self._components:
             assert self._handlers.keys().isdisjoint(component.handlers()), f"{component} handles a message twice"
             self._handlers |= component.handlers()
-        self._handlers_without_room = self._handlers | dict.fromkeys(NEED_ROOM, lambda *_: [])  # Senders retry.
+        self._handlers_when_full = self._handlers | dict.fromkeys(NEED_DISK_SPACE, lambda *_: [])  # Senders retry.
 
     def _build_components(self, buckets: Buckets, random: Randomness, now: Now) -> list[Component]:
         """Create the components, and list them in the order in which they receive views."""
@@ -125,17 +126,17 @@ class Node:
         requests_timer, handoff_timer, reaping_timer = (self.timers.add() for _ in range(3))
         self._requests_timer = requests_timer  # The only timer that still fires during shutdown.
         replica = self.replica = Replica(
-            self.store, dots=dots, clock=self._clock, buckets=buckets, limits=self.limits, loss=self._session.doubt,
+            self.store, dots=dots, clock=self._clock, buckets=buckets, limits=self.limits, loss=self._startup.doubt,
             handoff_timer=handoff_timer, reaping_timer=reaping_timer,
         )  # fmt: skip
         pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
         context = NodeContext(
-            replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._handshakes.has_greeted
+            replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._handshakes.is_complete
         )
-        transfers = PartitionTransfers(context, self._session)
+        transfers = PartitionTransfers(context, self._startup)
         eligibility = HintEligibility(context, transfers.heard_round)
         self._build_request_path(context, dots, transfers.heard_round)
-        handoff, leftovers = Handoff(context, self._peer_timeouts, handoff_timer), Leftovers(context)
+        handoff, cleanup = Handoff(context, self._peer_timeouts, handoff_timer), PartitionCleanup(context)
         self._reaper = Reaper(context, reaping_timer, self._requests.heal, transfers.heard_round, random)
         components = [
             self._handshakes,
@@ -146,11 +147,11 @@ class Node:
             AntiEntropy(context, transfers.heard_round, random.getrandbits(48)),
             self._reaper,
             handoff,
-            leftovers,
+            cleanup,
             Upgrades(self._handshakes),
-            LayoutProgress(context, transfers, leftovers),
+            LayoutProgress(context, transfers, cleanup),
             Compaction(context),
-            Explanations(context, self._reaper.waits),
+            Explanations(context, self._reaper.pending_reason),
             MemberChanges(),
         ]
         status = Status(context, components, handoff.describe, now)
@@ -159,7 +160,7 @@ class Node:
 
     def _build_request_path(self, context: NodeContext, dots: Dots, heard_round: HeardRound) -> None:
         replica, pending, buckets, counters = context.replica, context.pending, context.buckets, context.counters
-        deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._hear)
+        deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._dispatch)
         self._incoming = ReplicaHandlers(replica, counters, deferred, heard_round=heard_round)
         self.unanswered_bytes = pending.bytes_to  # By peer.
         self.asked_by = pending.asked_by  # Lets the driver trace requests.
@@ -173,10 +174,10 @@ class Node:
         return {
             FromPeer: self._from_peer,
             FromClients: self._from_clients,
-            FromRouter: self._mailed,
-            ViewChanged: self._view_changed,
-            PeerUnreachable: self._peer_unreachable,
-            Tick: self._tick,
+            FromRouter: self._from_router,
+            ViewChanged: self._on_view,
+            PeerUnreachable: self._on_unreachable,
+            Tick: self._on_tick,
         }
 
     def _own_handlers(self) -> Handlers:
@@ -189,11 +190,11 @@ class Node:
             peer.FetchReplica: self._incoming.fetch,
             peer.ReplicaFetched: self._requests.fetched,
             peer.ReplicaRefused: self._requests.refused,
-            peer.Forward: self._forward,
-            peer.Hello: self._hello,
+            peer.Forward: self._on_forward,
+            peer.Hello: self._on_hello,
             ListKeys: self._listings.begin,
             peer.ListReplica: self._listings.list_replica,
-            **dict.fromkeys(ANSWERS, self._pending.on_response),
+            **dict.fromkeys(RESPONSES, self._pending.on_response),
             **dict.fromkeys(TO_ROUTER, self._to_router),
         }
 
@@ -209,9 +210,9 @@ class Node:
                 return self.clock_monitor.evaluate(self.placement, now) + self._steps[type(event)](event, now)
         return self._steps[type(event)](event, now)
 
-    def leaving(self) -> None:
+    def mark_clean_stop(self) -> None:
         """Stage the clean-stop mark, which must be part of the last commit."""
-        self._session.leave()
+        self._startup.leave()
 
     @property
     def idle(self) -> bool:
@@ -220,8 +221,8 @@ class Node:
 
     def in_progress(self) -> dict[str, int]:
         """Return the current usage of each bounded resource. All values are zero on a quiescent node."""
-        held = max((hints.count for hints in self.replica.hints.held.values()), default=0)
-        return self._requests.in_progress() | self._reaper.in_progress() | {"hints for one target": held}
+        hints_max = max((hints.count for hints in self.replica.hints.held.values()), default=0)
+        return self._requests.in_progress() | self._reaper.in_progress() | {"hints for one target": hints_max}
 
     def frame(self, to: NodeId, messages: tuple[PeerMessage, ...]) -> Frame:
         """Wrap one turn's messages to a peer in a frame. `to` is empty for a non-member."""
@@ -229,7 +230,7 @@ class Node:
         view = self.placement.view
         return Frame(view.cluster, view.me.id, view.me.generation, to, self._handshakes.generation_of(to), messages)
 
-    def _view_changed(self, event: ViewChanged, now: Now) -> list[Effect]:
+    def _on_view(self, event: ViewChanged, now: Now) -> list[Effect]:
         before, view = self.placement, event.view
         placement = self.placement = Placement(view, before)
         effects: list[Effect] = []
@@ -237,42 +238,45 @@ class Node:
             effects += component.on_view(placement, before, now) or ()
         if before is not None and before.layout != placement.layout:
             effects += self._requests.owners_changed(placement, now) + self._listings.owners_changed(placement, now)
-            for sender, message, _ in self._fence.adopted(now):
-                effects += self._hear(sender, message, placement, now)
+            for sender, message, _ in self._fence.release(now):
+                effects += self._dispatch(sender, message, placement, now)
         for member in placement.restarted_since(before) if before else ():
             effects += self._requests.restarted(member, placement, now)
         for member in sorted(placement.down - (before.down if before else frozenset())):
             effects += self._requests.missing(member, placement, now, gone=True)
         return effects
 
-    def _mailed(self, event: FromRouter, now: Now) -> list[Effect]:
+    def _from_router(self, event: FromRouter, now: Now) -> list[Effect]:
         placement = self.placement
         if placement is None or event.to not in placement.members:
             return []
         if event.to == placement.me:  # The router queries its own node in the same way as a peer.
-            answers = self._handlers[type(event.message)](event.to, event.message, placement, now)
+            responses = self._handlers[type(event.message)](event.to, event.message, placement, now)
             return [
-                ToRouter(placement.view.cluster, event.to, told.message)
-                for told in answers
-                if isinstance(told, Send) and isinstance(told.message, ANSWERS_TO_ROUTER)
+                ToRouter(placement.view.cluster, event.to, report.message)
+                for report in responses
+                if isinstance(report, Send) and isinstance(report.message, RESPONSES_TO_ROUTER)
             ]
         message = event.message
         send = Send(event.to, replace(message, sent_at_ms=now.monotonic_ms) if type(message) is peer.Ping else message)
-        if self._handshakes.has_greeted(event.to) and placement.members[event.to].state == "alive":
+        if self._handshakes.is_complete(event.to) and placement.members[event.to].state == "alive":
             return [send]
-        return [self._handshakes.greet(event.to, placement, now.monotonic_ms), send]  # The peer may have restarted.
+        return [
+            self._handshakes.send_hello(event.to, placement, now.monotonic_ms),
+            send,
+        ]  # The peer may have restarted.
 
-    def _peer_unreachable(self, event: PeerUnreachable, now: Now) -> list[Effect]:
+    def _on_unreachable(self, event: PeerUnreachable, now: Now) -> list[Effect]:
         self.counters["peers.full" if event.full else "peers.unreachable"] += 1
         if self.placement is None:
             return []
-        told: list[Effect] = []
+        report: list[Effect] = []
         if not event.full:
             self._peer_timeouts.lost.add(event.peer)
-            told = path_lost(self.placement, event.peer, "lost")
-        return told + self._requests.missing(event.peer, self.placement, now, gone=not event.full)
+            report = path_lost(self.placement, event.peer, "lost")
+        return report + self._requests.missing(event.peer, self.placement, now, gone=not event.full)
 
-    def _tick(self, event: Tick, now: Now) -> list[Effect]:
+    def _on_tick(self, event: Tick, now: Now) -> list[Effect]:
         effects: list[Effect] = []
         placement = self.placement
         for timer in self.timers.due(now.monotonic_ms):
@@ -286,58 +290,58 @@ class Node:
         if placement is None:
             return effects
         if messages:
-            self._peer_timeouts.heard(frame.sender, messages)
+            self._peer_timeouts.on_frame(frame.sender, messages)
         for message in messages:
             if event.waited_ms and type(message) is peer.Forward:
                 message = replace(message, deadline_ms=message.deadline_ms - event.waited_ms)  # noqa: PLW2901
-            effects += self._hear(frame.sender, message, placement, now)
+            effects += self._dispatch(frame.sender, message, placement, now)
         return effects
 
-    def _hear(self, sender: NodeId, message: PeerMessage, placement: Placement, now: Now) -> list[Effect]:
+    def _dispatch(self, sender: NodeId, message: PeerMessage, placement: Placement, now: Now) -> list[Effect]:
         """Pass a peer's message to its handler, unless layout fencing stops the message."""
         kind = type(message)
-        if isinstance(message, GROUPED) and message.layout != placement.layout:  # Fence each key separately.
-            places = range(len(message.group))
-            effects: list[Effect] = [Send(sender, peer.ReplicasAgreed(message.request, tuple(places)))]
-            for place in places:
-                effects += self._hear(sender, message.alone(place), placement, now)
+        if isinstance(message, BATCHES) and message.layout != placement.layout:  # Fence each key separately.
+            indexes = range(len(message.group))
+            effects: list[Effect] = [Send(sender, peer.ReplicasAgreed(message.request, tuple(indexes)))]
+            for index in indexes:
+                effects += self._dispatch(sender, message.alone(index), placement, now)
             return effects
         if kind in FENCED and message.layout != placement.layout:  # type: ignore[union-attr]
-            stopped = self._fence.stops(sender, message, placement, now)  # type: ignore[arg-type]
+            stopped = self._fence.intercept(sender, message, placement, now)  # type: ignore[arg-type]
             if stopped is not None:
                 return stopped
-        handlers = self._handlers if self.store.room != "none" else self._handlers_without_room
+        handlers = self._handlers if self.store.room != "none" else self._handlers_when_full
         return handlers[kind](sender, message, placement, now)
 
-    def _hello(self, sender: NodeId, message: peer.Hello, placement: Placement, now: Now) -> list[Effect]:
-        news = ToRouter(placement.view.cluster, sender, message)
+    def _on_hello(self, sender: NodeId, message: peer.Hello, placement: Placement, now: Now) -> list[Effect]:
+        to_router = ToRouter(placement.view.cluster, sender, message)
         if message.member.generation > self._handshakes.generation_of(sender):
             self._requests.ended(sender, placement)
-        return [news, *self._handshakes.hello(sender, message, placement, now.monotonic_ms)]
+        return [to_router, *self._handshakes.on_hello(sender, message, placement, now.monotonic_ms)]
 
     def _to_router(self, sender: NodeId, message: MembershipMessage, placement: Placement, now: Now) -> list[Effect]:
         return [ToRouter(placement.view.cluster, sender, message)]
 
-    def _forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:
-        origin, request, left_ms = (sender, message.request), message.message, message.deadline_ms
+    def _on_forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:
+        origin, request, remaining_ms = (sender, message.request), message.message, message.deadline_ms
         if self.stopping:
             return [answer(origin, Refused(request.request, STOPPING, retry=True))]
         if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):
             return [answer(origin, self._clock_refusal(request))]
-        return self._requests.admit(origin, request, placement, now, deadline_ms=left_ms, hops=message.hops)
+        return self._requests.admit(origin, request, placement, now, deadline_ms=remaining_ms, hops=message.hops)
 
     def _clock_refusal(self, request: ClientRequest) -> Refused:
         self.counters["requests.clock_refused"] += 1
         return Refused(request.request, self.clock_monitor.refusal, retry=True)
 
     def _from_clients(self, event: FromClients, now: Now) -> list[Effect]:
-        placement, asked = self.placement, [(client, one) for client, several in event.requests for one in several]
+        placement, requests = self.placement, [(client, each) for client, batch in event.requests for each in batch]
         if placement is None or self.stopping:
             reason = NOT_JOINED if placement is None else STOPPING
-            return [Reply(client, Refused(request.request, reason, retry=True)) for client, request in asked]
+            return [Reply(client, Refused(request.request, reason, retry=True)) for client, request in requests]
         effects: list[Effect] = []
-        self._requests.gather(len(asked), event.waited_ms)
-        for client, request in asked:
+        self._requests.gather(len(requests), event.waited_ms)
+        for client, request in requests:
             effects += self._from_client(client, request, event.waited_ms, placement, now)
         return effects + self._requests.send_gathered(placement, now)
 

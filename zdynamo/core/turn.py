@@ -22,7 +22,7 @@ from zdynamo.core.events import (
     ViewChanged,
 )
 from zdynamo.core.node import Node
-from zdynamo.core.peers.handshake import comes_later
+from zdynamo.core.peers.handshake import is_data_frame
 from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
@@ -72,7 +72,7 @@ class Turn:
         for lost in arrived.unreachable:
             effects += step(lost, now)
         if len(arrived.frames) > 1:
-            arrived.frames.sort(key=comes_later)
+            arrived.frames.sort(key=is_data_frame)
         for frame in arrived.frames:
             effects += step(FromPeer(frame, arrived.waited_ms), now)
         if arrived.requests:

@@ -87,9 +87,6 @@ class Reaped(Struct, array_like=True, tag=20, frozen=True):
     kept: tuple[int, ...]  # Indexes in `items` of the records that were not removed.
 
 
-IN_PASSES = (ReapAsk, ReapHeld, BeginRound, RoundBegun, Reap, Reaped)
-
-
 class CompareHashes(Struct, array_like=True, tag=30, frozen=True):
     """Request the Merkle roots of all shared partitions, or one partition's leaves, unless they match `digest`."""
 
@@ -177,3 +174,9 @@ class RoundsResponse(Struct, array_like=True, tag=37, frozen=True):
     """The sender's reaping rounds, indexed by partition."""
 
     rounds: tuple[int, ...]  # -1 if the sender does not own the partition or may have lost its round.
+
+
+TransferMessage = FetchPartition | PartitionPage | CompareRecords | RecordsCompared
+PassMessage = ReapAsk | ReapHeld | BeginRound | RoundBegun | Reap | Reaped
+AntiEntropyMessage = CompareHashes | Hashes | CompareKeys | LeafKeys | SwapRecords | RecordsSwapped
+BackgroundMessage = TransferMessage | PassMessage | AntiEntropyMessage | RoundsRequest | RoundsResponse

@@ -89,3 +89,4 @@ class MemberStatusChange(Struct, array_like=True, tag=46, frozen=True):
 
 TO_ROUTER = (LayoutPrepare, LayoutPromise, LayoutAccept, LayoutAccepted, LayoutStatusResponse, MemberStatusChange)
 PaxosMessage = LayoutPrepare | LayoutPromise | LayoutAccept | LayoutAccepted
+LayoutMessage = PaxosMessage | LayoutStatusRequest | LayoutStatusResponse | MemberStatusChange

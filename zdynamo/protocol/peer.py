@@ -4,26 +4,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from zdynamo.protocol.background import (
-    BeginRound,
-    CompareHashes,
-    CompareKeys,
-    CompareRecords,
-    FetchPartition,
-    Hashes,
-    LeafKeys,
-    PartitionPage,
-    Reap,
-    ReapAsk,
-    Reaped,
-    ReapHeld,
-    RecordsCompared,
-    RecordsSwapped,
-    RoundBegun,
-    RoundsRequest,
-    RoundsResponse,
-    SwapRecords,
-)
+from zdynamo.protocol.background import BackgroundMessage
 from zdynamo.protocol.client import (
     Absent,
     ConditionFailed,
@@ -37,15 +18,7 @@ from zdynamo.protocol.client import (
     ReplicaState,
 )
 from zdynamo.protocol.cluster import Constants, Dot, Layout, MemberRecord, NodeId
-from zdynamo.protocol.layouts import (
-    LayoutAccept,
-    LayoutAccepted,
-    LayoutPrepare,
-    LayoutPromise,
-    LayoutStatusRequest,
-    LayoutStatusResponse,
-    MemberStatusChange,
-)
+from zdynamo.protocol.layouts import LayoutMessage
 from zdynamo.protocol.levels import FeatureLevel
 
 
@@ -324,14 +297,6 @@ PeerMessage = (
     | FetchReplica
     | ReplicaFetched
     | ReplicaRefused
-    | FetchPartition
-    | PartitionPage
-    | ReapAsk
-    | ReapHeld
-    | BeginRound
-    | RoundBegun
-    | Reap
-    | Reaped
     | StoreReplicas
     | FetchReplicas
     | ReplicasAgreed
@@ -343,23 +308,8 @@ PeerMessage = (
     | ReplayHint
     | IndirectPing
     | IndirectPong
-    | CompareHashes
-    | Hashes
-    | CompareKeys
-    | LeafKeys
-    | SwapRecords
-    | RecordsSwapped
-    | RoundsRequest
-    | RoundsResponse
-    | CompareRecords
-    | RecordsCompared
-    | LayoutPrepare
-    | LayoutPromise
-    | LayoutAccept
-    | LayoutAccepted
-    | LayoutStatusRequest
-    | LayoutStatusResponse
-    | MemberStatusChange
+    | LayoutMessage
+    | BackgroundMessage
 )
 
 

@@ -10,7 +10,7 @@ from zdynamo.security.keys import Keyring
 from zdynamo.security.tokens import ALL, Grant, grant_of
 
 ALLOWED_MAX = 4_096  # Cached authorizations. The cache is cleared when it is full.
-FOR_EVER = 2**63
+NO_EXPIRY = 2**63
 
 
 class Authorizer:
@@ -19,11 +19,11 @@ class Authorizer:
     def __init__(self, keys: Keyring, revoked: Collection[str]) -> None:
         """Accept tokens signed with any of `keys`, unless the token's name is in `revoked`."""
         self._keys = [key for key in keys if key]
-        self._open = None in keys  # If True, a request without a token has all permissions.
+        self._allows_anonymous = None in keys  # If True, a request without a token has all permissions.
         self._revoked = frozenset(revoked)
         self._allowed: dict[tuple[bytes, type, str], int] = {}  # Expiry time by token, request type and bucket.
 
-    def judge(
+    def authorize(
         self, requests: Iterable[ClientRequest], now_s: int, *, is_time_known: bool = True
     ) -> tuple[list[ClientRequest], list[Refused]]:
         """Return the authorized requests, and refusals for the others.
@@ -34,8 +34,8 @@ class Authorizer:
         refused: list[Refused] = []
         known_s = now_s if is_time_known else None
         for request in requests:
-            asked = request.token, type(request), getattr(request, "bucket", "")
-            if self._allowed.get(asked, 0) > now_s or (refusal := self._refusal(request, known_s)) is None:
+            cache_key = request.token, type(request), getattr(request, "bucket", "")
+            if self._allowed.get(cache_key, 0) > now_s or (refusal := self._refusal(request, known_s)) is None:
                 allowed.append(request)
             else:
                 refused.append(refusal)
@@ -43,7 +43,7 @@ class Authorizer:
 
     def _refusal(self, request: ClientRequest, now_s: int | None) -> Refused | None:
         token = request.token
-        if self._open and not token:
+        if self._allows_anonymous and not token:
             return None
         grant = next(filter(None, (grant_of(key, token) for key in self._keys)), None)
         if grant is None:
@@ -55,25 +55,25 @@ class Authorizer:
             return Refused(request.request, MEASURING, retry=True)
         if now_s is not None and 0 < grant.until_s <= now_s:
             return Refused(request.request, f"the token {grant.name} has expired", denied="token")
-        if against := _against(grant, request):
-            return Refused(request.request, f"the token {grant.name} {against}", denied="rights")
+        if reason := _denial_reason(grant, request):
+            return Refused(request.request, f"the token {grant.name} {reason}", denied="rights")
         if len(self._allowed) >= ALLOWED_MAX:
             self._allowed.clear()
         bucket = getattr(request, "bucket", "")
         if len(bucket) <= BUCKET_BYTES_MAX:  # The core refuses a longer name, so it is not worth caching.
-            self._allowed[token, type(request), bucket] = grant.until_s or FOR_EVER
+            self._allowed[token, type(request), bucket] = grant.until_s or NO_EXPIRY
         return None
 
 
-def _against(grant: Grant, request: ClientRequest) -> str:
+def _denial_reason(grant: Grant, request: ClientRequest) -> str:
     """Return the reason why the grant forbids the request, or an empty string if it permits the request."""
-    needs = REQUEST_TYPES[type(request)].permission
-    if needs == "any":
+    permission = REQUEST_TYPES[type(request)].permission
+    if permission == "any":
         return ""
-    if needs == "read all":
+    if permission == "read all":
         return "" if grant.may_read(ALL) else "may not make backups: that takes the right to read all buckets"
-    if needs == "write all":
+    if permission == "write all":
         return "" if grant.may_write(ALL) else "may not change the cluster: that takes the right to write all buckets"
     bucket: str = getattr(request, "bucket", "")[:BUCKET_BYTES_MAX]
-    may = grant.may_write(bucket) if needs == "write" else grant.may_read(bucket)
-    return "" if may else f"may not {needs} {'to ' * (needs == 'write')}the bucket {bucket}"
+    is_allowed = grant.may_write(bucket) if permission == "write" else grant.may_read(bucket)
+    return "" if is_allowed else f"may not {permission} {'to ' * (permission == 'write')}the bucket {bucket}"

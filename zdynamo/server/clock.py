@@ -18,7 +18,7 @@ TEST_CLOCK = "TEST_ZDYNAMO_CLOCK"
 SHIFT = Struct("<q")  # The format of the offset file.
 
 
-def true_now() -> Now:
+def system_now() -> Now:
     return Now(monotonic.now_ms(), time.time_ns() // 1_000_000)
 
 
@@ -28,10 +28,10 @@ def shifted_by(file: Path) -> Callable[[], Now]:
         shift = mmap.mmap(opened.fileno(), SHIFT.size, access=mmap.ACCESS_READ)
 
     def now() -> Now:
-        moment = true_now()
+        moment = system_now()
         return Now(moment.monotonic_ms, moment.wall_ms + SHIFT.unpack_from(shift)[0])
 
     return now
 
 
-now = shifted_by(Path(os.environ[TEST_CLOCK])) if TEST_CLOCK in os.environ else true_now
+now = shifted_by(Path(os.environ[TEST_CLOCK])) if TEST_CLOCK in os.environ else system_now

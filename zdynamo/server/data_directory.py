@@ -186,4 +186,4 @@ class MemoryDirectory:
         """Do nothing. The saved membership remains available."""
 
 
-Folder = DataDirectory | MemoryDirectory
+Directory = DataDirectory | MemoryDirectory

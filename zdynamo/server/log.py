@@ -36,22 +36,22 @@ def configure(settings: LogSettings) -> None:
 class RateLimit:
     """A token bucket for one event name: allows a burst, then one line per `REPEAT_S`."""
 
-    __slots__ = ("_at", "_burst", "_room", "last", "left_out")
+    __slots__ = ("_burst", "_refilled_at", "_tokens", "last", "suppressed")
 
     def __init__(self, burst: int, now: float) -> None:
-        self.left_out = 0
+        self.suppressed = 0
         self.last: tuple[str, dict[str, object]] = ("", {})  # Level and fields of the last suppressed line.
         self._burst = burst
-        self._room = float(burst)
-        self._at = now
+        self._tokens = float(burst)
+        self._refilled_at = now
 
     def take(self, now: float) -> bool:
         """Consume a token and return True, or return False if none is available."""
-        self._room = min(self._burst, self._room + (now - self._at) / REPEAT_S)
-        self._at = now
-        if self._room < 1:
+        self._tokens = min(self._burst, self._tokens + (now - self._refilled_at) / REPEAT_S)
+        self._refilled_at = now
+        if self._tokens < 1:
             return False
-        self._room -= 1
+        self._tokens -= 1
         return True
 
 
@@ -85,20 +85,20 @@ class Log:
         if limit is None:
             limit = self._limits[name] = RateLimit(burst, now)
         if limit.take(now):
-            self._say(level, name, fields, limit)
+            self._emit(level, name, fields, limit)
         else:
-            limit.left_out += 1
+            limit.suppressed += 1
             limit.last = level, fields
 
     def catch_up(self) -> None:
         """Log the last suppressed line of each event whose rate limit now allows it. Call this periodically."""
         now = self._clock()
         for name, limit in self._limits.items():
-            if limit.left_out and limit.take(now):
+            if limit.suppressed and limit.take(now):
                 level, fields = limit.last
-                limit.left_out -= 1  # This line no longer counts as suppressed.
-                self._say(level, name, fields, limit)
+                limit.suppressed -= 1  # This line no longer counts as suppressed.
+                self._emit(level, name, fields, limit)
 
-    def _say(self, level: str, name: str, fields: dict[str, object], limit: RateLimit) -> None:
-        repeated, limit.left_out = limit.left_out, 0
+    def _emit(self, level: str, name: str, fields: dict[str, object], limit: RateLimit) -> None:
+        repeated, limit.suppressed = limit.suppressed, 0
         self.note(level, name, {**fields, "repeated": repeated} if repeated else fields)

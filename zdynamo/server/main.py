@@ -44,7 +44,9 @@ def run_node(config: Config, wake: socket.socket, http: Command | None = None) -
     raised = raise_disk_free_min(config.storage)
     with ExitStack() as stack:
         sockets: list[socket.socket] = []
-        server = Server(config, bound=lambda: sockets.append(stack.enter_context(_listening(config))) if http else None)
+        server = Server(
+            config, on_bound=lambda: sockets.append(stack.enter_context(_listen_http(config))) if http else None
+        )
         log = Log(config.node.name or server.addresses.client)
         if raised:
             log.note("warning", "setting.raised", raised)
@@ -76,7 +78,7 @@ def _run(server: Server, supervisor: Supervisor | None, wake: socket.socket) -> 
         due_s = supervisor.due_s if supervisor else None
         server.wait(wake.fileno(), None if due_s is None else max(0.0, due_s - time.monotonic()))
         if supervisor:
-            supervisor.look()
+            supervisor.poll()
     if supervisor:
         supervisor.stop()
     server.stop()
@@ -84,8 +86,8 @@ def _run(server: Server, supervisor: Supervisor | None, wake: socket.socket) -> 
         supervisor.reap()
 
 
-def _listening(config: Config) -> socket.socket:
+def _listen_http(config: Config) -> socket.socket:
     """Return a socket that listens on the HTTP port. Raises ConfigError."""
     host, _, port = addresses_of(config).http.rpartition(":")
-    option, place = ("node.bind", config.node.bind) if config.node.bind else ("node.host", host)
-    return listen(option, place, "node.http_port", int(port))
+    option, bind_host = ("node.bind", config.node.bind) if config.node.bind else ("node.host", host)
+    return listen(option, bind_host, "node.http_port", int(port))

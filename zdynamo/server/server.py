@@ -27,11 +27,11 @@ from zdynamo.security.curve import serve, set_curve_client
 from zdynamo.security.tokens import credentials_of, visitor_token
 from zdynamo.server.auth import Authorizer
 from zdynamo.server.clock import now
-from zdynamo.server.data_directory import DataDirectory, Folder, MemoryDirectory
+from zdynamo.server.data_directory import DataDirectory, Directory, MemoryDirectory
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
 from zdynamo.server.net.connection_limit import ConnectionLimit, connection_limits
-from zdynamo.server.net.sockets import STRANGE_MS, bind, border, own_ip_address
+from zdynamo.server.net.sockets import KEY_RETRY_MS, bind, external_socket, local_ip_address
 from zdynamo.server.settings import addresses_of, buckets_of, keys_of, limits_of, profile_of, timing_of
 from zdynamo.server.threads import receive
 from zdynamo.server.threads.channels import LINGER_MS, Channels, Context, Socket, offer, waiting
@@ -65,24 +65,24 @@ class Server:
         context: Context | None = None,
         store: Store | None = None,
         *,
-        folder: Folder | None = None,
-        log_of: Callable[[str], Log] = Log,
-        bound: Callable[[], None] | None = None,
+        directory: Directory | None = None,
+        create_log: Callable[[str], Log] = Log,
+        on_bound: Callable[[], None] | None = None,
         spans: "TracerProvider | None" = None,
     ) -> None:
         """Bind the sockets and open the store. Raises ConfigError, StoreDamaged or StoreFailed.
 
         - `context` is shared by nodes in one process that communicate over inproc.
         - `store` replaces the configured engine.
-        - `folder` replaces the directory at `node.data`. Pass it together with `store`.
-        - `log_of` creates a logger from the node's name.
-        - `bound` is called after the ports are bound and before the store opens. It may raise ConfigError.
+        - `directory` replaces the directory at `node.data`. Pass it together with `store`.
+        - `create_log` creates a logger from the node's name.
+        - `on_bound` is called after the ports are bound and before the store opens. It may raise ConfigError.
         - `spans` replaces the configured trace provider.
         """
         self._config = config
         self._store = store
-        self._folder = folder
-        self._log_of = log_of
+        self._directory = directory
+        self._create_log = create_log
         self._own_context = context is None
         self.context: Context = context or new_context()
         self.addresses = addresses_of(config)
@@ -90,58 +90,58 @@ class Server:
         self._keys = keys_of(config)
         self.visitor_token = visitor_token(self._keys)
         self._threads: list[threading.Thread] = []
-        self._made: list[Socket] = []  # Closed here if startup fails, otherwise by the threads that own them.
+        self._sockets: list[Socket] = []  # Closed here if startup fails, otherwise by the threads that own them.
         self._limits: list[ConnectionLimit] = []
         channels = self._channels = Channels(self.context, uuid.uuid4().hex)
-        self._orders = channels.sink("orders")
-        self._pump_control, pump_stopped = channels.control("stop-receive")
-        self._ends, self._drained = channels.source("ends"), channels.source("drained")
+        self._commands = channels.sink("commands")
+        self._pump_control, pump_control = channels.control("stop-receive")
+        self._exits, self._drained = channels.source("exits"), channels.source("drained")
         self._cleanup = ExitStack()
         try:
-            self._build(pump_stopped, bound, spans)
+            self._build(pump_control, on_bound, spans)
         except BaseException:
             self._release()
             raise
 
-    def _build(self, pump_stopped: Socket, bound: Callable[[], None] | None, spans: "TracerProvider | None") -> None:
+    def _build(self, pump_control: Socket, on_bound: Callable[[], None] | None, spans: "TracerProvider | None") -> None:
         config, channels = self._config, self._channels
         clients, peers, pub, subs = self._open_sockets()
-        if bound:
-            bound()
+        if on_bound:
+            on_bound()
         spans = spans or self._open_export()
 
-        folder, kept, store = self._open()
-        moment = now()
+        directory, saved, store = self._open_directory()
+        start = now()
         node = Node(
-            store=store, limits=limits_of(config), random=random.Random(), now=moment, had_data=bool(kept.cluster),
-            generation=kept.generation, machine_boot=machine_boot(), place=folder.place,
+            store=store, limits=limits_of(config), random=random.Random(), now=start, had_data=bool(saved.cluster),
+            generation=saved.generation, machine_boot=machine_boot(), place=directory.place,
             buckets=buckets_of(config),
         )  # fmt: skip
         store.commit()  # This must precede the membership saving its next generation.
         membership = Membership(
-            saved=kept, profile=profile_of(config, self._name, self.addresses), timing=timing_of(config),
-            random=random.Random(), now=moment,
+            saved=saved, profile=profile_of(config, self._name, self.addresses), timing=timing_of(config),
+            random=random.Random(), now=start,
         )  # fmt: skip
 
         processor = Processor(
             node, channels, clients=clients, flush_interval_ms=config.storage.flush_interval_ms,
-            log=self._log_of(self._name), authorizer=self._authorizer(),
+            log=self._create_log(self._name), authorizer=self._authorizer(),
             tracer=self._tracer(node, spans) if spans else None,
             short_topology=config.compat.short_topology,
         )  # fmt: skip
-        routing = Router(
+        router = Router(
             membership, channels, pub=pub, subs=subs,
-            save=folder.save, log=self._log_of(self._name), resolver=self._resolver(),
+            save=directory.save, log=self._create_log(self._name), resolver=self._resolver(),
             credentials=credentials_of(self.visitor_token),
         )  # fmt: skip
         process_id = membership.cluster.me.process_id.encode()
-        sending = Sender(channels, process_id=process_id, resolver=self._resolver(), port_keys=self._port_keys)
+        sender = Sender(channels, process_id=process_id, resolver=self._resolver(), port_keys=self._port_keys)
         inbox = channels.sink("inbox")
         self._threads = [
-            self._thread("receive", lambda: receive.pump(peers, inbox, pump_stopped)),
+            self._thread("receive", lambda: receive.pump(peers, inbox, pump_control)),
             self._thread("process", processor.run),
-            self._thread("send", sending.run),
-            self._thread("router", routing.run),
+            self._thread("send", sender.run),
+            self._thread("router", router.run),
         ]
 
     @property
@@ -155,15 +155,15 @@ class Server:
     def _open_sockets(self) -> tuple[Socket, Socket, Socket, list[Socket]]:
         """Return the bound client, peer and gossip sockets, and the gossip subscribers. Raises ConfigError."""
         limits, host = self._config.limits, self._config.node.bind
-        clients = self._border(zmq.ROUTER, limits.value_bytes_max + REQUEST_OVERHEAD_BYTES)
-        peers = self._border(zmq.ROUTER, limits.record_bytes_max + limits.value_bytes_max + 2**21)
+        clients = self._create_socket(zmq.ROUTER, limits.value_bytes_max + REQUEST_OVERHEAD_BYTES)
+        peers = self._create_socket(zmq.ROUTER, limits.record_bytes_max + limits.value_bytes_max + 2**21)
         peers.setsockopt(zmq.ROUTER_HANDOVER, 1)
         set_options(clients, CLIENT_SOCKET)
-        pub = self._border(zmq.PUB, 2**20)
-        own = self._keys[0]
-        serve(clients, own.clients if own else None)
+        pub = self._create_socket(zmq.PUB, 2**20)
+        key = self._keys[0]
+        serve(clients, key.clients if key else None)
         for socket in (peers, pub):
-            serve(socket, own.peers if own else None)
+            serve(socket, key.peers if key else None)
         subs = [self._subscriber(port_key) for port_key in self._port_keys]
         bind(clients, "node.port", self.addresses.client, host)
         bind(peers, "node.peer_port", self.addresses.peer, host)
@@ -171,32 +171,32 @@ class Server:
         return clients, peers, pub, subs
 
     def _subscriber(self, port_key: bytes) -> Socket:
-        sub = self._border(zmq.SUB, 2**20)
+        sub = self._create_socket(zmq.SUB, 2**20)
         sub.setsockopt(zmq.SUBSCRIBE, b"")
         if port_key:  # Limit the rate of failed handshakes with members that use another key.
-            sub.setsockopt(zmq.RECONNECT_IVL, STRANGE_MS)
+            sub.setsockopt(zmq.RECONNECT_IVL, KEY_RETRY_MS)
         set_curve_client(sub, port_key)
         return sub
 
     def _thread(self, name: str, body: Callable[[], None]) -> threading.Thread:
-        ending = self._channels.sink("ends")
-        return threading.Thread(target=_run, args=(name, body, ending), name=f"{self._name}/{name}", daemon=True)
+        exits = self._channels.sink("exits")
+        return threading.Thread(target=_run, args=(name, body, exits), name=f"{self._name}/{name}", daemon=True)
 
-    def _open(self) -> tuple[Folder, SavedMembership, Store]:
+    def _open_directory(self) -> tuple[Directory, SavedMembership, Store]:
         """Open the data directory and its store, migrating them if necessary. Raises ConfigError or StoreError."""
         storage, path = self._config.storage, Path(self._config.node.data)
-        folder = self._folder or (MemoryDirectory() if storage.engine == "memory" else DataDirectory(path))
-        self._cleanup.callback(folder.close)
-        kept = folder.load()
+        directory = self._directory or (MemoryDirectory() if storage.engine == "memory" else DataDirectory(path))
+        self._cleanup.callback(directory.close)
+        saved = directory.load()
         store = self._store or open_store(storage, path / "store")
         self._cleanup.callback(store.close)
-        if isinstance(folder, DataDirectory):
-            folder.prepare(kept, store, self._log_of(self._name))
-        return folder, kept, store
+        if isinstance(directory, DataDirectory):
+            directory.prepare(saved, store, self._create_log(self._name))
+        return directory, saved, store
 
     def _open_export(self) -> "TracerProvider | None":
         """Start the trace exporter and return its provider, or None if tracing is disabled. Raises ConfigError."""
-        log = self._log_of(self._name)
+        log = self._create_log(self._name)
         export = open_export(
             self._config.tracing, instance=self._name,
             on_error=lambda reason: log.note("warning", "traces.not_exported", {"reason": reason}),
@@ -210,19 +210,19 @@ class Server:
         from zdynamo.server.tracing import Tracer
 
         return Tracer(
-            spans, node=self._name, sample_ratio=self._config.tracing.sample_ratio, chance=random.random,
-            asked_by=node.asked_by,
+            spans, node=self._name, sample_ratio=self._config.tracing.sample_ratio, random=random.random,
+            request_of=node.asked_by,
         )  # fmt: skip
 
     def _resolver(self) -> NameResolver:
         """Create a resolver for use by a single thread. Raises ConfigError."""
         source = self._config.node.connect_from
-        return NameResolver(source=own_ip_address("node.connect_from", source) if source else "")
+        return NameResolver(source=local_ip_address("node.connect_from", source) if source else "")
 
     def limit_connections(self, log: Log) -> None:
         """Limit connections by free descriptors. Call this before `start`, from the thread that will call `wait`."""
         if "://" not in self.addresses.client:
-            clients, peers, pub = self._made[:3]
+            clients, peers, pub = self._sockets[:3]
             self._limits = connection_limits(clients, [peers, pub], log)
 
     def start(self) -> None:
@@ -235,7 +235,7 @@ class Server:
         Raises NodeFailed if a thread has exited unexpectedly.
         """
         poller = zmq.Poller()
-        poller.register(self._ends, zmq.POLLIN)
+        poller.register(self._exits, zmq.POLLIN)
         if wake is not None:
             poller.register(wake, zmq.POLLIN)
         for limit in self._limits:
@@ -243,11 +243,11 @@ class Server:
         within_ms = None if within_s is None else ceil(within_s * 1000)
         ready = dict(poller.poll(within_ms))
         for limit in self._limits:
-            limit.look()
-        if self._ends in ready:
-            name, problem, left = self._ends.recv_multipart()
-            while not problem and self._ends.poll(CAUSE_MS):  # The thread that caused this exit reports next.
-                _, problem, left = self._ends.recv_multipart()
+            limit.enforce()
+        if self._exits in ready:
+            name, problem, left = self._exits.recv_multipart()
+            while not problem and self._exits.poll(CAUSE_MS):  # The thread that caused this exit reports next.
+                _, problem, left = self._exits.recv_multipart()
             raise NodeFailed(problem.decode() or f"the thread {name.decode()} has ended", has_left=left == LEFT)
 
     def stop(self) -> None:
@@ -255,34 +255,40 @@ class Server:
         deadline = time.monotonic() + STOP_S
         while self._limits:
             self._limits.pop().close()
-        offer(self._orders, [STOP])
+        offer(self._commands, [STOP])
         if self._threads[PROCESS].is_alive():
             self._drained.poll(DRAIN_MS + 100)
         receive.stop(self._pump_control)
         for thread in self._threads[:PROCESS]:
             thread.join(max(0.0, deadline - time.monotonic()))
-        offer(self._orders, [END])
+        offer(self._commands, [END])
         for thread in self._threads:
             thread.join(max(0.0, deadline - time.monotonic()))
-        problems = [parts[1].decode() for parts in waiting(self._ends, len(self._threads)) if parts[1]]
+        problems = [parts[1].decode() for parts in waiting(self._exits, len(self._threads)) if parts[1]]
         stuck = [thread.name for thread in self._threads if thread.is_alive()]
         self._release()
         if problems or stuck:
             raise NodeFailed("; ".join(problems) or f"did not end in time: {', '.join(stuck)}")
 
-    def _border(self, kind: int, message_bytes_max: int) -> Socket:
-        made = border(self.context, kind, message_bytes_max=message_bytes_max)
-        made.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
-        made.zap_domain = b"zdynamo"  # so ZeroMQ refuses ZMTP 1 and 2, which can abort the process when it stops
+    def _create_socket(self, kind: int, message_bytes_max: int) -> Socket:
+        socket = external_socket(self.context, kind, message_bytes_max=message_bytes_max)
+        socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
+        socket.zap_domain = b"zdynamo"  # so ZeroMQ refuses ZMTP 1 and 2, which can abort the process when it stops
         if kind == zmq.ROUTER:
             # Close stalled connections, so that their messages are not delivered long after their deadlines.
-            set_options(made, HEARTBEATS)
-        self._made.append(made)
-        return made
+            set_options(socket, HEARTBEATS)
+        self._sockets.append(socket)
+        return socket
 
     def _release(self) -> None:
         running = any(thread.is_alive() for thread in self._threads)
-        for socket in (self._orders, self._pump_control, self._ends, self._drained, *(() if running else self._made)):
+        for socket in (
+            self._commands,
+            self._pump_control,
+            self._exits,
+            self._drained,
+            *(() if running else self._sockets),
+        ):
             socket.close(0)
         if running:
             return  # A stuck thread may still be using the store.
@@ -292,8 +298,8 @@ class Server:
             self.context.term()
 
 
-def _run(name: str, body: Callable[[], None], ending: Socket) -> None:
-    """Run a thread's body, and report its exit and any error on `ending`."""
+def _run(name: str, body: Callable[[], None], exits: Socket) -> None:
+    """Run a thread's body, and report its exit and any error on `exits`."""
     with suppress(OSError):  # On Linux, top and profilers show this name.
         Path("/proc/thread-self/comm").write_bytes(name.encode())
     problem, left = "", b""
@@ -307,5 +313,5 @@ def _run(name: str, body: Callable[[], None], ending: Socket) -> None:
         with suppress(OSError, ValueError):  # Report the exit even if standard error is unwritable.
             traceback.print_exc()
         problem = f"the thread {name} died of {type(error).__name__}: {error}"
-    offer(ending, [name.encode(), problem.encode(), left])
-    ending.close(LINGER_MS)
+    offer(exits, [name.encode(), problem.encode(), left])
+    exits.close(LINGER_MS)

@@ -15,23 +15,23 @@ from collections.abc import Callable
 
 from zdynamo.errors import ConfigError
 from zdynamo.server.log import Log
-from zdynamo.server.net.sockets import own_ip_address
+from zdynamo.server.net.sockets import local_ip_address
 from zdynamo.system.addresses import joined
 from zdynamo.system.processes import signal_name
 
-PAUSE_S = 0.2  # Initial restart delay. It doubles after each restart.
-PAUSE_MAX_S = 10.0
+BACKOFF_S = 0.2  # Initial restart delay. It doubles after each restart.
+BACKOFF_MAX_S = 10.0
 STEADY_S = 10.0  # Running for this long resets the restart delay.
 STOP_S = 1.5  # Time between SIGTERM and SIGKILL.
-TAKEN_S = 1.0  # How long the sidecar of a node that was just killed may still occupy the port.
-LOOK_S = 0.05
+BIND_TIMEOUT_S = 1.0  # How long the sidecar of a node that was just killed may still occupy the port.
+BIND_RETRY_S = 0.05
 BACKLOG = 1_024  # Connections waiting to be accepted. Beyond this, clients retry.
 
 Command = Callable[[socket.socket], list[str]]  # Builds the command line from the listening socket.
 
 
 class Supervisor:
-    """Keeps one process running. A single thread must call `look` on SIGCHLD and when `due_s` is reached."""
+    """Keeps one process running. A single thread must call `poll` on SIGCHLD and when `due_s` is reached."""
 
     def __init__(
         self, name: str, command: Command, listening: socket.socket, log: Log, environment: dict[str, str] | None = None
@@ -43,14 +43,14 @@ class Supervisor:
         self._listening = listening
         self._log = log
         self._process: subprocess.Popen[bytes] | None = None
-        self._began_s = 0.0
-        self._pause_s = PAUSE_S
+        self._started_at_s = 0.0
+        self._backoff_s = BACKOFF_S
         self.due_s: float | None = None  # Monotonic time of the next restart, if one is scheduled.
 
     def start(self) -> None:
         """Start the process, or schedule a retry if that fails."""
         self.due_s = None
-        self._began_s = time.monotonic()
+        self._started_at_s = time.monotonic()
         fd = self._listening.fileno()
         try:
             self._process = subprocess.Popen(
@@ -62,18 +62,18 @@ class Supervisor:
                 process_group=0,
             )
         except OSError as error:
-            self._start_later({"problem": error.strerror})
+            self._schedule_restart({"problem": error.strerror})
             return
         address = joined(*self._listening.getsockname()[:2])
         self._log.note("info", f"{self._name}.started", {"address": address, "pid": self._process.pid})
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Schedule a restart if the process has exited, or perform a restart that is due."""
         process = self._process
         if process is not None and process.poll() is not None:
             _close(process)
             self._process = None
-            self._start_later({"how": _how(process.returncode)})
+            self._schedule_restart({"how": _describe_exit(process.returncode)})
         elif process is None and self.due_s is not None and self.due_s <= time.monotonic():
             self.start()
 
@@ -95,37 +95,37 @@ class Supervisor:
             self._process.wait()
         self._process = None
 
-    def _start_later(self, why: dict[str, object]) -> None:
+    def _schedule_restart(self, cause: dict[str, object]) -> None:
         now = time.monotonic()
-        if now - self._began_s >= STEADY_S:
-            self._pause_s = PAUSE_S
-        self._log.note("warning", f"{self._name}.ended", {**why, "again_in_ms": round(self._pause_s * 1000)})
-        self.due_s = now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
+        if now - self._started_at_s >= STEADY_S:
+            self._backoff_s = BACKOFF_S
+        self._log.note("warning", f"{self._name}.ended", {**cause, "again_in_ms": round(self._backoff_s * 1000)})
+        self.due_s = now + self._backoff_s
+        self._backoff_s = min(2 * self._backoff_s, BACKOFF_MAX_S)
 
 
 def listen(host_option: str, host: str, port_option: str, port: int) -> socket.socket:
     """Return a listening socket. Raises a ConfigError that names the offending option."""
-    own, address = own_ip_address(host_option, host), joined(host, port)
-    family = socket.AF_INET6 if ":" in own else socket.AF_INET
-    give_up_s = time.monotonic() + TAKEN_S
+    ip, address = local_ip_address(host_option, host), joined(host, port)
+    family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+    deadline_s = time.monotonic() + BIND_TIMEOUT_S
     while True:
         try:
-            return socket.create_server((own, port), family=family, backlog=BACKLOG, dualstack_ipv6=own == "::")
+            return socket.create_server((ip, port), family=family, backlog=BACKLOG, dualstack_ipv6=ip == "::")
         except OSError as error:
             problem = error
         if problem.errno != errno.EADDRINUSE:
             option = host_option if problem.errno == errno.EADDRNOTAVAIL else port_option
             raise ConfigError(f"{option}: {address} cannot be listened on ({problem.strerror}): choose another")
-        if time.monotonic() > give_up_s:
+        if time.monotonic() > deadline_s:
             raise ConfigError(f"{port_option}: {address} is in use by another process: stop it or choose another port")
-        time.sleep(LOOK_S)
+        time.sleep(BIND_RETRY_S)
 
 
 def reached_at(listening: socket.socket) -> str:
     """Return the IP address at which local processes reach the socket, without using DNS."""
-    number = str(listening.getsockname()[0])
-    return "127.0.0.1" if number in ("0.0.0.0", "::") else number
+    ip = str(listening.getsockname()[0])
+    return "127.0.0.1" if ip in ("0.0.0.0", "::") else ip
 
 
 def _close(process: "subprocess.Popen[bytes]") -> None:
@@ -134,5 +134,5 @@ def _close(process: "subprocess.Popen[bytes]") -> None:
             process.stdin.close()
 
 
-def _how(code: int) -> str:
+def _describe_exit(code: int) -> str:
     return f"killed by {signal_name(-code)}" if code < 0 else f"ended with {code}"

@@ -57,21 +57,21 @@ from zdynamo.tracing.spans import (
 )
 
 OPEN_MAX = 4_096  # Maximum number of open spans. Further requests are not traced.
-LOOK_MS = 1_000  # Interval between scans for expired spans.
+EXPIRY_INTERVAL_MS = 1_000  # Interval between scans for expired spans.
 DEADLINE_MS_MAX = 60_000  # Maximum lifetime of a span, regardless of the request's deadline.
 
-REPLICAS: dict[type, str] = {
+REPLICA_SPAN_NAMES: dict[type, str] = {
     StoreReplica: "zdynamo.replica.store",
     FetchReplica: "zdynamo.replica.fetch",
     StoreHint: "zdynamo.replica.store_hint",
 }
-ASKING = (StoreReplica, FetchReplica, StoreHint, Forward)
+PEER_REQUESTS = (StoreReplica, FetchReplica, StoreHint, Forward)
 REPLICA_OUTCOMES: dict[type, str] = {ReplicaStored: "stored", ReplicaFetched: "fetched", ReplicaRefused: "refused"}
 UNANSWERED = "unanswered"
 
 RequestKey = tuple[Origin, bytes]  # The request's origin and the ID that the client assigned.
 ReplicaKey = tuple[NodeId, int]  # The requesting peer and its request number.
-ReplicaAnswer = ReplicaStored | ReplicaFetched | ReplicaRefused
+ReplicaResponse = ReplicaStored | ReplicaFetched | ReplicaRefused
 Traces = dict[int, bytes]  # Trace contexts by outgoing request number.
 
 
@@ -92,83 +92,81 @@ class Tracer:
         *,
         node: str,
         sample_ratio: float,
-        chance: Callable[[], float],
-        asked_by: Callable[[int], RequestKey | None],
+        random: Callable[[], float],
+        request_of: Callable[[int], RequestKey | None],
     ) -> None:
         """Create a tracer for the named node.
 
-        `chance` returns a random number in [0, 1). `asked_by` maps an operation number to the request that it serves.
+        `random` returns a random number in [0, 1). `request_of` maps an operation number to the request that it serves.
         """
         self._tracer = provider.get_tracer("zdynamo")
         self._node = node
         self._sample_ratio = sample_ratio
-        self._chance = chance
-        self._asked_by = asked_by
+        self._random = random
+        self._request_of = request_of
         self._spans: dict[RequestKey | ReplicaKey, OpenSpan] = {}
-        self._look_ms = 0
+        self._expire_at_ms = 0
 
-    def asked(self, client: bytes, requests: list[ClientRequest], now_ms: int) -> None:
+    def on_requests(self, client: bytes, requests: list[ClientRequest], now_ms: int) -> None:
         """Open spans for a client's requests. Call this before stepping the node with them.
 
         Requests sampled here are replaced in the list by copies with a trace context, which marks them as traced.
         """
-        for place, request in enumerate(requests):
+        for index, request in enumerate(requests):
             if not isinstance(request, DataRequest):
                 continue
             trace = request.trace
-            if is_sampled(trace) if is_context(trace) else self._chance() < self._sample_ratio:
-                opened = self._open_request((client, request.request), request, trace, request.deadline_ms, now_ms)
-                if not is_context(trace) and opened:
-                    requests[place] = replace(request, trace=opened)
+            if is_sampled(trace) if is_context(trace) else self._random() < self._sample_ratio:
+                context = self._open_request((client, request.request), request, trace, request.deadline_ms, now_ms)
+                if not is_context(trace) and context:
+                    requests[index] = replace(request, trace=context)
 
-    def heard(self, frame: Frame, now_ms: int) -> None:
+    def on_frame(self, frame: Frame, now_ms: int) -> None:
         """Open spans for a peer's requests. Call this before stepping the node with the frame."""
         traces = {number: trace for number, trace in frame.traces if is_context(trace) and is_sampled(trace)}
         for message in frame.messages if traces else ():
-            if not isinstance(message, ASKING) or message.request not in traces:
+            if not isinstance(message, PEER_REQUESTS) or message.request not in traces:
                 continue
             trace = traces[message.request]
             if isinstance(message, Forward):
-                asker = ((frame.sender, message.request), message.message.request)
-                self._open_request(asker, message.message, trace, message.deadline_ms, now_ms)
+                key = ((frame.sender, message.request), message.message.request)
+                self._open_request(key, message.message, trace, message.deadline_ms, now_ms)
                 continue
-            about: Attributes = {KEY_HASH: f"{hash_of_storage_key(message.key):016x}"}
-            asked = (frame.sender, message.request)
-            self._open(asked, REPLICAS[type(message)], about, trace, message.deadline_ms, now_ms)
+            attributes: Attributes = {KEY_HASH: f"{hash_of_storage_key(message.key):016x}"}
+            replica_key = (frame.sender, message.request)
+            self._open(replica_key, REPLICA_SPAN_NAMES[type(message)], attributes, trace, message.deadline_ms, now_ms)
 
-    def leaving(self, effects: list[Effect]) -> Traces:
+    def on_effects(self, effects: list[Effect]) -> Traces:
         """End the spans of completed requests, and return the trace contexts for outgoing requests.
 
         Call this after the commit and before executing the effects.
         """
         if not self._spans:
             return {}
-        traces = self._traces_of_what_is_asked(
-            effects
-        )  # Collect these first: a request may contact peers and complete in the same iteration.
+        traces = self._outgoing_traces(effects)  # First, because a request may start and complete in one iteration.
         for effect in effects:
             if type(effect) is Reply:
                 self._end((effect.client, effect.answer.request), effect.answer)
             elif type(effect) is Send and type(effect.message) is Forwarded:
-                answer = effect.message.answer
-                self._end(((effect.to, effect.message.request), answer.request), answer)
-            elif type(effect) is Send and isinstance(effect.message, ReplicaAnswer):
+                response = effect.message.answer
+                self._end(((effect.to, effect.message.request), response.request), response)
+            elif type(effect) is Send and isinstance(effect.message, ReplicaResponse):
                 self._end((effect.to, effect.message.request), effect.message)
         return traces
 
-    def marked(self, frame: Frame, traces: Traces) -> Frame:
+    def attach(self, frame: Frame, traces: Traces) -> Frame:
         """Return the frame with the contexts of its traced messages attached."""
-        told = tuple(
+        contexts = tuple(
             (message.request, traces[message.request])
             for message in frame.messages
-            if isinstance(message, ASKING) and message.request in traces
+            if isinstance(message, PEER_REQUESTS) and message.request in traces
         )
-        return replace(frame, traces=told) if told else frame
+        return replace(frame, traces=contexts) if contexts else frame
 
-    def look(self, now_ms: int) -> None:
+    def expire(self, now_ms: int) -> None:
         """End the spans of requests that reached their deadline without a response. Call this periodically."""
-        if now_ms >= self._look_ms:
-            self._look_ms = now_ms + LOOK_MS
+        if now_ms >= self._expire_at_ms:
+            self._expire_at_ms = now_ms + EXPIRY_INTERVAL_MS
             self._end_unanswered(now_ms)
 
     def close(self) -> None:
@@ -176,62 +174,68 @@ class Tracer:
         self._end_unanswered(inf)
 
     def _open_request(
-        self, asker: RequestKey, request: DataRequest, trace: bytes, deadline_ms: int, now_ms: int
+        self, key: RequestKey, request: DataRequest, trace: bytes, deadline_ms: int, now_ms: int
     ) -> bytes:
         """Open a span for a client request. Return its context, or empty bytes if no span was opened."""
-        about = of_key(request.bucket, request.key)
+        attributes = of_key(request.bucket, request.key)
         if isinstance(request, WriteRequest):
-            about[ATTEMPT] = request.attempt
+            attributes[ATTEMPT] = request.attempt
             if request.w:
-                about[W] = request.w
+                attributes[W] = request.w
         if not isinstance(request, Put) and request.r:
-            about[R] = request.r
-        return self._open(asker, f"zdynamo.{REQUEST_TYPES[type(request)].name}", about, trace, deadline_ms, now_ms)
+            attributes[R] = request.r
+        return self._open(key, f"zdynamo.{REQUEST_TYPES[type(request)].name}", attributes, trace, deadline_ms, now_ms)
 
     def _open(
-        self, asker: RequestKey | ReplicaKey, name: str, about: Attributes, trace: bytes, deadline_ms: int, now_ms: int
+        self,
+        key: RequestKey | ReplicaKey,
+        name: str,
+        attributes: Attributes,
+        trace: bytes,
+        deadline_ms: int,
+        now_ms: int,
     ) -> bytes:
         if len(self._spans) >= OPEN_MAX:
             return b""
-        span = self._tracer.start_span(name, parent_of(trace), SpanKind.SERVER, {NODE: self._node, **about})
+        span = self._tracer.start_span(name, parent_of(trace), SpanKind.SERVER, {NODE: self._node, **attributes})
         context = trace_of(span)
         if not span.is_recording() or not context:  # OpenTelemetry is disabled by its environment variable.
             return b""
-        if asker in self._spans:  # An earlier attempt, which gets no separate response.
-            end(self._spans[asker].span, UNANSWERED)
-        self._spans[asker] = OpenSpan(span, context, now_ms + min(max(deadline_ms, 0), DEADLINE_MS_MAX))
+        if key in self._spans:  # An earlier attempt, which gets no separate response.
+            end(self._spans[key].span, UNANSWERED)
+        self._spans[key] = OpenSpan(span, context, now_ms + min(max(deadline_ms, 0), DEADLINE_MS_MAX))
         return context
 
-    def _traces_of_what_is_asked(self, effects: list[Effect]) -> Traces:
+    def _outgoing_traces(self, effects: list[Effect]) -> Traces:
         traces: Traces = {}
-        asked_by, spans, last = self._asked_by, self._spans, 0
+        request_of, spans, last = self._request_of, self._spans, 0
         for effect in effects:
-            if type(effect) is Send and isinstance(effect.message, ASKING):
+            if type(effect) is Send and isinstance(effect.message, PEER_REQUESTS):
                 number = effect.message.request
                 if number == last:  # The same request is sent to several peers consecutively.
                     continue
                 last = number
-                opened = spans.get(asked_by(number))  # type: ignore[arg-type]
+                opened = spans.get(request_of(number))  # type: ignore[arg-type]
                 if opened is not None:
                     traces[number] = opened.trace
         return traces
 
-    def _end(self, asker: RequestKey | ReplicaKey, answer: ClientAnswer | ReplicaAnswer) -> None:
-        opened = self._spans.pop(asker, None)
+    def _end(self, key: RequestKey | ReplicaKey, response: ClientAnswer | ReplicaResponse) -> None:
+        opened = self._spans.pop(key, None)
         if opened is not None:
-            _describe(opened.span, answer)
-            end(opened.span, OUTCOME_NAMES.get(type(answer)) or REPLICA_OUTCOMES.get(type(answer), UNANSWERED))
+            _record_response(opened.span, response)
+            end(opened.span, OUTCOME_NAMES.get(type(response)) or REPLICA_OUTCOMES.get(type(response), UNANSWERED))
 
     def _end_unanswered(self, until_ms: float) -> None:
         """End the spans that expire at or before `until_ms`."""
-        for asker in [asker for asker, opened in self._spans.items() if opened.due_ms <= until_ms]:
-            end(self._spans.pop(asker).span, UNANSWERED)
+        for key in [key for key, opened in self._spans.items() if opened.due_ms <= until_ms]:
+            end(self._spans.pop(key).span, UNANSWERED)
 
 
-def _describe(span: Span, answer: ClientAnswer | ReplicaAnswer) -> None:
-    if isinstance(answer, QuorumNotMet | OutcomeUnknown):
-        span.set_attributes({NEEDED: answer.needed, GOT: answer.got})
-    elif isinstance(answer, ReplicaRefused):
-        span.set_attribute(REASON, answer.reason)
-    elif isinstance(answer, Found) and len(answer.siblings) > 1:
-        span.set_attribute(SIBLINGS, len(answer.siblings))
+def _record_response(span: Span, response: ClientAnswer | ReplicaResponse) -> None:
+    if isinstance(response, QuorumNotMet | OutcomeUnknown):
+        span.set_attributes({NEEDED: response.needed, GOT: response.got})
+    elif isinstance(response, ReplicaRefused):
+        span.set_attribute(REASON, response.reason)
+    elif isinstance(response, Found) and len(response.siblings) > 1:
+        span.set_attribute(SIBLINGS, len(response.siblings))

@@ -132,7 +132,7 @@ def as_rejoining(disk: Disk, view: View) -> Disk:
     """Prepare a copy of a node's disk as `zdynamo restore --rejoin` would for a backup taken under `view`."""
     members = tuple(member.record for member in view.members)
     known = BackedUpCluster("", view.cluster, view.constants, members, view.layout, view.level)
-    checkpoints.rejoin(disk.store)
+    checkpoints.prepare_rejoin(disk.store)
     disk.store.commit()
     return Disk(disk.store, known.membership_of(view.me, view.cluster), disk.machine_boot)
 
@@ -149,7 +149,7 @@ def restore_cluster(simulation: Simulation, cluster: BackedUpCluster, stores: Ma
     for member in cluster.members:
         if member.name in stores:
             store = stores[member.name]
-            checkpoints.begin_anew(store, id)
+            checkpoints.prepare_new_cluster(store, id)
             store.commit()
             simulation.disks[member.name] = Disk(store, cluster.membership_of(member, id))
     names = [member.name for member in cluster.members]

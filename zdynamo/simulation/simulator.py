@@ -112,7 +112,7 @@ class Simulation:
     def stop(self, name: str) -> None:
         """Stop a node gracefully: record the clean shutdown and sync its store."""
         node = self.nodes[name]
-        node.node.leaving()
+        node.node.mark_clean_stop()
         node.disk.store.commit()
         node.disk.store.sync()
         self.kill(name)

@@ -212,7 +212,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         while True:
             try:
                 return Server(
-                    config, self.context, disk.store, folder=disk.folder, log_of=Logging, spans=self._spans
+                    config, self.context, disk.store, directory=disk.folder, create_log=Logging, spans=self._spans
                 )  # fmt: skip
             except ConfigError:
                 if time.monotonic() > end:

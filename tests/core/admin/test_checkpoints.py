@@ -10,10 +10,10 @@ from support.tombstones import KEY, PARTITION, TOMBSTONE, digest, until_next_pas
 from support.tombstones import node_with as holding_dead
 
 from zdynamo.config.options import StorageSettings
-from zdynamo.core.admin.checkpoints import BUSY_MS, HELD_MS, UNREAD_MS
+from zdynamo.core.admin.checkpoints import BUSY_MS, HOLD_TIMEOUT_MS, IDLE_TIMEOUT_MS
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX
 from zdynamo.core.events import Reply, Send, Tick
-from zdynamo.core.handoff.replay import AGAIN_MS
+from zdynamo.core.handoff.replay import RETRY_MS
 from zdynamo.core.tombstone_gc.participant import BACKED_UP
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, RoundBegun
 from zdynamo.protocol.client import (
@@ -46,7 +46,7 @@ def test_a_delivered_hint_is_kept_until_the_checkpoint_is_created() -> None:
     node.receive(node.others[0], ReplicaStored(over.request))
     kept = node.store.get(node.key)
     checkpoint_response(node, "make")
-    (again,) = (message for _ in range(4) for message in replayed_hints(node.advance(AGAIN_MS)))
+    (again,) = (message for _ in range(4) for message in replayed_hints(node.advance(RETRY_MS)))
     node.receive(node.others[0], ReplicaStored(again.request))
 
     assert kept is not None and kept.endswith(RECORD)
@@ -73,9 +73,9 @@ def test_reaping_pauses_until_the_checkpoint_is_created() -> None:
 def test_a_node_leads_no_reaping_pass_during_a_backup() -> None:
     node = holding_dead((KEY, TOMBSTONE))
     checkpoint_response(node, "hold")
-    asked = [sent(until_next_pass(node, HELD_MS - 1), ReapAsk)]
+    asked = [sent(until_next_pass(node, HOLD_TIMEOUT_MS - 1), ReapAsk)]
     checkpoint_response(node, "make")
-    asked.append(sent(until_next_pass(node, HELD_MS - 1), ReapAsk))
+    asked.append(sent(until_next_pass(node, HOLD_TIMEOUT_MS - 1), ReapAsk))
 
     assert [bool(each) for each in asked] == [False, True]
 
@@ -99,7 +99,7 @@ def test_a_checkpoint_requires_an_active_hold() -> None:
     node = LoneNode(store=SimulatedStore())
     never = checkpoint_response(node, "make")
     checkpoint_response(node, "hold")
-    node.monotonic_ms += HELD_MS
+    node.monotonic_ms += HOLD_TIMEOUT_MS
     node.step(Tick())
     too_late = checkpoint_response(node, "make")
     checkpoint_response(node, "hold", "second")
@@ -116,7 +116,7 @@ def test_an_abandoned_checkpoint_is_deleted() -> None:
     checkpoint_response(node, "make")
     read = ReadCheckpoint(request_id(1), "", "first", "records", 0)
     answers = []
-    for waited_ms in (UNREAD_MS - 1, UNREAD_MS - 1, UNREAD_MS):
+    for waited_ms in (IDLE_TIMEOUT_MS - 1, IDLE_TIMEOUT_MS - 1, IDLE_TIMEOUT_MS):
         node.monotonic_ms += waited_ms
         node.step(Tick())
         answers += node.submit(read)

@@ -38,9 +38,9 @@ def took(*each_us: int) -> Histogram:
 def test_a_request_is_counted_by_type_and_outcome_with_its_latency() -> None:
     served = RequestStatistics()
 
-    served.taken([put(1), get(2), put(3)], 1_000)
-    served.answered([Done(request_id(1), b""), Found(request_id(2), b"", (VALUE,))], 1_700)
-    served.answered([QuorumNotMet(request_id(3), 2, 1)], 6_001_000)
+    served.on_requests([put(1), get(2), put(3)], 1_000)
+    served.on_responses([Done(request_id(1), b""), Found(request_id(2), b"", (VALUE,))], 1_700)
+    served.on_responses([QuorumNotMet(request_id(3), 2, 1)], 6_001_000)
 
     assert request_counts(served, "put") == RequestCounts("put", {"done": 1, "quorum_not_met": 1}, took(700, 6_000_000))
     assert request_counts(served, "get") == RequestCounts("get", {"found": 1}, took(700))
@@ -50,36 +50,36 @@ def test_a_request_is_counted_by_type_and_outcome_with_its_latency() -> None:
 def test_an_immediate_rejection_is_counted_but_not_timed() -> None:
     served = RequestStatistics()
 
-    served.taken([put(1)], 0)
-    served.answered([Overloaded(request_id(1), 50)], 10)
+    served.on_requests([put(1)], 0)
+    served.on_responses([Overloaded(request_id(1), 50)], 10)
 
     assert request_counts(served, "put") == RequestCounts("put", {"overloaded": 1}, UNASKED)
 
 
 def test_a_duplicate_request_counts_once() -> None:
     served = RequestStatistics()
-    served.taken([put(1)], 0)
-    served.taken([put(1)], 100)
+    served.on_requests([put(1)], 0)
+    served.on_requests([put(1)], 100)
 
-    served.answered([Done(request_id(1), b""), Done(request_id(1), b"")], 400)
+    served.on_responses([Done(request_id(1), b""), Done(request_id(1), b"")], 400)
 
     assert request_counts(served, "put") == RequestCounts("put", {"done": 1}, took(300))
 
 
 def test_a_response_of_an_unrelated_type_is_ignored() -> None:
     served = RequestStatistics()
-    served.taken([put(1)], 0)
+    served.on_requests([put(1)], 0)
 
-    served.answered([RepairProgress(request_id(1), 1, True, 0, 0, 0, 0, 0, ())], 10)
+    served.on_responses([RepairProgress(request_id(1), 1, True, 0, 0, 0, 0, 0, ())], 10)
 
     assert request_counts(served, "put") == RequestCounts("put", {}, UNASKED)
 
 
 def test_reads_that_show_siblings_are_counted() -> None:
     served = RequestStatistics()
-    served.taken([get(1), get(2)], 0)
+    served.on_requests([get(1), get(2)], 0)
 
-    served.answered([Found(request_id(1), b"", (VALUE, VALUE)), Found(request_id(2), b"", (VALUE,))], 1)
+    served.on_responses([Found(request_id(1), b"", (VALUE, VALUE)), Found(request_id(2), b"", (VALUE,))], 1)
 
     assert served.siblings == 1
 
@@ -87,8 +87,8 @@ def test_reads_that_show_siblings_are_counted() -> None:
 def test_tracking_of_unanswered_requests_is_bounded() -> None:
     served = RequestStatistics()
 
-    served.taken([put(number) for number in range(WAITING_MAX + 1)], 0)
-    served.answered([Done(request_id(number), b"") for number in range(WAITING_MAX + 1)], 1)
+    served.on_requests([put(number) for number in range(WAITING_MAX + 1)], 0)
+    served.on_responses([Done(request_id(number), b"") for number in range(WAITING_MAX + 1)], 1)
 
     assert request_counts(served, "put").outcomes == {"done": WAITING_MAX}
 
@@ -107,8 +107,8 @@ def test_each_latency_falls_in_one_histogram_bucket(each_us: list[int]) -> None:
 
 def test_a_node_reports_the_statistics_of_its_driver() -> None:
     node = LoneNode()
-    node.node.request_statistics.taken([put(1)], 0)
-    node.node.request_statistics.answered([Done(request_id(1), b"")], 900)
+    node.node.request_statistics.on_requests([put(1)], 0)
+    node.node.request_statistics.on_responses([Done(request_id(1), b"")], 900)
     node.node.turns.add(70)
 
     described = description(node.submit(DescribeNode(request_id(2), "")))

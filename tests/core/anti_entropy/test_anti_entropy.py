@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, request_id, responses, sent, view
 from support.records import merged, record, sibling
 
-from zdynamo.core.anti_entropy.exchange import AGAIN_MS, ANSWER_MS
+from zdynamo.core.anti_entropy.exchange import RECHECK_MS, TIMEOUT_MS
 from zdynamo.core.anti_entropy.hashes import ALL, digest_of, root_of, roots_of
-from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, LOOK_RECORDS, SWAP_KEYS
+from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, SCAN_RECORDS, SWAP_KEYS
 from zdynamo.core.anti_entropy.repair_sessions import RECORDS_REFUSED
-from zdynamo.core.anti_entropy.runner import EXCHANGES_MAX, QUIET_MS
+from zdynamo.core.anti_entropy.runner import BACKOFF_MS, EXCHANGES_MAX
 from zdynamo.core.anti_entropy.scheduler import SESSION_INTERVAL_MS
 from zdynamo.core.events import Effect, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.record import Clock, Record, Sibling, decode_record, encode_record
@@ -136,7 +136,7 @@ def run_to_key_comparison(node: AntiEntropyNode, other: AntiEntropyNode) -> list
     roots = message_to(node.waits(INTERVAL_MS))
     first = message_to(node.receive("b", message_to(other.receive("a", roots), "a")))
     assert node.receive("b", message_to(other.receive("a", first), "a")) == []
-    second = message_to(node.waits(AGAIN_MS))
+    second = message_to(node.waits(RECHECK_MS))
     return node.receive("b", message_to(other.receive("a", second), "a"))
 
 
@@ -213,7 +213,7 @@ def test_a_leaf_that_differs_only_once_is_treated_as_a_write_in_flight() -> None
     other.stores(KEY, VALUE)
     node.stores(OTHER, VALUE)  # Another write is now in flight.
 
-    second = message_to(node.waits(AGAIN_MS))
+    second = message_to(node.waits(RECHECK_MS))
     effects = node.receive("b", message_to(other.receive("a", second), "a"))
 
     assert at_once == []
@@ -257,7 +257,7 @@ def test_an_unanswered_exchange_is_left_to_a_later_round() -> None:
     node = AntiEntropyNode(holds={KEY: VALUE})
     asked = message_to(node.waits(INTERVAL_MS))
 
-    effects = node.waits(ANSWER_MS + INTERVAL_MS)
+    effects = node.waits(TIMEOUT_MS + INTERVAL_MS)
 
     again = [message for to, message in sent(effects, CompareHashes) if to == "b"]
     assert again
@@ -315,7 +315,7 @@ def test_an_expired_record_is_not_sent_to_an_empty_replica_or_retried_immediatel
     relay(node, other, run_to_key_comparison(node, other))
     asked = [message for _, message in sent(node.waits(INTERVAL_MS), CompareHashes)]
     effects = node.receive("b", message_to(other.receive("a", asked[0]), "a"))  # type: ignore[arg-type]
-    node.monotonic_ms += QUIET_MS
+    node.monotonic_ms += BACKOFF_MS
     later = [message for to, message in sent(node.waits(INTERVAL_MS), CompareHashes) if to == "b"]
     again = node.receive("b", message_to(other.receive("a", later[-1]), "a"))  # type: ignore[arg-type]
 
@@ -368,7 +368,7 @@ def test_exchanges_are_throttled() -> None:
     asked = message_to(node.waits(INTERVAL_MS))
     first = message_to(node.receive("b", message_to(other.receive("a", asked), "a")))
     node.receive("b", message_to(other.receive("a", first), "a"))
-    second = message_to(node.waits(AGAIN_MS))
+    second = message_to(node.waits(RECHECK_MS))
 
     at_once = node.receive("b", message_to(other.receive("a", second), "a"))
     later = node.waits(5_000)
@@ -536,14 +536,14 @@ def test_tombstones_are_not_listed() -> None:
 
 
 def test_one_step_scans_a_bounded_number_of_keys() -> None:
-    node = AntiEntropyNode(holds=dict.fromkeys(keys_in(3, LOOK_RECORDS + 5), VALUE))
+    node = AntiEntropyNode(holds=dict.fromkeys(keys_in(3, SCAN_RECORDS + 5), VALUE))
     nowhere = LEAVES + 1  # no key is in that leaf
 
     told = message_to(node.receive("b", CompareKeys(7, 3, 0, (nowhere,), b"")))
 
     assert isinstance(told, LeafKeys)
     assert (told.entries, told.last) == ((), False)
-    assert told.reached == keys_in(3, LOOK_RECORDS)[-1] or told.reached > b""
+    assert told.reached == keys_in(3, SCAN_RECORDS)[-1] or told.reached > b""
 
 
 EXPIRED = record(expires_ms=WALL_MS - 10_000)
@@ -638,9 +638,9 @@ def test_no_response_crashes_the_node(data: st.DataObject) -> None:
     for _ in range(6):
         asked = next((message for to, message in sent(effects, object) if to == "b"), None)
         garbage = replace(data.draw(GARBAGE), request=getattr(asked, "request", 7))
-        effects = node.receive("b", garbage) or node.waits(data.draw(st.sampled_from([0, 10, AGAIN_MS])))
+        effects = node.receive("b", garbage) or node.waits(data.draw(st.sampled_from([0, 10, RECHECK_MS])))
 
-    node.waits(2 * ANSWER_MS)
+    node.waits(2 * TIMEOUT_MS)
     assert 0 <= node.counter("compare.stored_there") <= 20
 
 
@@ -763,7 +763,7 @@ def test_a_repair_reports_an_unresponsive_owner() -> None:
     run = begun(node).run
     node.waits(0)
 
-    node.waits(ANSWER_MS)
+    node.waits(TIMEOUT_MS)
 
     progress = progress_of(node, run)
     assert progress.done

@@ -8,7 +8,7 @@ from support.records import record
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.get import LINGER
 from zdynamo.core.events import Effect, PeerUnreachable
-from zdynamo.core.peers.timeouts import SAVED_MAX, TIMEOUTS
+from zdynamo.core.peers.timeouts import FALLBACK_BURST, TIMEOUTS_MAX
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
@@ -94,7 +94,7 @@ def test_silent_owners_that_nobody_suspects_are_replaced_in_a_tenth_of_the_reque
     for number in range(200):
         node.submit(get(number, node.name))
 
-    assert len(sent(node.advance(TIMEOUT_MS), FetchReplica)) == SAVED_MAX
+    assert len(sent(node.advance(TIMEOUT_MS), FetchReplica)) == FALLBACK_BURST
 
 
 @pytest.mark.parametrize("r", [2, 3])
@@ -105,12 +105,12 @@ def test_an_owner_that_lets_several_reads_in_a_row_time_out_is_suspected_whether
     heard, silent = node.others
 
     told = []
-    for number in range(TIMEOUTS):
+    for number in range(TIMEOUTS_MAX):
         begun = node.submit(get(number, node.name, r=r))
         node.receive(heard, ReplicaFetched(number_of(begun), True, 0, b""))
         told.append(path_losses(node.advance(TIMEOUT_MS if r == 3 else LINGER * TIMEOUT_MS)))
 
-    assert told == [[]] * (TIMEOUTS - 1) + [[PathLost(silent, "timeouts")]]
+    assert told == [[]] * (TIMEOUTS_MAX - 1) + [[PathLost(silent, "timeouts")]]
 
 
 @pytest.mark.parametrize("reason", ["disk", "limit"])

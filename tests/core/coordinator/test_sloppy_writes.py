@@ -8,7 +8,7 @@ from support.nodes import CLUSTER, LoneNode, delete, member, put, request_id, re
 from zdynamo.core.coordinator.forwarding import PATIENCE
 from zdynamo.core.coordinator.pending import SCAN_MS
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Tick, ViewChanged
-from zdynamo.core.peers.timeouts import SAVED_MAX, TIMEOUTS
+from zdynamo.core.peers.timeouts import FALLBACK_BURST, TIMEOUTS_MAX
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.settings import NodeLimits
@@ -234,7 +234,7 @@ def test_unresponsive_unsuspected_owners_are_replaced_in_a_tenth_of_requests() -
 
     effects = node.advance(TIMEOUT_MS)
 
-    assert len(sent(effects, StoreHint)) == SAVED_MAX
+    assert len(sent(effects, StoreHint)) == FALLBACK_BURST
     for number in range(puts):
         node.submit(put(puts + number, node.name))
     assert len(sent(node.advance(TIMEOUT_MS), StoreHint)) == puts // 10
@@ -258,12 +258,12 @@ def test_consecutive_write_timeouts_raise_a_suspicion_even_if_the_writes_succeed
     responsive, silent = node.others
 
     reported = []
-    for number in range(TIMEOUTS):
+    for number in range(TIMEOUTS_MAX):
         begun = node.submit(put(number, node.name))
         node.receive(responsive, ReplicaStored(request_number(begun)))
         reported.append(path_losses(node.advance(TIMEOUT_MS)))
 
-    assert reported == [[]] * (TIMEOUTS - 1) + [[PathLost(silent, "timeouts")]]
+    assert reported == [[]] * (TIMEOUTS_MAX - 1) + [[PathLost(silent, "timeouts")]]
 
 
 def test_concurrent_write_timeouts_raise_no_suspicion() -> None:
@@ -278,7 +278,7 @@ def test_an_owner_whose_answers_come_late_is_not_suspected_for_it() -> None:
     node = NodeOfFive()
 
     reported = []
-    for number in range(2 * TIMEOUTS):
+    for number in range(2 * TIMEOUTS_MAX):
         begun = node.submit(put(number, node.name))
         reported += path_losses(node.advance(TIMEOUT_MS))
         for owner in node.others:
@@ -637,7 +637,7 @@ def test_a_tenth_of_writes_to_unresponsive_unsuspected_owners_are_taken_over() -
     effects = [effect for _ in node.others for effect in node.advance(PATIENCE * TIMEOUT_MS)]
 
     taken_over = len(sent(effects, StoreReplica)) // len(node.others)
-    assert SAVED_MAX <= taken_over < SAVED_MAX + puts // 10
+    assert FALLBACK_BURST <= taken_over < FALLBACK_BURST + puts // 10
 
 
 def test_nothing_is_left_in_memory_when_all_is_answered() -> None:

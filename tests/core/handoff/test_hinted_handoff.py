@@ -5,7 +5,7 @@ from support.nodes import PARTITIONS, LoneNode, get, put, request_id, responses,
 from support.tombstones import RECREATED, VALUE, digest, node_round
 
 from zdynamo.core.events import Effect, Send, Tick
-from zdynamo.core.handoff.replay import AGAIN_MS, ANSWER_MS
+from zdynamo.core.handoff.replay import RETRY_MS, TIMEOUT_MS
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
@@ -60,7 +60,7 @@ def hint_backlog(node: LoneNode) -> dict[NodeId, HintBacklog]:
     return node.node.replica.hints.held
 
 
-def ticked(node: LoneNode, ms: int = AGAIN_MS) -> list[tuple[NodeId, ReplayHint]]:
+def ticked(node: LoneNode, ms: int = RETRY_MS) -> list[tuple[NodeId, ReplayHint]]:
     """Advance time, and return the replayed hints."""
     node.monotonic_ms += ms
     return sent(node.step(Tick()), ReplayHint)  # type: ignore[return-value]
@@ -146,7 +146,7 @@ def test_an_unacknowledged_hint_is_sent_again() -> None:
     send_hint(node, OWNERS[1])
     ((_, handed),) = ticked(node)
 
-    silent = ticked(node, ANSWER_MS)
+    silent = ticked(node, TIMEOUT_MS)
     again = next_replayed(node)
 
     assert silent == []

@@ -6,7 +6,7 @@ from support.nodes import LoneNode, layout_owned_by, put, sent, view
 from support.records import record
 
 from zdynamo.core.events import Effect, LogEvent, PeerUnreachable, Tick, ViewChanged
-from zdynamo.core.handoff.replay import AGAIN_MS, ANSWER_MS, LOOKED_MAX, LOOKED_REST_MS, WINDOW, WINDOW_BYTES
+from zdynamo.core.handoff.replay import RETRY_MS, SCAN_MAX, SCAN_PAUSE_MS, TIMEOUT_MS, WINDOW, WINDOW_BYTES
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
@@ -33,7 +33,7 @@ def acknowledge(node: NodeOfFive, over: list[ReplayHint]) -> list[Effect]:
 
 def sent_again(node: NodeOfFive) -> list[ReplayHint]:
     """Wait for the next sweep, and return the hints that it replays."""
-    return [message for _ in range(4) for message in replayed_hints(node.advance(AGAIN_MS))]
+    return [message for _ in range(4) for message in replayed_hints(node.advance(RETRY_MS))]
 
 
 def test_a_hinted_record_is_sent_unchanged_to_its_owner() -> None:
@@ -44,7 +44,7 @@ def test_a_hinted_record_is_sent_unchanged_to_its_owner() -> None:
     ((to, message),) = sent(effects, ReplayHint)
     assert (to, message) == (
         node.others[0],
-        ReplayHint(message.request, ANSWER_MS, 0, node.key, RECORD),  # type: ignore[attr-defined, union-attr]
+        ReplayHint(message.request, TIMEOUT_MS, 0, node.key, RECORD),  # type: ignore[attr-defined, union-attr]
     )
 
 
@@ -55,7 +55,7 @@ def test_a_fallback_deletes_a_delivered_record() -> None:
 
     assert effects == [LogEvent("hints.replayed", {"member": node.others[0]})]
     assert (node.hint_backlog, node.store.get(node.key)) == ({}, None)
-    assert node.next_due_ms is None or node.advance(AGAIN_MS) == []
+    assert node.next_due_ms is None or node.advance(RETRY_MS) == []
 
 
 def test_a_record_is_kept_until_its_last_target_has_it() -> None:
@@ -90,7 +90,7 @@ def test_one_window_is_in_flight_at_a_time_in_key_order() -> None:
     keys = sorted([node.key, *node.more_keys(WINDOW + 9)])
 
     first = replayed_hints(node.advance(0))
-    none = replayed_hints(node.advance(AGAIN_MS))
+    none = replayed_hints(node.advance(RETRY_MS))
     acknowledge(node, first[:3])
     next_ = replayed_hints(node.advance(PAUSE_MS))
 
@@ -135,7 +135,7 @@ def test_a_target_that_is_down_is_sent_nothing_until_it_is_back() -> None:
     node = fallback_with_hints()
     node.mark_down(node.others[0])
 
-    away = node.advance(AGAIN_MS)
+    away = node.advance(RETRY_MS)
     node.mark_down()
     back = node.advance(0)
 
@@ -146,9 +146,9 @@ def test_a_disconnected_target_is_sent_nothing_until_it_responds() -> None:
     node = fallback_with_hints()
     node.step(PeerUnreachable(node.others[0]))
 
-    away = node.advance(AGAIN_MS)
+    away = node.advance(RETRY_MS)
     node.receive(node.others[0], ReplicaStored(0))
-    back = node.advance(AGAIN_MS)
+    back = node.advance(RETRY_MS)
 
     assert (replayed_hints(away), len(replayed_hints(back))) == ([], 1)
 
@@ -194,7 +194,7 @@ def test_a_rejected_hint_is_retried_after_a_delay(reason: str) -> None:
     (over,) = replayed_hints(node.advance(0))
 
     node.receive(node.others[0], ReplicaRefused(over.request, reason))
-    early = replayed_hints(node.advance(AGAIN_MS - 1))
+    early = replayed_hints(node.advance(RETRY_MS - 1))
     late = sent_again(node)
 
     assert (early, len(late)) == ([], 1)
@@ -205,7 +205,7 @@ def test_a_hint_is_retried_after_a_timeout() -> None:
     node = fallback_with_hints()
     node.advance(0)
 
-    node.advance(ANSWER_MS)
+    node.advance(TIMEOUT_MS)
     late = sent_again(node)
 
     assert len(late) == 1
@@ -216,7 +216,7 @@ def test_an_acknowledgement_after_the_timeout_is_ignored() -> None:
     """A restarted target may since have stored an older record."""
     node = fallback_with_hints()
     (over,) = replayed_hints(node.advance(0))
-    node.advance(ANSWER_MS)
+    node.advance(TIMEOUT_MS)
 
     node.receive(node.others[0], ReplicaStored(over.request))
 
@@ -290,17 +290,17 @@ def test_while_a_partition_is_in_doubt_its_hints_stay() -> None:
 def test_a_step_drops_a_bounded_number_of_hints_without_records() -> None:
     node = NodeOfFive()
     node.mark_down(node.others[0])
-    for key in node.more_keys(2 * LOOKED_MAX):
+    for key in node.more_keys(2 * SCAN_MAX):
         node.node.replica.hints.add(node.others[0], key, 1)
     node.store.commit()
     node.mark_down()
     left = []
 
     while node.hint_backlog:
-        node.advance(LOOKED_REST_MS)
+        node.advance(SCAN_PAUSE_MS)
         left.append(node.hint_backlog[node.others[0]].count if node.hint_backlog else 0)
 
-    assert left == [LOOKED_MAX, 0]
+    assert left == [SCAN_MAX, 0]
 
 
 def test_a_hint_for_a_former_owner_is_sent_to_all_current_owners() -> None:
@@ -380,15 +380,15 @@ def test_a_hint_is_kept_while_all_owners_of_its_key_are_removed():
     remaining = "".join(name for name in "bcde" if name not in node.others)
 
     node.step(ViewChanged(view(others=remaining, layout=node.view.layout, number=2)))
-    node.advance(AGAIN_MS)
+    node.advance(RETRY_MS)
 
     assert list(node.hint_backlog) == [node.others[0]]
 
 
 def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacity():
     before, after = (layout_owned_by(*[owners] * 15, "ade", number=at) for at, owners in ((1, "abc"), (2, "bcd")))
-    node = LoneNode(view("e", "abcd", layout=before, down="a"), limits=NodeLimits(hint_count_max=LOOKED_MAX))
-    for number in range(3 * LOOKED_MAX):
+    node = LoneNode(view("e", "abcd", layout=before, down="a"), limits=NodeLimits(hint_count_max=SCAN_MAX))
+    for number in range(3 * SCAN_MAX):
         key = node.key(b"%d" % number)
         if partition_of_storage_key(key) < 15:
             node.receive("c", StoreHint(number, 1000, 1, 0, key, RECORD, ("ab"[number % 2],)))
@@ -396,7 +396,7 @@ def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacit
     assert sorted(node.node.replica.hints.held) == ["a", "b"]
 
     for _ in range(200):
-        node.monotonic_ms += AGAIN_MS
+        node.monotonic_ms += RETRY_MS
         for target, message in sent(node.step(Tick()), ReplayHint):
             node.receive(target, ReplicaStored(message.request))
 

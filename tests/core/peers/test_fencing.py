@@ -5,7 +5,7 @@ from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
 from support.records import record
 
 from zdynamo.core.events import Effect, Send, ToRouter, ViewChanged
-from zdynamo.core.peers.fencing import EARLY_MAX
+from zdynamo.core.peers.fencing import DEFERRED_MAX
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.internal import LayoutOutdated
 from zdynamo.protocol.peer import (
@@ -81,9 +81,9 @@ def test_an_expired_deferred_message_is_dropped() -> None:
 
 def test_deferred_messages_are_bounded_and_the_newest_are_kept() -> None:
     node = settled_node()
-    for number in range(EARLY_MAX + 5):
+    for number in range(DEFERRED_MAX + 5):
         node.receive("d", FetchReplica(number, 1000, 2, MOVES))
 
     answered = [fetched.request for _, fetched in sent(adopts(node), ReplicaFetched)]  # type: ignore[attr-defined]
 
-    assert answered == list(range(5, EARLY_MAX + 5))
+    assert answered == list(range(5, DEFERRED_MAX + 5))

@@ -9,7 +9,7 @@ from support.nodes import CLUSTER, LoneNode, member, sent, view
 
 from zdynamo.core.events import Effect, FromPeer, FromRouter, LogEvent, Send, SendToAddress, ToRouter, ViewChanged
 from zdynamo.core.membership.validation import NUMBER_MAX
-from zdynamo.core.peers.handshake import HELLO_EVERY_MS, REFUSAL_EVERY_MS, REFUSED_MAX
+from zdynamo.core.peers.handshake import HELLO_INTERVAL_MS, REFUSAL_INTERVAL_MS, REFUSED_MAX
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.levels import NEWEST
@@ -39,13 +39,13 @@ def silent_node() -> HandshakeNode:
     node = LoneNode(view(me="a", others=""))
     node.view = view()
     node.step(ViewChanged(node.view))
-    node.monotonic_ms += HELLO_EVERY_MS
+    node.monotonic_ms += HELLO_INTERVAL_MS
     return HandshakeNode(node)
 
 
 def acquainted_node() -> HandshakeNode:
     node = LoneNode()
-    node.monotonic_ms += HELLO_EVERY_MS
+    node.monotonic_ms += HELLO_INTERVAL_MS
     return HandshakeNode(node)
 
 
@@ -98,7 +98,7 @@ def test_repeated_greetings_are_rate_limited() -> None:
         greeted += len(sent(receiver.frame(Ping(1)), Hello))
         receiver.node.monotonic_ms += 5
 
-    assert greeted == 500 // HELLO_EVERY_MS
+    assert greeted == 500 // HELLO_INTERVAL_MS
 
 
 def test_a_hello_that_acknowledges_ours_is_not_answered() -> None:
@@ -196,9 +196,9 @@ def test_rejections_of_a_non_member_are_rate_limited() -> None:
     for _ in range(30):
         effects = receiver.frame(hello(receiver.node, "x"), cluster="another", sender="x")
         refused += [receiver.node.monotonic_ms] * any(isinstance(effect, SendToAddress) for effect in effects)
-        receiver.node.monotonic_ms += REFUSAL_EVERY_MS // 10
+        receiver.node.monotonic_ms += REFUSAL_INTERVAL_MS // 10
 
-    assert [later - earlier for earlier, later in itertools.pairwise(refused)] == [REFUSAL_EVERY_MS] * 2
+    assert [later - earlier for earlier, later in itertools.pairwise(refused)] == [REFUSAL_INTERVAL_MS] * 2
 
 
 def test_tracking_of_non_members_is_bounded() -> None:

@@ -2,7 +2,14 @@
 
 import pytest
 
-from zdynamo.core.peers.timeouts import BYTES_PER_MS, SAVED_MAX, SHARE, SLOWEST, TIMEOUTS, PeerTimeouts
+from zdynamo.core.peers.timeouts import (
+    BYTES_PER_MS,
+    FALLBACK_BURST,
+    FALLBACK_SHARE,
+    TIMEOUT_FACTOR_MAX,
+    TIMEOUTS_MAX,
+    PeerTimeouts,
+)
 from zdynamo.protocol.peer import FetchReplica, PeerMessage, Ping, ReplicaFetched, ReplicaRefused, ReplicaStored
 
 TIMEOUT_MS = 100
@@ -26,7 +33,7 @@ def test_fast_responses_are_not_tracked() -> None:
 
     report_latency(knows, "b", *range(TIMEOUT_MS // 2 + 1))
 
-    assert (knows.timeout_ms(("b",), 0), knows._slowest_ms) == (TIMEOUT_MS, {})
+    assert (knows.timeout_ms(("b",), 0), knows._peak_ms) == (TIMEOUT_MS, {})
 
 
 def test_the_timeout_of_a_slow_peer_is_twice_its_latency() -> None:
@@ -44,7 +51,7 @@ def test_the_timeout_is_capped() -> None:
 
     report_latency(knows, "b", 60_000)
 
-    assert knows.timeout_ms(("b",), 0) == SLOWEST * TIMEOUT_MS
+    assert knows.timeout_ms(("b",), 0) == TIMEOUT_FACTOR_MAX * TIMEOUT_MS
 
 
 def test_the_timeout_decays_when_a_peer_is_fast_again() -> None:
@@ -58,7 +65,7 @@ def test_the_timeout_decays_when_a_peer_is_fast_again() -> None:
 
     assert waits == sorted(waits, reverse=True)
     assert waits[100] < 400 < waits[0]
-    assert (waits[-1], knows._slowest_ms) == (TIMEOUT_MS, {})
+    assert (waits[-1], knows._peak_ms) == (TIMEOUT_MS, {})
 
 
 def test_timeouts_are_per_peer() -> None:
@@ -81,7 +88,7 @@ def test_replacing_a_suspect_uses_no_budget() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
     assert all(knows.may_replace(suspect=True) for _ in range(1000))
-    assert sum(knows.may_replace(suspect=False) for _ in range(1000)) == SAVED_MAX
+    assert sum(knows.may_replace(suspect=False) for _ in range(1000)) == FALLBACK_BURST
 
 
 def test_unsuspected_peers_are_replaced_in_a_tenth_of_requests() -> None:
@@ -94,14 +101,14 @@ def test_unsuspected_peers_are_replaced_in_a_tenth_of_requests() -> None:
         knows.requests += 1
         replaced += knows.may_replace(suspect=False)
 
-    assert 1000 * SHARE - 1 <= replaced <= 1000 * SHARE
+    assert 1000 * FALLBACK_SHARE - 1 <= replaced <= 1000 * FALLBACK_SHARE
 
 
 def test_unused_budget_accumulates_up_to_a_limit() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
     knows.requests = 1_000_000
 
-    assert sum(knows.may_replace(suspect=False) for _ in range(1000)) == SAVED_MAX
+    assert sum(knows.may_replace(suspect=False) for _ in range(1000)) == FALLBACK_BURST
 
 
 def timeouts(knows: PeerTimeouts, peer: str, count: int, from_ms: int = 0) -> list[bool]:
@@ -113,7 +120,7 @@ def timeouts(knows: PeerTimeouts, peer: str, count: int, from_ms: int = 0) -> li
 def test_consecutive_timeouts_flag_a_peer() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
-    assert timeouts(knows, "b", 2 * TIMEOUTS) == 2 * ([False] * (TIMEOUTS - 1) + [True])
+    assert timeouts(knows, "b", 2 * TIMEOUTS_MAX) == 2 * ([False] * (TIMEOUTS_MAX - 1) + [True])
 
 
 def test_concurrent_timeouts_count_once() -> None:
@@ -125,7 +132,7 @@ def test_concurrent_timeouts_count_once() -> None:
 def test_consecutive_timeouts_are_counted_per_peer() -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
 
-    for at_ms in range(0, TIMEOUTS * TIMEOUT_MS, TIMEOUT_MS):
+    for at_ms in range(0, TIMEOUTS_MAX * TIMEOUT_MS, TIMEOUT_MS):
         peer = "b" if at_ms else "c"
         assert not knows.timed_out(peer, at_ms, at_ms + TIMEOUT_MS)
 
@@ -137,18 +144,18 @@ def test_consecutive_timeouts_are_counted_per_peer() -> None:
 )
 def test_any_response_resets_the_timeout_count(answer: PeerMessage) -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
-    timeouts(knows, "b", TIMEOUTS - 1)
+    timeouts(knows, "b", TIMEOUTS_MAX - 1)
 
-    knows.heard("b", (Ping(1), answer))
+    knows.on_frame("b", (Ping(1), answer))
 
-    assert not any(timeouts(knows, "b", TIMEOUTS - 1, from_ms=10_000))
+    assert not any(timeouts(knows, "b", TIMEOUTS_MAX - 1, from_ms=10_000))
 
 
 @pytest.mark.parametrize("message", [Ping(1), FetchReplica(1, 100, 1, b"")], ids=type)
 def test_a_request_from_a_peer_does_not_reset_the_timeout_count(message: PeerMessage) -> None:
     knows = PeerTimeouts(TIMEOUT_MS)
-    timeouts(knows, "b", TIMEOUTS - 1)
+    timeouts(knows, "b", TIMEOUTS_MAX - 1)
 
-    knows.heard("b", (message,))
+    knows.on_frame("b", (message,))
 
     assert timeouts(knows, "b", 1, from_ms=10_000) == [True]

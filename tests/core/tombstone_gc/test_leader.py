@@ -30,15 +30,15 @@ from zdynamo.core.events import Effect, FromPeer, LogEvent, PeerUnreachable, Sen
 from zdynamo.core.replica.startup_check import LOST_DISK
 from zdynamo.core.replica.tombstones import KEY as INDEX
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.tombstone_gc.leader import ANSWER_MS, LOOKS_MAX, PASSES_MAX, SLOW_MS
+from zdynamo.core.tombstone_gc.leader import PASSES_MAX, PAUSE_MS_MAX, SCANS_MAX, TIMEOUT_MS
 from zdynamo.core.tombstone_gc.participant import KEYS_MAX
 from zdynamo.core.tombstone_gc.schedule import (
     BYTES_MAX,
     ENTRIES_MAX,
     KEYS_AFTER_FAILURE,
-    KEYS_OF_STEP_MAX,
-    SOON_MS,
-    TAKEN_MAX,
+    KEYS_PER_STEP_MAX,
+    SCHEDULED_MAX,
+    STEP_INTERVAL_MS,
 )
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
@@ -256,7 +256,7 @@ def test_a_pass_ends_when_an_owner_does_not_answer() -> None:
     ask = start_pass(node)
     node.receive("b", held_by(ask))
 
-    effects = until_next_pass(node, ANSWER_MS)
+    effects = until_next_pass(node, TIMEOUT_MS)
     late = node.receive("c", held_by(ask))
 
     assert (effects, late) == ([], [])
@@ -340,7 +340,7 @@ def test_the_leader_removes_nothing_until_every_owner_has() -> None:
     number = proven(node)
 
     node.receive("b", Reaped(number, PARTITION, ()))
-    until_next_pass(node, ANSWER_MS)
+    until_next_pass(node, TIMEOUT_MS)
 
     assert has_copy_and_entry(node) == (True, True)
 
@@ -604,7 +604,7 @@ def test_concurrent_passes_are_independent() -> None:
     for peer in "bc":
         node.receive(peer, Reaped(quick.request, quick.partition, ()))
     silent = blocking_reason(node, slow.items[0][0])
-    advance_clocks(node, ANSWER_MS)
+    advance_clocks(node, TIMEOUT_MS)
     node.step(Tick())
 
     assert {message.partition for _, message in sent(reap, Reap) if isinstance(message, Reap)} == {quick.partition}
@@ -637,7 +637,7 @@ def test_keys_and_passes_in_progress_are_bounded(monkeypatch: pytest.MonkeyPatch
 
     assert len(begun) == len({ask.partition for ask in begun}) == PASSES_MAX
     assert sum(of_deep) == 2_048
-    assert max(of_deep) == KEYS_OF_STEP_MAX
+    assert max(of_deep) == KEYS_PER_STEP_MAX
     assert node.next_due_ms is not None and node.next_due_ms > node.monotonic_ms
 
 
@@ -649,7 +649,7 @@ def test_a_completed_pass_frees_capacity_for_another(monkeypatch: pytest.MonkeyP
     none = asks(node.step(Tick()))
 
     node.receive("b", held_by(begun[0], blocked="is recovering"))
-    advance_clocks(node, SLOW_MS)
+    advance_clocks(node, PAUSE_MS_MAX)
     more = asks(node.step(Tick()))
 
     assert (len(begun), none, len(more)) == (PASSES_MAX, [], 1)
@@ -668,8 +668,8 @@ def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
     advance_clocks(node, 2_000)
     node.step(Tick())
     left = len(node.node.replica.tombstones.fresh)
-    for _ in range(1_024 // TAKEN_MAX):
-        advance_clocks(node, SOON_MS)
+    for _ in range(1_024 // SCHEDULED_MAX):
+        advance_clocks(node, STEP_INTERVAL_MS)
         node.step(Tick())
     advance_clocks(node, 5 * LIMITS.reap_interval_ms)
     began_ms = node.monotonic_ms
@@ -682,9 +682,9 @@ def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
         assert due_ms is not None
         advance_clocks(node, max(0, due_ms - node.monotonic_ms))
 
-    assert left == 1_024 - TAKEN_MAX
-    assert most == LOOKS_MAX
-    assert steps == 1_024 // LOOKS_MAX
+    assert left == 1_024 - SCHEDULED_MAX
+    assert most == SCANS_MAX
+    assert steps == 1_024 // SCANS_MAX
     assert node.monotonic_ms - began_ms >= 1_000  # The leader is now idle.
     assert blocked["reap.blocked"] == 1_024
 
@@ -700,7 +700,7 @@ def test_a_step_scans_a_bounded_number_of_keys_and_then_pauses_in_proportion() -
         pauses.append(due_ms - node.monotonic_ms)
         advance_clocks(node, pauses[-1])
 
-    assert found == [[100, 100, KEYS_OF_STEP_MAX - 200], [100]]
+    assert found == [[100, 100, KEYS_PER_STEP_MAX - 200], [100]]
     assert 25 <= pauses[0] <= 50
 
 
@@ -757,13 +757,13 @@ def test_the_delay_after_a_pass_is_at_most_one_second() -> None:
     node = node_with(*((key, TOMBSTONE) for key in keys_of(KEYS_MAX + 5)))
     ask = start_pass(node)
     both_respond(node, held_by(ask))
-    advance_clocks(node, ANSWER_MS - 1)
+    advance_clocks(node, TIMEOUT_MS - 1)
     for number in (1, 2):
         both_respond(node, RoundBegun(ask.request, PARTITION, number, ""))
     both_respond(node, Reaped(ask.request, PARTITION, ()))
 
     due_ms = node.next_due_ms
-    assert due_ms is not None and due_ms - node.monotonic_ms == SLOW_MS
+    assert due_ms is not None and due_ms - node.monotonic_ms == PAUSE_MS_MAX
 
 
 def test_a_partition_has_one_pass_at_a_time_however_long_it_takes() -> None:
@@ -784,7 +784,7 @@ def test_a_partition_has_one_pass_at_a_time_however_long_it_takes() -> None:
 def test_each_pass_has_its_own_timeout() -> None:
     node = node_with_tombstones(dead_in(2))
     first, second = asks(node.step(Tick()))
-    advance_clocks(node, ANSWER_MS - 1)
+    advance_clocks(node, TIMEOUT_MS - 1)
     for peer in "bc":
         node.receive(peer, held_by(first))
 
@@ -795,7 +795,7 @@ def test_each_pass_has_its_own_timeout() -> None:
     reasons = [blocking_reason(node, ask.items[0][0]) for ask in (first, second)]
     assert due_ms == node.monotonic_ms
     assert reasons == ["being proven", "b, c did not answer"]
-    assert node.next_due_ms == node.monotonic_ms - 1 + ANSWER_MS
+    assert node.next_due_ms == node.monotonic_ms - 1 + TIMEOUT_MS
 
 
 # With fallbacks

@@ -24,7 +24,7 @@ from support.tombstones import (
 
 from zdynamo.core.events import LogEvent, Send, ViewChanged
 from zdynamo.core.replica.tombstones import KEY as INDEX
-from zdynamo.core.tombstone_gc.participant import KEYS_MAX, OLD_COPY, PASSES_MAX, RESTARTED
+from zdynamo.core.tombstone_gc.participant import KEYS_MAX, PASSES_MAX, RESTARTED, STALE
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.peer import PeerMessage, ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
@@ -132,7 +132,7 @@ def test_a_round_is_begun_only_after_the_one_before_it() -> None:
 
     answer = response_to(node, BeginRound(7, PARTITION, 1, 2))
 
-    assert answer == RoundBegun(7, PARTITION, 0, OLD_COPY)
+    assert answer == RoundBegun(7, PARTITION, 0, STALE)
 
 
 def test_a_repeated_round_is_acknowledged_and_rounds_never_decrease() -> None:
@@ -225,7 +225,7 @@ def test_an_owner_two_rounds_behind_detects_its_stale_replica() -> None:
 def test_an_implausible_round_is_ignored() -> None:
     node = node_with((KEY, TOMBSTONE))
 
-    assert response_to(node, ReapAsk(7, PARTITION, 1, 2**63, (ITEM,))) == ReapHeld(7, PARTITION, 0, OLD_COPY, ())
+    assert response_to(node, ReapAsk(7, PARTITION, 1, 2**63, (ITEM,))) == ReapHeld(7, PARTITION, 0, STALE, ())
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from zdynamo.core.timers import NEVER
-from zdynamo.core.tombstone_gc.schedule import LATE_MS_MAX, Sweep, TombstoneSchedule
+from zdynamo.core.tombstone_gc.schedule import SWEEP_INTERVAL_MS_MAX, Sweep, TombstoneSchedule
 
 
 def empty_schedule() -> TombstoneSchedule:
@@ -79,22 +79,22 @@ def test_repeatedly_postponed_sweeps_use_bounded_memory() -> None:
 def test_a_partition_without_dead_records_waits_for_the_next_expiry() -> None:
     sweep = Sweep(due_ms=0)
     sweep.begin()
-    sweep.will_end(70_000)
-    sweep.will_end(50_000)
+    sweep.record_expiry(70_000)
+    sweep.record_expiry(50_000)
 
-    assert sweep.rest_ms(10_000, 20_000) == 30_000
-    assert sweep.rest_ms(10_000, 45_000) == 10_000
-    assert sweep.rest_ms(10_000, -(10**9)) == LATE_MS_MAX
+    assert sweep.delay_ms(10_000, 20_000) == 30_000
+    assert sweep.delay_ms(10_000, 45_000) == 10_000
+    assert sweep.delay_ms(10_000, -(10**9)) == SWEEP_INTERVAL_MS_MAX
 
 
 def test_a_partition_with_dead_or_new_entries_waits_the_usual_interval() -> None:
     dead, fresh = Sweep(due_ms=0), Sweep(due_ms=0)
     for sweep in (dead, fresh):
         sweep.begin()
-        sweep.will_end(70_000)
-    dead.again = fresh.fresh = True  # Both are set during a sweep.
+        sweep.record_expiry(70_000)
+    dead.found_dead = fresh.fresh = True  # Both are set during a sweep.
 
-    assert [sweep.rest_ms(10_000, 20_000) for sweep in (dead, fresh)] == [10_000, 10_000]
+    assert [sweep.delay_ms(10_000, 20_000) for sweep in (dead, fresh)] == [10_000, 10_000]
 
 
 def test_the_previous_entry_count_is_reported_during_a_sweep() -> None:

@@ -5,7 +5,7 @@ from support.records import record
 
 from zdynamo.core.events import Effect, Send, Tick, ViewChanged
 from zdynamo.core.ring.layout import at_rest, with_reads_moved
-from zdynamo.core.transfer.cleanup import AGAIN_MS, ANSWER_MS
+from zdynamo.core.transfer.cleanup import RETRY_MS, TIMEOUT_MS
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import CompareRecords, RecordsCompared
 from zdynamo.protocol.client import Checkpoint
@@ -39,7 +39,7 @@ class FormerOwner(LoneNode):
 
     def compared(self, *holding: str, lacking: str = "") -> list[Effect]:
         """Run a comparison in which some owners have the same record and others do not."""
-        asked = dict(sent(self.advance(AGAIN_MS), CompareRecords))
+        asked = dict(sent(self.advance(RETRY_MS), CompareRecords))
         assert sorted(asked) == ["b", "c", "d"]
         request = asked["b"].request  # type: ignore[attr-defined]
         effects: list[Effect] = []
@@ -96,17 +96,17 @@ def test_a_record_confirmed_by_too_few_owners_is_kept_and_retried() -> None:
     node = FormerOwner()
 
     node.compared("b")
-    node.advance(ANSWER_MS)
+    node.advance(TIMEOUT_MS)
 
     assert node.record(node.left) == RECORD
-    assert sent(node.advance(AGAIN_MS), CompareRecords)
+    assert sent(node.advance(RETRY_MS), CompareRecords)
 
 
 def test_a_record_changed_during_the_comparison_is_kept() -> None:
     """The record is now a hint, which handoff will deliver."""
     node = FormerOwner()
     newer = record(b"newer", counter=2)
-    asked = dict(sent(node.advance(AGAIN_MS), CompareRecords))
+    asked = dict(sent(node.advance(RETRY_MS), CompareRecords))
 
     node.receive("b", StoreHint(1, 1000, 4, 0, node.left, newer, ("c",)))
     for owner, message in asked.items():
@@ -117,7 +117,7 @@ def test_a_record_changed_during_the_comparison_is_kept() -> None:
 
 def test_an_owner_reports_missing_and_differing_records() -> None:
     former = FormerOwner()
-    ((_, message), *_) = sent(former.advance(AGAIN_MS), CompareRecords)
+    ((_, message), *_) = sent(former.advance(RETRY_MS), CompareRecords)
     assert isinstance(message, CompareRecords)
     owner = LoneNode(view("b", "acd"))
     for layout in (TAKING, LEAVING, REST):
@@ -134,7 +134,7 @@ def test_an_owner_reports_missing_and_differing_records() -> None:
 def test_a_recovering_owner_never_confirms_a_record() -> None:
     """Otherwise the last copy of the newest version could be dropped."""
     former = FormerOwner()
-    ((_, message), *_) = sent(former.advance(AGAIN_MS), CompareRecords)
+    ((_, message), *_) = sent(former.advance(RETRY_MS), CompareRecords)
     assert isinstance(message, CompareRecords)
     emptied = LoneNode(view("b", "acd", layout=REST))
 
@@ -152,7 +152,7 @@ def test_a_leaving_owner_without_a_successor_waits_until_the_remaining_owners_ha
 
     early = lacking(node)
     for _ in range(PARTITIONS):
-        node.monotonic_ms += AGAIN_MS
+        node.monotonic_ms += RETRY_MS
         for owner, message in sent(node.step(Tick()), CompareRecords):
             node.receive(owner, RecordsCompared(message.request, 2, ()))  # type: ignore[attr-defined]
 
@@ -172,6 +172,6 @@ def test_a_record_is_kept_if_all_its_owners_are_removed_before_they_confirm_it()
     node.compared()
 
     node.step(ViewChanged(view(others="", layout=REST, number=REST.number + 1)))
-    node.advance(ANSWER_MS)
+    node.advance(TIMEOUT_MS)
 
     assert node.record(node.left) == RECORD

@@ -23,7 +23,7 @@ from zdynamo.core.replica.partitions import Transfer
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.quarantine import SLICE_RECORDS
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.transfer.fetch import AGAIN_MS, ANSWER_MS, LINK_MS, PAGE_BYTES
+from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, PAGE_BYTES, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.transfer.pages import PAGE_RECORDS_MAX
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
@@ -275,7 +275,7 @@ def test_a_page_is_requested_only_after_the_handshake() -> None:
     node = NodeWithoutHandshake()
 
     node.receive("c", LoneNode.hello(node, "c"))
-    later = node.tick(LINK_MS)
+    later = node.tick(HANDSHAKE_POLL_MS)
 
     assert fetches(node.effects) == []
     assert [to for to, _ in fetches(later)] == ["c"]
@@ -284,10 +284,10 @@ def test_a_page_is_requested_only_after_the_handshake() -> None:
 def test_an_unresponsive_source_is_retried_after_a_delay() -> None:
     node = RecoveringNode()
 
-    silent = node.tick(ANSWER_MS)
+    silent = node.tick(TIMEOUT_MS)
     node.step(ViewChanged(view(number=2, took_over=True, down="c")))
     nobody = node.tick()
-    again = node.tick(AGAIN_MS)
+    again = node.tick(RETRY_MS)
 
     assert [to for to, _ in fetches(silent)] == ["c"]
     assert nobody == []
@@ -330,7 +330,7 @@ def test_a_page_with_an_implausible_round_is_ignored() -> None:
     assert effects == []
     assert node.node.replica.partitions[0].round == 0
     assert node.store.get(key) is None
-    assert [to for to, _ in fetches(node.tick(ANSWER_MS))] == ["c"]
+    assert [to for to, _ in fetches(node.tick(TIMEOUT_MS))] == ["c"]
 
 
 def test_misplaced_keys_are_rejected_and_their_source_is_not_authoritative() -> None:
@@ -383,7 +383,7 @@ def test_only_the_partition_with_a_skipped_record_keeps_recovering() -> None:
 
     for _ in range(10 * PARTITIONS):
         if node.asked_for is None:
-            node.tick(AGAIN_MS)
+            node.tick(RETRY_MS)
         else:
             node.gets(((key, b"garbage"),) if node.asked_for[1].partition == 0 else ())
 

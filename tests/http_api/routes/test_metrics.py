@@ -60,10 +60,10 @@ def value(found: list[Sample], name: str, **labels: str) -> float:
 def busy() -> LoneNode:
     """Return a description of a node with some requests and failures."""
     node = LoneNode(view(down="c"))
-    node.node.request_statistics.taken([put(1), get(2)], 0)
+    node.node.request_statistics.on_requests([put(1), get(2)], 0)
     two = (SiblingValue("", b"", 0), SiblingValue("", b"", 0))
-    node.node.request_statistics.answered([Done(request_id(1), b"")], 700)
-    node.node.request_statistics.answered([Found(request_id(2), b"", two)], 1_500)
+    node.node.request_statistics.on_responses([Done(request_id(1), b"")], 700)
+    node.node.request_statistics.on_responses([Found(request_id(2), b"", two)], 1_500)
     node.node.counters["repairs.sent"] = 3
     return node
 
@@ -168,8 +168,8 @@ def test_counters_end_in_total_and_units_are_seconds_and_bytes() -> None:
 def test_histogram_buckets_are_cumulative(each: list[tuple[ClientAnswer, int]]) -> None:
     served = RequestStatistics()
     for answer, took_us in each:
-        served.taken([get(1)], 0)
-        served.answered([answer], took_us)
+        served.on_requests([get(1)], 0)
+        served.on_responses([answer], took_us)
     topology, description = described(LoneNode())
 
     counted = replace(description, statistics=replace(description.statistics, requests=served.requests()))

@@ -46,7 +46,7 @@ def test_a_connection_over_the_descriptor_limit_is_closed_and_logged() -> None:
     with limited(0, log) as (_, limit, port), socket.create_connection(("127.0.0.1", port), WITHIN_MS) as client:
         assert limit.monitor.poll(WITHIN_MS)
 
-        limit.look()
+        limit.enforce()
 
         while client.recv(100):  # Read the ZeroMQ greeting until the connection closes.
             pass
@@ -60,7 +60,7 @@ def test_a_connection_within_the_limit_is_served() -> None:
         client.connect(f"tcp://127.0.0.1:{port}")
         assert limit.monitor.poll(WITHIN_MS)
 
-        limit.look()
+        limit.enforce()
 
         client.send(b"question")
         assert router.poll(WITHIN_MS)

@@ -11,11 +11,11 @@ from zdynamo.client.io.connection import Connection
 from zdynamo.protocol.pieces import STALL_MS, WINDOW_BYTES, split
 from zdynamo.server.net.client_links import ClientLinks, charge_age
 from zdynamo.server.net.intake import MESSAGE_BYTES, Intake
-from zdynamo.server.net.sockets import border
+from zdynamo.server.net.sockets import external_socket
 
 
 def test_a_border_socket_has_no_receive_limit():
-    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, external_socket(context, zmq.ROUTER) as socket:
         assert socket.rcvhwm == 0
 
 
@@ -36,7 +36,7 @@ def test_a_busy_connection_is_limited_and_does_not_delay_another():
 
 def test_abandoned_uploads_are_dropped_before_active_ones():
     first, last = split(bytes(200), 100)
-    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, external_socket(context, zmq.ROUTER) as socket:
         links = ClientLinks(socket, LoneNode().node, incomplete_bytes_max=250)
         for client in (b"abandoned", b"second", b"third"):
             links.receive(client, first, 0)
@@ -55,7 +55,7 @@ def test_time_in_transit_counts_against_the_deadline():
 def test_an_upload_above_the_value_limit_reaches_admission():
     node = LoneNode().node
     frame = bytes(2 * node.limits.value_bytes_max)
-    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, external_socket(context, zmq.ROUTER) as socket:
         links = ClientLinks(socket, node)
 
         received = [links.receive(b"client", piece, 0)[0] for piece in split(frame, 2**20)]
@@ -64,7 +64,7 @@ def test_an_upload_above_the_value_limit_reaches_admission():
 
 
 def test_a_client_sends_again_after_a_window_of_pieces_is_dropped():
-    with leak_checked_context() as context, border(context, zmq.ROUTER) as socket:
+    with leak_checked_context() as context, external_socket(context, zmq.ROUTER) as socket:
         socket.bind("inproc://stalled")
         with closing(Connection(context, "node", "inproc://stalled")) as connection:
             connection.send([replace(put(1, deadline_ms=60_000), value=bytes(2 * WINDOW_BYTES))], may_send_pieces=True)

@@ -74,7 +74,7 @@ def test_sending_on_a_socket_does_not_hide_incoming_messages(channels: Channels)
     router.bind("inproc://talks")
     dealer.connect("inproc://talks")
     dealer.send(b"hello")
-    readiness = Readiness(router, talks=router)
+    readiness = Readiness(router, duplex=router)
     readiness.wait(None)
     [[name, _]] = list(readiness.take(router, 9))
 
@@ -91,7 +91,7 @@ def test_an_unregistered_socket_can_be_closed(channels: Channels) -> None:
     (_, one), (sink, other) = pair(channels, "one"), pair(channels, "other")
     readiness = Readiness(one, other)
 
-    readiness.forget(one)
+    readiness.unwatch(one)
     one.close(0)
     sink.send(b"1")
 

@@ -8,7 +8,7 @@ from zdynamo.protocol import codec
 from zdynamo.protocol.client import Refused
 from zdynamo.server.log import Log
 from zdynamo.server.net.seeds import SEEDS_MAX, Seeds
-from zdynamo.server.net.sockets import border
+from zdynamo.server.net.sockets import external_socket
 from zdynamo.system.resolver import NameResolver
 
 
@@ -16,7 +16,7 @@ def test_a_seed_can_be_evicted_while_its_responses_are_being_read() -> None:
     """A response can trigger connections to further seeds."""
     refused = Refused(bytes(16), "this node is of another cluster")
     with leak_checked_context() as context, FakeDns({}) as server:
-        seed = border(context, zmq.ROUTER)
+        seed = external_socket(context, zmq.ROUTER)
         seed.bind("inproc://seed")
         poller = zmq.Poller()
         seeds = Seeds(context, NameResolver(server), poller, Log("a"))

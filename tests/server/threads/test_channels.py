@@ -9,7 +9,7 @@ import zmq
 from support.clusters import WITHIN_S, eventually, leak_checked_context
 
 from zdynamo.errors import ConfigError
-from zdynamo.server.net.sockets import bind, border, connect, disconnect
+from zdynamo.server.net.sockets import bind, connect, disconnect, external_socket
 from zdynamo.server.threads.channels import CAPACITY, Channels, Socket, offer, waiting
 
 
@@ -136,7 +136,7 @@ def test_a_node_listens_on_its_host_or_bind_address_in_ipv4_and_ipv6(
     with leak_checked_context() as context, socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
         free.close()
-        router, dealer = border(context, zmq.ROUTER), border(context, zmq.DEALER)
+        router, dealer = external_socket(context, zmq.ROUTER), external_socket(context, zmq.DEALER)
         bind(router, "node.port", address.replace("7400", str(port)), host)
 
         for number in reached_at:

@@ -19,7 +19,7 @@ from zdynamo.protocol.client import ClientAnswer, Done, Found, Get, KeysListed, 
 from zdynamo.protocol.codec import FRAME_BYTES_MAX, cut
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
-from zdynamo.server.net.sockets import border
+from zdynamo.server.net.sockets import external_socket
 from zdynamo.server.threads import router
 from zdynamo.server.threads.channels import CAPACITY, Channels, offer
 from zdynamo.server.threads.process import END, REQUESTS_MAX, STOP, Processor
@@ -68,11 +68,11 @@ def test_a_turn_handles_a_bounded_number_of_requests() -> None:
     """Otherwise a ping would wait for the whole backlog."""
     frames = 4
     with leak_checked_context() as context:
-        channels, node, clients = Channels(context, "a"), RequestCountingNode(), border(context, zmq.ROUTER)
+        channels, node, clients = Channels(context, "a"), RequestCountingNode(), external_socket(context, zmq.ROUTER)
         clients.bind("inproc://clients")
         sources = [channels.source(name) for name in ("drained", "outbox", "news")]
         process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"))
-        orders, client = channels.sink("orders"), border(context, zmq.DEALER)
+        orders, client = channels.sink("commands"), external_socket(context, zmq.DEALER)
         client.connect("inproc://clients")
         for _ in range(frames):
             client.send(codec.encode([Get(bytes(16), "", 1000, "default", b"key")] * REQUESTS_MAX))
@@ -100,16 +100,16 @@ def test_downstream_threads_are_notified_of_shutdown_even_if_their_channels_are_
         sources = {name: channels.source(name) for name in ("drained", "outbox", "news")}
         node = Node(store=MemoryStore(), limits=NodeLimits(), random=Random(1), now=now())
         process = Processor(
-            node, channels, clients=border(context, zmq.ROUTER), flush_interval_ms=1000, log=Log("a"),
+            node, channels, clients=external_socket(context, zmq.ROUTER), flush_interval_ms=1000, log=Log("a"),
         )  # fmt: skip
-        sinks = {"orders": channels.sink("orders"), "outbox": process._outbox, "news": process._news}
+        sinks = {"commands": channels.sink("commands"), "outbox": process._outbox, "news": process._to_router}
         for name in ("outbox", "news"):
             while offer(sinks[name], [b"queued"]):
                 pass
         thread = threading.Thread(target=process.run)
 
         for order in (STOP, END):
-            offer(sinks["orders"], [order])
+            offer(sinks["commands"], [order])
         thread.start()
         received = {name: [] for name in ("outbox", "news")}  # type: ignore[var-annotated]
         for name, last in (("outbox", [b""]), ("news", [router.STOP])):
@@ -133,15 +133,15 @@ def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
             monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: real_clock(clock) + 60 * 10**9)
 
     with leak_checked_context() as context:
-        channels, node, clients = Channels(context, "a"), RequestCountingNode(), border(context, zmq.ROUTER)
+        channels, node, clients = Channels(context, "a"), RequestCountingNode(), external_socket(context, zmq.ROUTER)
         clients.bind("inproc://clients")
         sources = [channels.source(name) for name in ("drained", "outbox", "news")]
         process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=BlockingLog("a"))
-        client = border(context, zmq.DEALER)
+        client = external_socket(context, zmq.DEALER)
         client.connect("inproc://clients")
         client.send(b"a malformed frame, which is logged")
         client.send(codec.encode([Get(bytes(16), "", 1000, "default", b"key")]))
-        offer(channels.sink("orders"), [END])
+        offer(channels.sink("commands"), [END])
 
         process.run()
         for socket in (*sources, client):

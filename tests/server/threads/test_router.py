@@ -27,7 +27,7 @@ from zdynamo.protocol.peer import Hello, Table
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
 from zdynamo.server.net.seeds import SEEDS_MAX
-from zdynamo.server.net.sockets import border
+from zdynamo.server.net.sockets import external_socket
 from zdynamo.server.threads import router
 from zdynamo.server.threads.channels import CAPACITY, Channels, Socket, offer, waiting
 from zdynamo.server.threads.router import STOP, Router
@@ -46,12 +46,12 @@ class RouterHarness:
     ) -> None:
         channels = Channels(context, "a")
         self.news, self.views, self.mail = channels.sink("news"), channels.source("views"), channels.source("mail")
-        pub, sub = border(context, zmq.PUB), border(context, zmq.SUB)
+        pub, sub = external_socket(context, zmq.PUB), external_socket(context, zmq.SUB)
         sub.setsockopt(zmq.SUBSCRIBE, b"")
         pub.bind("inproc://a-gossip")
-        self.peer = border(context, zmq.PUB)
+        self.peer = external_socket(context, zmq.PUB)
         self.peer.bind("inproc://b-gossip")
-        self.listener = border(context, zmq.SUB)
+        self.listener = external_socket(context, zmq.SUB)
         self.listener.setsockopt(zmq.SUBSCRIBE, b"")
         self.listener.connect("inproc://a-gossip")
         profile = Profile(
@@ -207,7 +207,7 @@ def test_the_router_subscribes_to_the_new_address_of_a_moved_member() -> None:
         node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         node.peer.close(0)
-        node.peer = border(context, zmq.PUB)
+        node.peer = external_socket(context, zmq.PUB)
         node.peer.bind("inproc://b-moved")
 
         node.receive(Hello(1, 1, record("b", 2, gossip="inproc://b-moved"), CONSTANTS, 0, ""))
@@ -223,7 +223,7 @@ def test_the_router_resubscribes_to_a_restarted_member_at_the_same_inproc_addres
         node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         node.peer.close(0)
-        node.peer = border(context, zmq.PUB)
+        node.peer = external_socket(context, zmq.PUB)
         eventually(lambda: bound(node.peer, "inproc://b-gossip"))
 
         node.receive(Hello(1, 1, replace(record("b", 2), generation=2), CONSTANTS, 0, ""))
@@ -268,7 +268,7 @@ def test_a_subscription_follows_a_dns_change_while_another_lookup_stalls() -> No
             node.receive(Hello(1, 1, record(name, gossip=f"{name}.test:{port}"), CONSTANTS, 0, ""))
         gossip_until_known(node, "d")
         node.peer.close(0)
-        node.peer = border(context, zmq.PUB)
+        node.peer = external_socket(context, zmq.PUB)
         node.peer.bind(f"tcp://127.0.0.3:{port}")
         server.table["b.test"] = ["127.0.0.3"]
 
@@ -283,7 +283,7 @@ def gossip_until_known(node: RouterHarness, name: str) -> None:
 
 def test_all_addresses_of_a_seed_are_contacted_as_soon_as_its_name_resolves() -> None:
     with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server) as node:
-        seeds = [border(context, zmq.ROUTER) for _ in range(2)]
+        seeds = [external_socket(context, zmq.ROUTER) for _ in range(2)]
         port = seeds[0].bind_to_random_port("tcp://127.0.0.2")
         seeds[1].bind(f"tcp://127.0.0.3:{port}")
 

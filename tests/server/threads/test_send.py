@@ -31,7 +31,7 @@ NO_ADDRESSES = [
 class SenderHarness:
     def __init__(self, context: zmq.Context[Any], resolver: NameResolver) -> None:
         channels = Channels(context, "a")
-        self.outbox, self.evidence = channels.sink("outbox"), channels.source("evidence")
+        self.outbox, self.evidence = channels.sink("outbox"), channels.source("failures")
         sending = Sender(channels, process_id=b"process-a", resolver=resolver)
         self.thread = threading.Thread(target=sending.run)
         self.thread.start()
@@ -187,7 +187,7 @@ def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> No
     now_s = 0.0
     with leak_checked_context() as context, FakeDns({"b.test": ["127.0.0.2"]}) as server:
         channels = Channels(context, "a")
-        orders, told = channels.sink("outbox"), channels.source("evidence")
+        orders, told = channels.sink("outbox"), channels.source("failures")
         resolver = NameResolver(server, clock=lambda: now_s)
         sending = Sender(channels, process_id=b"a", resolver=resolver)
         with peer(context, "tcp://127.0.0.2:*") as b:
@@ -265,7 +265,7 @@ def test_the_thread_survives_descriptor_exhaustion_and_connects_later() -> None:
             taken = all_that_there_are(context)
             node.connect(PeerAddress("c", 1, "inproc://c"), PeerAddress("b", 1, "inproc://b"))
             told = eventually(lambda: list(waiting(node.evidence, 10)))
-            node.outbox.send_multipart([send.STRANGER, b"inproc://b", b"refused"])
+            node.outbox.send_multipart([send.NON_MEMBER, b"inproc://b", b"refused"])
             node.send(b"c", b"second")
             second = c.recv_multipart()[1]
             for each in taken:
@@ -302,7 +302,7 @@ def test_an_invalid_non_member_address_is_tolerated(address: str) -> None:
     with leak_checked_context() as context, peer(context, "inproc://b") as b, sending(context) as node:
         node.connect(PeerAddress("b", 1, "inproc://b"))
         for _ in range(20):
-            node.outbox.send_multipart([send.STRANGER, address.encode(), b"refused"])
+            node.outbox.send_multipart([send.NON_MEMBER, address.encode(), b"refused"])
         node.send(b"b", b"for b")
 
         assert b.recv_multipart()[1] == b"for b"
@@ -310,7 +310,7 @@ def test_an_invalid_non_member_address_is_tolerated(address: str) -> None:
 
 def test_sending_to_a_non_member_does_not_block() -> None:
     with leak_checked_context() as context, peer(context, "inproc://stranger") as stranger, sending(context) as node:
-        node.outbox.send_multipart([send.STRANGER, b"inproc://stranger", b"refused"])
+        node.outbox.send_multipart([send.NON_MEMBER, b"inproc://stranger", b"refused"])
 
         assert stranger.recv_multipart()[1] == b"refused"
 

@@ -128,7 +128,7 @@ def _supervise(workers: "list[Supervisor]", wake: socket.socket) -> None:
         due_s = min((worker.due_s for worker in workers if worker.due_s is not None), default=None)
         select.select([wake], [], [], None if due_s is None else max(0.0, due_s - time.monotonic()))
         for worker in workers:
-            worker.look()
+            worker.poll()
     for worker in workers:
         worker.stop()
     for worker in workers:

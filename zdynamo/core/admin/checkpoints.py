@@ -28,9 +28,9 @@ from zdynamo.protocol.client import (
     Refused,
 )
 
-HELD_MS = 60_000  # Maximum time between the "hold" and "make" steps.
+HOLD_TIMEOUT_MS = 60_000  # Maximum time between the "hold" and "make" steps.
 BUSY_MS = 30_000  # Idle time after which another backup may replace the current one.
-UNREAD_MS = 600_000  # Idle time after which a checkpoint is deleted.
+IDLE_TIMEOUT_MS = 600_000  # Idle time after which a checkpoint is deleted.
 BUSY = "another backup is in progress: wait for it to finish"
 STALE = "this node's replica was found to be stale after the backup began: repeat the backup"
 GONE = "the checkpoint has expired, the node has restarted or another backup has begun: repeat the backup"
@@ -57,7 +57,7 @@ class Checkpoints(Service):
         """Reply with part of a file, within the same response budget as gets."""
         if request.backup != self._backup:
             return [Reply(client, Refused(request.request, GONE))]
-        self._keep_alive(UNREAD_MS, now)
+        self._keep_alive(IDLE_TIMEOUT_MS, now)
         budget = self._congestion.clients
         if client not in budget.exhausted:
             try:
@@ -81,7 +81,7 @@ class Checkpoints(Service):
             self._backup, self._stale_count = request.backup, self._partitions.old
             self._replica.keeps_all = True
             self._store.begin_checkpoint()
-            self._keep_alive(HELD_MS, now)
+            self._keep_alive(HOLD_TIMEOUT_MS, now)
         elif request.backup != self._backup:
             return Refused(request.request, GONE)
         elif request.step == "make":
@@ -102,7 +102,7 @@ class Checkpoints(Service):
             self._end()
             return Refused(request.request, str(error))
         self._replica.keeps_all = False
-        self._keep_alive(UNREAD_MS, now)
+        self._keep_alive(IDLE_TIMEOUT_MS, now)
         return CheckpointStepped(request.request, files)
 
     def _keep_alive(self, timeout_ms: int, now: Now) -> None:
@@ -116,12 +116,12 @@ class Checkpoints(Service):
         self._timer.set(NEVER)
 
 
-def begin_anew(store: Store, cluster: str) -> None:
+def prepare_new_cluster(store: Store, cluster: str) -> None:
     """Mark a restored checkpoint as complete, for a node that starts the new cluster `cluster` with its peers."""
     startup_check.trust(store)
     partitions.go_on_in(store, cluster)
 
 
-def rejoin(store: Store) -> None:
+def prepare_rejoin(store: Store) -> None:
     """Mark a restored checkpoint as stale, for a node that rejoins its running cluster."""
     startup_check.distrust(store)

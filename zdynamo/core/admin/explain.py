@@ -17,7 +17,7 @@ from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingSta
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused
 
-PATIENCE = 5  # The timeout of `Inspect`, as a multiple of `replica_timeout_ms`.
+TIMEOUT_FACTOR = 5  # The timeout of `Inspect`, as a multiple of `replica_timeout_ms`.
 
 
 class Explanation(Operation):
@@ -35,10 +35,10 @@ class Explanation(Operation):
 class Explanations(Service):
     """Coordinates `Explain` requests, and serves the `Inspect` requests of peers."""
 
-    def __init__(self, context: NodeContext, waits: Callable[[bytes, Now], str]) -> None:
+    def __init__(self, context: NodeContext, pending_reason: Callable[[bytes, Now], str]) -> None:
         super().__init__(context)
-        self._patience_ms = PATIENCE * context.limits.replica_timeout_ms
-        self._waits = waits  # Returns the reason why the dead record under a storage key is not reaped yet.
+        self._timeout_ms = TIMEOUT_FACTOR * context.limits.replica_timeout_ms
+        self._pending_reason = pending_reason  # Explains why the dead record under a storage key is not reaped yet.
 
     def handlers(self) -> Handlers:
         return {Explain: self.begin, Inspect: self.inspect, Inspected: self._pending.on_response}
@@ -46,23 +46,23 @@ class Explanations(Service):
     def begin(self, client: bytes, request: Explain, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Start an admitted request by querying the key's owners and fallbacks."""
         key = storage_key(request.bucket.encode(), request.key, placement.view.constants.partitions)
-        due_ms = min(due_ms, now.monotonic_ms + self._patience_ms)
-        operation = Explanation(client, self._placed(request, key, placement), due_ms)
+        due_ms = min(due_ms, now.monotonic_ms + self._timeout_ms)
+        operation = Explanation(client, self._placement_of(request, key, placement), due_ms)
         if placement.me in operation.explained.owners or self._replica.hints.targets_of(key):
-            operation.states[placement.me] = self._held(key, placement, now)
+            operation.states[placement.me] = self._local_state(key, placement, now)
         others = (*placement.readers_up[partition_of_storage_key(key)], *placement.fallbacks_of(key))
         operation.waiting = set(others)
         self._pending.add(operation, self)
         if not others:
-            return self._conclude(operation)
-        message = Inspect(operation.number, self._patience_ms, key)
+            return self._reply(operation)
+        message = Inspect(operation.number, self._timeout_ms, key)
         return [Send(owner, message) for owner in others]
 
     def inspect(self, sender: NodeId, message: Inspect, placement: Placement, now: Now) -> list[Effect]:
         """Respond to a peer with the local state of a key."""
         if not is_storage_key(message.key, placement.view.constants.partitions):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
-        return [Send(sender, Inspected(message.request, self._held(message.key, placement, now)))]
+        return [Send(sender, Inspected(message.request, self._local_state(message.key, placement, now)))]
 
     def on_response(
         self, sender: NodeId, message: Inspected, operation: Explanation, placement: Placement, now: Now
@@ -70,27 +70,27 @@ class Explanations(Service):
         if not self._pending.stop_waiting(operation, sender):
             return []
         operation.states[sender] = replace(message.state, node=sender, reachable=True)
-        return [] if operation.waiting else self._conclude(operation)
+        return [] if operation.waiting else self._reply(operation)
 
     def on_failure(
         self, replica: NodeId, operation: Explanation, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
         """Stop waiting for a replica, and reply if it was the last."""
         operation.waiting.discard(replica)
-        return [] if operation.answered or operation.waiting else self._conclude(operation)
+        return [] if operation.answered or operation.waiting else self._reply(operation)
 
     def on_timeout(self, operation: Explanation, placement: Placement, now: Now) -> list[Effect]:
         """Reply with the states collected so far, reporting the other owners as unreachable."""
-        return self._conclude(operation)
+        return self._reply(operation)
 
-    def _placed(self, request: Explain, key: bytes, placement: Placement) -> Explained:
+    def _placement_of(self, request: Explain, key: bytes, placement: Placement) -> Explained:
         """Return a response with the key's placement and bucket settings, but no replica states."""
         partition = partition_of_storage_key(key)
         owners, fallbacks = placement.readers_of(key), ring_of(placement.view.layout).fallbacks(partition)
-        rules = replace(self._buckets.of(request.bucket), name=request.bucket)
-        return Explained(request.request, partition, owners, fallbacks, rules, ())
+        settings = replace(self._buckets.of(request.bucket), name=request.bucket)
+        return Explained(request.request, partition, owners, fallbacks, settings, ())
 
-    def _held(self, key: bytes, placement: Placement, now: Now) -> ReplicaState:
+    def _local_state(self, key: bytes, placement: Placement, now: Now) -> ReplicaState:
         """Return the local state of a key, without its values."""
         copy, partition = self._replica.load(key), self._partitions.of(key)
         record = copy.record
@@ -103,20 +103,20 @@ class Explanations(Service):
             digest=digest_of(copy.encoded),
             clock=record.clock.entries,
             cloud=record.clock.cloud,
-            siblings=tuple(_outline(sibling) for sibling in record.siblings),
-            waits=self._waits(key, now) if partition.owned and dead else "",
+            siblings=tuple(_sibling_state(sibling) for sibling in record.siblings),
+            waits=self._pending_reason(key, now) if partition.owned and dead else "",
             hint=",".join(self._replica.hints.targets_of(key)),
         )
 
-    def _conclude(self, operation: Explanation) -> list[Effect]:
+    def _reply(self, operation: Explanation) -> list[Effect]:
         self._pending.drop(operation)
         explained, states = operation.explained, operation.states
         owners = [states.get(owner) or ReplicaState(owner, reachable=False) for owner in explained.owners]
-        holding = [states[node] for node in explained.fallbacks if node in states and states[node].digest]
-        return [answer(operation.client, replace(explained, replicas=(*owners, *holding)))]
+        fallbacks = [states[node] for node in explained.fallbacks if node in states and states[node].digest]
+        return [answer(operation.client, replace(explained, replicas=(*owners, *fallbacks)))]
 
 
-def _outline(sibling: Sibling) -> SiblingState:
+def _sibling_state(sibling: Sibling) -> SiblingState:
     return SiblingState(
         sibling.dot,
         wall_ms_of(sibling.time),

@@ -22,14 +22,14 @@ class MemberChanges(Component):
 
     def on_change(self, client: bytes, request: ChangeMember, placement: Placement, now: Now) -> list[Effect]:
         """Pass the request to the router thread, or refuse it."""
-        reason = refusal(request, placement)
+        reason = _refusal_reason(request, placement)
         if reason:
             return [Reply(client, Refused(request.request, reason))]
-        wish = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
-        return [ToRouter(placement.view.cluster, placement.me, wish), Reply(client, MemberChanged(request.request))]
+        change = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
+        return [ToRouter(placement.view.cluster, placement.me, change), Reply(client, MemberChanged(request.request))]
 
 
-def refusal(request: ChangeMember, placement: Placement) -> str:
+def _refusal_reason(request: ChangeMember, placement: Placement) -> str:
     """Return the reason to refuse the request, or an empty string."""
     member = placement.members.get(request.member)
     if member is None:
@@ -41,16 +41,16 @@ def refusal(request: ChangeMember, placement: Placement) -> str:
     if not others:
         return f"{name} is the only member that owns data: let others join first"
     if request.wish == "remove":
-        return _against_removal(request, name, placement)
+        return _removal_refusal_reason(request, name, placement)
     if placement.is_down(request.member):
         return f"{name} is down: start it, so that it hands over what it has, or remove it (zdynamo remove {name})"
-    copies = placement.view.constants.n
-    if len(others) < copies and not request.force:
-        return f"members left then: {len(others)}, for {copies} copies: to keep fewer, say --fewer-copies"
+    replicas = placement.view.constants.n
+    if len(others) < replicas and not request.force:
+        return f"members left then: {len(others)}, for {replicas} copies: to keep fewer, say --fewer-copies"
     return ""
 
 
-def _against_removal(request: ChangeMember, name: str, placement: Placement) -> str:
+def _removal_refusal_reason(request: ChangeMember, name: str, placement: Placement) -> str:
     node, layout, up = request.member, placement.view.layout, placement.members.keys() - placement.down
     if not placement.is_down(node):
         return f"{name} answers: to hand over what it has, it leaves (zdynamo leave {name})"
@@ -60,7 +60,7 @@ def _against_removal(request: ChangeMember, name: str, placement: Placement) -> 
         return "" if layout.voters & up else "no owner is up: start one, or restore a backup"
     lost = partitions_without(node, placement)
     if lost:
-        return f"nobody else who is up owns {_listed(lost)}: start {name}, or another owner of them"
+        return f"nobody else who is up owns {_format_partitions(lost)}: start {name}, or another owner of them"
     if not layout.may_change(up, placement.view.removed):
         down = placement.names_of_down(sorted(layout.voters))
         return f"more than half of the owners have to be up to change who owns the data; down: {down}"
@@ -76,6 +76,6 @@ def partitions_without(node: NodeId, placement: Placement) -> list[int]:
     ]
 
 
-def _listed(partitions: list[int]) -> str:
+def _format_partitions(partitions: list[int]) -> str:
     named = ", ".join(map(str, partitions[:5]))
     return f"partitions {named}{f' and {len(partitions) - 5} others' if len(partitions) > 5 else ''}"

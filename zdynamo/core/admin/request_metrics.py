@@ -31,15 +31,15 @@ class DurationRecorder:
         self.counts = [0] * (len(BOUNDS_US) + 1)
         self.sum_us = 0
 
-    def add(self, took_us: int) -> None:
-        self.counts[bisect_left(BOUNDS_US, took_us)] += 1
-        self.sum_us += took_us
+    def add(self, duration_us: int) -> None:
+        self.counts[bisect_left(BOUNDS_US, duration_us)] += 1
+        self.sum_us += duration_us
 
     def histogram(self) -> Histogram:
         return Histogram(self.sum_us, tuple(self.counts))
 
 
-class Kind(NamedTuple):
+class Tally(NamedTuple):
     """The statistics of one request type."""
 
     outcomes: defaultdict[str, int]
@@ -52,11 +52,11 @@ class RequestStatistics:
     def __init__(self) -> None:
         self.siblings = 0  # Reads that returned more than one value.
         self._kinds = {
-            kind: Kind(defaultdict(int), DurationRecorder()) for kind, row in REQUEST_TYPES.items() if row.serves_data
+            kind: Tally(defaultdict(int), DurationRecorder()) for kind, row in REQUEST_TYPES.items() if row.serves_data
         }
-        self._waiting: dict[bytes, tuple[Kind, int]] = {}  # By request ID, oldest first.
+        self._waiting: dict[bytes, tuple[Tally, int]] = {}  # By request ID, oldest first.
 
-    def taken(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
+    def on_requests(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
         """Start timing requests that arrived no earlier than `began_us`."""
         kinds, waiting = self._kinds, self._waiting
         for request in requests:
@@ -66,23 +66,23 @@ class RequestStatistics:
         while len(waiting) > WAITING_MAX:
             del waiting[next(iter(waiting))]
 
-    def answered(self, answers: Iterable[client.ClientAnswer], now_us: int) -> None:
+    def on_responses(self, responses: Iterable[client.ClientAnswer], now_us: int) -> None:
         """Record the outcome and latency of each response being sent."""
-        for answer in answers:
-            found = self._waiting.pop(answer.request, None)
-            outcome = OUTCOME_NAMES.get(type(answer))
-            if found is None or outcome is None:  # A client may also have reused an ID for another request type.
+        for response in responses:
+            pending = self._waiting.pop(response.request, None)
+            outcome = OUTCOME_NAMES.get(type(response))
+            if pending is None or outcome is None:  # A client may also have reused an ID for another request type.
                 continue
-            kind, began_us = found
+            kind, began_us = pending
             kind.outcomes[outcome] += 1
             if outcome not in UNTIMED:
                 kind.durations.add(now_us - began_us)
-            if type(answer) is client.Found and len(answer.siblings) > 1:
+            if type(response) is client.Found and len(response.siblings) > 1:
                 self.siblings += 1
 
     def requests(self) -> tuple[RequestCounts, ...]:
         """Return the statistics of every request type, including types with no requests."""
         return tuple(
-            RequestCounts(REQUEST_TYPES[kind].name, dict(counted.outcomes), counted.durations.histogram())
-            for kind, counted in self._kinds.items()
+            RequestCounts(REQUEST_TYPES[kind].name, dict(tally.outcomes), tally.durations.histogram())
+            for kind, tally in self._kinds.items()
         )

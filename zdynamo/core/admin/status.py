@@ -65,17 +65,17 @@ class Status(Service):
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield operator notices about replication, unavailable members and diverging views."""
         view = placement.view
-        copies = min(map(len, placement.readers))
+        replicas = min(map(len, placement.readers))
         if placement.forming:
             yield placement.forming
-        elif copies < view.constants.n:
-            yield f"each key has {copies} of {view.constants.n} copies: more members are needed"
+        elif replicas < view.constants.n:
+            yield f"each key has {replicas} of {view.constants.n} copies: more members are needed"
         down = [member.record.name for member in view.members if member.state == "down"]
         if down:
             yield f"down: {', '.join(sorted(down))}"
-        cut = [member.record.name for member in view.members if member.state == "unreachable"]
-        if cut:
-            yield f"unreachable from here, though others reach it: {', '.join(sorted(cut))} (check the links)"
+        unreachable = [member.record.name for member in view.members if member.state == "unreachable"]
+        if unreachable:
+            yield f"unreachable from here, though others reach it: {', '.join(sorted(unreachable))} (check the links)"
         if view.views_differ:
             others = ", ".join(sorted(placement.name_of(node) for node in view.views_differ))
             yield f"other members or another layout are seen by {others}, for long (check the links)"

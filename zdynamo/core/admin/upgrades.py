@@ -46,7 +46,7 @@ def _find_obstacle(level: int, placement: Placement, handshakes: Handshakes) -> 
         name = member.record.name
         if node == placement.me:
             continue
-        if placement.is_down(node) or not handshakes.has_greeted(node):
+        if placement.is_down(node) or not handshakes.is_complete(node):
             return f"{name} does not respond: start it, or remove it with zdynamo remove {name}"
         if handshakes.highest_level_of(node) < level:
             return f"{name} does not support feature level {level}: upgrade it to zdynamo {RELEASES[level]} or later"

@@ -18,21 +18,21 @@ from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, Leaf
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import PeerMessage
 
-ANSWER_MS = 3_000  # Timeout of each request. A later comparison retries a failed exchange.
-AGAIN_MS = 250  # Delay between the two leaf comparisons, which lets in-flight writes arrive.
+TIMEOUT_MS = 3_000  # Timeout of each request. A later comparison retries a failed exchange.
+RECHECK_MS = 250  # Delay between the two leaf comparisons, which lets in-flight writes arrive.
 RECOVERING = "is recovering"
 NOT_BUILT = "is still building its trees"
 DOWN = "is down"
-SILENT = "did not answer"
-GARBLED = "gave a garbled answer"
+NO_RESPONSE = "did not answer"
+INVALID_RESPONSE = "gave a garbled answer"
 
-Step = Literal["leaves", "rest", "keys", "look", "swap", "end"]
+Step = Literal["leaves", "recheck", "keys", "scan", "swap", "end"]
 
 
 class Exchange:
     """The state machine of one exchange.
 
-    The steps `leaves`, `keys` and `swap` wait for a response, `rest` waits for the second leaf comparison, and `look`
+    The steps `leaves`, `keys` and `swap` wait for a response, `recheck` waits to compare the leaves again, and `scan`
     scans local keys. Handlers return the next request to send, if any.
     """
 
@@ -40,140 +40,140 @@ class Exchange:
         self, records: RecordExchange, peer: NodeId, partition: int, *, numbers: Iterator[int], now_ms: int
     ) -> None:
         """Create an exchange that takes its request numbers from `numbers`."""
-        self._own = records.replica.partitions[partition]
+        self._local = records.replica.partitions[partition]
         self._records = records
         self._numbers = numbers
         self.peer = peer
         self.partition = partition
         self.began_ms = now_ms
         self.step: Step = "leaves"
-        self.asked = 0  # The number of the request in flight.
-        self.due_ms = 0  # When to call `act` next.
+        self.request_number = 0  # The number of the request in flight.
+        self.due_ms = 0  # When to call `on_timer` next.
         self._extended_ms = 0  # The transfer delay that the current step has already waited for.
-        self.failed = ""  # The reason for a failure, phrased to follow a node's name.
+        self.failure = ""  # The reason for a failure, phrased to follow a node's name.
         self.failed_here = False  # True if that reason concerns this node.
         self.differs = False  # True if a leaf differed in both comparisons.
         self.stored_here = self.stored_there = 0  # Keys repaired on each side.
         self.refused = 0  # Keys that either side rejected.
         self._suspects: frozenset[int] | None = None  # Leaves that differed in the first comparison.
-        self._places: frozenset[int] = frozenset()  # Leaves to examine. If empty, all leaves.
+        self._leaves: frozenset[int] = frozenset()  # Leaves to examine. If empty, all leaves.
         self._page: LeafKeys | None = None  # The peer's current page of keys.
         self._after = b""  # The last storage key compared.
-        self._looked_through = False  # True once both sides' keys are exhausted.
+        self._is_scanned = False  # True once both sides' keys are exhausted.
         self._to_swap: deque[bytes] = deque()  # Differing keys, at most two pages' worth.
 
     def extend(self, delay_ms: int, now: Now) -> None:
         """Prolong a wait while the transfer delay grows: the response, or the differing write, may be in transit."""
-        if self.step not in ("look", "end") and delay_ms > self._extended_ms:
+        if self.step not in ("scan", "end") and delay_ms > self._extended_ms:
             self.due_ms, self._extended_ms = now.monotonic_ms + delay_ms, delay_ms
 
-    def act(self, placement: Placement, now: Now) -> PeerMessage | None:
+    def on_timer(self, placement: Placement, now: Now) -> PeerMessage | None:
         """Run the step that is due, or fail the exchange if its request timed out."""
-        if self.ended:
+        if self.has_ended:
             return None
-        if self.step == "rest":
-            return self.ask_leaves(placement, now)
-        if self.step == "look":
-            return self._go_on(now)
-        return self._fail(SILENT)
+        if self.step == "recheck":
+            return self.request_leaves(placement, now)
+        if self.step == "scan":
+            return self._advance(now)
+        return self._fail(NO_RESPONSE)
 
-    def hashes(self, message: Hashes, now: Now) -> PeerMessage | None:
+    def on_hashes(self, message: Hashes, now: Now) -> PeerMessage | None:
         """Compare the peer's leaf hashes with the local tree."""
         if self.step != "leaves":
             return None
-        root = root_of(self._own)
+        root = root_of(self._local)
         if root in (UNKNOWN, BUILDING):
             return self._fail(RECOVERING if root == UNKNOWN else NOT_BUILT, here=True)
         if message.same:
             return self._end()
         if not message.hashes:
             return self._fail("is recovering or still building its trees")
-        differing = self._own.tree.differing(message.hashes) if self._own.tree else None
+        differing = self._local.tree.differing(message.hashes) if self._local.tree else None
         if differing is None:
-            return self._fail(GARBLED)
-        first_look = self._suspects is None
+            return self._fail(INVALID_RESPONSE)
+        is_first_comparison = self._suspects is None
         if self._suspects is not None:
             differing &= self._suspects
         if not differing:
             return self._end()
-        if first_look:
+        if is_first_comparison:
             self._suspects = differing
-            self.step, self.due_ms = "rest", now.monotonic_ms + AGAIN_MS
+            self.step, self.due_ms = "recheck", now.monotonic_ms + RECHECK_MS
             return None
         self.differs = True
-        self._places = differing if len(differing) <= len(message.hashes) // 16 else frozenset()  # at most half of them
-        return self._go_on(now)
+        self._leaves = differing if len(differing) <= len(message.hashes) // 16 else frozenset()  # at most half of them
+        return self._advance(now)
 
-    def keys(self, message: LeafKeys, now: Now) -> PeerMessage | None:
+    def on_keys(self, message: LeafKeys, now: Now) -> PeerMessage | None:
         """Validate and process a page of the peer's keys."""
         if self.step != "keys":
             return None
         if not self._is_next(message):
-            return self._fail(GARBLED)
+            return self._fail(INVALID_RESPONSE)
         self._page = message
-        return self._go_on(now)
+        return self._advance(now)
 
-    def swapped(self, message: RecordsSwapped, placement: Placement, now: Now) -> PeerMessage | None:
+    def on_swapped(self, message: RecordsSwapped, placement: Placement, now: Now) -> PeerMessage | None:
         """Merge the records that the peer returned, and continue the exchange."""
         if self.step != "swap":
             return None
         done = [self._to_swap.popleft() for _ in range(min(message.done, len(self._to_swap)))]
         if not done or not {key for key, _ in message.records} <= set(done):
-            return self._fail(GARBLED)
-        taken, _ = self._records.take(self.partition, message.round, message.records, placement)
-        too_many = {key for key, _ in message.records[taken.done :]}  # Merged records may exceed one step's limit.
-        self._to_swap.extendleft(key for key in reversed(done) if key in too_many)
-        self.stored_here += taken.stored
+            return self._fail(INVALID_RESPONSE)
+        counts, _ = self._records.merge(self.partition, message.round, message.records, placement)
+        unmerged = {key for key, _ in message.records[counts.done :]}  # Merged records may exceed one step's limit.
+        self._to_swap.extendleft(key for key in reversed(done) if key in unmerged)
+        self.stored_here += counts.stored
         self.stored_there += max(0, min(message.stored, len(done)))
-        self.refused += taken.refused + max(0, min(message.refused, len(done)))
-        return self._go_on(now)
+        self.refused += counts.refused + max(0, min(message.refused, len(done)))
+        return self._advance(now)
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Fail the exchange because the peer is down or no longer shares the partition."""
-        if not self.ended:
+        if not self.has_ended:
             self.due_ms = 0
             self._fail(DOWN)
 
     @property
-    def ended(self) -> bool:
+    def has_ended(self) -> bool:
         return self.step == "end"
 
     @property
     def stored(self) -> int:
         return self.stored_here + self.stored_there
 
-    def _go_on(self, now: Now) -> PeerMessage | None:
+    def _advance(self, now: Now) -> PeerMessage | None:
         """Swap pending records, scan more local keys or request the next page, in that order of priority."""
-        partition, round = self.partition, self._own.round
-        if not self._own.is_settled:
+        partition, round = self.partition, self._local.round
+        if not self._local.is_settled:
             return self._fail(RECOVERING, here=True)
         pause_ms = self._records.throttle.pause_ms(now.monotonic_ms)
         if pause_ms:
-            return self._look_at(now.monotonic_ms + pause_ms)
+            return self._scan_at(now.monotonic_ms + pause_ms)
         if self._to_swap:
             self._wait("swap", now)
-            return SwapRecords(self.asked, partition, round, self._records.records_of(self._to_swap))
-        if self._looked_through:
+            return SwapRecords(self.request_number, partition, round, self._records.records_of(self._to_swap))
+        if self._is_scanned:
             return self._end()
         if self._page is None:
             self._wait("keys", now)
-            return CompareKeys(self.asked, partition, round, tuple(sorted(self._places)), self._after)
-        self._look(self._page)
-        return self._look_at(now.monotonic_ms)
+            return CompareKeys(self.request_number, partition, round, tuple(sorted(self._leaves)), self._after)
+        self._compare_keys(self._page)
+        return self._scan_at(now.monotonic_ms)
 
-    def _look(self, page: LeafKeys) -> None:
+    def _compare_keys(self, page: LeafKeys) -> None:
         """Compare a slice of local keys with the peer's page, and queue the keys that differ."""
-        upto = b"" if page.last else page.reached
-        looked = self._records.look(self.partition, self._places, self._after, upto)
-        mine = dict(looked.entries)
-        until = page.reached if looked.last else looked.reached
-        theirs = {key: counted for key, counted in page.entries if self._after < key <= until}
-        for key in sorted(mine.keys() | theirs.keys()):
-            if mine.get(key) != theirs.get(key) and (key in theirs or not self._is_dead(key)):
+        page_end = b"" if page.last else page.reached
+        scanned = self._records.scan(self.partition, self._leaves, self._after, page_end)
+        local = dict(scanned.entries)
+        until = page.reached if scanned.last else scanned.reached
+        remote = {key: digest for key, digest in page.entries if self._after < key <= until}
+        for key in sorted(local.keys() | remote.keys()):
+            if local.get(key) != remote.get(key) and (key in remote or not self._is_dead(key)):
                 self._to_swap.append(key)
         self._after = until
-        if looked.last:
-            self._page, self._looked_through = None, page.last
+        if scanned.last:
+            self._page, self._is_scanned = None, page.last
 
     def _is_dead(self, key: bytes) -> bool:
         """Return True if the local record is absent or dead. It is then not sent to a peer that has no record."""
@@ -191,24 +191,24 @@ class Exchange:
             before = key
         return not message.reached or partition_of_storage_key(message.reached) == self.partition
 
-    def ask_leaves(self, placement: Placement, now: Now) -> PeerMessage:
+    def request_leaves(self, placement: Placement, now: Now) -> PeerMessage:
         self._wait("leaves", now)
-        root, round = root_of(self._own), self._own.round
+        root, round = root_of(self._local), self._local.round
         self._records.throttle.spend(8 * leaves_of(placement.partitions))
-        return CompareHashes(self.asked, placement.layout, self.partition, root, round)
+        return CompareHashes(self.request_number, placement.layout, self.partition, root, round)
 
-    def _look_at(self, due_ms: int) -> PeerMessage | None:
-        self.step, self.due_ms = "look", due_ms
+    def _scan_at(self, due_ms: int) -> PeerMessage | None:
+        self.step, self.due_ms = "scan", due_ms
         return None
 
     def _wait(self, step: Step, now: Now) -> None:
-        self.step, self.due_ms, self._extended_ms = step, now.monotonic_ms + ANSWER_MS, 0
-        self.asked = next(self._numbers)
+        self.step, self.due_ms, self._extended_ms = step, now.monotonic_ms + TIMEOUT_MS, 0
+        self.request_number = next(self._numbers)
 
     def _end(self) -> PeerMessage | None:
         self.step = "end"
         return None
 
-    def _fail(self, why: str, *, here: bool = False) -> PeerMessage | None:
-        self.failed, self.failed_here = why, here
+    def _fail(self, reason: str, *, here: bool = False) -> PeerMessage | None:
+        self.failure, self.failed_here = reason, here
         return self._end()

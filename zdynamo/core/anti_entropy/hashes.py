@@ -16,7 +16,7 @@ ALL = -1  # The partition number that selects all partitions.
 def shared(placement: Placement, peer: NodeId) -> tuple[int, ...]:
     """Return the partitions that both this node and `peer` own, in order."""
     me = placement.me
-    return tuple(at for at, owners in enumerate(placement.writers) if me in owners and peer in owners)
+    return tuple(index for index, owners in enumerate(placement.writers) if me in owners and peer in owners)
 
 
 def root_of(partition: Partition) -> int:
@@ -32,7 +32,7 @@ def roots_of(partitions: Partitions, numbers: Iterable[int]) -> bytes:
 def decode_roots(encoded: bytes) -> list[int]:
     if len(encoded) % 8:
         return []
-    return [int.from_bytes(encoded[at : at + 8], "little") for at in range(0, len(encoded), 8)]
+    return [int.from_bytes(encoded[index : index + 8], "little") for index in range(0, len(encoded), 8)]
 
 
 def digest_of(roots: bytes) -> int:
@@ -48,7 +48,7 @@ def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, par
         roots = roots_of(partitions, shared(placement, sender))
         same = digest_of(roots) == message.digest
         return Hashes(message.request, ALL, same, 0, b"" if same else roots)
-    if not both_own(sender, number, placement):
+    if not is_shared(sender, number, placement):
         return None
     partition = partitions[number]
     root = root_of(partition)
@@ -58,7 +58,7 @@ def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, par
     return Hashes(message.request, number, same, partition.round, leaves)
 
 
-def both_own(peer: NodeId, partition: int, placement: Placement) -> bool:
+def is_shared(peer: NodeId, partition: int, placement: Placement) -> bool:
     """Return True if both this node and `peer` own the partition."""
     if not 0 <= partition < len(placement.writers) or peer == placement.me:
         return False

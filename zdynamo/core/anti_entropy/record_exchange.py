@@ -14,14 +14,14 @@ from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.merkle import digest
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import LOOKS, RECORD_BYTES, Throttle
+from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT, Throttle
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key, stretch
 from zdynamo.protocol.background import CompareKeys, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.peer import ReplicaRefused
 
-LOOK_RECORDS = 400  # Records scanned per step, which takes one or two milliseconds.
-LOOK_BYTES = 2**20
+SCAN_RECORDS = 400  # Records scanned per step, which takes one or two milliseconds.
+SCAN_BYTES = 2**20
 KEYS_MAX = 256  # Keys per page.
 SWAP_KEYS = 64  # Records per message.
 SWAP_BYTES = 256 * 2**10  # Record bytes per message. A single record may exceed it.
@@ -54,39 +54,39 @@ class RecordExchange:
         self.throttle = throttle
         self._counters = counters
 
-    def look(self, number: int, places: Collection[int], after: bytes, upto: bytes = b"") -> KeySlice:
-        """Scan a slice of a partition, and return the keys and digests in the leaves `places` (all leaves if empty).
+    def scan(self, number: int, leaves: Collection[int], after: bytes, until: bytes = b"") -> KeySlice:
+        """Scan a slice of a partition, and return the keys and digests in the leaves `leaves` (all leaves if empty).
 
-        The range excludes `after` and includes `upto`. If `upto` is empty, it extends to the end of the partition.
+        The range excludes `after` and includes `until`. If `until` is empty, it extends to the end of the partition.
         """
         start, end = stretch(number, after)
         tree = self.replica.partitions[number].tree
         assert tree is not None, "only owners compare a partition"
-        found: list[tuple[bytes, int]] = []
+        entries: list[tuple[bytes, int]] = []
         reached, last = after, True
         records = size = 0
-        for key, stored in self.replica.store.scan(start, upto + b"\0" if upto else end):
-            if records >= LOOK_RECORDS or size >= LOOK_BYTES or len(found) >= KEYS_MAX:
+        for key, stored in self.replica.store.scan(start, until + b"\0" if until else end):
+            if records >= SCAN_RECORDS or size >= SCAN_BYTES or len(entries) >= KEYS_MAX:
                 last = False
                 break
             reached = key
             records += 1
             size += len(key) + len(stored)
-            if not places or tree.place_of(key) in places:
+            if not leaves or tree.place_of(key) in leaves:
                 encoded = stored[BIRTH_BYTES:]
-                counted = digest(key, decode_record(encoded), encoded)
-                if counted:
-                    found.append((key, counted))
-        self.throttle.spend((size + records * RECORD_BYTES) // LOOKS)
-        return KeySlice(tuple(found), reached, last)
+                key_digest = digest(key, decode_record(encoded), encoded)
+                if key_digest:
+                    entries.append((key, key_digest))
+        self.throttle.spend((size + records * RECORD_BYTES) // SCAN_DISCOUNT)
+        return KeySlice(tuple(entries), reached, last)
 
     def keys_for(self, message: CompareKeys) -> LeafKeys | None:
         """Return the requested page of keys, or None if the cursor is outside the partition."""
         number, after = message.partition, message.after
         if after and partition_of_storage_key(after) != number:
             return None
-        looked = self.look(number, frozenset(message.places), after)
-        return LeafKeys(message.request, number, self.replica.partitions[number].round, *looked)
+        scanned = self.scan(number, frozenset(message.places), after)
+        return LeafKeys(message.request, number, self.replica.partitions[number].round, *scanned)
 
     def records_of(self, keys: Collection[bytes]) -> Records:
         """Return the local records for the longest prefix of `keys` that fits in one message."""
@@ -101,35 +101,35 @@ class RecordExchange:
         self.throttle.spend(sum(RECORD_BYTES + len(key) + len(encoded) for key, encoded in records))
         return tuple(records)
 
-    def take(self, number: int, round: int, records: Records, placement: Placement) -> tuple[MergeCounts, Records]:
+    def merge(self, number: int, round: int, records: Records, placement: Placement) -> tuple[MergeCounts, Records]:
         """Merge a peer's records. Return the counts, and the merged records that the peer lacks."""
-        taken, more = MergeCounts(), []
+        counts, newer = MergeCounts(), []
         size = 0
         for key, encoded in records[:SWAP_KEYS]:
             if partition_of_storage_key(key) != number or not is_storage_key(key, placement.partitions):
-                taken.done += 1
-                taken.refused += 1
+                counts.done += 1
+                counts.refused += 1
                 continue
-            held = self.replica.fetch(key)
-            size += max(len(held), len(encoded))
-            if taken.done and size > SWAP_BYTES:
+            local = self.replica.fetch(key)
+            size += max(len(local), len(encoded))
+            if counts.done and size > SWAP_BYTES:
                 break
-            taken.done += 1
-            if encoded and not self._take_one(key, held, encoded, round, taken):
+            counts.done += 1
+            if encoded and not self._merge_one(key, local, encoded, round, counts):
                 continue
-            holds = self.replica.fetch(key)
-            if holds not in (b"", encoded) and (encoded or not self.is_dead(key, holds)):
-                more.append((key, holds))
-        self.throttle.spend(size + taken.done * RECORD_BYTES)
-        return taken, tuple(more)
+            merged = self.replica.fetch(key)
+            if merged not in (b"", encoded) and (encoded or not self.is_dead(key, merged)):
+                newer.append((key, merged))
+        self.throttle.spend(size + counts.done * RECORD_BYTES)
+        return counts, tuple(newer)
 
-    def swapped(self, message: SwapRecords, placement: Placement) -> RecordsSwapped:
+    def swap(self, message: SwapRecords, placement: Placement) -> RecordsSwapped:
         """Merge the records of a request, and return the response."""
         number = message.partition
-        taken, more = self.take(number, message.round, message.records, placement)
-        self._counters["compare.stored_here"] += taken.stored
+        counts, newer = self.merge(number, message.round, message.records, placement)
+        self._counters["compare.stored_here"] += counts.stored
         round = self.replica.partitions[number].round
-        return RecordsSwapped(message.request, number, round, taken.done, taken.stored, taken.refused, more)
+        return RecordsSwapped(message.request, number, round, counts.done, counts.stored, counts.refused, newer)
 
     def is_dead(self, key: bytes, encoded: bytes) -> bool:
         """Return True if the record is well formed and has no live value."""
@@ -138,12 +138,12 @@ class RecordExchange:
         except Malformed:
             return False
 
-    def _take_one(self, key: bytes, held: bytes, encoded: bytes, round: int, taken: MergeCounts) -> bool:
+    def _merge_one(self, key: bytes, local: bytes, encoded: bytes, round: int, counts: MergeCounts) -> bool:
         """Merge one record. Return False if it was skipped or rejected."""
-        if not held and self.is_dead(key, encoded):
+        if not local and self.is_dead(key, encoded):
             return False
         if isinstance(self.replica.merge(0, key, encoded, round), ReplicaRefused):
-            taken.refused += 1
+            counts.refused += 1
             return False
-        taken.stored += self.replica.fetch(key) != held
+        counts.stored += self.replica.fetch(key) != local
         return True

@@ -18,11 +18,11 @@ from zdynamo.protocol.cluster import NodeId
 SESSIONS_MAX = 4  # Concurrent sessions. Further requests receive `Overloaded`.
 SESSIONS_KEPT = 16  # Finished sessions to retain. The oldest are evicted first.
 RETRY_AFTER_MS = 1_000
-FORGOTTEN = "this node knows nothing of that repair, it may have been restarted: begin again"
+UNKNOWN_SESSION = "this node knows nothing of that repair, it may have been restarted: begin again"
 RECORDS_REFUSED = "a replica refused records: check its disk space and clock (zdynamo status), then repair again"
 NOT_AN_OWNER = "this node does not own the partition: ask one that does (zdynamo ring --json)"
 
-Place = tuple[NodeId, int]  # A peer and a partition to compare with it.
+Comparison = tuple[NodeId, int]  # A peer and a partition to compare with it.
 
 
 class RepairSession(Struct, kw_only=True):
@@ -31,7 +31,7 @@ class RepairSession(Struct, kw_only=True):
     number: int
     partition: int  # A partition number, or `ALL`.
     began_ms: int  # Comparisons that began earlier do not count.
-    waiting: set[Place]
+    waiting: set[Comparison]
     total: int
     compared: int = 0
     differing: int = 0
@@ -39,21 +39,21 @@ class RepairSession(Struct, kw_only=True):
     stored_there: int = 0
     failed: Counter[str] = field(default_factory=Counter)
 
-    def compared_with(self, place: Place, began_ms: int, *, why: str = "") -> bool:
-        """Record a comparison, which failed if `why` is set. Return True if it counts toward this session."""
-        if place not in self.waiting or began_ms < self.began_ms:
+    def on_compared(self, comparison: Comparison, began_ms: int, *, failure: str = "") -> bool:
+        """Record a comparison, which failed if `failure` is set. Return True if it counts toward this session."""
+        if comparison not in self.waiting or began_ms < self.began_ms:
             return False
-        self.waiting.remove(place)
-        if why:
-            self.failed[why] += 1
+        self.waiting.remove(comparison)
+        if failure:
+            self.failed[failure] += 1
         else:
             self.compared += 1
         return True
 
-    def progress(self, request: bytes, waits: str) -> RepairProgress:
+    def progress(self, request: bytes, delay: str) -> RepairProgress:
         return RepairProgress(
             request, self.number, not self.waiting, self.total, self.compared, self.differing,
-            self.stored_here, self.stored_there, tuple(sorted(self.failed.items())), waits if self.waiting else "",
+            self.stored_here, self.stored_there, tuple(sorted(self.failed.items())), delay if self.waiting else "",
         )  # fmt: skip
 
 
@@ -68,52 +68,58 @@ class RepairSessions:
     def in_progress(self) -> list[RepairSession]:
         return [session for session in self._sessions.values() if session.waiting] if self._sessions else []
 
-    def asked(
-        self, client: bytes, request: Repair, placement: Placement, places: Iterable[Place], waits: str, now_ms: int
+    def on_request(
+        self,
+        client: bytes,
+        request: Repair,
+        placement: Placement,
+        comparisons: Iterable[Comparison],
+        delay: str,
+        now_ms: int,
     ) -> Effect:
         """Start, join or poll a session, and return the reply.
 
-        `places` lists all possible comparisons, and `waits` is the reason for any delay.
+        `comparisons` lists all possible comparisons, and `delay` is the reason for any delay.
         """
         if request.run:
             known = self._sessions.get(request.run)
             if known is None:
-                return Reply(client, Refused(request.request, FORGOTTEN))
-            return Reply(client, known.progress(request.request, waits))
-        refused = _refusal(request, placement)
-        if refused:
-            return Reply(client, Refused(request.request, refused))
+                return Reply(client, Refused(request.request, UNKNOWN_SESSION))
+            return Reply(client, known.progress(request.request, delay))
+        reason = _refusal(request, placement)
+        if reason:
+            return Reply(client, Refused(request.request, reason))
         in_progress = self.in_progress
         session = next((session for session in in_progress if session.partition == request.partition), None)
         if session is None and len(in_progress) >= SESSIONS_MAX:
             return Reply(client, Overloaded(request.request, RETRY_AFTER_MS))
-        session = session or self._new(request.partition, places, now_ms)
-        return Reply(client, session.progress(request.request, waits))
+        session = session or self._create(request.partition, comparisons, now_ms)
+        return Reply(client, session.progress(request.request, delay))
 
-    def compared_with(self, place: Place, began_ms: int, *, why: str = "") -> None:
+    def on_compared(self, comparison: Comparison, began_ms: int, *, failure: str = "") -> None:
         for session in self.in_progress:
-            session.compared_with(place, began_ms, why=why)
+            session.on_compared(comparison, began_ms, failure=failure)
 
-    def missed(self, peer: NodeId, began_ms: int, why: str) -> None:
+    def on_roots_failed(self, peer: NodeId, began_ms: int, failure: str) -> None:
         """Fail all pending comparisons with a peer whose roots are unavailable."""
         for session in self.in_progress:
-            for place in [place for place in session.waiting if place[0] == peer]:
-                session.compared_with(place, began_ms, why=why)
+            for comparison in [comparison for comparison in session.waiting if comparison[0] == peer]:
+                session.on_compared(comparison, began_ms, failure=failure)
 
-    def ended(self, exchange: Exchange, why: str) -> None:
-        """Count a finished exchange. It has failed if `why` gives a reason, or if either replica refused a record."""
-        why = why or (RECORDS_REFUSED if exchange.refused else "")
+    def on_exchange_ended(self, exchange: Exchange, failure: str) -> None:
+        """Count a finished exchange. It has failed if `failure` is set, or if either replica refused a record."""
+        failure = failure or (RECORDS_REFUSED if exchange.refused else "")
         for session in self.in_progress:
-            if session.compared_with((exchange.peer, exchange.partition), exchange.began_ms, why=why):
+            if session.on_compared((exchange.peer, exchange.partition), exchange.began_ms, failure=failure):
                 session.differing += exchange.differs
                 session.stored_here += exchange.stored_here
                 session.stored_there += exchange.stored_there
 
-    def _new(self, partition: int, places: Iterable[Place], now_ms: int) -> RepairSession:
+    def _create(self, partition: int, comparisons: Iterable[Comparison], now_ms: int) -> RepairSession:
         self._number += 1
         for number in [number for number, session in self._sessions.items() if not session.waiting][:-SESSIONS_KEPT]:
             del self._sessions[number]
-        waiting = {place for place in places if partition in (ALL, place[1])}
+        waiting = {comparison for comparison in comparisons if partition in (ALL, comparison[1])}
         session = self._sessions[self._number] = RepairSession(
             number=self._number, partition=partition, began_ms=now_ms, waiting=waiting, total=len(waiting)
         )

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 from zdynamo.core.anti_entropy.exchange import Exchange
-from zdynamo.core.anti_entropy.hashes import both_own
+from zdynamo.core.anti_entropy.hashes import is_shared
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
-from zdynamo.core.anti_entropy.repair_sessions import Place, RepairSessions
+from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
@@ -15,7 +15,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import PeerMessage
 
 EXCHANGES_MAX = 8  # Maximum number of concurrent exchanges.
-QUIET_MS = 10_000  # Backoff after an exchange that found differences but repaired none.
+BACKOFF_MS = 10_000  # Backoff after an exchange that found differences but repaired none.
 
 
 class Exchanges(Service):
@@ -28,38 +28,38 @@ class Exchanges(Service):
         self._records = records
         self._sessions = sessions
         self._numbers = numbers
-        self._in_progress: dict[Place, Exchange] = {}  # An exchange moves to the end when it scans keys.
-        self._known: dict[Place, int] = {}  # When each unresolved difference was found.
-        self._quiet: dict[Place, int] = {}  # When each backoff ends.
+        self._in_progress: dict[Comparison, Exchange] = {}  # An exchange moves to the end when it scans keys.
+        self._found_at_ms: dict[Comparison, int] = {}  # When each unresolved difference was found.
+        self._backoff_until_ms: dict[Comparison, int] = {}  # When each backoff ends.
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return len(self._in_progress) < EXCHANGES_MAX
 
-    def includes(self, place: Place) -> bool:
+    def includes(self, comparison: Comparison) -> bool:
         """Return True if an exchange for this peer and partition is running."""
-        return place in self._in_progress
+        return comparison in self._in_progress
 
-    def is_quiet(self, place: Place, now_ms: int) -> bool:
+    def is_in_backoff(self, comparison: Comparison, now_ms: int) -> bool:
         """Return True if this peer and partition are still in backoff."""
-        return now_ms < self._quiet.get(place, 0)
+        return now_ms < self._backoff_until_ms.get(comparison, 0)
 
     @property
     def next_due_ms(self) -> int:
         return min((exchange.due_ms for exchange in self._in_progress.values()), default=NEVER)
 
-    def begin(self, place: Place, placement: Placement, now: Now) -> list[Effect]:
+    def begin(self, comparison: Comparison, placement: Placement, now: Now) -> list[Effect]:
         """Compare a partition with an owner."""
-        peer, partition = place
+        peer, partition = comparison
         exchange = Exchange(self._records, peer, partition, numbers=self._numbers, now_ms=now.monotonic_ms)
-        self._in_progress[place] = exchange
-        if placement.is_down(peer) or not both_own(peer, partition, placement):
-            exchange.give_up()
-            self._ended(exchange, placement, now)
+        self._in_progress[comparison] = exchange
+        if placement.is_down(peer) or not is_shared(peer, partition, placement):
+            exchange.abort()
+            self._finish(exchange, placement, now)
             return []
-        return [Send(peer, exchange.ask_leaves(placement, now))]
+        return [Send(peer, exchange.request_leaves(placement, now))]
 
-    def act(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         """Advance the exchanges that are due. Only one scans local keys, to keep the step short."""
         for exchange in self._in_progress.values():
             if exchange.due_ms <= now.monotonic_ms:
@@ -67,80 +67,84 @@ class Exchanges(Service):
                     self._congestion.delays.round_trip_ms(placement.writers[exchange.partition], now.monotonic_ms), now
                 )
         due = [exchange for exchange in self._in_progress.values() if exchange.due_ms <= now.monotonic_ms]
-        looking = [exchange for exchange in due if exchange.step == "look"][:1]
-        for exchange in looking:
-            place = exchange.peer, exchange.partition
-            self._in_progress[place] = self._in_progress.pop(place)
+        scanning = [exchange for exchange in due if exchange.step == "scan"][:1]
+        for exchange in scanning:
+            comparison = exchange.peer, exchange.partition
+            self._in_progress[comparison] = self._in_progress.pop(comparison)
         effects: list[Effect] = []
-        for exchange in [exchange for exchange in due if exchange.step != "look"] + looking:
-            effects += self._went_on(exchange, exchange.act(placement, now), placement, now)
+        for exchange in [exchange for exchange in due if exchange.step != "scan"] + scanning:
+            effects += self._after_step(exchange, exchange.on_timer(placement, now), placement, now)
         return effects
 
-    def answered(
+    def on_response(
         self, sender: NodeId, message: Hashes | LeafKeys | RecordsSwapped, placement: Placement, now: Now
     ) -> list[Effect]:
         """Pass a response to its exchange. Ignore a response that matches no request in flight."""
         exchange = self._in_progress.get((sender, message.partition))
-        if exchange is None or exchange.asked != message.request:
+        if exchange is None or exchange.request_number != message.request:
             return []
         if isinstance(message, Hashes):
-            return self._went_on(exchange, exchange.hashes(message, now), placement, now)
+            return self._after_step(exchange, exchange.on_hashes(message, now), placement, now)
         if isinstance(message, LeafKeys):
-            return self._went_on(exchange, exchange.keys(message, now), placement, now)
-        return self._went_on(exchange, exchange.swapped(message, placement, now), placement, now)
+            return self._after_step(exchange, exchange.on_keys(message, now), placement, now)
+        return self._after_step(exchange, exchange.on_swapped(message, placement, now), placement, now)
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Abort the exchanges with peers that are down or no longer share the partition."""
         for (peer, partition), exchange in self._in_progress.items():
-            if placement.is_down(peer) or not both_own(peer, partition, placement):
-                exchange.give_up()
+            if placement.is_down(peer) or not is_shared(peer, partition, placement):
+                exchange.abort()
 
-    def owners_changed(self, placement: Placement) -> None:
-        self._known = {place: since for place, since in self._known.items() if both_own(*place, placement)}
-        self._quiet.clear()
+    def on_layout_changed(self, placement: Placement) -> None:
+        self._found_at_ms = {
+            comparison: since for comparison, since in self._found_at_ms.items() if is_shared(*comparison, placement)
+        }
+        self._backoff_until_ms.clear()
 
-    def alike(self, place: Place) -> None:
+    def on_in_sync(self, comparison: Comparison) -> None:
         """Clear the known difference and the backoff, because the roots match."""
-        self._known.pop(place, None)
-        self._quiet.pop(place, None)
+        self._found_at_ms.pop(comparison, None)
+        self._backoff_until_ms.pop(comparison, None)
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         """Return the gauges of unresolved differences, once at least one exchange has completed."""
         if not self._counters.get("compare.partitions"):
             return {}
-        first_ms = min(self._known.values(), default=now.monotonic_ms)
-        return {"compare.known": len(self._known), "compare.known_ms": now.monotonic_ms - first_ms}
+        first_ms = min(self._found_at_ms.values(), default=now.monotonic_ms)
+        return {"compare.known": len(self._found_at_ms), "compare.known_ms": now.monotonic_ms - first_ms}
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        if self._known:
-            partitions = len({partition for _, partition in self._known})
+        if self._found_at_ms:
+            partitions = len({partition for _, partition in self._found_at_ms})
             differ = "1 partition differs" if partitions == 1 else f"{partitions} partitions differ"
-            names = placement.names(sorted({peer for peer, _ in self._known}))
-            seconds = (now.monotonic_ms - min(self._known.values())) // 1000
+            names = placement.names(sorted({peer for peer, _ in self._found_at_ms}))
+            seconds = (now.monotonic_ms - min(self._found_at_ms.values())) // 1000
             yield f"{differ} from {names}, known for {seconds} s: what one of them lacks is being brought to it"
 
-    def _went_on(self, exchange: Exchange, message: PeerMessage | None, placement: Placement, now: Now) -> list[Effect]:
+    def _after_step(
+        self, exchange: Exchange, message: PeerMessage | None, placement: Placement, now: Now
+    ) -> list[Effect]:
         if exchange.differs:
-            self._known.setdefault((exchange.peer, exchange.partition), now.monotonic_ms)
-        if exchange.ended:
-            self._ended(exchange, placement, now)
+            self._found_at_ms.setdefault((exchange.peer, exchange.partition), now.monotonic_ms)
+        if exchange.has_ended:
+            self._finish(exchange, placement, now)
         return [] if message is None else [Send(exchange.peer, message)]
 
-    def _ended(self, exchange: Exchange, placement: Placement, now: Now) -> None:
-        place = exchange.peer, exchange.partition
-        del self._in_progress[place]
-        why = ""
-        if exchange.failed:
+    def _finish(self, exchange: Exchange, placement: Placement, now: Now) -> None:
+        comparison = exchange.peer, exchange.partition
+        del self._in_progress[comparison]
+        failure = ""
+        if exchange.failure:
             node = placement.me if exchange.failed_here else exchange.peer
-            why = f"{placement.name_of(node)} {exchange.failed}"
+            failure = f"{placement.name_of(node)} {exchange.failure}"
         elif exchange.differs and not exchange.stored:
-            self._quiet[place] = now.monotonic_ms + QUIET_MS
-        if not (why or exchange.refused):
-            self._known.pop(place, None)
+            self._backoff_until_ms[comparison] = now.monotonic_ms + BACKOFF_MS
+        if not (failure or exchange.refused):
+            self._found_at_ms.pop(comparison, None)
         counters = self._counters
-        counters["compare.failed" if why else "compare.partitions"] += 1
+        counters["compare.failed" if failure else "compare.partitions"] += 1
         counters["compare.differing"] += exchange.differs
         counters["compare.stored_here"] += exchange.stored_here
         counters["compare.stored_there"] += exchange.stored_there
         counters["compare.refused"] += exchange.refused
-        self._sessions.ended(exchange, why)
+        self._sessions.on_exchange_ended(exchange, failure)

@@ -13,11 +13,11 @@ from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.replica.handlers import HeardRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
-from zdynamo.core.transfer.fetch import AGAIN_MS, LINK_MS, ROUND_MAX
+from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, RETRY_MS, ROUND_MAX
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.cluster import NodeId
 
-NOT_SURE = -1  # Reported if this node does not own the partition or may have lost its round.
+UNKNOWN_ROUND = -1  # Reported if this node does not own the partition or may have lost its round.
 
 
 class HintEligibility(Service):
@@ -25,9 +25,9 @@ class HintEligibility(Service):
 
     def __init__(self, context: NodeContext, heard_round: HeardRound) -> None:
         super().__init__(context)
-        self._timer = context.timers.add(self.tick)
+        self._timer = context.timers.add(self.on_timer)
         self._heard_round = heard_round
-        self._asked_ms: dict[NodeId, int] = {}  # when each peer was asked last
+        self._requested_at_ms: dict[NodeId, int] = {}  # when each peer was asked last
 
     def handlers(self) -> Handlers:
         return {RoundsRequest: self.on_request, RoundsResponse: self.on_response}
@@ -36,24 +36,24 @@ class HintEligibility(Service):
         """Retry immediately if rounds are missing, because more owners may now be reachable."""
         self._timer.set(now.monotonic_ms if self._partitions.rounds_lost else NEVER)
 
-    def tick(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         """Request the missing rounds from the reachable owners."""
         unknown = self._unknown(placement)
         if not unknown:
             if self._partitions.rounds_lost:
                 self._partitions.mark_rounds(lost=False)
             return []
-        due_ms, effects = now.monotonic_ms + AGAIN_MS, list[Effect]()
+        due_ms, effects = now.monotonic_ms + RETRY_MS, list[Effect]()
         for peer in sorted({owner for number in unknown for owner in placement.writers[number]}):
             if placement.is_down(peer):
                 continue
-            again_ms = self._asked_ms.get(peer, -AGAIN_MS) + AGAIN_MS
+            retry_at_ms = self._requested_at_ms.get(peer, -RETRY_MS) + RETRY_MS
             if not self._has_handshake(peer):
-                due_ms = min(due_ms, now.monotonic_ms + LINK_MS)
-            elif now.monotonic_ms < again_ms:
-                due_ms = min(due_ms, again_ms)
+                due_ms = min(due_ms, now.monotonic_ms + HANDSHAKE_POLL_MS)
+            elif now.monotonic_ms < retry_at_ms:
+                due_ms = min(due_ms, retry_at_ms)
             else:
-                self._asked_ms[peer] = now.monotonic_ms
+                self._requested_at_ms[peer] = now.monotonic_ms
                 effects.append(Send(peer, RoundsRequest()))
         self._timer.set(due_ms)
         return effects
@@ -63,7 +63,7 @@ class HintEligibility(Service):
         rounds = tuple(
             partition.round
             if placement.me in owners and (partition := self._partitions[number]).knows_round
-            else NOT_SURE
+            else UNKNOWN_ROUND
             for number, owners in enumerate(placement.writers)
         )
         return [Send(sender, RoundsResponse(rounds))]
@@ -74,7 +74,7 @@ class HintEligibility(Service):
             return []
         effects: list[Effect] = []
         for number, (owners, round) in enumerate(zip(placement.writers, message.rounds, strict=True)):
-            if sender in owners and placement.me not in owners and NOT_SURE < round <= ROUND_MAX:
+            if sender in owners and placement.me not in owners and UNKNOWN_ROUND < round <= ROUND_MAX:
                 effects += self._heard_round(sender, number, round, placement)
                 self._partitions[number].begin_round(round)
                 self._partitions.round_told(number)
@@ -87,10 +87,10 @@ class HintEligibility(Service):
         if not unknown:
             return
         owners = {owner for number in unknown for owner in placement.writers[number]}
-        waits = placement.names(sorted(owner for owner in owners if placement.is_down(owner)))
+        down = placement.names(sorted(owner for owner in owners if placement.is_down(owner)))
         yield (
             f"may hold no hints for others in {len(unknown)} partitions, since it may have lost in which reaping round "
-            f"they are{f'; waiting for {waits}' if waits else ''}"
+            f"they are{f'; waiting for {down}' if down else ''}"
         )
 
     def _unknown(self, placement: Placement) -> list[int]:

@@ -23,19 +23,19 @@ from zdynamo.protocol.statistics import HintsHeld
 
 WINDOW = 64  # Records in flight per target.
 WINDOW_BYTES = 2**20  # Bytes in flight per target. The last record may exceed it.
-ANSWER_MS = 5_000  # Timeout of each record.
-LOOKED_MAX = 400  # Hints examined per step, including those with nothing to send.
-LOOKED_REST_MS = 10  # Pause after reaching `LOOKED_MAX`.
-AGAIN_MS = 1_000  # Retry delay after a refusal, a timeout or an incomplete replay.
+TIMEOUT_MS = 5_000  # Timeout of each record.
+SCAN_MAX = 400  # Hints examined per step, including those with nothing to send.
+SCAN_PAUSE_MS = 10  # Pause after reaching `SCAN_MAX`.
+RETRY_MS = 1_000  # Retry delay after a refusal, a timeout or an incomplete replay.
 
 
 class Replay(Struct):
     """The progress of replaying one target's hints."""
 
     after: bytes = b""  # The last storage key visited. Empty at the start of a replay.
-    on_way: int = 0
-    bytes_on_way: int = 0
-    rest_until_ms: int = 0
+    in_flight: int = 0
+    bytes_in_flight: int = 0
+    paused_until_ms: int = 0
 
 
 class ReplayedHint(Operation):
@@ -61,41 +61,43 @@ class Handoff(Service):
         self._hints = context.replica.hints
         self._peer_timeouts = peer_timeouts
         self._timer = timer
-        timer.callback = self.tick
+        timer.callback = self.on_timer
         self._replays: dict[NodeId, Replay] = {}
-        self._held_since_ms: dict[NodeId, int] = {}  # Since when each target has had hints at every check.
+        self._pending_since_ms: dict[NodeId, int] = {}  # Since when each target has had hints at every check.
         self._layout = 0
-        self._revised_to: tuple[NodeId, bytes] | None = None  # The retargeting cursor, or None if no scan is needed.
+        self._retarget_cursor: tuple[NodeId, bytes] | None = (
+            None  # The retargeting cursor, or None if no scan is needed.
+        )
         self._needs_rescan = False  # The current scan has passed a hint that it could not retarget.
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if placement.layout != self._layout:
-            self._layout, self._revised_to = placement.layout, ("", b"")
+            self._layout, self._retarget_cursor = placement.layout, ("", b"")
         self._timer.set(now.monotonic_ms if self._hints.held else NEVER)
 
-    def tick(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         """Retarget outdated hints, and fill the window of each reachable target."""
         if not self._hints.held:
             return []
-        self._look_for_how_long(now)
+        self._update_ages(now)
         pause_ms = self._throttle.pause_ms(now.monotonic_ms)
-        self._timer.set(now.monotonic_ms + (pause_ms or AGAIN_MS))
+        self._timer.set(now.monotonic_ms + (pause_ms or RETRY_MS))
         if pause_ms:
             return []
         effects: list[Effect] = []
-        if self._revised_to is None and not self._hints.held.keys() <= placement.members.keys():
-            self._revised_to = "", b""
-        if self._revised_to is not None:
-            self._revise(placement, now)
+        if self._retarget_cursor is None and not self._hints.held.keys() <= placement.members.keys():
+            self._retarget_cursor = "", b""
+        if self._retarget_cursor is not None:
+            self._retarget_batch(placement, now)
         for target in list(self._hints.held):
             if placement.is_down(target) or target in self._peer_timeouts.lost or not self._has_handshake(target):
                 continue
             replay = self._replays.setdefault(target, Replay())
-            if now.monotonic_ms >= replay.rest_until_ms:
-                effects += self._fill(target, replay, placement, now)
+            if now.monotonic_ms >= replay.paused_until_ms:
+                effects += self._fill_window(target, replay, placement, now)
             else:
-                self._timer.by(replay.rest_until_ms)
+                self._timer.by(replay.paused_until_ms)
         return effects
 
     def on_response(
@@ -106,7 +108,7 @@ class Handoff(Service):
             return self.on_failure(replica, operation, placement, now)  # The hint is sent again later.
         if replica != operation.target:
             return []
-        self._over(operation)
+        self._finish(operation)
         key, target = operation.key, operation.target
         if xxh3_64_intdigest(self._replica.fetch(key)) == operation.digest:  # Otherwise it changed and is resent.
             self._counters["hints.replayed"] += self._hints.remove(target, key)
@@ -125,8 +127,8 @@ class Handoff(Service):
         """Keep the hint, and pause the replay to its target."""
         if replica != operation.target:
             return []
-        self._over(operation)
-        operation.replay.rest_until_ms = now.monotonic_ms + AGAIN_MS
+        self._finish(operation)
+        operation.replay.paused_until_ms = now.monotonic_ms + RETRY_MS
         return []
 
     def on_timeout(self, operation: ReplayedHint, placement: Placement, now: Now) -> list[Effect]:
@@ -135,35 +137,35 @@ class Handoff(Service):
 
     def describe(self, now: Now) -> tuple[HintsHeld, ...]:
         """Return the count, size and age of the hints for each target."""
-        self._look_for_how_long(now)
+        self._update_ages(now)
         return tuple(
-            HintsHeld(target, held.count, held.bytes, now.monotonic_ms - self._held_since_ms[target])
-            for target, held in sorted(self._hints.held.items())
+            HintsHeld(target, hints.count, hints.bytes, now.monotonic_ms - self._pending_since_ms[target])
+            for target, hints in sorted(self._hints.held.items())
         )
 
-    def _look_for_how_long(self, now: Now) -> None:
-        since_ms = self._held_since_ms
-        self._held_since_ms = {target: since_ms.get(target, now.monotonic_ms) for target in self._hints.held}
+    def _update_ages(self, now: Now) -> None:
+        since_ms = self._pending_since_ms
+        self._pending_since_ms = {target: since_ms.get(target, now.monotonic_ms) for target in self._hints.held}
 
-    def _revise(self, placement: Placement, now: Now) -> None:
+    def _retarget_batch(self, placement: Placement, now: Now) -> None:
         """Scan the next batch of hints, and retarget those whose target no longer owns the key."""
-        assert self._revised_to is not None
-        first, after = self._revised_to
-        looked = 0
+        assert self._retarget_cursor is not None
+        first, after = self._retarget_cursor
+        scanned = 0
         for target in sorted(target for target in self._hints.held if target >= first):
-            for key in list(islice(self._hints.keys(target, after if target == first else b""), LOOKED_MAX)):
-                self._revised_to = target, key
+            for key in list(islice(self._hints.keys(target, after if target == first else b""), SCAN_MAX)):
+                self._retarget_cursor = target, key
                 owners = [owner for owner in placement.writers_of(key) if owner in placement.members]
-                if target not in owners and not self._hold_for(owners, target, key, placement):
+                if target not in owners and not self._retarget(owners, target, key, placement):
                     self._needs_rescan = True
-                looked += 1
-            if looked >= LOOKED_MAX:
-                self._timer.by(now.monotonic_ms + LOOKED_REST_MS)
+                scanned += 1
+            if scanned >= SCAN_MAX:
+                self._timer.by(now.monotonic_ms + SCAN_PAUSE_MS)
                 return
-        self._revised_to = ("", b"") if self._needs_rescan else None
+        self._retarget_cursor = ("", b"") if self._needs_rescan else None
         self._needs_rescan = False
 
-    def _hold_for(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
+    def _retarget(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
         """Retarget a hint to the owners. Return False and keep the hint if there is no owner or no capacity."""
         others = [owner for owner in owners if owner != placement.me]
         if not owners or not all(self._hints.has_room(owner, key) for owner in others):
@@ -174,43 +176,43 @@ class Handoff(Service):
         self._hints.remove(before, key)
         return True
 
-    def _fill(self, target: NodeId, replay: Replay, placement: Placement, now: Now) -> list[Effect]:
+    def _fill_window(self, target: NodeId, replay: Replay, placement: Placement, now: Now) -> list[Effect]:
         """Send hints until the window is full. If hints remain after a complete scan, restart it after a pause."""
         effects: list[Effect] = []
-        for looked, key in enumerate(self._hints.keys(target, replay.after)):
-            if replay.on_way >= WINDOW or replay.bytes_on_way >= WINDOW_BYTES:
+        for scanned, key in enumerate(self._hints.keys(target, replay.after)):
+            if replay.in_flight >= WINDOW or replay.bytes_in_flight >= WINDOW_BYTES:
                 return effects
-            if looked == LOOKED_MAX:
-                self._timer.by(now.monotonic_ms + LOOKED_REST_MS)
+            if scanned == SCAN_MAX:
+                self._timer.by(now.monotonic_ms + SCAN_PAUSE_MS)
                 return effects
             replay.after = key
             if target not in placement.writers_of(key):
-                self._revised_to = "", b""
+                self._retarget_cursor = "", b""
                 continue
             record = self._replica.fetch(key)
             if record:
                 effects.append(self._send(target, key, record, replay, placement, now))
             elif self._partitions.of(key).is_settled:  # Otherwise the record may return from quarantine.
                 self._hints.remove(target, key)
-        if not replay.on_way:
+        if not replay.in_flight:
             replay.after = b""
-            replay.rest_until_ms = now.monotonic_ms + AGAIN_MS
+            replay.paused_until_ms = now.monotonic_ms + RETRY_MS
         return effects
 
     def _send(
         self, target: NodeId, key: bytes, record: bytes, replay: Replay, placement: Placement, now: Now
     ) -> Effect:
-        due_ms = now.monotonic_ms + ANSWER_MS
+        due_ms = now.monotonic_ms + TIMEOUT_MS
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)
         self._pending.mark_answered(operation)  # no client waits for it
         self._throttle.spend(RECORD_BYTES + len(record))
-        replay.on_way += 1
-        replay.bytes_on_way += operation.size
+        replay.in_flight += 1
+        replay.bytes_in_flight += operation.size
         round = self._partitions.of(key).round
-        return Send(target, ReplayHint(operation.number, ANSWER_MS, round, key, record))
+        return Send(target, ReplayHint(operation.number, TIMEOUT_MS, round, key, record))
 
-    def _over(self, operation: ReplayedHint) -> None:
+    def _finish(self, operation: ReplayedHint) -> None:
         self._pending.drop(operation)
-        operation.replay.on_way -= 1
-        operation.replay.bytes_on_way -= operation.size
+        operation.replay.in_flight -= 1
+        operation.replay.bytes_in_flight -= operation.size

@@ -13,14 +13,14 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import LayoutOutdated
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaRefused, StoreHint, StoreReplica
 
-EARLY_MAX = 256  # Maximum number of deferred messages. The oldest are dropped first.
-EARLY_BYTES_MAX = 8 * 2**20  # Divided evenly among the messages. A larger record is dropped and must be resent.
+DEFERRED_MAX = 256  # Maximum number of deferred messages. The oldest are dropped first.
+DEFERRED_BYTES_MAX = 8 * 2**20  # Divided evenly among the messages. A larger record is dropped and must be resent.
 
 Fenced = StoreReplica | StoreHint | FetchReplica | ListReplica
 FENCED = frozenset({StoreReplica, StoreHint, FetchReplica, ListReplica})
 
 
-class EarlyMessage(NamedTuple):
+class DeferredMessage(NamedTuple):
     """A message sent under a layout that this node has not adopted yet."""
 
     sender: NodeId
@@ -32,14 +32,17 @@ class Fence:
     """Refuses or defers messages whose layout differs from this node's."""
 
     def __init__(self) -> None:
-        self._early: list[EarlyMessage] = []
+        self._deferred: list[DeferredMessage] = []
 
-    def stops(self, sender: NodeId, message: Fenced, placement: Placement, now: Now) -> list[Effect] | None:
+    def intercept(self, sender: NodeId, message: Fenced, placement: Placement, now: Now) -> list[Effect] | None:
         """Return the effects of refusing or deferring a message, or None if it may be processed."""
         if message.layout > placement.layout:
-            self._early = [each for each in self._early[1 - EARLY_MAX :] if each.due_ms > now.monotonic_ms]
-            if isinstance(message, FetchReplica | ListReplica) or len(message.record) <= EARLY_BYTES_MAX // EARLY_MAX:
-                self._early.append(EarlyMessage(sender, message, now.monotonic_ms + message.deadline_ms))
+            self._deferred = [each for each in self._deferred[1 - DEFERRED_MAX :] if each.due_ms > now.monotonic_ms]
+            if (
+                isinstance(message, FetchReplica | ListReplica)
+                or len(message.record) <= DEFERRED_BYTES_MAX // DEFERRED_MAX
+            ):
+                self._deferred.append(DeferredMessage(sender, message, now.monotonic_ms + message.deadline_ms))
             return [outdated(sender, placement)]
         key = message.start if isinstance(message, ListReplica) else message.key
         partition = int.from_bytes(key[:2], "big")
@@ -47,10 +50,10 @@ class Fence:
             return None
         return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
 
-    def adopted(self, now: Now) -> list[EarlyMessage]:
+    def release(self, now: Now) -> list[DeferredMessage]:
         """Remove and return the unexpired deferred messages, to be dispatched again after a view change."""
-        early, self._early = self._early, []
-        return [each for each in early if each.due_ms > now.monotonic_ms]
+        deferred, self._deferred = self._deferred, []
+        return [each for each in deferred if each.due_ms > now.monotonic_ms]
 
 
 def outdated(newer: NodeId, placement: Placement) -> Effect:

@@ -26,8 +26,8 @@ from zdynamo.protocol.peer import (
     Table,
 )
 
-HELLO_EVERY_MS = 100  # Minimum interval between repeated Hellos to one peer.
-REFUSAL_EVERY_MS = 5_000  # Minimum interval between refusals, and their log events, for one sender.
+HELLO_INTERVAL_MS = 100  # Minimum interval between repeated Hellos to one peer.
+REFUSAL_INTERVAL_MS = 5_000  # Minimum interval between refusals, and their log events, for one sender.
 FENCED = "the node was removed from the cluster or replaced"
 CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
 HANDSHAKES_MAX = 4096  # Beyond this many peers, Hellos from non-members are ignored.
@@ -39,9 +39,9 @@ class Handshake:
     """The generation of a peer that has reached each stage of the handshake, or 0 if none has."""
 
     latest: int = 0  # The newest known generation.
-    heard: int = 0  # The generation whose Hello was received.
-    greeted: int = 0  # The generation to which a Hello was sent.
-    greeted_at_ms: int = -HELLO_EVERY_MS
+    received: int = 0  # The generation whose Hello was received.
+    sent: int = 0  # The generation to which a Hello was sent.
+    sent_at_ms: int = -HELLO_INTERVAL_MS
     connected: int = 0  # The generation for which the connection was opened.
     highest_level: int = 0  # The highest feature level that the peer's current process supports.
 
@@ -63,10 +63,10 @@ class Handshakes(Component):
         handshake = self._by_peer.get(peer)
         return handshake.latest if handshake else 0
 
-    def has_greeted(self, peer: NodeId) -> bool:
+    def is_complete(self, peer: NodeId) -> bool:
         """Return True if the peer's current process has sent a Hello."""
         handshake = self._by_peer.get(peer)
-        return handshake is not None and handshake.heard == handshake.latest
+        return handshake is not None and handshake.received == handshake.latest
 
     def highest_level_of(self, peer: NodeId) -> int:
         """Return the highest feature level in the peer's last Hello."""
@@ -79,48 +79,50 @@ class Handshakes(Component):
         if placement.view.me.generation != self._generation:
             self._generation = placement.view.me.generation
             for handshake in self._by_peer.values():
-                handshake.greeted = 0
+                handshake.sent = 0
         effects: list[Effect] = []
         for peer, member in placement.members.items():
             if peer != placement.me:
                 handshake, generation = self._by_peer.setdefault(peer, Handshake()), member.record.generation
                 handshake.latest = max(handshake.latest, generation)
-                if is_replaced(handshake.heard, by=generation):
-                    handshake.heard = 0
+                if is_replaced(handshake.received, by=generation):
+                    handshake.received = 0
                 if handshake.highest_level < placement.view.level.prepared:
-                    handshake.heard = 0  # The peer runs an older release, so its next Hello is refused.
-                if handshake.connected < generation or handshake.greeted < handshake.latest:
+                    handshake.received = 0  # The peer runs an older release, so its next Hello is refused.
+                if handshake.connected < generation or handshake.sent < handshake.latest:
                     handshake.connected = generation
-                    effects.append(self.greet(peer, placement, now.monotonic_ms))
+                    effects.append(self.send_hello(peer, placement, now.monotonic_ms))
         return effects
 
-    def greet(self, peer: NodeId, placement: Placement, now_ms: int) -> Effect:
+    def send_hello(self, peer: NodeId, placement: Placement, now_ms: int) -> Effect:
         handshake, view = self._by_peer[peer], placement.view
-        handshake.greeted, handshake.greeted_at_ms = handshake.latest, now_ms
+        handshake.sent, handshake.sent_at_ms = handshake.latest, now_ms
         address = placement.members[peer].record.addresses.client
-        hello = Hello(view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.heard, address, view.level)
+        hello = Hello(
+            view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.received, address, view.level
+        )
         return Send(peer, hello)
 
     def accept(
         self, frame: Frame, placement: Placement | None, now_ms: int
     ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
-        """Return a frame's accepted messages and any handshake effects. The caller passes a Hello on to `hello`.
+        """Return a frame's accepted messages and any handshake effects. The caller passes a Hello to `on_hello`.
 
         No message from another cluster is accepted, but its Hellos go to the router, because this node may be about to
         join that cluster.
         """
         if placement is None or frame.cluster != placement.view.cluster:
             hellos = [message for message in frame.messages if isinstance(message, Hello)]
-            news: list[Effect] = [ToRouter(frame.cluster, frame.sender, hello) for hello in hellos]
+            to_router: list[Effect] = [ToRouter(frame.cluster, frame.sender, hello) for hello in hellos]
             if placement is None:
-                return (), news
+                return (), to_router
             reason = f"this node is of cluster {placement.view.cluster}, the other of {frame.cluster}"
-            return (), news + self._refuse(frame, hellos[0] if hellos else None, reason, now_ms)
+            return (), to_router + self._refuse(frame, hellos[0] if hellos else None, reason, now_ms)
         me = placement.view.me
         handshake = self._by_peer.get(frame.sender)
         if (
             handshake is not None
-            and handshake.heard == frame.sender_generation
+            and handshake.received == frame.sender_generation
             and frame.to_generation == me.generation
             and frame.to == me.id
         ):
@@ -146,11 +148,11 @@ class Handshakes(Component):
         self._counters["frames.unexpected"] += 1
         if handshake is None or frame.sender not in placement.members:
             return (), []
-        if now_ms - handshake.greeted_at_ms < HELLO_EVERY_MS:
+        if now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
             return (), []
-        return (), [self.greet(frame.sender, placement, now_ms)]
+        return (), [self.send_hello(frame.sender, placement, now_ms)]
 
-    def hello(self, sender: NodeId, hello: Hello, placement: Placement, now_ms: int) -> list[Effect]:
+    def on_hello(self, sender: NodeId, hello: Hello, placement: Placement, now_ms: int) -> list[Effect]:
         """Record a valid Hello, and respond if the sender has no Hello from this process."""
         member, view = hello.member, placement.members.get(sender)
         known = view.record if view else None
@@ -161,30 +163,30 @@ class Handshakes(Component):
         if sender not in self._by_peer and len(self._by_peer) >= HANDSHAKES_MAX:
             return []
         handshake = self._by_peer.setdefault(sender, Handshake())
-        handshake.latest = handshake.heard = max(handshake.latest, member.generation)
+        handshake.latest = handshake.received = max(handshake.latest, member.generation)
         if member.generation == handshake.latest:
             handshake.highest_level = hello.highest
         if hello.heard_generation == placement.view.me.generation or handshake.connected < handshake.latest:
-            return []  # A new process is greeted when the connection to it is opened.
-        if handshake.greeted == handshake.latest and now_ms - handshake.greeted_at_ms < HELLO_EVERY_MS:
+            return []  # A new process gets a Hello when the connection to it is opened.
+        if handshake.sent == handshake.latest and now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
             return []
-        return [self.greet(sender, placement, now_ms)]
+        return [self.send_hello(sender, placement, now_ms)]
 
     def on_refusal(self, sender: NodeId, message: Refusal, placement: Placement, now: Now) -> list[Effect]:
         """Log that a peer has refused this node."""
-        return [_refused_us(sender, message)]
+        return [_refusal_event(sender, message)]
 
     def _refuse(self, frame: Frame, hello: Hello | None, reason: str, now_ms: int) -> list[Effect]:
         self._counters["frames.foreign"] += 1
         last_ms = self._refused.get(frame.sender)
-        if last_ms is not None and now_ms - last_ms < REFUSAL_EVERY_MS:
+        if last_ms is not None and now_ms - last_ms < REFUSAL_INTERVAL_MS:
             return []
         while len(self._refused) >= REFUSED_MAX:
             del self._refused[next(iter(self._refused))]
         self._refused[frame.sender] = now_ms
         for message in frame.messages:
             if isinstance(message, Refusal):
-                return [_refused_us(frame.sender, message)]
+                return [_refusal_event(frame.sender, message)]
         address = hello.member.addresses.peer if hello else ""
         fields: dict[str, object] = {"sender": frame.sender, "address": address, "reason": reason}
         effects: list[Effect] = [LogEvent("peer.refused", fields, "warning")]
@@ -199,17 +201,17 @@ def _mismatch(hello: Hello, placement: Placement) -> str:
             f"no feature level in common: {placement.view.me.name} accepts {lowest} to {NEWEST_LEVEL}, "
             f"{hello.member.name} accepts {hello.lowest} to {hello.highest}; upgrade the older node"
         )
-    mine, theirs = placement.view.constants, hello.constants
+    local, remote = placement.view.constants, hello.constants
     for name in ("partitions", "n", "hash_version"):
-        if getattr(mine, name) != getattr(theirs, name):
-            return f"{name} differs: {getattr(mine, name)} here, {getattr(theirs, name)} there"
+        if getattr(local, name) != getattr(remote, name):
+            return f"{name} differs: {getattr(local, name)} here, {getattr(remote, name)} there"
     return ""
 
 
-def _refused_us(sender: NodeId, message: Refusal) -> LogEvent:
+def _refusal_event(sender: NodeId, message: Refusal) -> LogEvent:
     return LogEvent("peer.refused_us", {"sender": sender, "reason": message.reason}, "warning")
 
 
-def comes_later(frame: Frame) -> bool:
+def is_data_frame(frame: Frame) -> bool:
     """Return a sort key that puts handshake and membership frames before data frames."""
     return not (frame.messages and type(frame.messages[0]) in CONTROL)

@@ -17,13 +17,13 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import PeerMessage, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
 
-SLOWEST = 10  # Cap on the adaptive timeout, as a multiple of the configured timeout.
-FORGET = 0.01  # Decay of the peak latency per faster response, for a window of about 100 responses.
+TIMEOUT_FACTOR_MAX = 10  # Cap on the adaptive timeout, as a multiple of the configured timeout.
+PEAK_DECAY = 0.01  # Decay of the peak latency per faster response, for a window of about 100 responses.
 BYTES_PER_MS = 64 * 2**10  # Assumed throughput of a slow link.
-SHARE = 0.1  # Fraction of requests for which a fallback may replace a peer that is not suspected.
-SAVED_MAX = 50.0  # Largest burst of such replacements.
-TIMEOUTS = 5  # Consecutive timeouts before a peer is reported. A pause of half a second stays below this.
-ANSWERS = (ReplicasAgreed, ReplicaStored, ReplicaFetched, ReplicaRefused)
+FALLBACK_SHARE = 0.1  # Fraction of requests for which a fallback may replace a peer that is not suspected.
+FALLBACK_BURST = 50.0  # Largest burst of such replacements.
+TIMEOUTS_MAX = 5  # Consecutive timeouts before a peer is reported. A pause of half a second stays below this.
+RESPONSES = (ReplicasAgreed, ReplicaStored, ReplicaFetched, ReplicaRefused)
 
 
 class PeerTimeouts:
@@ -33,43 +33,43 @@ class PeerTimeouts:
         self.lost: set[NodeId] = set()  # Peers that have sent nothing since their connection broke.
         self._timeout_ms = replica_timeout_ms
         self.requests = 0  # Number of requests that this node has admitted.
-        self._slowest_ms: dict[NodeId, float] = {}  # Recent peak latency of the peers that need a longer timeout.
+        self._peak_ms: dict[NodeId, float] = {}  # Recent peak latency of the peers that need a longer timeout.
         self.quick_ms = replica_timeout_ms // 2  # Latencies up to this need not be passed to `answered`.
-        self._silences: dict[NodeId, tuple[int, int]] = {}  # Number of consecutive timeouts, and time of the last.
-        self._saved = SAVED_MAX  # Remaining budget of replacements.
-        self._counted = 0  # The value of `requests` when the budget was last refilled.
+        self._timeouts: dict[NodeId, tuple[int, int]] = {}  # Number of consecutive timeouts, and time of the last.
+        self._budget = FALLBACK_BURST  # Remaining budget of replacements.
+        self._refilled_at = 0  # The value of `requests` when the budget was last refilled.
 
-    def heard(self, peer: NodeId, messages: Iterable[PeerMessage]) -> None:
+    def on_frame(self, peer: NodeId, messages: Iterable[PeerMessage]) -> None:
         """Mark a peer as connected, and reset its timeout count if `messages` include a replica response."""
         self.lost.discard(peer)
-        if peer in self._silences and any(isinstance(message, ANSWERS) for message in messages):
-            del self._silences[peer]
+        if peer in self._timeouts and any(isinstance(message, RESPONSES) for message in messages):
+            del self._timeouts[peer]
 
     def timed_out(self, peer: NodeId, began_ms: int, now_ms: int) -> bool:
-        """Record the timeout of a request started at `began_ms`. Return True after `TIMEOUTS` in a row."""
-        count, at_ms = self._silences.get(peer, (0, began_ms))
+        """Record the timeout of a request started at `began_ms`. Return True after `TIMEOUTS_MAX` in a row."""
+        count, at_ms = self._timeouts.get(peer, (0, began_ms))
         if began_ms < at_ms:  # Overlapping requests count as one timeout.
             return False
-        if count + 1 < TIMEOUTS:
-            self._silences[peer] = count + 1, now_ms
+        if count + 1 < TIMEOUTS_MAX:
+            self._timeouts[peer] = count + 1, now_ms
             return False
-        self._silences.pop(peer, None)
+        self._timeouts.pop(peer, None)
         return True
 
-    def answered(self, peer: NodeId, took_ms: int) -> None:
+    def answered(self, peer: NodeId, latency_ms: int) -> None:
         """Record a peer's response latency. Call whenever it exceeds `quick_ms`."""
-        before_ms = self._slowest_ms.pop(peer, 0.0)
-        slowest_ms = took_ms if took_ms > before_ms else before_ms - (before_ms - took_ms) * FORGET
-        if 2 * slowest_ms > self._timeout_ms:
-            self._slowest_ms[peer] = slowest_ms
-        self.quick_ms = -1 if self._slowest_ms else self._timeout_ms // 2
+        before_ms = self._peak_ms.pop(peer, 0.0)
+        peak_ms = latency_ms if latency_ms > before_ms else before_ms - (before_ms - latency_ms) * PEAK_DECAY
+        if 2 * peak_ms > self._timeout_ms:
+            self._peak_ms[peer] = peak_ms
+        self.quick_ms = -1 if self._peak_ms else self._timeout_ms // 2
 
     def timeout_ms(self, peers: Iterable[NodeId], size: int) -> int:
         """Return how long to wait for all of these peers, given a record of `size` bytes."""
         timeout_ms = self._timeout_ms
-        if self._slowest_ms:
-            slowest_ms = max((self._slowest_ms.get(peer, 0.0) for peer in peers), default=0.0)
-            timeout_ms = max(timeout_ms, min(2 * int(slowest_ms), SLOWEST * timeout_ms))
+        if self._peak_ms:
+            peak_ms = max((self._peak_ms.get(peer, 0.0) for peer in peers), default=0.0)
+            timeout_ms = max(timeout_ms, min(2 * int(peak_ms), TIMEOUT_FACTOR_MAX * timeout_ms))
         return timeout_ms + size // BYTES_PER_MS
 
     def may_replace(self, *, suspect: bool) -> bool:
@@ -79,11 +79,11 @@ class PeerTimeouts:
         """
         if suspect:
             return True
-        self._saved = min(SAVED_MAX, self._saved + SHARE * (self.requests - self._counted))
-        self._counted = self.requests
-        if self._saved < 1:
+        self._budget = min(FALLBACK_BURST, self._budget + FALLBACK_SHARE * (self.requests - self._refilled_at))
+        self._refilled_at = self.requests
+        if self._budget < 1:
             return False
-        self._saved -= 1
+        self._budget -= 1
         return True
 
 
@@ -98,5 +98,5 @@ def timed_out(
     peers: Iterable[NodeId], began_ms: int, peer_timeouts: PeerTimeouts, placement: Placement, now: Now
 ) -> list[Effect]:
     """Record a request's timeout for each peer, and report peers with too many consecutive timeouts to the router."""
-    silent = [peer for peer in peers if peer_timeouts.timed_out(peer, began_ms, now.monotonic_ms)]
-    return [effect for peer in silent for effect in path_lost(placement, peer, "timeouts")]
+    unresponsive = [peer for peer in peers if peer_timeouts.timed_out(peer, began_ms, now.monotonic_ms)]
+    return [effect for peer in unresponsive for effect in path_lost(placement, peer, "timeouts")]

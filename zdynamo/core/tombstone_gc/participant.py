@@ -20,7 +20,7 @@ from zdynamo.protocol.cluster import NodeId
 
 KEYS_MAX = 256  # Keys per pass.
 PASSES_MAX = 256  # Passes tracked per leader, far more than a leader runs concurrently.
-OLD_COPY = "holds an old copy"  # Each reason is phrased to follow a node's name.
+STALE = "holds an old copy"  # Each reason is phrased to follow a node's name.
 RECOVERING = "is recovering"
 OTHER_LAYOUT = "sees another layout"
 BACKED_UP = "is being backed up"
@@ -29,11 +29,11 @@ RESTARTED = "has lost the thread of this pass"
 Item = tuple[bytes, int]  # storage key, digest of the record
 
 
-class Part(NamedTuple):
+class Confirmation(NamedTuple):
     """This node's participation in one pass."""
 
     request: int
-    hints_taken: int  # The partition's `Hints.taken` at confirmation. A later hint invalidates the confirmation.
+    hint_count: int  # The partition's `Hints.taken` at confirmation. A later hint invalidates the confirmation.
 
 
 class Participant:
@@ -42,61 +42,61 @@ class Participant:
     def __init__(self, replica: Replica, counters: dict[str, int]) -> None:
         self._replica = replica
         self._counters = counters
-        self._passes: dict[NodeId, dict[int, Part]] = {}  # By leader and partition, oldest first.
+        self._passes: dict[NodeId, dict[int, Confirmation]] = {}  # By leader and partition, oldest first.
 
-    def asked(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
+    def confirm(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
         number, items = message.partition, message.items
-        if not leads(sender, number, placement) or len(items) > KEYS_MAX:
+        if not may_lead(sender, number, placement) or len(items) > KEYS_MAX:
             return []
         partition = self._replica.partitions[number]
         if message.layout != placement.layout:
             return [Send(sender, ReapHeld(message.request, number, partition.round, OTHER_LAYOUT, ()))]
-        blocked = OLD_COPY if partition.round + 1 < message.round else "" if partition.is_settled else RECOVERING
+        blocked = STALE if partition.round + 1 < message.round else "" if partition.is_settled else RECOVERING
         differs: tuple[int, ...] = ()
         passes = self._passes.setdefault(sender, {})
         passes.pop(number, None)
         if not blocked:
-            passes[number] = Part(message.request, self._replica.hints.taken[number])
+            passes[number] = Confirmation(message.request, self._replica.hints.taken[number])
             if len(passes) > PASSES_MAX:
                 del passes[next(iter(passes))]
-            agrees = self.holds if placement.me in placement.writers[number] else self._holds_nothing
-            differs = tuple(place for place, item in enumerate(items) if not agrees(number, item))
+            can_confirm = self.has_dead_record if placement.me in placement.writers[number] else self._has_no_record
+            differs = tuple(index for index, item in enumerate(items) if not can_confirm(number, item))
         return [Send(sender, ReapHeld(message.request, number, partition.round, blocked, differs))]
 
     def begin_round(self, sender: NodeId, message: BeginRound, placement: Placement, now: Now) -> list[Effect]:
         number = message.partition
-        if not leads(sender, number, placement):
+        if not may_lead(sender, number, placement):
             return []
         partition = self._replica.partitions[number]
-        blocked = self._against(sender, message, placement)
+        blocked = self._blocked_reason(sender, message, placement)
         if not blocked and partition.round + 1 < message.round:
-            blocked = OLD_COPY
+            blocked = STALE
         if not blocked:
             partition.begin_round(message.round)
         return [Send(sender, RoundBegun(message.request, number, partition.round, blocked))]
 
     def reap(self, sender: NodeId, message: Reap, placement: Placement, now: Now) -> list[Effect]:
         number, items = message.partition, message.items
-        if not leads(sender, number, placement) or len(items) > KEYS_MAX:
+        if not may_lead(sender, number, placement) or len(items) > KEYS_MAX:
             return []
         kept = tuple(range(len(items)))
         begun = self._replica.partitions[number].round >= message.round
-        if begun and not self._against(sender, message, placement):
+        if begun and not self._blocked_reason(sender, message, placement):
             kept = self.remove(number, items)
         return [Send(sender, Reaped(message.request, number, kept))]
 
     def remove(self, number: int, items: tuple[Item, ...]) -> tuple[int, ...]:
         """Stage the removal of each item that is unchanged and dead. Return the indexes of the items that remain."""
         kept = []
-        for place, item in enumerate(items):
-            if self.holds(number, item):
+        for index, item in enumerate(items):
+            if self.has_dead_record(number, item):
                 self._replica.drop(item[0])
                 self._counters["tombstones.reaped"] += 1
             elif not lies_in(number, item[0]) or self._replica.fetch(item[0]):
-                kept.append(place)
+                kept.append(index)
         return tuple(kept)
 
-    def holds(self, number: int, item: Item) -> bool:
+    def has_dead_record(self, number: int, item: Item) -> bool:
         """Return True if this node stores exactly this record, and it is dead even allowing for clock skew."""
         key, digest = item
         if not lies_in(number, key):
@@ -106,7 +106,7 @@ class Participant:
             return False
         return self._replica.is_dead(key, decode_record(encoded), at_ms=self._replica.safe_wall_ms)
 
-    def _against(self, sender: NodeId, message: BeginRound | Reap, placement: Placement) -> str:
+    def _blocked_reason(self, sender: NodeId, message: BeginRound | Reap, placement: Placement) -> str:
         number = message.partition
         passes, partition = self._passes.get(sender, {}), self._replica.partitions[number]
         if message.layout != placement.layout:
@@ -116,14 +116,15 @@ class Participant:
         if not partition.is_settled:
             passes.pop(number, None)
             return RECOVERING
-        return "" if passes.get(number) == Part(message.request, self._replica.hints.taken[number]) else RESTARTED
+        expected = Confirmation(message.request, self._replica.hints.taken[number])
+        return "" if passes.get(number) == expected else RESTARTED
 
-    def _holds_nothing(self, number: int, item: Item) -> bool:
+    def _has_no_record(self, number: int, item: Item) -> bool:
         """Return True if this fallback has no record under the key. A hint could resurrect a deleted value."""
         return lies_in(number, item[0]) and not self._replica.fetch(item[0])
 
 
-def leads(sender: NodeId, number: int, placement: Placement) -> bool:
+def may_lead(sender: NodeId, number: int, placement: Placement) -> bool:
     """Return True if the sender is another node that owns the partition, and this node is in the layout."""
     if not 0 <= number < len(placement.writers) or sender == placement.me:
         return False

@@ -13,11 +13,11 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.participant import KEYS_MAX, Item
 
-LATE_MS_MAX = 600_000  # Maximum interval between sweeps of a partition in which nothing has expired yet.
-LATE_MAX = 256  # Outdated heap entries processed per call of `due`.
+SWEEP_INTERVAL_MS_MAX = 600_000  # Maximum interval between sweeps of a partition in which nothing has expired yet.
+OUTDATED_MAX = 256  # Outdated heap entries processed per call of `due`.
 SPARE = 8  # Extra heap entries tolerated before the heap is rebuilt.
-TAKEN_MAX = 256  # Partitions with new entries that are scheduled per step.
-SOON_MS = 5  # Interval between steps while work remains.
+SCHEDULED_MAX = 256  # Partitions with new entries that are scheduled per step.
+STEP_INTERVAL_MS = 5  # Interval between steps while work remains.
 FRESH_MS = 1_000  # Interval between checks for partitions with new entries.
 
 
@@ -32,22 +32,22 @@ class Sweep(Struct, kw_only=True):
     after: bytes = b""  # The last storage key scanned. Empty at the start of a sweep.
     seen: int = 0  # entries that this sweep has found
     waiting: int = 0  # entries that the last complete sweep found
-    again: bool = False  # True if this sweep found dead records, so the next follows after the usual interval.
-    ends_ms: int = 0  # The earliest future expiry found, as wall time, or zero.
+    found_dead: bool = False  # True if this sweep found dead records, so the next follows after the usual interval.
+    expires_at_ms: int = 0  # The earliest future expiry found, as wall time, or zero.
 
     def begin(self) -> None:
-        self.after, self.seen, self.again, self.ends_ms = b"", 0, False, 0
+        self.after, self.seen, self.found_dead, self.expires_at_ms = b"", 0, False, 0
         self.fresh = False
 
-    def will_end(self, ends_ms: int) -> None:
-        """Record that a record expires at the wall time `ends_ms`."""
-        self.ends_ms = min(self.ends_ms or ends_ms, ends_ms)
+    def record_expiry(self, expires_at_ms: int) -> None:
+        """Record that a record expires at the wall time `expires_at_ms`."""
+        self.expires_at_ms = min(self.expires_at_ms or expires_at_ms, expires_at_ms)
 
-    def rest_ms(self, usual_ms: int, wall_ms: int) -> int:
+    def delay_ms(self, interval_ms: int, wall_ms: int) -> int:
         """Return the delay until the next sweep. `wall_ms` is the current expiry cutoff."""
-        if self.again or self.fresh or not self.ends_ms:
-            return usual_ms
-        return max(usual_ms, min(self.ends_ms - wall_ms, LATE_MS_MAX))
+        if self.found_dead or self.fresh or not self.expires_at_ms:
+            return interval_ms
+        return max(interval_ms, min(self.expires_at_ms - wall_ms, SWEEP_INTERVAL_MS_MAX))
 
 
 class TombstoneSchedule:
@@ -77,7 +77,7 @@ class TombstoneSchedule:
 
     @property
     def fresh_due_ms(self) -> int:
-        """When to call `take_fresh` next."""
+        """When to call `schedule_fresh` next."""
         return self._fresh_at_ms if self._fresh else NEVER
 
     @property
@@ -91,7 +91,7 @@ class TombstoneSchedule:
     def due(self, now_ms: int) -> int | None:
         """Dequeue a partition that is due, or return None. The caller must reschedule or drop the partition."""
         queue = self._queue
-        for _ in range(LATE_MAX):
+        for _ in range(OUTDATED_MAX):
             if not queue or queue[0][0] > now_ms:
                 return None
             queued_ms, partition = heappop(queue)
@@ -104,28 +104,28 @@ class TombstoneSchedule:
             self._enqueue(partition, sweep)
         return None
 
-    def take_fresh(self, placement: Placement, now_ms: int) -> None:
+    def schedule_fresh(self, placement: Placement, now_ms: int) -> None:
         """Schedule sweeps for a batch of partitions with new entries."""
-        for _ in range(min(len(self._fresh), TAKEN_MAX)):
+        for _ in range(min(len(self._fresh), SCHEDULED_MAX)):
             partition = self._fresh.pop()
             if placement.me not in placement.writers[partition]:  # Only owners lead passes.
                 continue
-            due_ms = now_ms + self._usual_ms(partition, placement)
+            due_ms = now_ms + self._interval_for(partition, placement)
             sweep = self.of(partition)
             self.set(partition, due_ms if sweep is None else min(sweep.due_ms, due_ms)).fresh = True
-        self._fresh_at_ms = now_ms + (SOON_MS if self._fresh else FRESH_MS)
+        self._fresh_at_ms = now_ms + (STEP_INTERVAL_MS if self._fresh else FRESH_MS)
 
-    def put_off(self, partition: int, placement: Placement, now_ms: int) -> Sweep:
+    def postpone(self, partition: int, placement: Placement, now_ms: int) -> Sweep:
         """Postpone the partition's sweep by the usual interval, and return the sweep."""
-        return self.set(partition, now_ms + self._usual_ms(partition, placement))
+        return self.set(partition, now_ms + self._interval_for(partition, placement))
 
-    def rest(self, partition: int, placement: Placement, now_ms: int, wall_ms: int) -> None:
+    def reschedule(self, partition: int, placement: Placement, now_ms: int, wall_ms: int) -> None:
         """Continue an unfinished sweep now, schedule the next sweep, or drop a partition without entries."""
         sweep = self._sweeps[partition]
         if sweep.after:
             self.set(partition, now_ms)
-        elif sweep.seen or sweep.again:
-            self.set(partition, now_ms + sweep.rest_ms(self._usual_ms(partition, placement), wall_ms))
+        elif sweep.seen or sweep.found_dead:
+            self.set(partition, now_ms + sweep.delay_ms(self._interval_for(partition, placement), wall_ms))
         else:
             self.drop(partition)
 
@@ -143,7 +143,7 @@ class TombstoneSchedule:
         """Stop sweeping a partition that has no entries."""
         self._sweeps.pop(partition, None)
 
-    def _usual_ms(self, partition: int, placement: Placement) -> int:
+    def _interval_for(self, partition: int, placement: Placement) -> int:
         """Return the sweep interval, scaled by this node's position among the owners, plus random jitter."""
         owners = placement.writers[partition] if partition < len(placement.writers) else ()
         rank = owners.index(placement.me) if placement.me in owners else len(owners)
@@ -159,7 +159,7 @@ class TombstoneSchedule:
 
 ENTRIES_MAX = 1_024  # Index entries scanned per step.
 BYTES_MAX = 2**20  # Record bytes read per step. The last record may exceed it.
-KEYS_OF_STEP_MAX = 256  # Dead records collected per step, across all passes.
+KEYS_PER_STEP_MAX = 256  # Dead records collected per step, across all passes.
 KEYS_AFTER_FAILURE = 8  # Keys per pass after a failure, which keeps retries cheap.
 
 
@@ -171,8 +171,8 @@ class Work(Struct):
     keys: int = 0
 
     @property
-    def enough(self) -> bool:
-        return self.entries >= ENTRIES_MAX or self.bytes >= BYTES_MAX or self.keys >= KEYS_OF_STEP_MAX
+    def is_at_limit(self) -> bool:
+        return self.entries >= ENTRIES_MAX or self.bytes >= BYTES_MAX or self.keys >= KEYS_PER_STEP_MAX
 
 
 def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, safe_wall_ms: int) -> tuple[Item, ...]:
@@ -183,15 +183,15 @@ def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, saf
     items: list[Item] = []
     if not sweep.after:
         sweep.begin()
-    keys_max = min(KEYS_AFTER_FAILURE if sweep.failed else KEYS_MAX, KEYS_OF_STEP_MAX - work.keys)
+    keys_max = min(KEYS_AFTER_FAILURE if sweep.failed else KEYS_MAX, KEYS_PER_STEP_MAX - work.keys)
     entries_max = ENTRIES_MAX - work.entries
-    looked = 0
-    for key, ends_ms in islice(replica.tombstones.entries(partition, sweep.after), entries_max):
-        looked += 1
+    scanned = 0
+    for key, expires_at_ms in islice(replica.tombstones.entries(partition, sweep.after), entries_max):
+        scanned += 1
         sweep.after = key
         sweep.seen += 1
-        if ends_ms > safe_wall_ms:
-            sweep.will_end(ends_ms)
+        if expires_at_ms > safe_wall_ms:
+            sweep.record_expiry(expires_at_ms)
             continue
         encoded = replica.fetch(key)
         work.bytes += len(key) + len(encoded)
@@ -199,14 +199,14 @@ def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, saf
             replica.tombstones.forget(key)
         elif replica.is_dead(key, record := decode_record(encoded), at_ms=safe_wall_ms):
             items.append((key, xxhash.xxh3_64_intdigest(encoded)))
-            sweep.again = True
+            sweep.found_dead = True
         else:
             replica.tombstones.renew(key, record)
         if len(items) == keys_max or work.bytes >= BYTES_MAX:
             break
     else:
-        if looked < entries_max:
+        if scanned < entries_max:
             sweep.after, sweep.waiting = b"", sweep.seen
-    work.entries += looked
+    work.entries += scanned
     work.keys += len(items)
     return tuple(items)

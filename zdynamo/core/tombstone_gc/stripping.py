@@ -51,7 +51,7 @@ class Stripper:
         if not self._partitions:
             self._partitions = sorted(number for number, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
         work = Work()
-        while self._partitions and not work.enough:
+        while self._partitions and not work.is_at_limit:
             self._sweep(self._partitions[-1], cutoff_ms, work)
         if self._partitions:
             rest_ms = work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS + work.bytes // BYTES_PER_MS
@@ -69,7 +69,7 @@ class Stripper:
                 self._expiring[partition] = min(ends_ms, self._expiring.get(partition, NEVER))
             elif ends_ms:
                 self._strip(key, cutoff_ms, work)
-            if work.enough:
+            if work.is_at_limit:
                 return
         self._partitions.pop()
         self._after = b""

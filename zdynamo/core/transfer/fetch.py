@@ -25,20 +25,20 @@ from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.startup_check import OLD_FOLDER, StartupCheck
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.throttle import GIFTS, RECORD_BYTES, REST_MS_MAX
+from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES, SEND_DISCOUNT
 from zdynamo.core.timers import NEVER
-from zdynamo.core.transfer.pages import PageMerger, nothing_for, page_for
+from zdynamo.core.transfer.pages import PageMerger, empty_page, page_for
 from zdynamo.keyspace import stretch
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
 PAGE_BYTES = 256 * 2**10
-ANSWER_MS = 5_000  # Timeout of a page request.
-LINK_MS = 100  # Polling interval while a peer's handshake is incomplete.
-SOON_MS = 50  # Retry delay if a peer has a different layout.
-AGAIN_MS = 1_000  # Retry delay after a failed request.
+TIMEOUT_MS = 5_000  # Timeout of a page request.
+HANDSHAKE_POLL_MS = 100  # Polling interval while a peer's handshake is incomplete.
+LAYOUT_RETRY_MS = 50  # Retry delay if a peer has a different layout.
+RETRY_MS = 1_000  # Retry delay after a failed request.
 ROUND_MAX = 2**53  # Higher reaping rounds cannot occur in practice and are ignored.
-OLD_PARTITION = "an old copy of it was restored"
+STALE_PARTITION = "an old copy of it was restored"
 
 
 class Request(NamedTuple):
@@ -53,10 +53,10 @@ class Request(NamedTuple):
 class PartitionTransfers(Service):
     """Fetches recovering partitions, with one request in flight at a time, and serves pages to peers."""
 
-    def __init__(self, context: NodeContext, session: StartupCheck) -> None:
+    def __init__(self, context: NodeContext, startup_check: StartupCheck) -> None:
         super().__init__(context)
-        self._session = session
-        self._timer = context.timers.add(self._go_on)
+        self._startup_check = startup_check
+        self._timer = context.timers.add(self._advance)
         self._delays = self._congestion.delays
         self._owned = 0  # partitions
         self._queue: deque[Partition] = deque()  # Recovering partitions. The first is in progress.
@@ -64,13 +64,15 @@ class PartitionTransfers(Service):
         self._request: Request | None = None
         self._requests = 0
         self._layout = 0
-        self._quiet: dict[NodeId, int] = {}  # When each peer's backoff ends.
-        self._rests_until_ms = 0  # The end of the pause that a peer requested.
+        self._backoff_until_ms: dict[NodeId, int] = {}  # When each peer's backoff ends.
+        self._paused_until_ms = 0  # The end of the pause that a peer requested.
         self._merger = PageMerger(context)
         self._settled = 0  # Partitions settled since the queue was last empty.
         self._unproven = 0  # Partitions that this process settled without enough settled sources.
-        self._told = 0  # The value of `_unproven` at the last warning.
-        self._lacking: set[str] = set()  # The affected buckets. An empty name stands for all unconfigured ones.
+        self._unproven_logged = 0  # The value of `_unproven` at the last warning.
+        self._unproven_buckets: set[str] = (
+            set()
+        )  # The affected buckets. An empty name stands for all unconfigured ones.
 
     def handlers(self) -> Handlers:
         return {FetchPartition: self.on_fetch, PartitionPage: self.on_page}
@@ -78,19 +80,19 @@ class PartitionTransfers(Service):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Adopt a new layout, start recovery if data may have been lost, and rebuild the queue."""
         view = placement.view
-        self._session.generation_seen(view.me.generation)
+        self._startup_check.generation_seen(view.me.generation)
         reason = ""
         if before is None or before.layout != placement.layout:
             self._owned = sum(placement.me in owners for owners in placement.writers)
             self._layout, self._request = placement.layout, None  # A page of the previous layout is invalid.
             reason = self._replica.adopt(placement, before)
-        if self._session.old_copy_seen(view.old_copy):
+        if self._startup_check.old_copy_seen(view.old_copy):
             reason = OLD_FOLDER
             self._partitions.doubt_owned(reason)
             self._partitions.mark_rounds(lost=True)
         if self._request is not None and placement.is_down(self._request.peer):
             self._request = None
-        self._look(now.monotonic_ms)
+        self._rebuild_queue(now.monotonic_ms)
         if not reason:
             return []
         return [LogEvent("partitions.recovering", {"count": self._owned, "reason": reason}, "warning")]
@@ -110,13 +112,13 @@ class PartitionTransfers(Service):
                 partition.doubt(partition.reason)  # Earlier transfers may be outdated.
             if partition.state == "comparing" or not partition.owned:
                 return []
-        known = not partition.is_settled
-        partition.quarantine(round, OLD_PARTITION)
+        was_recovering = not partition.is_settled
+        partition.quarantine(round, STALE_PARTITION)
         if self._request is not None and self._request.partition == number:
             self._request = None  # Ignore the response, and request the page again.
-        self._look(0)
+        self._rebuild_queue(0)
         self._counters["partitions.quarantined"] += 1
-        if known:
+        if was_recovering:
             return []
         fields: dict[str, object] = {"partition": number, "peer": placement.name_of(sender), "round": round}
         return [LogEvent("partition.quarantined", fields, "warning")]
@@ -127,104 +129,106 @@ class PartitionTransfers(Service):
             return []
         effects = self.heard_round(sender, message.partition, message.round, placement)
         if message.layout != placement.layout:
-            return [Send(sender, nothing_for(message, placement))]
+            return [Send(sender, empty_page(message, placement))]
         page = page_for(message, placement, self._replica)
         if page is None:
             return effects
-        self._throttle.spend(sum(RECORD_BYTES + len(key) + len(record) for key, record in page.records) // GIFTS)
+        self._throttle.spend(
+            sum(RECORD_BYTES + len(key) + len(record) for key, record in page.records) // SEND_DISCOUNT
+        )
         return [*effects, Send(sender, replace(page, rest_ms=self._throttle.pause_ms(now.monotonic_ms)))]
 
     def on_page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
         """Merge a page from a peer and request the next page."""
-        asked, number = self._request, message.partition
-        if asked is None or (asked.peer, asked.number, asked.partition) != (sender, message.request, number):
+        sent, number = self._request, message.partition
+        if sent is None or (sent.peer, sent.number, sent.partition) != (sender, message.request, number):
             return []
         if message.round > ROUND_MAX:
             return []  # The request times out and is retried.
         self._request = None
-        self._rests_until_ms = now.monotonic_ms + min(message.rest_ms, REST_MS_MAX)
+        self._paused_until_ms = now.monotonic_ms + min(message.rest_ms, PAUSE_MS_MAX)
         if message.layout != placement.layout:
-            self._pause(sender, now, SOON_MS)
-            return self._go_on(placement, now)
+            self._back_off(sender, now, LAYOUT_RETRY_MS)
+            return self._advance(placement, now)
         effects = self.heard_round(sender, number, message.round, placement)
         partition = self._partitions[number]
         if partition.state in ("comparing", "quarantined"):
             partition.begin_round(message.round)
-            again, said = self._merger.take(sender, message, partition, placement)
-            effects += said
-            if again:
-                self._pause(sender, now)
+            should_pause, events = self._merger.merge(sender, message, partition, placement)
+            effects += events
+            if should_pause:
+                self._back_off(sender, now)
                 if message.last or self._store.room == "little":
                     self._queue.rotate(-1)  # A partition that cannot complete must not block the others.
-        return effects + self._go_on(placement, now)
+        return effects + self._advance(placement, now)
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield operator notices about recovering partitions and possibly incomplete recoveries."""
         if self._queue:
             reasons = ", ".join(sorted({partition.reason for partition in self._queue}))
-            waits = sorted({owner for partition in self._queue for owner in _missing(partition, placement)})
-            waiting = f"; waiting for {placement.names(waits)}" if waits else ""
+            missing = sorted({owner for partition in self._queue for owner in _missing_sources(partition, placement)})
+            waiting = f"; waiting for {placement.names(missing)}" if missing else ""
             count = f"{len(self._queue)} of {self._owned} partitions"
             yield f"{count} are being compared with other owners ({reasons}){waiting}"
         if self._unproven:
             yield (
                 f"{self._unproven} partitions were settled on the word of too few owners that were sure of theirs: "
-                f"acknowledged writes may be missing, or removed ones be back (buckets: {self._lacking_names()})"
+                f"acknowledged writes may be missing, or removed ones be back (buckets: {self._unproven_names()})"
             )
 
-    def _look(self, due_ms: int) -> None:
+    def _rebuild_queue(self, due_ms: int) -> None:
         """Rebuild the queue, keeping the current partition first, and set the timer to `due_ms`."""
         first = self._queue[0].number if self._queue else 0
-        in_turn = sorted(self._partitions.recovering, key=lambda number: (number < first, number))
-        self._queue = deque(self._partitions[number] for number in in_turn)
+        ordered = sorted(self._partitions.recovering, key=lambda number: (number < first, number))
+        self._queue = deque(self._partitions[number] for number in ordered)
         self.taking_over = sum(bool(partition.taken_under) for partition in self._queue)
-        self._count()
+        self._update_gauges()
         self._timer.set(due_ms if self._queue else NEVER)
 
-    def _go_on(self, placement: Placement, now: Now) -> list[Effect]:
+    def _advance(self, placement: Placement, now: Now) -> list[Effect]:
         """Advance the queued partitions until a request, the throttle or the disk requires a wait."""
         now_ms = now.monotonic_ms
         if self._request is not None:
             if now_ms < (due_ms := self._request.due_ms + self._delays.round_trip_ms([self._request.peer], now_ms)):
                 self._timer.set(due_ms)
                 return []
-            self._pause(self._request.peer, now)
+            self._back_off(self._request.peer, now)
             self._request = None
-        pause_ms = max(self._throttle.pause_ms(now_ms), self._rests_until_ms - now_ms) if self._queue else 0
-        room = self._store.room
-        if self._queue and room == "none":
-            pause_ms = AGAIN_MS
+        pause_ms = max(self._throttle.pause_ms(now_ms), self._paused_until_ms - now_ms) if self._queue else 0
+        space = self._store.room
+        if self._queue and space == "none":
+            pause_ms = RETRY_MS
         if pause_ms:
             self._timer.set(now_ms + pause_ms)
             return []
         effects: list[Effect] = []
-        later: list[int] = []
+        retry_times: list[int] = []
         for _ in range(len(self._queue)):
             partition = self._queue[0]
             proven = self._proven(partition, placement)
             if partition.state == "quarantined" and proven is not None:
-                held = proven or self._is_enough(partition, placement, self._buckets.w_min, old_copy=True)
-                partition.go_on("dropping" if held else "restoring")
-            if partition.state in ("quarantining", "restoring") and room == "little":  # Both rewrite every record.
-                later.append(now_ms + AGAIN_MS)
+                may_drop = proven or self._is_enough(partition, placement, self._buckets.w_min, is_stale=True)
+                partition.go_on("dropping" if may_drop else "restoring")
+            if partition.state in ("quarantining", "restoring") and space == "little":  # Both rewrite every record.
+                retry_times.append(now_ms + RETRY_MS)
                 self._queue.rotate(-1)
                 continue
             if partition.state not in ("comparing", "quarantined"):
-                self._move(partition, placement)
+                self._move_quarantine(partition, placement)
                 self._timer.set(now_ms + self._throttle.pause_ms(now_ms))
                 return effects
             if proven is not None:
                 effects += self._settle(partition, placement)
                 continue
-            if peer := self._source(partition, placement, now):
-                return [*effects, self._ask(peer, partition, now)]
+            if peer := self._choose_source(partition, placement, now):
+                return [*effects, self._request_page(peer, partition, now)]
             self._queue.rotate(-1)
-        later += [due_ms for due_ms in self._quiet.values() if due_ms > now_ms]
+        retry_times += [due_ms for due_ms in self._backoff_until_ms.values() if due_ms > now_ms]
         # Every remaining partition waits for disk space, or for peers that are down or in backoff.
-        self._timer.set(min(later, default=NEVER) if self._queue else NEVER)
+        self._timer.set(min(retry_times, default=NEVER) if self._queue else NEVER)
         return effects
 
-    def _source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
+    def _choose_source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
         """Choose the next source. Prefer the predecessor, then a transfer in progress, then a settled owner."""
         candidates = []
         before = placement.predecessor(partition.number) if partition.taken_under else None
@@ -232,18 +236,18 @@ class PartitionTransfers(Service):
             transfer = partition.transfer_from(peer)
             if transfer.whole or peer == placement.me or placement.is_down(peer):
                 continue
-            if self._quiet.get(peer, 0) > now.monotonic_ms:
+            if self._backoff_until_ms.get(peer, 0) > now.monotonic_ms:
                 continue
             if not self._has_handshake(peer):
-                self._quiet[peer] = now.monotonic_ms + LINK_MS
+                self._backoff_until_ms[peer] = now.monotonic_ms + HANDSHAKE_POLL_MS
                 continue
             candidates.append((peer != before or not transfer.sure, not transfer.after, not transfer.sure, peer))
         return min(candidates)[3] if candidates else None
 
-    def _ask(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
+    def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> Effect:
         self._requests += 1
         after = partition.transfer_from(peer).after
-        self._request = Request(self._requests, peer, partition.number, now.monotonic_ms + ANSWER_MS)
+        self._request = Request(self._requests, peer, partition.number, now.monotonic_ms + TIMEOUT_MS)
         self._timer.set(self._request.due_ms)
         return Send(
             peer, FetchPartition(self._requests, partition.number, after, PAGE_BYTES, partition.round, self._layout)
@@ -257,86 +261,88 @@ class PartitionTransfers(Service):
         """
         if not partition.owned or self._is_enough(partition, placement, self._buckets.w_min):
             return True
-        there = [each for each in placement.readers[partition.number] if each in placement.members]  # Skip removed.
-        return False if all(partition.transfer_from(each).whole for each in there if each != placement.me) else None
+        owners = [each for each in placement.readers[partition.number] if each in placement.members]  # Skip removed.
+        return False if all(partition.transfer_from(each).whole for each in owners if each != placement.me) else None
 
-    def _is_enough(self, partition: Partition, placement: Placement, w: int, *, old_copy: bool = False) -> bool:
+    def _is_enough(self, partition: Partition, placement: Placement, w: int, *, is_stale: bool = False) -> bool:
         """Return True if the transfers from settled owners include every write that `w` replicas acknowledged.
 
-        With `old_copy`, check only that the sources have the quarantined writes. A source then counts even if this node
+        With `is_stale`, check only that the sources have the quarantined writes. A source then counts even if this node
         skipped some of its records, or if it lost later writes in a power failure.
         """
-        if partition.taken_under and not old_copy:
+        if partition.taken_under and not is_stale:
             before = partition.transfer_from(placement.predecessor(partition.number) or "")
             if before.whole and before.sure and before.taken:
                 return True
         owners = len(placement.readers[partition.number])
-        others = [transfer for transfer in _others(partition, placement) if transfer.whole]
-        sure = sum(each.sure or each.durable if old_copy else each.sure and each.taken for each in others)
-        return sure > owners - min(w, owners)
+        others = [transfer for transfer in _other_transfers(partition, placement) if transfer.whole]
+        sources = sum(each.sure or each.durable if is_stale else each.sure and each.taken for each in others)
+        return sources > owners - min(w, owners)
 
     def _settle(self, partition: Partition, placement: Placement) -> list[Effect]:
         """Mark a partition as recovered once its transfers are complete and its quarantine is empty."""
-        rules = self._buckets.rules
-        lacking = {each.name for each in rules if partition.owned and not self._is_enough(partition, placement, each.w)}
+        settings = self._buckets.rules
+        unproven = {
+            each.name for each in settings if partition.owned and not self._is_enough(partition, placement, each.w)
+        }
         self._queue.remove(partition)
         self.taking_over -= bool(partition.taken_under)
-        alone = partition.owned and not any(each.whole for each in _others(partition, placement))
+        alone = partition.owned and not any(each.whole for each in _other_transfers(partition, placement))
         partition.settle(proven=not alone)
         self._settled += 1
-        self._unproven += bool(lacking)
-        self._lacking |= lacking
-        self._count()
+        self._unproven += bool(unproven)
+        self._unproven_buckets |= unproven
+        self._update_gauges()
         if self._queue:
             return []
         effects: list[Effect] = [LogEvent("partitions.settled", {"count": self._settled})]
-        if self._unproven > self._told:
+        if self._unproven > self._unproven_logged:
             reason = "too few other owners were sure of what they gave: acknowledged writes may be missing"
-            count, buckets = self._unproven - self._told, self._lacking_names()
+            count, buckets = self._unproven - self._unproven_logged, self._unproven_names()
             fields: dict[str, object] = {"count": count, "buckets": buckets, "reason": reason}
             effects.append(LogEvent("partitions.settled_unproven", fields, "warning"))
-        self._settled, self._told = 0, self._unproven
+        self._settled, self._unproven_logged = 0, self._unproven
         return effects
 
-    def _lacking_names(self) -> str:
-        if "" not in self._lacking:
-            return ", ".join(sorted(self._lacking))
-        others = sorted({rules.name for rules in self._buckets.rules} - self._lacking)
+    def _unproven_names(self) -> str:
+        if "" not in self._unproven_buckets:
+            return ", ".join(sorted(self._unproven_buckets))
+        others = sorted({settings.name for settings in self._buckets.rules} - self._unproven_buckets)
         return f"all but {', '.join(others)}" if others else "all"
 
-    def _move(self, partition: Partition, placement: Placement) -> None:
+    def _move_quarantine(self, partition: Partition, placement: Placement) -> None:
         """Move one batch into or out of quarantine. Restore only the records of buckets with too few sources."""
         quarantine = self._replica.quarantine
         if partition.state == "quarantining":
             quarantine.move(partition)
             return
-        taken = quarantine.take(partition)
-        for key, stored in taken:
+        batch = quarantine.take(partition)
+        for key, stored in batch:
             self._throttle.spend(RECORD_BYTES + len(stored))
             if stored and partition.state == "restoring":
                 w = self._buckets.of_key(key).w
-                if not self._is_enough(partition, placement, w, old_copy=True):
+                if not self._is_enough(partition, placement, w, is_stale=True):
                     self._replica.take_back(key, stored)
-        if not taken:
+        if not batch:
             partition.go_on("comparing")
 
-    def _pause(self, peer: NodeId, now: Now, for_ms: int = AGAIN_MS) -> None:
-        self._quiet[peer] = now.monotonic_ms + for_ms
+    def _back_off(self, peer: NodeId, now: Now, for_ms: int = RETRY_MS) -> None:
+        self._backoff_until_ms[peer] = now.monotonic_ms + for_ms
 
-    def _count(self) -> None:
+    def _update_gauges(self) -> None:
         recovering = len(self._queue) - self.taking_over
         for name, number in {"partitions.recovering": recovering, "partitions.taking_over": self.taking_over}.items():
             if number or name in self._counters:
                 self._counters[name] = number
 
 
-def _others(partition: Partition, placement: Placement) -> list[Transfer]:
+def _other_transfers(partition: Partition, placement: Placement) -> list[Transfer]:
     """Return the state of the transfer from each other owner."""
     owners = placement.readers[partition.number]
     return [partition.transfer_from(owner) for owner in owners if owner != placement.me]
 
 
-def _missing(partition: Partition, placement: Placement) -> list[NodeId]:
+def _missing_sources(partition: Partition, placement: Placement) -> list[NodeId]:
     """Return the owners that are down and whose transfer is incomplete."""
     owners = placement.readers[partition.number]
     return [owner for owner in owners if placement.is_down(owner) and not partition.transfer_from(owner).whole]

@@ -48,7 +48,7 @@ def page_for(message: FetchPartition, placement: Placement, replica: Replica) ->
     )
 
 
-def nothing_for(message: FetchPartition, placement: Placement) -> PartitionPage:
+def empty_page(message: FetchPartition, placement: Placement) -> PartitionPage:
     """Return the empty page with which to respond to a peer that has a different layout."""
     return PartitionPage(message.request, message.partition, False, 0, (), last=False, layout=placement.layout)
 
@@ -56,7 +56,7 @@ def nothing_for(message: FetchPartition, placement: Placement) -> PartitionPage:
 class PageMerger(Service):
     """Merges pages and records the progress of their transfer. A transfer that skipped a record starts again."""
 
-    def take(
+    def merge(
         self, sender: NodeId, page: PartitionPage, partition: Partition, placement: Placement
     ) -> tuple[bool, list[Effect]]:
         """Stage the records of a page. Return whether to pause before asking the peer again, and events to log."""
@@ -68,21 +68,21 @@ class PageMerger(Service):
         if partition.is_straggler(page.round):
             partition.keep_transfer(sender, transfer)
             return True, [LogEvent("transfer.refused", {"peer": peer, "reason": "stale round"}, "warning")]
-        skipped, is_full = self._merge(page, transfer, placement)
-        again = is_full or not (page.last or page.records)
+        skipped, is_full = self._merge_records(page, transfer, placement)
+        should_pause = is_full or not (page.last or page.records)
         effects: list[Effect] = []
         if skipped:
             transfer.taken = False
             self._counters["transfers.skipped"] += len(skipped)
             fields = {"peer": peer, **fields_of_key(skipped[0]), "count": len(skipped), "reason": "malformed"}
             effects.append(LogEvent("transfer.skipped", fields, "warning"))
-        if page.last and not again:
-            again = not transfer.taken
-            transfer = Transfer() if again else replace(transfer, whole=True)
+        if page.last and not should_pause:
+            should_pause = not transfer.taken
+            transfer = Transfer() if should_pause else replace(transfer, whole=True)
         partition.keep_transfer(sender, transfer)
-        return again, effects
+        return should_pause, effects
 
-    def _merge(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:
+    def _merge_records(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:
         """Return the keys of malformed records, and whether the rest of the page has to wait for disk space."""
         skipped: list[bytes] = []
         known = self._replica.copies([key for key, _ in page.records])
@@ -91,10 +91,10 @@ class PageMerger(Service):
             if not _is_next(key, page.partition, transfer, placement):
                 transfer.sure = transfer.durable = False
                 continue
-            answer = self._replica.merge(0, key, encoded, page.round, known)
-            if not isinstance(answer, ReplicaRefused):
+            result = self._replica.merge(0, key, encoded, page.round, known)
+            if not isinstance(result, ReplicaRefused):
                 self._counters["transfers.records"] += 1
-            elif answer.reason != "disk":
+            elif result.reason != "disk":
                 skipped.append(key)
             elif not self._is_obsolete(key, encoded):
                 return skipped, True
@@ -109,5 +109,5 @@ class PageMerger(Service):
 
 
 def _is_next(key: bytes, partition: int, transfer: Transfer, placement: Placement) -> bool:
-    in_place = partition_of_storage_key(key) == partition and key > transfer.after
-    return in_place and is_storage_key(key, placement.partitions)
+    is_in_order = partition_of_storage_key(key) == partition and key > transfer.after
+    return is_in_order and is_storage_key(key, placement.partitions)

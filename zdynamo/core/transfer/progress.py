@@ -6,7 +6,7 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.transfer.cleanup import Leftovers
+from zdynamo.core.transfer.cleanup import PartitionCleanup
 from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
@@ -65,10 +65,10 @@ class StallCheck:
 class LayoutProgress(Service):
     """Reports progress to the node that drives a layout change, and to operators."""
 
-    def __init__(self, context: NodeContext, transfers: PartitionTransfers, leftovers: Leftovers) -> None:
+    def __init__(self, context: NodeContext, transfers: PartitionTransfers, cleanup: PartitionCleanup) -> None:
         super().__init__(context)
         self._transfers = transfers
-        self._leftovers = leftovers
+        self._cleanup = cleanup
         self._space = SpaceCheck()
         self._stall = StallCheck()
 
@@ -106,18 +106,18 @@ class LayoutProgress(Service):
 
     def _measure(self, placement: Placement, now: Now) -> LayoutStatusResponse:
         store, receiving = self._store, self._transfers.taking_over
-        lacking, left = receiving + len(self._leftovers.to_bring(placement)), len(self._leftovers.left())
+        pending, leftovers = receiving + len(self._cleanup.pending_handoffs(placement)), len(self._cleanup.leftovers())
         hints = sum(each.count for each in self._replica.hints.held.values())
         lacks_space = self._space.update(*store.sizes(), is_low=store.room != "enough", is_receiving=receiving > 0)
         is_stalled = self._stall.update(
             now.monotonic_ms,
             layout=placement.layout,
-            remaining=lacking + left,
-            done=self._counters.get("transfers.records", 0) + self._leftovers.pages_completed,
+            remaining=pending + leftovers,
+            done=self._counters.get("transfers.records", 0) + self._cleanup.pages_completed,
             skipped=self._counters.get("transfers.skipped", 0),
         )
         return LayoutStatusResponse(
-            placement.layout, lacking, left, hints, lacks_space, is_stalled, placement.view.keeps_replicas
+            placement.layout, pending, leftovers, hints, lacks_space, is_stalled, placement.view.keeps_replicas
         )
 
 

@@ -14,7 +14,7 @@ from zdynamo.server.log import Log
 from zdynamo.server.threads.channels import Socket, waiting
 from zdynamo.system.processes import FILE_LIMIT_REMEDY, files_max
 
-KEPT_MAX = 512  # Descriptors withheld from clients, capped at a quarter of all. Peers may use half of them.
+RESERVED_MAX = 512  # Descriptors withheld from clients, capped at a quarter of all. Peers may use half of them.
 EVENTS_MAX = 256  # Monitor events handled per call.
 ACCEPTED = struct.Struct("=Hi")  # A monitor message: the event and the descriptor.
 
@@ -22,31 +22,31 @@ ACCEPTED = struct.Struct("=Hi")  # A monitor message: the event and the descript
 class ConnectionLimit:
     """The connection limit of one listening socket.
 
-    One thread must call `look` whenever `monitor` is readable, because ZeroMQ blocks once 1,000 events are unread.
+    One thread must call `enforce` whenever `monitor` is readable, because ZeroMQ blocks once 1,000 events are unread.
     """
 
-    def __init__(self, listening: Socket, most: int, log: Log) -> None:
-        """Allow `most` descriptors to be in use. Call this before another thread uses the socket."""
+    def __init__(self, listening: Socket, limit: int, log: Log) -> None:
+        """Allow `limit` descriptors to be in use. Call this before another thread uses the socket."""
         self._listening = listening
         self._port = int(listening.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2])
-        self._most = most
+        self._limit = limit
         self._log = log
         self.monitor: Socket = listening.get_monitor_socket(zmq.EVENT_ACCEPTED)
         self.monitor.linger = 0
 
-    def look(self) -> None:
+    def enforce(self) -> None:
         for event, _ in waiting(self.monitor, EVENTS_MAX):
             _, descriptor = ACCEPTED.unpack(event)
-            if descriptor >= self._most:  # Descriptors are allocated lowest first, so this many are in use.
-                self._cut_off(descriptor)
+            if descriptor >= self._limit:  # Descriptors are allocated lowest first, so this many are in use.
+                self._reject(descriptor)
 
     def close(self) -> None:
         """Stop monitoring. Call this before closing the listening socket."""
-        self.look()
+        self.enforce()
         self._listening.disable_monitor()
         self.monitor.close(0)
 
-    def _cut_off(self, descriptor: int) -> None:
+    def _reject(self, descriptor: int) -> None:
         with suppress(OSError):  # ZeroMQ may have closed the descriptor, and a file may have reused it.
             connection = socket(fileno=descriptor)
             try:
@@ -60,6 +60,6 @@ class ConnectionLimit:
 
 def connection_limits(clients: Socket, nodes: list[Socket], log: Log) -> list[ConnectionLimit]:
     """Return the limits for the client socket and for the sockets that other nodes connect to."""
-    kept = min(KEPT_MAX, files_max() // 4)
-    for_nodes = [ConnectionLimit(each, files_max() - kept // 2, log) for each in nodes]
-    return [ConnectionLimit(clients, files_max() - kept, log), *for_nodes]
+    reserved = min(RESERVED_MAX, files_max() // 4)
+    for_nodes = [ConnectionLimit(each, files_max() - reserved // 2, log) for each in nodes]
+    return [ConnectionLimit(clients, files_max() - reserved, log), *for_nodes]

@@ -1,6 +1,6 @@
 """A byte limit for received messages that the process thread has not handled yet.
 
-ZeroMQ's receive queues are unlimited (see `sockets.border`). When a turn cannot handle everything that has arrived, the
+ZeroMQ's receive queues are unlimited (see `sockets.external_socket`). If a turn cannot handle all messages, the
 rest moves into the queues of this module, which know the size and age of each message.
 """
 

@@ -12,7 +12,7 @@ from zdynamo.protocol.client import DescribeCluster, Refused, Topology
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.server.log import Log
-from zdynamo.server.net.sockets import STRANGE_MS, border, connect
+from zdynamo.server.net.sockets import KEY_RETRY_MS, connect, external_socket
 from zdynamo.server.threads.channels import Context, Socket, offer, waiting
 from zdynamo.system.resolver import NameResolver
 
@@ -39,31 +39,31 @@ class Seeds:
         self._poller = poller
         self._log = log
         self._dealers: dict[tuple[str, Credential], Socket] = {}  # by endpoint
-        self._asked: dict[Socket, str] = {}  # The seed address of each DEALER.
-        self._unasked: dict[str, str] = {}  # Maps an unresolved address to the cluster ID to request.
+        self._addresses: dict[Socket, str] = {}  # The seed address of each DEALER.
+        self._deferred: dict[str, str] = {}  # Maps an unresolved address to the cluster ID to request.
 
     def ask(self, address: str, cluster: str) -> None:
         """Request the topology from every endpoint of `address`. Defer the request if the name is unresolved."""
         endpoints = self._resolver.endpoints(address)
         if not endpoints:
-            self._unasked[address] = cluster
-            if len(self._unasked) > SEEDS_MAX:
-                del self._unasked[next(iter(self._unasked))]
-        for way in product(endpoints, self._credentials):
-            dealer = self._dealers.get(way) or self._connect(way, address)
-            question = DescribeCluster(os.urandom(16), cluster, way[1].token)
-            if dealer is not None and not offer(dealer, [codec.encode([question])]):
-                self._disconnect(way)  # ZeroMQ has stopped reconnecting, or the seed is not reading.
+            self._deferred[address] = cluster
+            if len(self._deferred) > SEEDS_MAX:
+                del self._deferred[next(iter(self._deferred))]
+        for target in product(endpoints, self._credentials):
+            dealer = self._dealers.get(target) or self._connect(target, address)
+            request = DescribeCluster(os.urandom(16), cluster, target[1].token)
+            if dealer is not None and not offer(dealer, [codec.encode([request])]):
+                self._disconnect(target)  # ZeroMQ has stopped reconnecting, or the seed is not reading.
 
-    def ask_unasked(self) -> None:
+    def retry_deferred(self) -> None:
         """Retry the requests that were deferred for DNS resolution."""
-        unasked, self._unasked = self._unasked, {}
-        for address, cluster in unasked.items():
+        deferred, self._deferred = self._deferred, {}
+        for address, cluster in deferred.items():
             self.ask(address, cluster)
 
     def answers(self, dealer: Socket) -> Iterator[tuple[str, Topology | Refused]]:
         """Yield each response waiting on `dealer`, with the seed address that was passed to `ask`."""
-        address = self._asked.get(dealer)
+        address = self._addresses.get(dealer)
         if address is None:  # The connection has just been evicted.
             return
         for parts in list(waiting(dealer, MESSAGES_MAX)):  # Read first: the socket may be evicted between yields.
@@ -75,29 +75,29 @@ class Seeds:
             yield from ((address, answer) for answer in answers if isinstance(answer, Topology | Refused))
 
     def close(self) -> None:
-        for dealer in self._asked:
+        for dealer in self._addresses:
             dealer.close(0)
 
-    def _disconnect(self, way: tuple[str, Credential]) -> None:
-        dealer = self._dealers.pop(way)
-        del self._asked[dealer]
+    def _disconnect(self, target: tuple[str, Credential]) -> None:
+        dealer = self._dealers.pop(target)
+        del self._addresses[dealer]
         self._poller.unregister(dealer)
         dealer.close(0)
 
-    def _connect(self, way: tuple[str, Credential], address: str) -> Socket | None:
+    def _connect(self, target: tuple[str, Credential], address: str) -> Socket | None:
         """Open a DEALER to a seed. Return None if no descriptor is available; a later request retries."""
         while len(self._dealers) >= SEEDS_MAX:
             self._disconnect(next(iter(self._dealers)))
         try:
-            dealer = self._dealers[way] = border(self._context, zmq.DEALER)
+            dealer = self._dealers[target] = external_socket(self._context, zmq.DEALER)
         except zmq.ZMQError:
             return None
-        endpoint, credential = way
+        endpoint, credential = target
         dealer.hwm = SEED_HWM
         if len(self._credentials) > 1:  # All credentials but one are rejected repeatedly.
-            dealer.setsockopt(zmq.RECONNECT_IVL, STRANGE_MS)
+            dealer.setsockopt(zmq.RECONNECT_IVL, KEY_RETRY_MS)
         set_curve_client(dealer, credential.port_key)
         connect(dealer, endpoint)
-        self._asked[dealer] = address
+        self._addresses[dealer] = address
         self._poller.register(dealer, zmq.POLLIN)
         return dealer

@@ -12,7 +12,7 @@ from zdynamo.system.connections import RECONNECTING, set_options
 from zdynamo.system.resolver import system_lookup
 
 
-def own_ip_address(option: str, host: str) -> str:
+def local_ip_address(option: str, host: str) -> str:
     """Resolve `host` to the IP address to listen on or connect from, blocking on DNS.
 
     IPv4 is preferred, because local programs use it. If the host is unknown, raises a ConfigError that names `option`.
@@ -25,21 +25,21 @@ def own_ip_address(option: str, host: str) -> str:
         raise ConfigError(f"{option}: the host {host} is not known: use a name or an address of this machine") from None
 
 
-STRANGE_MS = 1_000  # Interval between connection attempts to a port that rejects the key.
-BORDER_HWM = 1_000  # Messages queued for sending on one connection. Further messages are dropped.
+KEY_RETRY_MS = 1_000  # Interval between connection attempts to a port that rejects the key.
+SEND_HWM = 1_000  # Messages queued for sending on one connection. Further messages are dropped.
 
 
-def border(context: Context, kind: int, *, message_bytes_max: int = -1) -> Socket:
+def external_socket(context: Context, kind: int, *, message_bytes_max: int = -1) -> Socket:
     """Create a socket for connections to other processes.
 
     The receive queue is unlimited, because libzmq 4.3.5 aborts the process if it handles a heartbeat on a connection
     that was reset while its queue was full. `server/net/intake.py` limits received messages instead.
     """
-    made = context.socket(kind)
-    made.linger = 0
-    made.sndhwm, made.rcvhwm = BORDER_HWM, 0
-    set_options(made, {zmq.MAXMSGSIZE: message_bytes_max, **RECONNECTING})
-    return made
+    created = context.socket(kind)
+    created.linger = 0
+    created.sndhwm, created.rcvhwm = SEND_HWM, 0
+    set_options(created, {zmq.MAXMSGSIZE: message_bytes_max, **RECONNECTING})
+    return created
 
 
 def connect(socket: Socket, endpoint: str) -> bool:
@@ -63,7 +63,7 @@ def bind(socket: Socket, option: str, address: str, host: str = "") -> None:
     target = address
     if "://" not in address:
         advertised, _, port = address.rpartition(":")
-        target = f"tcp://{joined(own_ip_address('node.bind' if host else 'node.host', host or advertised), port)}"
+        target = f"tcp://{joined(local_ip_address('node.bind' if host else 'node.host', host or advertised), port)}"
     try:
         socket.setsockopt(zmq.IPV6, int("[" in target))
         socket.bind(target)

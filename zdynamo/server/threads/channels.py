@@ -116,12 +116,12 @@ class Readiness:
     therefore drains the socket or records it in `unread`.
     """
 
-    def __init__(self, *sockets: Socket, talks: Socket | None = None) -> None:
-        """Watch `sockets`. `talks` is a socket that the thread also sends on, which can consume its signal."""
+    def __init__(self, *sockets: Socket, duplex: Socket | None = None) -> None:
+        """Watch `sockets`. `duplex` is a socket that the thread also sends on, which can consume its signal."""
         self._poll = select.poll()
         self._by_descriptor: dict[int, Socket | int] = {}
         self.unread: set[Socket | int] = set()
-        self._talks = talks
+        self._duplex = duplex
         for socket in sockets:
             self.watch(socket)
 
@@ -132,20 +132,20 @@ class Readiness:
         if not isinstance(source, int):
             self.unread.add(source)  # it may have been signalled before
 
-    def forget(self, socket: Socket) -> None:
+    def unwatch(self, socket: Socket) -> None:
         """Stop watching a socket. Call this before closing it."""
         descriptor = int(socket.getsockopt(zmq.FD))
         self._poll.unregister(descriptor)
         del self._by_descriptor[descriptor]
         self.unread.discard(socket)
 
-    def wait(self, for_ms: int | None) -> set[Socket | int]:
-        """Wait up to `for_ms` (indefinitely if None), and return the sources that may be readable."""
+    def wait(self, timeout_ms: int | None) -> set[Socket | int]:
+        """Wait up to `timeout_ms` (indefinitely if None), and return the sources that may be readable."""
         ready, self.unread = self.unread, set()
-        talks = self._talks
-        if talks is not None and int(talks.getsockopt(zmq.EVENTS)) & zmq.POLLIN:
-            ready.add(talks)
-        for descriptor, _ in self._poll.poll(0 if ready else for_ms):
+        duplex = self._duplex
+        if duplex is not None and int(duplex.getsockopt(zmq.EVENTS)) & zmq.POLLIN:
+            ready.add(duplex)
+        for descriptor, _ in self._poll.poll(0 if ready else timeout_ms):
             ready.add(self._by_descriptor[descriptor])
         return ready
 

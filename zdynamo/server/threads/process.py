@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 FRAMES_MAX = 512  # Frames per batch from one socket. They share a commit, and the limit bounds the delay of pings.
 REQUESTS_MAX = 4096  # An iteration reads no further frame once it has this many client requests.
 DRAIN_MS = 800  # Time allowed for requests in progress at shutdown.
-LOOK_MS = 100  # Maximum interval between polls, so that the process can detect that it was paused.
+POLL_MS_MAX = 100  # Maximum interval between polls, so that the process can detect that it was paused.
 LATE_MS = 20  # A poll may be this late without indicating a pause.
 STOP, END = b"stop", b"end"
 
@@ -79,47 +79,47 @@ class Processor:
         self._peer_links, self._client_links = PeerLinks(node), ClientLinks(clients, node)
         self._from_peers, self._from_clients = Intake(self._inbox), Intake(clients)
         self._views = channels.source("views")
-        self._mail = channels.source("mail")
-        self._evidence = channels.source("evidence")
-        self._orders = channels.source("orders")
+        self._from_router = channels.source("mail")
+        self._failures = channels.source("failures")
+        self._commands = channels.source("commands")
         self._drained = channels.sink("drained")
         self._outbox = channels.sink("outbox")
-        self._news = channels.sink("news")
+        self._to_router = channels.sink("news")
         self._flush_interval_ms = flush_interval_ms
         self._log = log
         self._tracer = tracer
         self._flush_due_ms = now().monotonic_ms + flush_interval_ms
         self._backlog = Backlog()
-        self._looked_at_ms = now().monotonic_ms  # When the sockets were last polled.
+        self._polled_at_ms = now().monotonic_ms  # When the sockets were last polled.
         self._woken_us = 0  # When the current iteration began.
         self._stop_at_ms: int | None = None
         self._ended = False
         self._readiness = Readiness(
-            clients, self._inbox, self._views, self._mail, self._evidence, self._orders, talks=clients
+            clients, self._inbox, self._views, self._from_router, self._failures, self._commands, duplex=clients
         )
 
     def run(self) -> None:
-        """Run the event loop until the `END` order arrives. Raises StoreFailed."""
+        """Run the event loop until the `END` command arrives. Raises StoreFailed."""
         try:
             while not self._ended:
-                self._take_turn()
-                self._tell_if_drained()
-            self._node.leaving()
+                self._run_turn()
+                self._report_if_drained()
+            self._node.mark_clean_stop()
             self._node.store.commit()
             self._node.store.sync()
         finally:
             self._close()
 
-    def _take_orders(self) -> None:
-        for parts in self._readiness.take(self._orders, FRAMES_MAX):
+    def _read_commands(self) -> None:
+        for parts in self._readiness.take(self._commands, FRAMES_MAX):
             if parts[0] == END:
                 self._ended = True
             else:
                 self._node.stopping = True
                 self._stop_at_ms = now().monotonic_ms + DRAIN_MS
 
-    def _tell_if_drained(self) -> None:
-        """After a `STOP` order, notify the server once the node is idle or `DRAIN_MS` has passed.
+    def _report_if_drained(self) -> None:
+        """After a `STOP` command, notify the server once the node is idle or `DRAIN_MS` has passed.
 
         The thread continues to read and refuse new requests, so that the receive thread never blocks.
         """
@@ -127,59 +127,61 @@ class Processor:
             self._stop_at_ms = None
             offer(self._drained, [b""])
 
-    def _take_turn(self) -> None:
+    def _run_turn(self) -> None:
         before_ms = monotonic.now_ms()
         due_ms = min(self._node.timers.next_due_ms, self._flush_due_ms, self._stop_at_ms or self._flush_due_ms)
         wait_ms = (
-            0 if self._from_peers.queues or self._from_clients.queues else max(0, min(LOOK_MS, due_ms - before_ms))
+            0 if self._from_peers.queues or self._from_clients.queues else max(0, min(POLL_MS_MAX, due_ms - before_ms))
         )
         ready = self._readiness.wait(wait_ms)
         woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
-        arrived = Incoming(self._backlog.waited_ms(self._looked_at_ms, woken_ms, fresh=fresh))
-        self._looked_at_ms = woken_ms
-        if self._orders in ready:
-            self._take_orders()
-        if self._views in ready or self._mail in ready:  # A view must precede messages to the members that it adds.
-            self._take_view(arrived)
-            self._take_mail(arrived)
-        if self._evidence in ready:
-            self._take_evidence(arrived)
+        incoming = Incoming(self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh))
+        self._polled_at_ms = woken_ms
+        if self._commands in ready:
+            self._read_commands()
+        if (
+            self._views in ready or self._from_router in ready
+        ):  # A view must precede messages to the members that it adds.
+            self._read_view(incoming)
+            self._read_router(incoming)
+        if self._failures in ready:
+            self._read_failures(incoming)
         if self._inbox in ready or self._from_peers.queues:
-            self._take_frames(arrived, woken_ms)
+            self._read_frames(incoming, woken_ms)
         if self._clients in ready or self._from_clients.queues:
-            self._take_requests(arrived, woken_ms)
+            self._read_requests(incoming, woken_ms)
         moment = now()
         if moment.monotonic_ms - woken_ms > LATE_MS:  # The process may have been paused while it read the sockets.
-            arrived.waited_ms += moment.monotonic_ms - woken_ms
+            incoming.waited_ms += moment.monotonic_ms - woken_ms
         for intake in (self._from_peers, self._from_clients):
             has_backlog = intake.queues or intake.source in self._readiness.unread
-            if has_backlog and (dropped := intake.drain(woken_ms - arrived.waited_ms)):
+            if has_backlog and (dropped := intake.drain(woken_ms - incoming.waited_ms)):
                 self._node.counters["intake.dropped"] += dropped
         if self._client_links.unsent:
             self._client_links.count_sent()
-        self._turn.begin(arrived, moment)
-        self._carry_out(self._turn.end())
+        self._turn.begin(incoming, moment)
+        self._execute(self._turn.end())
         if woken_ms >= self._flush_due_ms:
             self._flush(woken_ms)
         self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
 
-    def _take_view(self, arrived: Incoming) -> None:
+    def _read_view(self, incoming: Incoming) -> None:
         for parts in self._readiness.take(self._views, 1):
-            view = arrived.view = codec.decode_view(parts[0])
+            view = incoming.view = codec.decode_view(parts[0])
             send_parts(self._outbox, [send.PEERS, send.encode_peers(_peers(view))])
 
-    def _take_mail(self, arrived: Incoming) -> None:
-        for parts in self._readiness.take(self._mail, FRAMES_MAX):
+    def _read_router(self, incoming: Incoming) -> None:
+        for parts in self._readiness.take(self._from_router, FRAMES_MAX):
             if len(parts) > 1:  # A counter increment from the router thread.
                 self._node.counters[parts[0].decode()] += int(parts[1])
                 continue
-            letter = router.decode_mail(parts[0])
-            arrived.letters.append(FromRouter(letter.to, letter.message))
+            envelope = router.decode_mail(parts[0])
+            incoming.letters.append(FromRouter(envelope.to, envelope.message))
 
-    def _take_evidence(self, arrived: Incoming) -> None:
-        for parts in self._readiness.take(self._evidence, FRAMES_MAX):
-            if parts[0] == send.TURNED_AWAY:
+    def _read_failures(self, incoming: Incoming) -> None:
+        for parts in self._readiness.take(self._failures, FRAMES_MAX):
+            if parts[0] == send.KEY_REJECTED:
                 self._log.seldom("warning", "peer.turned_away", {"address": parts[2].decode()})
                 continue
             full = parts[0] == send.FULL
@@ -187,11 +189,11 @@ class Processor:
                 self._node.counters["frames.dropped"] += int(parts[2])
             else:
                 self._peer_links.reset(parts[1].decode())
-            arrived.unreachable.append(PeerUnreachable(parts[1].decode(), full=full))
+            incoming.unreachable.append(PeerUnreachable(parts[1].decode(), full=full))
 
-    def _take_frames(self, arrived: Incoming, now_ms: int) -> None:
+    def _read_frames(self, incoming: Incoming, now_ms: int) -> None:
         intake = self._from_peers
-        queued = intake.take(FRAMES_MAX, now_ms - arrived.waited_ms) if intake.queues else None
+        queued = intake.take(FRAMES_MAX, now_ms - incoming.waited_ms) if intake.queues else None
         for parts in queued or self._readiness.take(self._inbox, FRAMES_MAX, frames_of):
             unknown: list[bytes] = []
             try:
@@ -212,14 +214,14 @@ class Processor:
                 frame = aged(frame, intake.extra_wait_ms, has_waited=True)
             if unknown:
                 self._count_unknown("messages.unknown", frame.sender[:64], unknown)
-            arrived.frames.append(frame)
+            incoming.frames.append(frame)
             if frame.traces and self._tracer is not None:
-                self._tracer.heard(frame, now_ms)
-        self._node.counters["frames.taken"] += len(arrived.frames)
+                self._tracer.on_frame(frame, now_ms)
+        self._node.counters["frames.taken"] += len(incoming.frames)
 
-    def _take_requests(self, arrived: Incoming, now_ms: int) -> None:
-        intake, taken, taken_bytes = self._from_clients, 0, 0
-        queued = intake.take(FRAMES_MAX, now_ms - arrived.waited_ms) if intake.queues else None
+    def _read_requests(self, incoming: Incoming, now_ms: int) -> None:
+        intake, count, total_bytes = self._from_clients, 0, 0
+        queued = intake.take(FRAMES_MAX, now_ms - incoming.waited_ms) if intake.queues else None
         for parts in queued or self._readiness.take(self._clients, FRAMES_MAX, frames_of):
             client, transit_ms, queued_ms = parts[0].bytes, 0, intake.extra_wait_ms if queued else 0
             frame: codec.Octets = parts[-1]
@@ -239,85 +241,85 @@ class Processor:
             if unknown:
                 self._count_unknown("requests.unknown", client.hex(), unknown)
                 if refusals := codec.refuse_unknown(unknown):
-                    self._answer({client: refusals})
-            taken, taken_bytes = taken + len(requests) + len(unknown), taken_bytes + len(frame)
+                    self._respond({client: refusals})
+            count, total_bytes = count + len(requests) + len(unknown), total_bytes + len(frame)
             if DescribeCluster in map(type, requests):
                 self._adapter.on_frame(client, frame)
             if self._authorizer is not None:
-                requests = self._allowed(self._authorizer, client, requests)
+                requests = self._authorize(self._authorizer, client, requests)
             if transit_ms or queued_ms:
-                requests = self._still_timely(client, requests, transit_ms, queued_ms)
-            arrived.requests.append((client, requests))
+                requests = self._refuse_late(client, requests, transit_ms, queued_ms)
+            incoming.requests.append((client, requests))
             self._node.counters["requests.taken"] += len(requests)
-            self._node.request_statistics.taken(requests, self._woken_us - arrived.waited_ms * 1000)
+            self._node.request_statistics.on_requests(requests, self._woken_us - incoming.waited_ms * 1000)
             if self._tracer is not None:
-                self._tracer.asked(client, requests, now_ms)
-            if taken >= REQUESTS_MAX or taken_bytes >= BATCH_BYTES_MAX:
+                self._tracer.on_requests(client, requests, now_ms)
+            if count >= REQUESTS_MAX or total_bytes >= BATCH_BYTES_MAX:
                 return
 
-    def _still_timely(
+    def _refuse_late(
         self, client: bytes, requests: list[ClientRequest], transit_ms: int, queued_ms: int
     ) -> list[ClientRequest]:
         """Refuse the requests that became late in transit or in the intake queue, and return the others."""
         age_ms = transit_ms + queued_ms
-        spans_pause = self._looked_at_ms - age_ms <= self._node.congestion.paused_at_ms
+        spans_pause = self._polled_at_ms - age_ms <= self._node.congestion.paused_at_ms
         timely, refusals = charge_age(requests, age_ms, age_ms if spans_pause else queued_ms)
         if refusals:
             self._node.counters["requests.late"] += len(refusals)
-            self._answer({client: refusals})
+            self._respond({client: refusals})
         return timely
 
     def _count_unknown(self, counter: str, sender_id: str, unknown: list[bytes]) -> None:
         self._node.counters[counter] += len(unknown)
         self._log.seldom("warning", "message.unknown", {"sender": sender_id, "messages": len(unknown)})
 
-    def _allowed(self, authorizer: Authorizer, client: bytes, requests: list[ClientRequest]) -> list[ClientRequest]:
+    def _authorize(self, authorizer: Authorizer, client: bytes, requests: list[ClientRequest]) -> list[ClientRequest]:
         """Return the authorized requests, and refuse the others immediately. Tokens expire by the agreed time."""
         clock = self._node.clock_monitor
-        allowed, refused = authorizer.judge(
+        allowed, refused = authorizer.authorize(
             requests, clock.wall_ms(now()) // 1_000, is_time_known=clock.state != "measuring"
         )
         if refused:
             self._node.counters["requests.denied"] += len(refused)
             fields: dict[str, object] = {"client": client.hex(), "reason": refused[-1].reason}
             self._log.seldom("warning", "request.denied", fields)
-            self._answer({client: [*refused]})
+            self._respond({client: [*refused]})
         return allowed
 
-    def _carry_out(self, outgoing: Outgoing) -> None:
-        traces = self._tracer.leaving(outgoing.effects) if self._tracer is not None else {}
-        for news in outgoing.to_router:
-            if not offer(self._news, [router.NEWS, router.encode_letter(news)]):
+    def _execute(self, outgoing: Outgoing) -> None:
+        traces = self._tracer.on_effects(outgoing.effects) if self._tracer is not None else {}
+        for message in outgoing.to_router:
+            if not offer(self._to_router, [router.NEWS, router.encode_letter(message)]):
                 self._node.counters["news.dropped"] += 1
-        for noted in outgoing.to_log:
-            self._log.change(noted.level, noted.name, noted.fields)
-        for stranger in outgoing.to_strangers:
-            frame = codec.encode(self._node.frame("", (stranger.message,)))
-            send_parts(self._outbox, [send.STRANGER, stranger.address.encode(), frame])
+        for event in outgoing.to_log:
+            self._log.change(event.level, event.name, event.fields)
+        for outbound in outgoing.to_strangers:
+            frame = codec.encode(self._node.frame("", (outbound.message,)))
+            send_parts(self._outbox, [send.NON_MEMBER, outbound.address.encode(), frame])
         if outgoing.to_peers:
             parts = [send.FRAMES]
             for peer, messages in outgoing.to_peers.items():
                 encode = partial(self._frame, peer, traces)
-                for frame in self._peer_links.send(peer, messages, encode, self._looked_at_ms):
+                for frame in self._peer_links.send(peer, messages, encode, self._polled_at_ms):
                     parts += (peer.encode(), frame)
             send_parts(self._outbox, parts)
         if self._peer_links.is_active:
-            for peer, data, is_bulk in self._peer_links.flush(self._looked_at_ms):
+            for peer, data, is_bulk in self._peer_links.flush(self._polled_at_ms):
                 send_parts(self._outbox, [send.PIECES if is_bulk else send.FRAMES, peer.encode(), data])
         if outgoing.to_clients:
-            self._answer(outgoing.to_clients)
+            self._respond(outgoing.to_clients)
 
-    def _answer(self, to_clients: dict[bytes, list[ClientAnswer]]) -> None:
+    def _respond(self, to_clients: dict[bytes, list[ClientAnswer]]) -> None:
         sent_us = time.monotonic_ns() // 1_000
-        for client, answers in to_clients.items():
-            self._node.request_statistics.answered(answers, sent_us)
-            adapted = answers if ADAPTED.isdisjoint(map(type, answers)) else self._adapter.adapt(client, answers)
+        for client, responses in to_clients.items():
+            self._node.request_statistics.on_responses(responses, sent_us)
+            adapted = responses if ADAPTED.isdisjoint(map(type, responses)) else self._adapter.adapt(client, responses)
             self._client_links.send(client, adapted)
 
     def _frame(self, peer: NodeId, traces: dict[int, bytes], messages: list[PeerMessage]) -> bytes:
         frame = self._node.frame(peer, tuple(messages))
         if traces and self._tracer is not None:
-            frame = self._tracer.marked(frame, traces)
+            frame = self._tracer.attach(frame, traces)
         return codec.encode(frame)
 
     def _flush(self, now_ms: int) -> None:
@@ -328,19 +330,19 @@ class Processor:
         self._peer_links.expire(now_ms)
         self._client_links.expire(now_ms)
         if self._tracer is not None:
-            self._tracer.look(now_ms)
+            self._tracer.expire(now_ms)
 
     def _close(self) -> None:
         """Close this thread's inputs, then signal the send and router threads to stop."""
         if self._tracer is not None:
             self._tracer.close()
-        for socket in (self._inbox, self._views, self._mail, self._evidence, self._orders, self._drained):
+        for socket in (self._inbox, self._views, self._from_router, self._failures, self._commands, self._drained):
             socket.close(0)
-        for sink, last_words in ((self._outbox, b""), (self._news, router.STOP)):
+        for sink, stop_message in ((self._outbox, b""), (self._to_router, router.STOP)):
             sink.sndtimeo = LINGER_MS  # Wait for capacity: the reader exits only on this message.
             with contextlib.suppress(zmq.Again):
-                sink.send(last_words)
-        for socket in (self._clients, self._outbox, self._news):
+                sink.send(stop_message)
+        for socket in (self._clients, self._outbox, self._to_router):
             socket.close(LINGER_MS)
 
 

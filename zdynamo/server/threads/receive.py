@@ -5,16 +5,16 @@ import zmq
 from zdynamo.server.threads.channels import LINGER_MS, Socket, offer
 
 
-def pump(border: Socket, channel: Socket, control: Socket) -> None:
-    """Forward messages from `border` to `channel` until `control` receives TERMINATE, then close all three."""
+def pump(source: Socket, channel: Socket, control: Socket) -> None:
+    """Forward messages from `source` to `channel` until `control` receives TERMINATE, then close all three."""
     try:
-        zmq.proxy_steerable(border, channel, None, control)
+        zmq.proxy_steerable(source, channel, None, control)
     except zmq.ContextTerminated:
         pass
     finally:
         for socket in (channel, control):
             socket.close(0)
-        border.close(LINGER_MS)
+        source.close(LINGER_MS)
 
 
 def stop(control: Socket) -> None:

@@ -143,7 +143,7 @@ class Router:
         """Apply DNS changes: resubscribe to members that moved, and query seeds whose names now resolve."""
         self._dns_check_at_ms = now().monotonic_ms + DNS_CHECK_MS
         self._subscribe()
-        self._seeds.ask_unasked()
+        self._seeds.retry_deferred()
 
     def _step(self, event: MembershipEvent) -> None:
         self._apply(self._membership.step(event, now()))

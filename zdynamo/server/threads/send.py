@@ -12,17 +12,17 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.security.curve import HANDSHAKE_FAILED as FAILED
 from zdynamo.security.curve import KeyChoice, is_key_rejected, set_curve_client
 from zdynamo.server.clock import now
-from zdynamo.server.net.sockets import STRANGE_MS, border, connect
+from zdynamo.server.net.sockets import KEY_RETRY_MS, connect, external_socket
 from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness, Socket, frames_of, offer
 from zdynamo.system.connections import HEARTBEATS, set_options
 from zdynamo.system.resolver import NameResolver
 
-PEERS, FRAMES, PIECES, STRANGER = b"p", b"f", b"b", b"s"  # Message types on the outbox.
-FULL, LOST = b"full", b"lost"  # Evidence that a peer's queue is full, or that its connection is lost.
-TURNED_AWAY = b"away"  # Evidence that a peer uses another key, or none.
-STRANGERS_MAX = 8  # Concurrent connections to non-members. The oldest is evicted.
-STRANGER_MS = 2_000  # Time allowed for delivering a message to a non-member.
-LOOK_MS = 1_000  # Interval for checking DNS changes and retrying connections that lacked a descriptor.
+PEERS, FRAMES, PIECES, NON_MEMBER = b"p", b"f", b"b", b"s"  # Message types on the outbox.
+FULL, LOST = b"full", b"lost"  # Reports that a peer's queue is full, or that its connection is lost.
+KEY_REJECTED = b"away"  # Reports that a peer uses another key, or none.
+NON_MEMBERS_MAX = 8  # Concurrent connections to non-members. The oldest is evicted.
+NON_MEMBER_TIMEOUT_MS = 2_000  # Time allowed for delivering a message to a non-member.
+RECHECK_MS = 1_000  # Interval for checking DNS changes and retrying connections that lacked a descriptor.
 WATCHED = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | FAILED
 MESSAGES_MAX = 256  # Consecutive messages read from one socket.
 
@@ -57,7 +57,7 @@ class Connection:
 
 
 class Sender:
-    """Owns the DEALERs. Reads peer addresses and frames from `outbox`, and reports failures on `evidence`."""
+    """Owns the DEALERs. Reads peer addresses and frames from `outbox`, and reports failures on `failures`."""
 
     def __init__(
         self, channels: Channels, *, process_id: bytes, resolver: NameResolver, port_keys: tuple[bytes, ...] = (b"",)
@@ -69,20 +69,20 @@ class Sender:
         """
         self._context = channels.context
         self._process_id = process_id
-        self._made = 0  # connections so far
+        self._connection_count = 0  # connections so far
         self._outbox = channels.source("outbox")
-        self._evidence = channels.sink("evidence")
+        self._failures = channels.sink("failures")
         self._resolver = resolver
         self._peers: dict[bytes, PeerAddress] = {}
         self._connections: dict[bytes, Connection] = {}
         self._port_keys = port_keys
         self._choices: defaultdict[bytes, KeyChoice] = defaultdict(partial(KeyChoice, len(port_keys)))  # by peer
-        self._strangers: list[tuple[Socket, int]] = []  # Each socket with the time at which to close it.
+        self._non_members: list[tuple[Socket, int]] = []  # Each socket with the time at which to close it.
         self._readiness = Readiness(self._outbox)
         self._readiness.watch(resolver.fd)
         self._full: Counter[bytes] = Counter()  # Frames dropped in this iteration, by peer.
         self._lost: set[bytes] = set()  # Peers found unreachable in this iteration.
-        self._look_at_ms: int | None = None  # When to recheck connections. If None, only when the peers change.
+        self._recheck_at_ms: int | None = None  # When to recheck connections. If None, only when the peers change.
 
     def run(self) -> None:
         """Run until an empty message closes the outbox."""
@@ -94,28 +94,28 @@ class Sender:
 
     def turn(self) -> bool:
         """Run one event-loop iteration. Return False if the outbox is closed."""
-        timeout_ms = STRANGER_MS if self._strangers else None
-        if self._look_at_ms is not None:
-            timeout_ms = max(0, self._look_at_ms - now().monotonic_ms)
+        timeout_ms = NON_MEMBER_TIMEOUT_MS if self._non_members else None
+        if self._recheck_at_ms is not None:
+            timeout_ms = max(0, self._recheck_at_ms - now().monotonic_ms)
         for ready in self._readiness.wait(timeout_ms):
             if isinstance(ready, int):
                 self._resolver.poll()
                 self._connect()
             elif ready is not self._outbox:
-                self._connection_event(ready)
+                self._on_monitor_event(ready)
         for parts in self._readiness.take(self._outbox, MESSAGES_MAX, frames_of):
             if not parts[0].bytes:
                 return False
-            self._take(parts)
+            self._handle(parts)
         now_ms = now().monotonic_ms
-        if self._look_at_ms is not None and now_ms >= self._look_at_ms:
+        if self._recheck_at_ms is not None and now_ms >= self._recheck_at_ms:
             self._connect()
-        while self._strangers and self._strangers[0][1] <= now_ms:
-            self._strangers.pop(0)[0].close(0)
-        self._tell()
+        while self._non_members and self._non_members[0][1] <= now_ms:
+            self._non_members.pop(0)[0].close(0)
+        self._report_failures()
         return True
 
-    def _take(self, parts: list[zmq.Frame]) -> None:
+    def _handle(self, parts: list[zmq.Frame]) -> None:
         """Handle one message from the outbox."""
         kind = parts[0].bytes
         if kind == FRAMES:
@@ -127,7 +127,8 @@ class Sender:
             self._peers = {peer.id.encode(): peer for peer in _peers.decode(parts[1].bytes)}
             self._connect()
         else:
-            self._send_stranger(parts[1].bytes.decode(), parts[2].bytes)
+            for port_key in self._port_keys:
+                self._send_to_non_member(port_key, parts[1].bytes.decode(), parts[2].bytes)
 
     def _send(self, peer: bytes, frame: zmq.Frame) -> None:
         connection = self._connections.get(peer)
@@ -150,7 +151,7 @@ class Sender:
             return
         try:
             if connection.bulk is None:
-                connection.bulk = border(self._context, zmq.DEALER)
+                connection.bulk = external_socket(self._context, zmq.DEALER)
                 set_options(connection.bulk, HEARTBEATS)  # Pings do not test this connection.
                 set_curve_client(connection.bulk, self._port_keys[self._choices[peer].place])
                 connect(connection.bulk, connection.endpoint)
@@ -159,12 +160,12 @@ class Sender:
             connection.close_bulk()
             self._full[peer] += 1
 
-    def _tell(self) -> None:
+    def _report_failures(self) -> None:
         while self._full:
             peer, dropped = self._full.popitem()
-            offer(self._evidence, [FULL, peer, b"%d" % dropped])
+            offer(self._failures, [FULL, peer, b"%d" % dropped])
         while self._lost:
-            offer(self._evidence, [LOST, self._lost.pop()])
+            offer(self._failures, [LOST, self._lost.pop()])
 
     def _connect(self) -> None:
         """Ensure that there is exactly one main connection to each peer, at its latest known endpoint."""
@@ -178,7 +179,7 @@ class Sender:
             endpoint = known[0] if known else ""
             if connection is None or (connection.target, connection.endpoint) != (target, endpoint):
                 complete &= self._replace(peer, target, endpoint)
-        self._look_at_ms = None if complete and not self._resolver.in_use else now().monotonic_ms + LOOK_MS
+        self._recheck_at_ms = None if complete and not self._resolver.in_use else now().monotonic_ms + RECHECK_MS
 
     def _replace(self, peer: bytes, target: PeerAddress, endpoint: str) -> bool:
         """Open or replace the connection to a peer. Return False if no descriptor is available."""
@@ -186,10 +187,10 @@ class Sender:
             self._disconnect(peer, LINGER_MS)  # Queued frames may be responses to the peer's new process.
         dealer = None
         try:
-            dealer = border(self._context, zmq.DEALER)
+            dealer = external_socket(self._context, zmq.DEALER)
             set_curve_client(dealer, self._port_keys[self._choices[peer].place])
-            self._made += 1
-            dealer.routing_id = b"%s-%d" % (self._process_id, self._made)
+            self._connection_count += 1
+            dealer.routing_id = b"%s-%d" % (self._process_id, self._connection_count)
             monitor = dealer.get_monitor_socket(WATCHED)
         except zmq.ZMQError:
             if dealer is not None:
@@ -204,13 +205,13 @@ class Sender:
 
     def _disconnect(self, peer: bytes, linger_ms: int = 0) -> None:
         connection = self._connections.pop(peer)
-        self._readiness.forget(connection.monitor)
+        self._readiness.unwatch(connection.monitor)
         connection.dealer.disable_monitor()
         connection.monitor.close(0)
         connection.dealer.close(linger_ms)
         connection.close_bulk(linger_ms)
 
-    def _connection_event(self, monitor: Socket) -> None:
+    def _on_monitor_event(self, monitor: Socket) -> None:
         peer = next((peer for peer, each in self._connections.items() if each.monitor is monitor), None)
         if peer is None:  # the connection has just been replaced
             return
@@ -224,10 +225,10 @@ class Sender:
             self._lost.add(peer)
             connection.close_bulk()  # Its queued pieces must not be delivered after a reconnection.
             if is_key_rejected(event, self._port_keys[choice.place]):
-                self._turned_away(peer, connection.target, connection.endpoint)
+                self._on_key_rejected(peer, connection.target, connection.endpoint)
                 return
 
-    def _turned_away(self, peer: bytes, target: PeerAddress, endpoint: str) -> None:
+    def _on_key_rejected(self, peer: bytes, target: PeerAddress, endpoint: str) -> None:
         """Handle a rejected handshake by trying the next key, or by scheduling a retry if all keys have failed.
 
         ZeroMQ does not reconnect automatically if only one side encrypts.
@@ -237,20 +238,16 @@ class Sender:
             return
         if peer in self._connections:
             self._disconnect(peer)
-        self._look_at_ms = now().monotonic_ms + STRANGE_MS
+        self._recheck_at_ms = now().monotonic_ms + KEY_RETRY_MS
         if choice.is_first_failed_cycle:
-            offer(self._evidence, [TURNED_AWAY, peer, target.address.encode()])
+            offer(self._failures, [KEY_REJECTED, peer, target.address.encode()])
 
-    def _send_stranger(self, address: str, frame: bytes) -> None:
-        """Send a frame to a non-member. The frame is lost if the name is unresolved; the next contact resends it."""
-        for port_key in self._port_keys:
-            self._send_stranger_with(port_key, address, frame)
-
-    def _send_stranger_with(self, port_key: bytes, address: str, frame: bytes) -> None:
-        if len(self._strangers) >= STRANGERS_MAX:
-            self._strangers.pop(0)[0].close(0)
+    def _send_to_non_member(self, port_key: bytes, address: str, frame: bytes) -> None:
+        """Send a frame over a temporary connection. If the name is unresolved, the next contact resends the frame."""
+        if len(self._non_members) >= NON_MEMBERS_MAX:
+            self._non_members.pop(0)[0].close(0)
         try:
-            dealer = border(self._context, zmq.DEALER)
+            dealer = external_socket(self._context, zmq.DEALER)
         except zmq.ZMQError:  # out of descriptors
             return
         set_curve_client(dealer, port_key)
@@ -261,12 +258,12 @@ class Sender:
         except zmq.Again:
             dealer.close(0)
             return
-        self._strangers.append((dealer, now().monotonic_ms + STRANGER_MS))
+        self._non_members.append((dealer, now().monotonic_ms + NON_MEMBER_TIMEOUT_MS))
 
     def _close(self) -> None:
         for peer in list(self._connections):
             self._disconnect(peer, LINGER_MS)
-        for dealer, _ in self._strangers:
+        for dealer, _ in self._non_members:
             dealer.close(0)
         self._outbox.close(0)
-        self._evidence.close(0)
+        self._failures.close(0)
