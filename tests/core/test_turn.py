@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import CLUSTER, LoneNode, delete, get, put, request_id, view
 
 from zdynamo.core.events import FromRouter, PeerUnreachable, ToRouter
@@ -11,7 +12,7 @@ from zdynamo.core.turn import Incoming, Turn
 from zdynamo.errors import StoreFailed
 from zdynamo.protocol.client import Done, Found
 from zdynamo.protocol.internal import PathLost
-from zdynamo.protocol.peer import FetchReplica, Frame, Ping, Pong, ReplicaFetched, StoreReplica
+from zdynamo.protocol.peer import FetchReplica, Frame, Ping, Pong, ReplicaFetched, ReplicaStored, StoreReplica
 from zdynamo.simulation.disk import SimulatedStore
 
 
@@ -115,3 +116,39 @@ def test_the_log_reports_when_the_disk_fills_and_recovers() -> None:
         noted.append([event.name for event in turn.end().to_log])
 
     assert noted == [[], ["store.nearly_full"], [], ["store.full"], ["store.has_room"]]
+
+
+def node_with_durability(durability: str) -> tuple[LoneNode, Turn]:
+    store = SimulatedStore()
+    store.durability = durability
+    node = LoneNode(store=store)
+    return node, Turn(node.node)
+
+
+def test_only_replica_requests_and_replies_for_earlier_commits_precede_the_fsync() -> None:
+    node, turn = node_with_durability("always")
+    turn.begin(Incoming(requests=[(b"earlier", [put(1), get(2)])]), node.now)
+    store, fetch = turn.end().to_peers["b"]
+    assert isinstance(store, StoreReplica) and isinstance(fetch, FetchReplica)
+    from_peer = frame(ReplicaStored(store.request), ReplicaFetched(fetch.request, True, 0, b"", same=True), store)
+
+    turn.begin(Incoming(frames=[from_peer], requests=[(b"current", [put(3, w=1), get(4, r=1)])]), node.now)
+    early, late = turn.before_commit(), turn.end()
+
+    assert early is not None
+    assert (list(early.to_clients), list(map(type, early.to_peers["b"]))) == ([b"earlier"], [StoreReplica])
+    assert (list(late.to_clients), list(map(type, late.to_peers["b"]))) == ([b"current"], [ReplicaStored])
+
+
+@pytest.mark.parametrize("cause", ["no fsync", "new round", "handshake"])
+def test_all_effects_follow_the_commit_without_an_fsync_or_with_a_new_round_or_handshake(cause: str) -> None:
+    node, turn = node_with_durability("interval" if cause == "no fsync" else "always")
+    node.monotonic_ms += 1_000  # Handshakes are rate-limited.
+    if cause == "new round":
+        node.node.replica.partitions.of(node.key(b"k")).begin_round(1)
+    frames = [frame(replace(node.hello("b", 1), heard_generation=0))] if cause == "handshake" else []
+
+    turn.begin(Incoming(frames=frames, requests=[(b"client", [put(1)])]), node.now)
+
+    assert turn.before_commit() is None
+    assert StoreReplica in map(type, turn.end().to_peers["b"])

@@ -69,3 +69,7 @@ class ClosedLoop:
 
 def test_concurrent_puts_share_their_peer_frames() -> None:
     assert 0 < ClosedLoop().measure("put", in_flight=64, total=1280).peer_frames <= 0.10
+
+
+def test_a_single_put_waits_for_about_one_fsync() -> None:
+    assert 1 <= ClosedLoop().measure("put", in_flight=1, total=200).fsync_times <= 1.25

@@ -85,6 +85,7 @@ class Reply(Struct, frozen=True):
 
     client: bytes
     answer: ClientAnswer
+    is_committed: bool = False  # The response depends only on earlier commits, and need not wait for this turn's.
 
 
 class ToRouter(Struct, frozen=True):

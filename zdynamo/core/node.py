@@ -1,6 +1,6 @@
 """The state machine of one node: `step(event, now)` returns the effects of an event (paper 4).
 
-`core/turn.py` steps the node with all pending input, commits the store once, and only then releases the effects.
+`core/turn.py` steps the node with all pending input, commits the store once, and only then acknowledges writes.
 """
 
 from collections import defaultdict

@@ -49,6 +49,11 @@ class Store(Protocol):
         """Make the next commit fsync all writes, regardless of the durability setting and even if none is staged."""
         ...
 
+    @property
+    def can_overlap_commit(self) -> bool:
+        """True if the next commit fsyncs only because of the durability setting, not for `synced` or `want_sync`."""
+        ...
+
     def commit(self) -> None:
         """Make the staged writes as durable as configured. Raises: StoreFailed, after which the node must stop."""
         ...

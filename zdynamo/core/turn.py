@@ -1,4 +1,8 @@
-"""A turn is one event-loop iteration: order the input, step the node, commit once, and only then respond.
+"""A turn is one event-loop iteration: order the input, step the node, commit once, and only then acknowledge.
+
+If the commit fsyncs, requests to replicas leave before it, so that all disks sync concurrently. This is safe because
+their acknowledgements are read in a later turn, after the commit. A crash in between leaves an unacknowledged write on
+the replicas only, and its dot is never generated again (see `records/dots.py`).
 
 The server and the simulator share this code, and each supplies its own sockets, disks and clocks.
 """
@@ -27,7 +31,20 @@ from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import View
-from zdynamo.protocol.peer import Frame, PeerMessage
+from zdynamo.protocol.peer import (
+    FetchReplica,
+    FetchReplicas,
+    Forward,
+    Frame,
+    Hello,
+    PeerMessage,
+    StoreHint,
+    StoreReplica,
+    StoreReplicas,
+)
+
+# The peer messages that may precede the commit. Never add a message that implies anything about the sender's disk.
+SENT_BEFORE_COMMIT = frozenset({StoreReplica, StoreReplicas, StoreHint, FetchReplica, FetchReplicas, Forward})
 
 
 class Incoming(Struct):
@@ -42,7 +59,7 @@ class Incoming(Struct):
 
 
 class Outgoing(Struct):
-    """The effects to execute after the commit, grouped by recipient."""
+    """The effects to execute, grouped by recipient."""
 
     effects: list[Effect]  # All effects, in the order in which they were produced.
     to_peers: dict[NodeId, list[PeerMessage]] = field(default_factory=dict)
@@ -58,54 +75,77 @@ class Turn:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._effects: list[Effect] = []
-        self._room: DiskSpace = "enough"  # The last state that was logged.
+        self._disk_space: DiskSpace = "enough"  # The last state that was logged.
 
-    def begin(self, arrived: Incoming, now: Now) -> None:
-        """Step the node with all input and any due timers. The effects are withheld until `end`."""
+    def begin(self, incoming: Incoming, now: Now) -> None:
+        """Step the node with all input and any due timers. `before_commit` and `end` return the effects."""
         step, effects = self._node.step, self._effects
-        if arrived.waited_ms >= WRITE_WAIT_MS_MAX:
+        if incoming.waited_ms >= WRITE_WAIT_MS_MAX:
             self._node.congestion.paused_at_ms = now.monotonic_ms
-        if arrived.view is not None:
-            effects += step(ViewChanged(arrived.view), now)
-        for letter in arrived.letters:
+        if incoming.view is not None:
+            effects += step(ViewChanged(incoming.view), now)
+        for letter in incoming.letters:
             effects += step(letter, now)
-        for lost in arrived.unreachable:
+        for lost in incoming.unreachable:
             effects += step(lost, now)
-        if len(arrived.frames) > 1:
-            arrived.frames.sort(key=is_data_frame)
-        for frame in arrived.frames:
-            effects += step(FromPeer(frame, arrived.waited_ms), now)
-        if arrived.requests:
-            effects += step(FromClients(arrived.requests, arrived.waited_ms), now)
+        if len(incoming.frames) > 1:
+            incoming.frames.sort(key=is_data_frame)
+        for frame in incoming.frames:
+            effects += step(FromPeer(frame, incoming.waited_ms), now)
+        if incoming.requests:
+            effects += step(FromClients(incoming.requests, incoming.waited_ms), now)
         if self._node.timers.next_due_ms <= now.monotonic_ms:
             effects += step(Tick(), now)
 
+    def before_commit(self) -> Outgoing | None:
+        """Return the effects that need not wait for this turn's fsync, if any.
+
+        All effects wait if the turn changes state that must be durable before use, such as a reaping round or layout.
+        """
+        if not self._effects or not self._node.store.can_overlap_commit:
+            return None
+        early: list[Effect] = []
+        late: list[Effect] = []
+        for effect in self._effects:
+            if type(effect) is not Send:
+                (early if type(effect) is Reply and effect.is_committed else late).append(effect)
+            elif type(effect.message) is Hello:
+                return None  # The peer would drop a message that overtakes the handshake.
+            else:
+                (early if type(effect.message) in SENT_BEFORE_COMMIT else late).append(effect)
+        self._effects = late
+        return _by_recipient(early) if early else None
+
     def end(self) -> Outgoing:
-        """Commit and return the turn's effects. Raises: StoreFailed, after which no effect may be executed."""
+        """Commit and return the remaining effects. Raises: StoreFailed, after which the node must stop."""
         self._node.store.commit()
         effects, self._effects = self._effects, []
         room = self._node.store.room
-        if room != self._room:
-            self._room = room
-            effects.append(_of_room(room))
-        out = Outgoing(effects)
-        for effect in effects:
-            if type(effect) is Send:
-                out.to_peers.setdefault(effect.to, []).append(effect.message)
-            elif type(effect) is Reply:
-                out.to_clients.setdefault(effect.client, []).append(effect.answer)
-            elif type(effect) is ToRouter:
-                out.to_router.append(effect)
-            elif type(effect) is LogEvent:
-                out.to_log.append(effect)
-            elif type(effect) is SendToAddress:
-                out.to_strangers.append(effect)
-            else:
-                raise AssertionError(f"nobody carries out {effect}")
-        return out
+        if room != self._disk_space:
+            self._disk_space = room
+            effects.append(_disk_space_event(room))
+        return _by_recipient(effects) if effects else Outgoing(effects)
 
 
-def _of_room(room: DiskSpace) -> LogEvent:
+def _by_recipient(effects: list[Effect]) -> Outgoing:
+    out = Outgoing(effects)
+    for effect in effects:
+        if type(effect) is Send:
+            out.to_peers.setdefault(effect.to, []).append(effect.message)
+        elif type(effect) is Reply:
+            out.to_clients.setdefault(effect.client, []).append(effect.answer)
+        elif type(effect) is ToRouter:
+            out.to_router.append(effect)
+        elif type(effect) is LogEvent:
+            out.to_log.append(effect)
+        elif type(effect) is SendToAddress:
+            out.to_strangers.append(effect)
+        else:
+            raise AssertionError(f"unknown effect {effect}")
+    return out
+
+
+def _disk_space_event(room: DiskSpace) -> LogEvent:
     """Return the log event for a change in free disk space."""
     if room == "enough":
         return LogEvent("store.has_room", {})

@@ -139,7 +139,7 @@ class Tracer:
     def on_effects(self, effects: list[Effect]) -> Traces:
         """End the spans of completed requests, and return the trace contexts for outgoing requests.
 
-        Call this after the commit and before executing the effects.
+        Call this immediately before executing the effects.
         """
         if not self._spans:
             return {}

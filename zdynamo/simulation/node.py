@@ -45,7 +45,7 @@ BUFFERED_MS = 50  # A resumed node receives its backlog within this time.
 QUEUE_MAX = 10_000  # Capacity of each input queue. Further messages are lost.
 
 T = TypeVar("T")
-PausePoint = Literal["commit", "send", "reply"]  # The stages of a turn that follow the step, in order.
+PausePoint = Literal["commit", "send", "reply"]  # The stages of a turn that follow the step.
 
 
 class World(Protocol):
@@ -66,6 +66,7 @@ class World(Protocol):
     def ask(self, sender: str, address: str, cluster: str) -> None: ...
     def answered(self, node: str, client: bytes, frame: bytes) -> None: ...
     def note(self, name: str, event: LogEvent) -> None: ...
+    def kill(self, name: str) -> None: ...
     def end(self, name: str, reason: str, *, has_left: bool) -> None: ...
 
 
@@ -97,6 +98,7 @@ class SimulatedNode:
         self.alive = True
         self.paused = False
         self.pause_before: PausePoint | None = None  # Pause at this stage of the next turn with a client write.
+        self.crashes_before_commit = False  # Crash in the next turn with a client write, after its early effects.
         self._is_writing = False  # The current turn has read a request and staged a change.
         self._rest_of_turn: Callable[[], None] | None = None  # The stages that a pause has interrupted.
         self.view: View | None = None
@@ -204,12 +206,28 @@ class SimulatedNode:
         arrived = self._drain_input(waited_ms)
         self._turn.begin(arrived, now)
         self._is_writing = bool(arrived.requests) and self.disk.store.has_staged
+        self._start_commit(self._turn.before_commit())
+
+    def _start_commit(self, early: Outgoing | None) -> None:
+        """Execute the effects that precede the commit, then commit immediately or after the disk's delay."""
+        world = self._world
+        if early and self.pause_before == "send" and self._is_writing:
+            self._interrupt(partial(self._start_commit, early))
+            return
+        if early:
+            self._send(early)
+            self._reply(early)
+        if self.crashes_before_commit and self._is_writing:
+            world.kill(self.name)
+            return
         low, high = self.disk.slow_ms
         if not high or not self.disk.store.has_staged:
             self._finish()
             return
-        self._committing, self._stalled_since_ms = True, now.monotonic_ms
-        world.at(now.monotonic_ms + world.random.randint(low, high), self._on_slow_commit)
+        self._committing = True
+        if self._stalled_since_ms is None:
+            self._stalled_since_ms = world.time_ms
+        world.at(world.time_ms + world.random.randint(low, high), self._on_slow_commit)
 
     def _drain_input(self, waited_ms: int) -> Incoming:
         view, self._new_view = self._new_view, None
@@ -287,6 +305,13 @@ class SimulatedNode:
         if self.pause_before == "send" and self._is_writing:
             self._interrupt(partial(self._execute, outgoing))
             return
+        self._send(outgoing)
+        if self.pause_before == "reply" and self._is_writing:
+            self._interrupt(partial(self._reply, outgoing))
+        else:
+            self._reply(outgoing)
+
+    def _send(self, outgoing: Outgoing) -> None:
         world, name = self._world, self.name
         for message in outgoing.to_router:
             self._step_router(message)
@@ -305,11 +330,10 @@ class SimulatedNode:
         for peer, data, is_bulk in self.links.flush(world.time_ms) if self.links.is_active else ():
             if peer in self.members:
                 world.transmit(name, self.members[peer], data, is_bulk=is_bulk)
-        if self.pause_before == "reply" and self._is_writing:
-            self._interrupt(partial(self._execute, Outgoing([], to_clients=outgoing.to_clients)))
-            return
+
+    def _reply(self, outgoing: Outgoing) -> None:
         for client, answers in outgoing.to_clients.items():
-            world.answered(name, client, codec.encode(answers))
+            self._world.answered(self.name, client, codec.encode(answers))
 
     def _encode(self, peer: NodeId, messages: list[PeerMessage]) -> bytes:
         return codec.encode(self.node.frame(peer, tuple(messages)))

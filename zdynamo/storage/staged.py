@@ -12,6 +12,8 @@ from zdynamo.core.store import OWN_KEYS, CompactionStatus, DiskSpace
 class StagingStore(ABC):
     """The base class of all engines. Subclasses implement committing and reading committed data."""
 
+    durability: str
+
     def __init__(self) -> None:
         self.room: DiskSpace = "enough"
         self.commits = 0
@@ -40,6 +42,10 @@ class StagingStore(ABC):
 
     def want_sync(self) -> None:
         self._synced = True
+
+    @property
+    def can_overlap_commit(self) -> bool:
+        return self.durability == "always" and bool(self._staged) and not self._synced
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [start, end) in key order, including the changes staged so far."""

@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 NODES_MIN, NODES_MAX = 3, 9
 VIOLATIONS_MAX = 5  # Maximum violations printed per run.
 FAULTS = (  # Mirrors `zdynamo.simulation.faults.kinds`, to avoid importing the simulator for the help text.
-    "kill, pause, pause-in-turn, pause-all, outage, restart, join, leave, remove, replace, replaced-wakes, reweigh,"
+    "kill, kill-in-turn, pause, pause-in-turn, pause-all, outage, restart,"
+    " join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks"
 )

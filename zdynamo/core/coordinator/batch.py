@@ -54,6 +54,7 @@ class Batch(Operation, Generic[E]):
     quorum: Any
     peers: Nodes = ()  # The other owners, if further requests may join the batch.
     size_max = 0
+    commits = 0  # `Store.commits` when the batch was sent. The next commit makes its local copies durable.
 
     def __init__(self, entry: E) -> None:
         self.entry = entry  # The first entry, which is the only one in a batch of one.

@@ -198,7 +198,7 @@ class Reads:
             quorum.agreed = (me,)
         elif entry.local is not NO_LOCAL_COPY:
             quorum.responses, quorum.has_value = {me: entry.local}, self._has_value(entry)
-        read.waiting = set(replicas)
+        read.waiting, read.commits = set(replicas), self._replica.store.commits
         self.batcher.track(read, timeout_at_ms)
         message = _request(read, read.placement, now)
         return [Send(node, message) for node in replicas]
@@ -287,10 +287,10 @@ class Reads:
             self._drop(read)
             round = min((each.round for each in read.quorum.responses.values()), default=read.entry.local.round)
             return read.entry.continuation(ReadResult(read.entry.record, round), placement, now)
-        effects, wall_ms = [], self._replica.clock.wall_ms
+        effects, wall_ms, is_committed = [], self._replica.clock.wall_ms, self._replica.store.commits > read.commits
         for entry in read.entries.values():
             response = response_for(entry.request, entry.key, entry.record, entry.bucket_type, wall_ms)
-            effects.append(answer(entry.origin, response))
+            effects.append(answer(entry.origin, response, is_committed=is_committed))
         has_capacity = self._pending.bytes_in_flight <= self._limits.in_flight_bytes_max // 2
         if read.waiting and has_capacity and self._lingering <= LINGERING_MAX:
             self._pending.reschedule(read, now.monotonic_ms + self._linger_ms)

@@ -80,10 +80,10 @@ def drop_stale_replicas(responses: dict[NodeId, Any]) -> int:
     return len(stale)
 
 
-def answer(origin: Origin, message: DataAnswer | LocalAnswer) -> Effect:
+def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, is_committed: bool = False) -> Effect:
     """Return the effect that sends a response to the client or to the forwarding peer."""
     if isinstance(origin, bytes):
-        return Reply(origin, message)
+        return Reply(origin, message, is_committed)
     peer, number = origin
     assert not isinstance(message, LocalAnswer)
     return Send(peer, Forwarded(number, message))

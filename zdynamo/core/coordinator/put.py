@@ -237,6 +237,7 @@ class Writes:
     def send(self, write: Write, placement: Placement, now: Now) -> list[Effect]:
         """Send a batch to its owners and fallbacks."""
         self.batcher.track(write, now.monotonic_ms + self._limits.replica_timeout_ms)
+        write.commits = self._replica.store.commits
         items = []
         for entry in write.entries.values():
             assert entry.unsent is not None
@@ -294,10 +295,11 @@ class Writes:
             if not is_superseded(local.record.siblings, write.entry.draft):
                 return self._rewrite(write, local, placement, now)
         self._pending.mark_succeeded(write)
-        return [
-            answer(entry.origin, Done(entry.request, encode_context(entry.context, entry.key), entry.changed))
-            for entry in write.entries.values()
-        ]
+        effects, is_committed = [], self._replica.store.commits > write.commits
+        for entry in write.entries.values():
+            done = Done(entry.request, encode_context(entry.context, entry.key), entry.changed)
+            effects.append(answer(entry.origin, done, is_committed=is_committed))
+        return effects
 
     def _rewrite(self, first: Write, local: StoredRecord, placement: Placement, now: Now) -> list[Effect]:
         """Write the value again under a new dot, replacing the versions that the first W replicas reported."""

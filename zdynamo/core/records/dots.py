@@ -3,6 +3,9 @@
 A dot is `(actor, birth, counter)`. The actor is chosen at random at each start, so a restored store never repeats a
 dot. The birth is the counter of the actor's first write to its local copy of the key. Counters are node-wide and come
 from blocks whose reservation is fsynced before use.
+
+Actors must never be reused across restarts. A coordinator replicates a write before committing it, so after a crash its
+copy can lack one of its own dots. A later write by the same actor would cover that dot and discard the write.
 """
 
 from zdynamo.core.store import OWN_KEYS, Store

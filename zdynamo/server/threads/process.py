@@ -1,6 +1,6 @@
 """The process thread, which owns the node, its store and the client socket.
 
-Each event-loop iteration reads a batch, steps the node, commits once, and then sends. No write is acknowledged before
+Each event-loop iteration reads a batch, steps the node, and commits once (see `Turn`). No write is acknowledged before
 it is as durable as configured. An iteration's messages to a peer are batched into frames. The thread sleeps until the
 next message or deadline.
 """
@@ -161,6 +161,8 @@ class Processor:
         if self._client_links.unsent:
             self._client_links.count_sent()
         self._turn.begin(incoming, moment)
+        if early := self._turn.before_commit():
+            self._execute(early)
         self._execute(self._turn.end())
         if woken_ms >= self._flush_due_ms:
             self._flush(woken_ms)

@@ -9,7 +9,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.faults.clocks import all_clocks, one_clock, set_clock
-from zdynamo.simulation.faults.pauses import pause_in_turn
+from zdynamo.simulation.faults.pauses import kill_in_turn, pause_in_turn
 from zdynamo.simulation.faults.replacement import replaced_node_wakes
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.truncated_log import truncate_log
@@ -372,6 +372,7 @@ def _snapshot(faults: FaultSchedule) -> ActiveFault:
 
 KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "kill": _kill,
+    "kill-in-turn": kill_in_turn,
     "pause": _pause,
     "pause-in-turn": pause_in_turn,
     "pause-all": _pause_all,

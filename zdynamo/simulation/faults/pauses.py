@@ -1,4 +1,4 @@
-"""The fault that pauses a node inside a turn, after the node has accepted a write and before its effects have left."""
+"""Faults that interrupt a turn after the node has accepted a write and before all of its effects have left."""
 
 from typing import get_args
 
@@ -17,3 +17,17 @@ def pause_in_turn(faults: FaultSchedule) -> ActiveFault:
         faults.simulation.resume(name)
 
     return ActiveFault(f"{name}, before the {node.pause_before}", faults.span(1_000, 12_000), end)
+
+
+def kill_in_turn(faults: FaultSchedule) -> ActiveFault:
+    """Kill a node before it commits its next client write, which it may already have sent to the replicas."""
+    name = faults.victim()
+    node = faults.simulation.nodes[name]
+    node.crashes_before_commit = True
+    faults.down.add(name)
+
+    def end() -> None:
+        node.crashes_before_commit = False
+        faults.up(name)
+
+    return ActiveFault(name, faults.span(1_000, 6_000), end)
