@@ -230,7 +230,7 @@ def test_an_unknown_host_is_not_reported_as_a_port_error(arguments: list[str], b
     done = run_apart(*arguments, "--insecure")
 
     assert_one_line(done, 1)
-    assert done.stderr.startswith(f"zdynamo: {blamed}: the host nope.invalid is not known: ")
+    assert done.stderr.startswith(f"zdynamo: {blamed}: the host nope.invalid cannot be resolved: ")
 
 
 @pytest.mark.parametrize("host", ["nope.invalid", ".."], ids=["unknown", "no_name"])

@@ -126,7 +126,7 @@ def test_a_stopping_node_rejects_new_requests_and_completes_pending_ones() -> No
     idle_before = node.node.idle
     done = node.receive("b", ReplicaStored(message.request))  # type: ignore[attr-defined]
 
-    assert responses(refused) == [Refused(request_id(2), "this node is stopping: ask another", retry=True)]
+    assert responses(refused) == [Refused(request_id(2), "this node is stopping: use another node", retry=True)]
     assert len(responses(done)) == 1
     assert (idle_before, node.node.idle) == (False, True)
 
@@ -140,7 +140,7 @@ def test_a_stopping_node_rejects_forwarded_requests_but_remains_a_replica() -> N
     stored = node.receive("b", copy)  # type: ignore[arg-type]
 
     assert forwarded == [
-        Send("b", Forwarded(7, Refused(request_id(2), "this node is stopping: ask another", retry=True)))
+        Send("b", Forwarded(7, Refused(request_id(2), "this node is stopping: use another node", retry=True)))
     ]
     assert sent(stored, ReplicaStored)
 
@@ -175,7 +175,7 @@ def test_a_client_of_another_cluster_is_rejected_and_logged() -> None:
     [
         (view(), ()),
         (view(down="b"), ("down: b",)),
-        (view(others="", layout="a"), ("each key has 1 of 3 copies: more members are needed",)),
+        (view(others="", layout="a"), ("each key has 1 of 3 replicas: add more nodes",)),
         (view(layout="a", min_members=5), ("the cluster is forming: 3 of 5 members have joined",)),
     ],
 )

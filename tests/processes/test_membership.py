@@ -119,10 +119,8 @@ def test_a_node_of_another_cluster_is_refused_with_the_reason_in_both_logs(nodes
 
     moved = nodes.start("x", 0)  # to the address of a, which b still connects to
 
-    wait_until(
-        lambda: all(f"this node is of cluster {clusters[1]}" in node.log.read_text() for node in (moved, ours[1]))
-    )
-    assert f"the other of {clusters[0]}" in moved.log.read_text()
+    wait_until(lambda: all(f"belongs to cluster {clusters[1]}" in node.log.read_text() for node in (moved, ours[1])))
+    assert f"the peer belongs to {clusters[0]}" in moved.log.read_text()
     assert set(states_at(moved)) == {"x", "y"}
     assert set(states_at(ours[1])) == {"a", "b"}
 

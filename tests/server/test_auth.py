@@ -109,11 +109,11 @@ def test_a_rejection_states_the_reason_and_whether_another_token_could_help() ->
     ]
 
     assert [(refused.denied, refused.reason) for refused in results if refused] == [
-        ("token", "this cluster wants a token, and this is none of its: ask its operator for one (zdynamo token)"),
+        ("token", "the token is missing or invalid for this cluster: request one from its operator (zdynamo token)"),
         ("token", "the token old has been revoked"),
         ("token", "the token late has expired"),
         ("rights", "the token shop may not write to the bucket orders"),
-        ("rights", "the token shop may not change the cluster: that takes the right to write all buckets"),
+        ("rights", "the token shop may not change the cluster without write access to all buckets"),
     ]
 
 

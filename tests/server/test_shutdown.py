@@ -161,7 +161,7 @@ def test_a_crashed_thread_stops_the_node_and_is_named(capsys: pytest.CaptureFixt
                 server.wait()
             server.stop()
 
-    assert str(failure.value) == "the thread process died of ZeroDivisionError: a bug"
+    assert str(failure.value) == "the process thread failed with ZeroDivisionError: a bug"
     assert "Traceback" in capsys.readouterr().err
 
 
@@ -178,7 +178,7 @@ def test_a_crashed_thread_stops_the_node_even_if_stderr_is_blocked(
             eventually(client.topology)
             client.send(put(b"k", b"poison"))
 
-            with pytest.raises(NodeFailed, match="the thread process died of ZeroDivisionError: a bug"):
+            with pytest.raises(NodeFailed, match="the process thread failed with ZeroDivisionError: a bug"):
                 server.wait()
             server.stop()
 
@@ -219,7 +219,7 @@ def test_an_unusable_source_address_is_reported_and_leaks_no_socket() -> None:
     config = Shape(nodes=1).config("a", "inproc://a")
     config = replace(config, node=replace(config.node, connect_from="no name"))
 
-    with pytest.raises(ConfigError, match=r"^node.connect_from: the host no name is not known"):
+    with pytest.raises(ConfigError, match=r"^node.connect_from: the host no name cannot be resolved"):
         Server(config)
 
 

@@ -67,7 +67,7 @@ from zdynamo.protocol.internal import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
 from zdynamo.protocol.request_types import REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
-STOPPING = "this node is stopping: ask another"
+STOPPING = "this node is stopping: use another node"
 RESPONSES = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed)
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
 RESPONSES_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)

@@ -47,7 +47,7 @@ class Authorizer:
             return None
         grant = next(filter(None, (grant_of(key, token) for key in self._keys)), None)
         if grant is None:
-            reason = "this cluster wants a token, and this is none of its: ask its operator for one (zdynamo token)"
+            reason = "the token is missing or invalid for this cluster: request one from its operator (zdynamo token)"
             return Refused(request.request, reason, denied="token")
         if grant.name in self._revoked:
             return Refused(request.request, f"the token {grant.name} has been revoked", denied="token")
@@ -71,9 +71,9 @@ def _denial_reason(grant: Grant, request: ClientRequest) -> str:
     if permission == "any":
         return ""
     if permission == "read all":
-        return "" if grant.may_read(ALL) else "may not make backups: that takes the right to read all buckets"
+        return "" if grant.may_read(ALL) else "may not create backups without read access to all buckets"
     if permission == "write all":
-        return "" if grant.may_write(ALL) else "may not change the cluster: that takes the right to write all buckets"
+        return "" if grant.may_write(ALL) else "may not change the cluster without write access to all buckets"
     bucket: str = getattr(request, "bucket", "")[:BUCKET_BYTES_MAX]
     is_allowed = grant.may_write(bucket) if permission == "write" else grant.may_read(bucket)
     return "" if is_allowed else f"may not {permission} {'to ' * (permission == 'write')}the bucket {bucket}"

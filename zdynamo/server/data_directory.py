@@ -63,11 +63,11 @@ class DataDirectory:
             self._lock.acquire(timeout=0)
         except Timeout:
             raise ConfigError(
-                f"node.data: {path} is in use by another node: stop it or choose another folder"
+                f"node.data: {path} is in use by another node: stop it or choose another directory"
             ) from None
         except OSError as error:
             raise ConfigError(
-                f"node.data: {path} cannot be written ({error.strerror}): choose another folder"
+                f"node.data: {path} cannot be written ({error.strerror}): choose another directory"
             ) from None
 
     @property
@@ -100,8 +100,8 @@ class DataDirectory:
             StoreError: The migration failed. The next start resumes it.
         """
         if not saved.cluster and store.has_records():
-            remedy = "put it back, or use another folder"
-            raise ConfigError(f"node.data: {self.path} holds records, but its membership.json is missing: {remedy}")
+            remedy = "restore that file, or use another directory"
+            raise ConfigError(f"node.data: {self.path} contains records, but its membership.json is missing: {remedy}")
         if self._needs_migration:
             self._migrate(saved, store, log)
         elif is_store_v1(store):

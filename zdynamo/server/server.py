@@ -248,7 +248,7 @@ class Server:
             name, problem, left = self._exits.recv_multipart()
             while not problem and self._exits.poll(CAUSE_MS):  # The thread that caused this exit reports next.
                 _, problem, left = self._exits.recv_multipart()
-            raise NodeFailed(problem.decode() or f"the thread {name.decode()} has ended", has_left=left == LEFT)
+            raise NodeFailed(problem.decode() or f"the {name.decode()} thread exited", has_left=left == LEFT)
 
     def stop(self) -> None:
         """Drain requests, stop all threads and release resources. Raises NodeFailed if a thread died or is stuck."""
@@ -268,7 +268,7 @@ class Server:
         stuck = [thread.name for thread in self._threads if thread.is_alive()]
         self._release()
         if problems or stuck:
-            raise NodeFailed("; ".join(problems) or f"did not end in time: {', '.join(stuck)}")
+            raise NodeFailed("; ".join(problems) or f"threads did not stop in time: {', '.join(stuck)}")
 
     def _create_socket(self, kind: int, message_bytes_max: int) -> Socket:
         socket = external_socket(self.context, kind, message_bytes_max=message_bytes_max)
@@ -312,6 +312,6 @@ def _run(name: str, body: Callable[[], None], exits: Socket) -> None:
     except Exception as error:
         with suppress(OSError, ValueError):  # Report the exit even if standard error is unwritable.
             traceback.print_exc()
-        problem = f"the thread {name} died of {type(error).__name__}: {error}"
+        problem = f"the {name} thread failed with {type(error).__name__}: {error}"
     offer(exits, [name.encode(), problem.encode(), left])
     exits.close(LINGER_MS)

@@ -116,7 +116,7 @@ def listen(host_option: str, host: str, port_option: str, port: int) -> socket.s
             problem = error
         if problem.errno != errno.EADDRINUSE:
             option = host_option if problem.errno == errno.EADDRNOTAVAIL else port_option
-            raise ConfigError(f"{option}: {address} cannot be listened on ({problem.strerror}): choose another")
+            raise ConfigError(f"{option}: {address} cannot be bound ({problem.strerror}): choose another address")
         if time.monotonic() > deadline_s:
             raise ConfigError(f"{port_option}: {address} is in use by another process: stop it or choose another port")
         time.sleep(BIND_RETRY_S)

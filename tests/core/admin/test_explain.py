@@ -220,8 +220,8 @@ def test_only_a_dead_record_reports_why_it_is_not_reaped() -> None:
         return node.inspect(node.key(b"k")).waits
 
     expired = replace(VALUE, expires_ms=WALL_MS)
-    assert waits(Record(Clock((TOMBSTONE.dot,)), (TOMBSTONE,))) == "not looked at yet"
-    assert waits(Record(Clock((expired.dot,)), (expired,))) == "not looked at yet"
+    assert waits(Record(Clock((TOMBSTONE.dot,)), (TOMBSTONE,))) == "not scanned yet"
+    assert waits(Record(Clock((expired.dot,)), (expired,))) == "not scanned yet"
     assert waits(BOTH) == ""
     assert waits() == ""
 

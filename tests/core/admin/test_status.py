@@ -51,14 +51,14 @@ def test_a_notice_names_unreachable_members() -> None:
 
     assert notices(LoneNode(replace(seen, members=cut))) == (
         "down: b",
-        "unreachable from here, though others reach it: c (check the links)",
+        "reachable only through other nodes: c (check the network)",
     )
 
 
 def test_a_notice_reports_under_replication() -> None:
     node = LoneNode(view(others="b", layout="ab"))
 
-    assert notices(node) == ("each key has 2 of 3 copies: more members are needed",)
+    assert notices(node) == ("each key has 2 of 3 replicas: add more nodes",)
 
 
 def test_a_notice_reports_a_forming_cluster() -> None:

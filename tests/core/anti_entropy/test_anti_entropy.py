@@ -393,9 +393,7 @@ def test_a_rejected_record_remains_a_known_difference() -> None:
 
     described = node.describe()
     assert described.counters["compare.known"] == described.counters["compare.refused"] == 1
-    assert described.notices == (
-        "1 partition differs from b, known for 0 s: what one of them lacks is being brought to it",
-    )
+    assert described.notices == ("1 partition differs from b, known for 0 s: anti-entropy is repairing the replicas",)
 
 
 def test_a_partition_that_recovers_ends_the_comparison() -> None:
@@ -709,7 +707,7 @@ def test_a_repair_waits_for_the_trees() -> None:
     progress = begun(node)
     effects = node.waits(100)
 
-    assert progress.waits == f"the hash trees are being built: 0 of {PARTITIONS} partitions"
+    assert progress.waits == f"building Merkle trees: 0 of {PARTITIONS} partitions"
     assert {to for to, _ in sent(effects, CompareHashes)} == {"b", "c"}
 
 
@@ -755,7 +753,11 @@ def test_a_repair_counts_skipped_partitions_by_reason() -> None:
     progress = progress_of(node, run)
     assert progress.done
     assert progress.compared == PARTITIONS - 2
-    assert progress.failed == (("b is recovering", 1), ("b is still building its trees", 1), ("c is down", PARTITIONS))
+    assert progress.failed == (
+        ("b is recovering", 1),
+        ("b is still building its Merkle trees", 1),
+        ("c is down", PARTITIONS),
+    )
 
 
 def test_a_repair_reports_an_unresponsive_owner() -> None:
@@ -767,7 +769,7 @@ def test_a_repair_reports_an_unresponsive_owner() -> None:
 
     progress = progress_of(node, run)
     assert progress.done
-    assert progress.failed == (("b did not answer", PARTITIONS), ("c did not answer", PARTITIONS))
+    assert progress.failed == (("b did not respond", PARTITIONS), ("c did not respond", PARTITIONS))
 
 
 @pytest.mark.parametrize(
@@ -781,7 +783,7 @@ def test_a_repair_reports_an_unresponsive_owner() -> None:
         ),
         (
             Repair(request_id(1), "", ALL, 99),
-            "this node knows nothing of that repair, it may have been restarted: begin again",
+            "the repair is unknown to this node, which may have restarted: run zdynamo repair again",
         ),
     ],
 )

@@ -143,8 +143,8 @@ def test_a_put_to_an_unconfigured_bucket_raises_a_temporary_notice() -> None:
     for number, bucket in enumerate(("onne", "one", "default"), 2):
         node.submit(put(number, bucket=bucket))
 
-    written = [notice for notice in node.describe().notices if "not in the configuration" in notice]
-    assert written == ["written to, and not in the configuration: onne (compare the names in [buckets])"]
+    written = [notice for notice in node.describe().notices if "unconfigured buckets" in notice]
+    assert written == ["recent writes used unconfigured buckets: onne (check the names in [buckets])"]
     node.monotonic_ms += 600_000
     assert not [notice for notice in node.describe().notices if "onne" in notice]
 

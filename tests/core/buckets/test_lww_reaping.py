@@ -179,4 +179,4 @@ def test_a_dead_record_with_a_hidden_value_reports_why_it_is_not_reaped() -> Non
         ((_, inspected),) = sent(node.receive("b", Inspect(7, 500, node.key(b"k"))), Inspected)
         reported.append(inspected.state.waits)  # type: ignore[attr-defined]
 
-    assert reported == ["not looked at yet", "", ""]
+    assert reported == ["not scanned yet", "", ""]

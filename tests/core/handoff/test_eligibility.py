@@ -11,7 +11,7 @@ from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint
 
-NOTICE = "may hold no hints for others in"
+NOTICE = "cannot store hints for"
 
 
 def fallback(*, down: int = 0, store: object = None) -> NodeOfFive:

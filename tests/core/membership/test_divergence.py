@@ -103,7 +103,7 @@ def test_a_notice_names_members_with_a_divergent_view() -> None:
 
     assert isinstance(described, NodeDescription) and described.statistics is not None
     assert described.statistics.views_differ == ("c",)
-    assert described.notices == ("other members or another layout are seen by c, for long (check the links)",)
+    assert described.notices == ("the member list or layout persistently differs on c (check the network)",)
 
 
 def test_a_heartbeat_carries_the_bucket_table_digest() -> None:

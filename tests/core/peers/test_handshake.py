@@ -179,7 +179,7 @@ def test_a_node_of_another_cluster_is_rejected_and_both_sides_get_the_reason() -
 
     effects = receiver.frame(greeting, Ping(1), cluster="another", sender="x")
 
-    reason = f"this node is of cluster {CLUSTER}, the other of another"
+    reason = f"this node belongs to cluster {CLUSTER}, but the peer belongs to another"
     assert effects == [
         ToRouter("another", "x", greeting),
         LogEvent("peer.refused", {"sender": "x", "address": "x:peer", "reason": reason}, "warning"),

@@ -106,7 +106,7 @@ def test_a_pass_asks_every_other_owner_to_confirm_the_dead_records() -> None:
     ask = start_pass(node)
 
     assert ask == ReapAsk(ask.request, PARTITION, 1, 0, ((keys[0], digest(TOMBSTONE)), (keys[2], digest(TOMBSTONE))))
-    assert blocking_reason(node) == "being proven"
+    assert blocking_reason(node) == "a reaping pass is in progress"
 
 
 def test_a_node_reports_the_size_of_its_tombstone_index() -> None:
@@ -197,7 +197,7 @@ def test_no_round_begins_if_an_owner_confirms_no_record() -> None:
 
     assert sent(last, BeginRound) == []
     assert has_copy_and_entry(node) == (True, True)
-    assert blocking_reason(node) == "1 records are being brought to all owners"
+    assert blocking_reason(node) == "1 records are being repaired"
 
 
 def test_no_pass_starts_while_an_owner_is_down() -> None:
@@ -260,7 +260,7 @@ def test_a_pass_ends_when_an_owner_does_not_answer() -> None:
     late = node.receive("c", held_by(ask))
 
     assert (effects, late) == ([], [])
-    assert blocking_reason(node) == "c did not answer"
+    assert blocking_reason(node) == "c did not respond"
     assert start_pass(node).request != ask.request
 
 
@@ -460,7 +460,7 @@ def test_a_participant_does_not_start_its_own_pass() -> None:
     for _ in range(20):
         node.receive("b", ReapAsk(1, PARTITION, 1, 0, (ITEM,)))
         assert until_next_pass(node, LIMITS.reap_interval_ms - 1) == []
-    assert blocking_reason(node) == "b has asked the owners for proof"
+    assert blocking_reason(node) == "b is leading a reaping pass"
 
 
 def test_a_recovering_leader_starts_no_pass_and_reports_why() -> None:
@@ -609,9 +609,9 @@ def test_concurrent_passes_are_independent() -> None:
 
     assert {message.partition for _, message in sent(reap, Reap) if isinstance(message, Reap)} == {quick.partition}
     assert not has_copy_and_entry(node, quick.items[0][0])[0]
-    assert silent == "being proven"
+    assert silent == "a reaping pass is in progress"
     reasons = [blocking_reason(node, ask.items[0][0]) for ask in (blocked, slow)]
-    assert reasons == ["b is recovering", "c did not answer"]
+    assert reasons == ["b is recovering", "c did not respond"]
     assert has_copy_and_entry(node, blocked.items[0][0]) == has_copy_and_entry(node, slow.items[0][0]) == (True, True)
 
 
@@ -794,7 +794,7 @@ def test_each_pass_has_its_own_timeout() -> None:
 
     reasons = [blocking_reason(node, ask.items[0][0]) for ask in (first, second)]
     assert due_ms == node.monotonic_ms
-    assert reasons == ["being proven", "b, c did not answer"]
+    assert reasons == ["a reaping pass is in progress", "b, c did not respond"]
     assert node.next_due_ms == node.monotonic_ms - 1 + TIMEOUT_MS
 
 

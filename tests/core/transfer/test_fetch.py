@@ -231,7 +231,7 @@ def test_settling_from_recovering_sources_is_reported() -> None:
 
     assert node.recovering == []
     assert names_noted(effects) == ["partitions.settled", "partitions.settled_unproven"]
-    assert "settled on the word of too few owners" in node.notices[0]
+    assert "recovered from too few up-to-date owners" in node.notices[0]
 
 
 def test_a_source_that_starts_recovering_midway_is_not_authoritative() -> None:
@@ -578,7 +578,7 @@ def test_without_an_authoritative_source_a_stale_replica_is_restored_and_reporte
 
     assert node.fetched(OLD).record == record(b"removed since")
     assert node.fetched(NEW).record == record(b"new", actor=8)
-    assert "removed ones be back" in node.notices[0]
+    assert "deleted keys may reappear" in node.notices[0]
 
 
 def test_a_power_failure_of_the_sources_does_not_restore_a_stale_replica() -> None:

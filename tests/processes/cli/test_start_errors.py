@@ -117,6 +117,6 @@ def test_records_without_an_identity_cannot_join_another_cluster(nodes: Nodes) -
 
     assert code == 1
     assert lines[-1] == (
-        f"zdynamo: node.data: {first.data} holds records, but its membership.json is missing: "
-        "put it back, or use another folder"
+        f"zdynamo: node.data: {first.data} contains records, but its membership.json is missing: "
+        "restore that file, or use another directory"
     )

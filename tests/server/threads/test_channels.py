@@ -152,7 +152,7 @@ def test_a_node_listens_on_its_host_or_bind_address_in_ipv4_and_ipv6(
 @pytest.mark.parametrize(
     ("host", "message"),
     [
-        ("no.such.host.invalid", "node.bind: the host no.such.host.invalid is not known"),
+        ("no.such.host.invalid", "node.bind: the host no.such.host.invalid cannot be resolved"),
         ("192.0.2.1", "node.port: 127.0.0.1:7999 cannot be bound"),
     ],
 )

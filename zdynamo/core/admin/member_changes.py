@@ -33,37 +33,37 @@ def _refusal_reason(request: ChangeMember, placement: Placement) -> str:
     """Return the reason to refuse the request, or an empty string."""
     member = placement.members.get(request.member)
     if member is None:
-        return f"there is no member {request.member}: see zdynamo members"
+        return f"member {request.member} does not exist: see zdynamo members"
     name = member.record.name
     if request.wish == "join":
         return f"{name} is down: start it" if placement.is_down(request.member) else ""
     others = [id for id, each in placement.members.items() if each.record.status == "member" and id != request.member]
     if not others:
-        return f"{name} is the only member that owns data: let others join first"
+        return f"{name} is the only member that owns data: add another node first"
     if request.wish == "remove":
         return _removal_refusal_reason(request, name, placement)
     if placement.is_down(request.member):
-        return f"{name} is down: start it, so that it hands over what it has, or remove it (zdynamo remove {name})"
+        return f"{name} is down: start it so that it can hand off its data, or remove it (zdynamo remove {name})"
     replicas = placement.view.constants.n
     if len(others) < replicas and not request.force:
-        return f"members left then: {len(others)}, for {replicas} copies: to keep fewer, say --fewer-copies"
+        return f"only {len(others)} of {replicas} replicas would remain: add a node or pass --fewer-copies"
     return ""
 
 
 def _removal_refusal_reason(request: ChangeMember, name: str, placement: Placement) -> str:
     node, layout, up = request.member, placement.view.layout, placement.members.keys() - placement.down
     if not placement.is_down(node):
-        return f"{name} answers: to hand over what it has, it leaves (zdynamo leave {name})"
+        return f"{name} is up: decommission it instead, so that it hands off its data (zdynamo leave {name})"
     if request.accept_data_loss:
         if placement.members[node].state != "down":
             return f"other members still reach {name}: repair the network, or stop {name} first"
         return "" if layout.voters & up else "no owner is up: start one, or restore a backup"
     lost = partitions_without(node, placement)
     if lost:
-        return f"nobody else who is up owns {_format_partitions(lost)}: start {name}, or another owner of them"
+        return f"no other live node owns {_format_partitions(lost)}: start {name}, or another of their owners"
     if not layout.may_change(up, placement.view.removed):
         down = placement.names_of_down(sorted(layout.voters))
-        return f"more than half of the owners have to be up to change who owns the data; down: {down}"
+        return f"a majority of the owners must be up to change the layout; down: {down}"
     return ""
 
 

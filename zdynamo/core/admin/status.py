@@ -69,16 +69,16 @@ class Status(Service):
         if placement.forming:
             yield placement.forming
         elif replicas < view.constants.n:
-            yield f"each key has {replicas} of {view.constants.n} copies: more members are needed"
+            yield f"each key has {replicas} of {view.constants.n} replicas: add more nodes"
         down = [member.record.name for member in view.members if member.state == "down"]
         if down:
             yield f"down: {', '.join(sorted(down))}"
         unreachable = [member.record.name for member in view.members if member.state == "unreachable"]
         if unreachable:
-            yield f"unreachable from here, though others reach it: {', '.join(sorted(unreachable))} (check the links)"
+            yield f"reachable only through other nodes: {', '.join(sorted(unreachable))} (check the network)"
         if view.views_differ:
             others = ", ".join(sorted(placement.name_of(node) for node in view.views_differ))
-            yield f"other members or another layout are seen by {others}, for long (check the links)"
+            yield f"the member list or layout persistently differs on {others} (check the network)"
         if view.buckets_differ:
             others = ", ".join(sorted(placement.name_of(node) for node in view.buckets_differ))
             yield f"bucket tables differ: {others} (compare [buckets] in their configuration)"

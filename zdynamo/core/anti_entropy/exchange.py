@@ -21,10 +21,10 @@ from zdynamo.protocol.peer import PeerMessage
 TIMEOUT_MS = 3_000  # Timeout of each request. A later comparison retries a failed exchange.
 RECHECK_MS = 250  # Delay between the two leaf comparisons, which lets in-flight writes arrive.
 RECOVERING = "is recovering"
-NOT_BUILT = "is still building its trees"
+NOT_BUILT = "is still building its Merkle trees"
 DOWN = "is down"
-NO_RESPONSE = "did not answer"
-INVALID_RESPONSE = "gave a garbled answer"
+NO_RESPONSE = "did not respond"
+INVALID_RESPONSE = "sent an invalid response"
 
 Step = Literal["leaves", "recheck", "keys", "scan", "swap", "end"]
 
@@ -87,7 +87,7 @@ class Exchange:
         if message.same:
             return self._end()
         if not message.hashes:
-            return self._fail("is recovering or still building its trees")
+            return self._fail("is recovering or still building its Merkle trees")
         differing = self._local.tree.differing(message.hashes) if self._local.tree else None
         if differing is None:
             return self._fail(INVALID_RESPONSE)

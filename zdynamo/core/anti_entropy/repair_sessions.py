@@ -18,9 +18,9 @@ from zdynamo.protocol.cluster import NodeId
 SESSIONS_MAX = 4  # Concurrent sessions. Further requests receive `Overloaded`.
 SESSIONS_KEPT = 16  # Finished sessions to retain. The oldest are evicted first.
 RETRY_AFTER_MS = 1_000
-UNKNOWN_SESSION = "this node knows nothing of that repair, it may have been restarted: begin again"
+UNKNOWN_SESSION = "the repair is unknown to this node, which may have restarted: run zdynamo repair again"
 RECORDS_REFUSED = "a replica refused records: check its disk space and clock (zdynamo status), then repair again"
-NOT_AN_OWNER = "this node does not own the partition: ask one that does (zdynamo ring --json)"
+NOT_AN_OWNER = "this node does not own the partition: send the request to an owner (zdynamo ring --json)"
 
 Comparison = tuple[NodeId, int]  # A peer and a partition to compare with it.
 

@@ -119,7 +119,7 @@ class Exchanges(Service):
             differ = "1 partition differs" if partitions == 1 else f"{partitions} partitions differ"
             names = placement.names(sorted({peer for peer, _ in self._found_at_ms}))
             seconds = (now.monotonic_ms - min(self._found_at_ms.values())) // 1000
-            yield f"{differ} from {names}, known for {seconds} s: what one of them lacks is being brought to it"
+            yield f"{differ} from {names}, known for {seconds} s: anti-entropy is repairing the replicas"
 
     def _after_step(
         self, exchange: Exchange, message: PeerMessage | None, placement: Placement, now: Now

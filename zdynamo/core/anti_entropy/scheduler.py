@@ -175,7 +175,7 @@ class AntiEntropy(Service):
 
     def _trees_notice(self) -> str:
         built = self._owned - self._trees.waiting
-        return f"the hash trees are being built: {built} of {self._owned} partitions"
+        return f"building Merkle trees: {built} of {self._owned} partitions"
 
     def _request_roots(self, placement: Placement, now: Now) -> list[Effect]:
         """Request roots from each peer that is due and has no pending root request or queued partitions."""

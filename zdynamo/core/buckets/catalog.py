@@ -47,7 +47,7 @@ class Buckets:
             return ""
         if self._limits.buckets == "named":
             known = ", ".join(sorted(self._named))
-            return f"there is no bucket {name}: use one of {known}, or give it a [buckets.{name}] in the configuration"
+            return f"there is no bucket {name}: use one of {known}, or add [buckets.{name}] to the configuration"
         if self.table:
             self._strangers.pop(name, None)
             self._strangers[name] = now_ms
@@ -58,7 +58,7 @@ class Buckets:
     def notices(self, now_ms: int) -> list[str]:
         """Return a notice for operators if unconfigured buckets were written recently."""
         late = [name for name, put_ms in self._strangers.items() if now_ms - put_ms < REMEMBERED_MS]
-        named = f"written to, and not in the configuration: {', '.join(sorted(late))} (compare the names in [buckets])"
+        named = f"recent writes used unconfigured buckets: {', '.join(sorted(late))} (check the names in [buckets])"
         return [named] if late else []
 
     @property

@@ -89,8 +89,8 @@ class HintEligibility(Service):
         owners = {owner for number in unknown for owner in placement.writers[number]}
         down = placement.names(sorted(owner for owner in owners if placement.is_down(owner)))
         yield (
-            f"may hold no hints for others in {len(unknown)} partitions, since it may have lost in which reaping round "
-            f"they are{f'; waiting for {down}' if down else ''}"
+            f"cannot store hints for {len(unknown)} partitions until their reaping rounds "
+            f"are known{f'; waiting for {down}' if down else ''}"
         )
 
     def _unknown(self, placement: Placement) -> list[int]:

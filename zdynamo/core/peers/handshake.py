@@ -116,7 +116,7 @@ class Handshakes(Component):
             to_router: list[Effect] = [ToRouter(frame.cluster, frame.sender, hello) for hello in hellos]
             if placement is None:
                 return (), to_router
-            reason = f"this node is of cluster {placement.view.cluster}, the other of {frame.cluster}"
+            reason = f"this node belongs to cluster {placement.view.cluster}, but the peer belongs to {frame.cluster}"
             return (), to_router + self._refuse(frame, hellos[0] if hellos else None, reason, now_ms)
         me = placement.view.me
         handshake = self._by_peer.get(frame.sender)

@@ -122,7 +122,7 @@ class Reaper(Service):
         if now_ms >= self._schedule.fresh_due_ms:
             self._schedule.schedule_fresh(placement, now_ms)
         while self._passes and now_ms >= (first := next(iter(self._passes.values()))).due_ms:
-            self._fail(first, f"{placement.names(sorted(first.waiting))} did not answer", placement, now)
+            self._fail(first, f"{placement.names(sorted(first.waiting))} did not respond", placement, now)
         if now_ms < self._scan_at_ms:
             return []
         effects: list[Effect] = []
@@ -142,10 +142,10 @@ class Reaper(Service):
         """Return a human-readable reason why the dead record under `key` has not been reaped yet."""
         partition = partition_of_storage_key(key)
         if partition in self._passes:
-            return "being proven"
+            return "a reaping pass is in progress"
         sweep = self._schedule.of(partition)
         if sweep is None:
-            return "not looked at yet"
+            return "not scanned yet"
         seconds = max(0, max(sweep.due_ms, self._scan_at_ms) - now.monotonic_ms + 999) // 1000
         return f"{sweep.reason}{'; ' if sweep.reason else ''}next pass in {seconds} s"
 
@@ -160,7 +160,7 @@ class Reaper(Service):
         response = self._participant.confirm(sender, message, placement, now)
         if response and self._schedule.of(message.partition) is not None:
             sweep = self._schedule.postpone(message.partition, placement, now.monotonic_ms)
-            sweep.reason = f"{placement.name_of(sender)} has asked the owners for proof"
+            sweep.reason = f"{placement.name_of(sender)} is leading a reaping pass"
         return events + response
 
     def _on_held(self, sender: NodeId, message: ReapHeld, placement: Placement, now: Now) -> list[Effect]:
@@ -248,9 +248,7 @@ class Reaper(Service):
         current.excluded = set()
         low, high = min(current.rounds.values()), max(current.rounds.values())
         if not current.items:
-            return effects + self._end(
-                current, f"{unconfirmed} records are being brought to all owners", placement, now
-            )
+            return effects + self._end(current, f"{unconfirmed} records are being repaired", placement, now)
         if low + 1 < high:
             behind = sorted(node for node, round in current.rounds.items() if round + 1 < high)
             # The leader's own round may have been too low to show these nodes that they are stale.
@@ -289,7 +287,7 @@ class Reaper(Service):
         """Complete phase 3: remove the leader's copy of each record that no other owner kept."""
         removed = tuple(item for index, item in enumerate(current.items) if index not in current.excluded)
         self._participant.remove(current.partition, removed)
-        reason = f"{len(current.excluded)} records have changed meanwhile" if current.excluded else ""
+        reason = f"{len(current.excluded)} records changed during the pass" if current.excluded else ""
         return self._end(current, reason, placement, now)
 
     def _wait(self, step: Step, current: Pass, now: Now) -> None:
@@ -311,7 +309,7 @@ class Reaper(Service):
             return None
         obstacle = self._obstacle(current.partition, placement)
         if obstacle or placement.layout != current.layout:
-            self._fail(current, obstacle or "there is another layout", placement, now)
+            self._fail(current, obstacle or "the layout changed", placement, now)
             return None
         if not isinstance(message, Reaped) and message.blocked:
             self._fail(current, f"{placement.name_of(sender)} {message.blocked}", placement, now)
@@ -339,9 +337,9 @@ class Reaper(Service):
         """Return the reason why this node cannot lead a pass over the partition now, or an empty string."""
         owners = placement.writers[partition] if partition < len(placement.writers) else ()
         if placement.me not in owners:
-            return "this node does not own it"
+            return "this node does not own the partition"
         if partition in placement.changing:
-            return "the partition changes hands"
+            return "the partition is being rebalanced"
         if self._replica.keeps_all:
             return f"{placement.name_of(placement.me)} {BACKED_UP}"
         down = placement.names(node for node in placement.layout_members if placement.is_down(node))

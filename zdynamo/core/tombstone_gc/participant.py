@@ -20,11 +20,11 @@ from zdynamo.protocol.cluster import NodeId
 
 KEYS_MAX = 256  # Keys per pass.
 PASSES_MAX = 256  # Passes tracked per leader, far more than a leader runs concurrently.
-STALE = "holds an old copy"  # Each reason is phrased to follow a node's name.
+STALE = "has a stale replica"  # Each reason is phrased to follow a node's name.
 RECOVERING = "is recovering"
-OTHER_LAYOUT = "sees another layout"
+OTHER_LAYOUT = "has a different layout"
 BACKED_UP = "is being backed up"
-RESTARTED = "has lost the thread of this pass"
+RESTARTED = "restarted or stored a hint during the pass"
 
 Item = tuple[bytes, int]  # storage key, digest of the record
 

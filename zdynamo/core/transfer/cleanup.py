@@ -267,7 +267,7 @@ class PartitionCleanup(Service):
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield an operator notice while leftover partitions remain."""
         if count := len(self.leftovers()):
-            yield f"brings home what is left here of {count} partitions that this node does not own"
+            yield f"handing off leftover records of {count} partitions that this node does not own"
 
 
 def _targets(partition: int, placement: Placement) -> tuple[NodeId, ...]:

@@ -38,7 +38,7 @@ HANDSHAKE_POLL_MS = 100  # Polling interval while a peer's handshake is incomple
 LAYOUT_RETRY_MS = 50  # Retry delay if a peer has a different layout.
 RETRY_MS = 1_000  # Retry delay after a failed request.
 ROUND_MAX = 2**53  # Higher reaping rounds cannot occur in practice and are ignored.
-STALE_PARTITION = "an old copy of it was restored"
+STALE_PARTITION = "a stale replica was restored"
 
 
 class Request(NamedTuple):
@@ -172,8 +172,8 @@ class PartitionTransfers(Service):
             yield f"{count} are being compared with other owners ({reasons}){waiting}"
         if self._unproven:
             yield (
-                f"{self._unproven} partitions were settled on the word of too few owners that were sure of theirs: "
-                f"acknowledged writes may be missing, or removed ones be back (buckets: {self._unproven_names()})"
+                f"{self._unproven} partitions were recovered from too few up-to-date owners: "
+                f"acknowledged writes may be missing, or deleted keys may reappear (buckets: {self._unproven_names()})"
             )
 
     def _rebuild_queue(self, due_ms: int) -> None:
@@ -297,7 +297,7 @@ class PartitionTransfers(Service):
             return []
         effects: list[Effect] = [LogEvent("partitions.settled", {"count": self._settled})]
         if self._unproven > self._unproven_logged:
-            reason = "too few other owners were sure of what they gave: acknowledged writes may be missing"
+            reason = "too few other owners were up to date: acknowledged writes may be missing"
             count, buckets = self._unproven - self._unproven_logged, self._unproven_names()
             fields: dict[str, object] = {"count": count, "buckets": buckets, "reason": reason}
             effects.append(LogEvent("partitions.settled_unproven", fields, "warning"))

@@ -54,7 +54,7 @@ class ConnectionLimit:
                     connection.shutdown(SHUT_RDWR)  # ZeroMQ notices, and closes it
             finally:
                 connection.detach()
-        reason = f"of {files_max()} descriptors too few are left: {FILE_LIMIT_REMEDY}"
+        reason = f"too few of the {files_max()} file descriptors are free: {FILE_LIMIT_REMEDY}"
         self._log.seldom("warning", "connections.refused", {"port": self._port, "reason": reason})
 
 

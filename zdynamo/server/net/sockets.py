@@ -22,7 +22,7 @@ def local_ip_address(option: str, host: str) -> str:
     try:
         return min(system_lookup(bare(host)), key=lambda found: ":" in found)
     except (OSError, ValueError):
-        raise ConfigError(f"{option}: the host {host} is not known: use a name or an address of this machine") from None
+        raise ConfigError(f"{option}: the host {host} cannot be resolved: use this machine's name or address") from None
 
 
 KEY_RETRY_MS = 1_000  # Interval between connection attempts to a port that rejects the key.
