@@ -1,4 +1,4 @@
-"""Reads where owners are missing: whom they ask, what counts, and what they say they do not know (paper 4.5, 4.6)."""
+"""Reads with unavailable owners: the choice of fallbacks and which responses count (paper 4.5, 4.6)."""
 
 import pytest
 from support.fallbacks import LIMITS, RECORD, NodeOfFive, path_losses
@@ -32,7 +32,7 @@ def kinds(effects: list[Effect]) -> list[type]:
 
 
 class Reading(NodeOfFive):
-    """A node, and what its peers say about the one read that it works on."""
+    """A node with one read in progress, and scripted peer responses."""
 
     def __init__(self, *, owning: bool = True, down: int = 0, has: bytes = RECORD, **fields: int) -> None:
         super().__init__(owning=owning, down=down)
@@ -47,29 +47,29 @@ class Reading(NodeOfFive):
         return self.receive(peer, ReplicaFetched(self.number, settled, round, record))
 
 
-# Who is asked
+# Choice of replicas
 
 
-def test_with_all_owners_there_nobody_else_is_asked() -> None:
+def test_no_fallback_is_queried_when_all_owners_are_up() -> None:
     node = Reading()
 
     assert asked(node.begun) == [*node.others]
 
 
-def test_paper_4_6_for_an_owner_that_is_down_a_fallback_is_asked() -> None:
+def test_a_fallback_replaces_a_down_owner() -> None:
     node = Reading(down=1)
 
     assert asked(node.begun) == [node.others[0], node.fallbacks[0]]
 
 
-def test_for_an_owner_whose_connection_is_lost_a_fallback_is_asked() -> None:
+def test_a_fallback_replaces_a_disconnected_owner() -> None:
     node = NodeOfFive()
     node.step(PeerUnreachable(node.others[1]))
 
     assert asked(node.submit(get(1, node.name))) == [node.others[0], node.fallbacks[0]]
 
 
-def test_for_an_owner_that_is_silent_a_fallback_is_asked_after_its_timeout() -> None:
+def test_a_fallback_replaces_an_unresponsive_owner_after_its_timeout() -> None:
     node = Reading(r=3)
     node.told(node.others[0], RECORD)
 
@@ -80,7 +80,7 @@ def test_for_an_owner_that_is_silent_a_fallback_is_asked_after_its_timeout() -> 
     assert (early, asked(late), kinds(done)) == ([], [node.fallbacks[0]], [Found])
 
 
-def test_who_stands_in_is_not_slow_because_it_was_asked_late() -> None:
+def test_fallback_latency_is_measured_from_its_own_request() -> None:
     node = Reading()
     node.advance(TIMEOUT_MS)
 
@@ -89,7 +89,7 @@ def test_who_stands_in_is_not_slow_because_it_was_asked_late() -> None:
     assert node.node._peer_timeouts.timeout_ms(node.fallbacks, 0) == TIMEOUT_MS
 
 
-def test_silent_owners_that_nobody_suspects_are_replaced_in_a_tenth_of_the_requests() -> None:
+def test_unresponsive_unsuspected_owners_are_replaced_in_a_tenth_of_requests() -> None:
     node = NodeOfFive()
     for number in range(200):
         node.submit(get(number, node.name))
@@ -98,7 +98,7 @@ def test_silent_owners_that_nobody_suspects_are_replaced_in_a_tenth_of_the_reque
 
 
 @pytest.mark.parametrize("r", [2, 3])
-def test_an_owner_that_lets_several_reads_in_a_row_time_out_is_suspected_whether_or_not_they_have_their_answer(
+def test_consecutive_read_timeouts_raise_a_suspicion_even_if_the_reads_succeed(
     r: int,
 ) -> None:
     node = NodeOfFive()
@@ -114,7 +114,7 @@ def test_an_owner_that_lets_several_reads_in_a_row_time_out_is_suspected_whether
 
 
 @pytest.mark.parametrize("reason", ["disk", "limit"])
-def test_for_an_owner_that_cannot_read_a_fallback_is_asked_once(reason: str) -> None:
+def test_a_fallback_replaces_an_owner_that_cannot_read_only_once(reason: str) -> None:
     node = Reading(r=3)
 
     effects = [node.receive(node.others[0], ReplicaRefused(node.number, reason)) for _ in range(2)]
@@ -130,10 +130,10 @@ def test_a_fallback_that_goes_down_is_replaced_by_the_next() -> None:
     assert asked(effects) == [node.fallbacks[1]]
 
 
-# What counts
+# Counting responses
 
 
-def test_paper_4_6_what_only_a_fallback_holds_is_found() -> None:
+def test_a_value_stored_only_on_a_fallback_is_found() -> None:
     node = Reading(down=2, has=b"")
 
     done = node.told(node.fallbacks[0], RECORD, settled=False)
@@ -141,7 +141,7 @@ def test_paper_4_6_what_only_a_fallback_holds_is_found() -> None:
     assert kinds(done) == [Found]
 
 
-def test_what_fallbacks_hold_is_merged_with_what_owners_do() -> None:
+def test_records_of_fallbacks_and_owners_are_merged() -> None:
     node = Reading(down=1, r=3)
 
     node.told(node.others[0], RECORD)
@@ -162,7 +162,7 @@ def test_fallbacks_without_the_key_do_not_make_it_absent() -> None:
 
 
 def test_a_tombstone_of_one_owner_does_not_make_it_absent() -> None:
-    """The two owners that are away may have acknowledged a put since."""
+    """The two unavailable owners may have acknowledged a later put."""
     node = Reading(down=2, has=record(tombstone=True))
 
     effects = [node.told(fallback, settled=False) for fallback in node.fallbacks]
@@ -179,7 +179,7 @@ def test_a_tombstone_that_a_fallback_holds_does_not_make_it_absent() -> None:
     assert [kinds(node.begun), *map(kinds, effects)] == [[], [Absent]]
 
 
-def test_r_owners_without_the_key_make_it_absent_whatever_fallbacks_do_not_know() -> None:
+def test_r_empty_owners_confirm_absence_regardless_of_fallbacks() -> None:
     node = Reading(down=1, has=b"")
 
     unknown = node.told(node.fallbacks[0], settled=False)
@@ -188,8 +188,8 @@ def test_r_owners_without_the_key_make_it_absent_whatever_fallbacks_do_not_know(
     assert (kinds(unknown), kinds(done)) == ([], [Absent])
 
 
-def test_who_does_not_know_does_not_count_while_an_owner_that_may_know_is_waited_for() -> None:
-    """Else one owner that is down makes reads miss what both others have acknowledged, and one of them has."""
+def test_an_inconclusive_response_does_not_count_while_an_owner_is_pending() -> None:
+    """Otherwise, with one owner down, a read could miss an acknowledged write that the pending owner has."""
     node = Reading(down=1)
 
     unknown = node.told(node.fallbacks[0], settled=False)
@@ -199,28 +199,28 @@ def test_who_does_not_know_does_not_count_while_an_owner_that_may_know_is_waited
     assert [sibling.value for sibling in responses(done)[0].siblings] == [b"later"]  # type: ignore[union-attr]
 
 
-def test_who_does_not_know_counts_when_the_owner_that_may_is_silent_for_its_timeout() -> None:
+def test_an_inconclusive_response_counts_when_the_pending_owner_times_out() -> None:
     node = Reading(down=1)
     node.told(node.fallbacks[0], settled=False)
 
     assert kinds(node.advance(TIMEOUT_MS)) == [Found]
 
 
-def test_who_does_not_know_counts_when_the_owner_that_may_drops_out() -> None:
+def test_an_inconclusive_response_counts_when_the_pending_owner_fails() -> None:
     node = Reading(down=1)
     node.told(node.fallbacks[0], settled=False)
 
     assert kinds(node.mark_down(*node.others)) == [Found]
 
 
-def test_a_fallback_that_has_the_key_counts_at_once() -> None:
+def test_a_fallback_that_has_the_key_counts_immediately() -> None:
     node = Reading(down=1)
 
     assert kinds(node.told(node.fallbacks[0], RECORD, settled=False)) == [Found]
 
 
-def test_an_old_copy_of_a_fallback_does_not_count() -> None:
-    """What is more than one reaping round behind may be what was removed since."""
+def test_a_stale_fallback_does_not_count() -> None:
+    """A record more than one round behind may have been reaped."""
     node = Reading(down=1, has=b"")
     node.node.replica.partitions[node.partition].begin_round(2)
 
@@ -233,13 +233,13 @@ def test_an_old_copy_of_a_fallback_does_not_count() -> None:
     assert (kinds(old), kinds(done)) == ([], [Absent])
 
 
-def test_a_node_that_holds_the_key_for_others_answers_with_it() -> None:
+def test_a_coordinator_uses_its_hinted_record() -> None:
     node = Reading(owning=False, down=3)
 
     assert kinds(node.told(node.fallbacks[0], settled=False)) == [Found]
 
 
-def test_with_r_1_a_node_that_holds_the_key_asks_nobody() -> None:
+def test_with_r_1_a_node_that_has_the_key_sends_no_message() -> None:
     node = Reading(owning=False, r=1)
 
     assert (asked(node.begun), kinds(node.begun)) == ([], [Found])
@@ -253,7 +253,7 @@ def test_a_node_that_holds_nothing_of_the_key_does_not_count_itself() -> None:
     assert kinds(node.told(node.others[1], RECORD)) == [Found]
 
 
-def test_with_too_few_left_to_ask_the_quorum_is_not_met_at_once() -> None:
+def test_with_too_few_candidates_a_read_fails_immediately() -> None:
     node = NodeOfFive()
     node.mark_down("b", "c", "d", "e")
 
@@ -266,14 +266,14 @@ def test_with_too_few_left_to_ask_the_quorum_is_not_met_at_once() -> None:
 # pr
 
 
-def test_paper_6_a_strict_read_asks_owners_only_and_counts_no_other() -> None:
+def test_a_strict_read_queries_and_counts_only_owners() -> None:
     node = Reading(down=1, pr=2)
 
     assert asked(node.begun) == [node.others[0]]
     assert kinds(node.told(node.others[0], RECORD)) == [Found]
 
 
-def test_a_strict_read_replaces_nobody() -> None:
+def test_a_strict_read_uses_no_fallback() -> None:
     node = Reading(pr=2)
 
     silent = node.advance(TIMEOUT_MS)
@@ -282,13 +282,13 @@ def test_a_strict_read_replaces_nobody() -> None:
     assert (asked(silent), asked(refused)) == ([], [])
 
 
-def test_a_strict_read_with_too_few_owners_up_is_not_met_at_once() -> None:
+def test_a_strict_read_with_too_few_owners_up_fails_immediately() -> None:
     node = Reading(down=2, pr=2)
 
     assert responses(node.begun) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(node.others)}")]
 
 
-def test_a_strict_read_at_a_fallback_does_not_count_what_is_held_there() -> None:
+def test_a_strict_read_on_a_fallback_does_not_count_the_local_record() -> None:
     node = Reading(owning=False, pr=2)
 
     first = node.told(node.others[0], RECORD)
@@ -297,8 +297,8 @@ def test_a_strict_read_at_a_fallback_does_not_count_what_is_held_there() -> None
     assert (kinds(first), kinds(second)) == ([], [Found])
 
 
-def test_pr_of_1_needs_r_owners_that_know() -> None:
-    """So R and W overlap in owners, if W are owners too."""
+def test_pr_1_requires_r_settled_owners() -> None:
+    """The read then overlaps any write that W owners acknowledged."""
     node = Reading(down=1, pr=1)
 
     unsure = node.told(node.others[0], RECORD, settled=False)
@@ -317,8 +317,8 @@ def test_pr_of_1_needs_r_owners_that_know() -> None:
     ],
     ids=["delete", "conditional put"],
 )
-def test_what_is_written_over_has_to_be_read_from_owners_that_know(request_: Delete) -> None:
-    """A fallback that has nothing proves nothing, and what it covers unseen would be lost."""
+def test_a_read_before_a_write_requires_settled_owners(request_: Delete) -> None:
+    """An empty fallback proves nothing, and the write could supersede an unseen value."""
     node = NodeOfFive(down=2)
 
     effects = node.submit(type(request_)(**{**_fields(request_), "key": node.name}))
@@ -342,10 +342,10 @@ def test_a_delete_with_a_context_needs_no_owner() -> None:
     assert SIBLINGS.dead_at_ms(decode_record((node.store.get(node.key) or b"")[BIRTH_BYTES:])) == 0
 
 
-# What a peer is told
+# Peer messages
 
 
-def test_a_fallback_tells_what_it_holds_and_that_it_does_not_know_the_rest() -> None:
+def test_a_fallback_returns_its_record_as_inconclusive() -> None:
     node = NodeOfFive(owning=False)
     node.store_hint(node.others[0])
     other = node.more_keys(1)[0]
@@ -358,7 +358,7 @@ def test_a_fallback_tells_what_it_holds_and_that_it_does_not_know_the_rest() -> 
     ]
 
 
-def test_owners_are_sent_what_a_fallback_has_and_they_have_not() -> None:
+def test_owners_are_repaired_from_a_fallback() -> None:
     node = Reading(down=1, has=b"", r=3)
     node.told(node.others[0])
 
@@ -369,7 +369,7 @@ def test_owners_are_sent_what_a_fallback_has_and_they_have_not() -> None:
 
 
 def test_a_fallback_is_never_repaired() -> None:
-    """It would have a copy without a hint."""
+    """The fallback would store a record without a hint."""
     node = Reading(down=1, r=3)
     node.told(node.others[0], RECORD)
 
