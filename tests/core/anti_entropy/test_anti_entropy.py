@@ -182,11 +182,11 @@ def test_equal_roots_need_no_exchange() -> None:
     node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {KEY: VALUE})
 
     asked = message_to(node.waits(INTERVAL_MS))
-    told = other.receive("a", asked)
-    effects = node.receive("b", message_to(told, "a"))
+    response = other.receive("a", asked)
+    effects = node.receive("b", message_to(response, "a"))
 
     assert isinstance(asked, CompareHashes)
-    assert told == [Send("a", Hashes(asked.request, ALL, True, 0, b""))]
+    assert response == [Send("a", Hashes(asked.request, ALL, True, 0, b""))]
     assert effects == []
 
 
@@ -194,11 +194,11 @@ def test_a_partition_that_differs_is_compared_by_its_leaves() -> None:
     node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
 
     asked = message_to(node.waits(INTERVAL_MS))
-    told = message_to(other.receive("a", asked), "a")
-    effects = node.receive("b", told)
+    response = message_to(other.receive("a", asked), "a")
+    effects = node.receive("b", response)
 
-    assert isinstance(told, Hashes)
-    assert (told.same, len(told.hashes)) == (False, 8 * PARTITIONS)
+    assert isinstance(response, Hashes)
+    assert (response.same, len(response.hashes)) == (False, 8 * PARTITIONS)
     leaves = message_to(effects)
     assert isinstance(leaves, CompareHashes)
     root = node.root()
@@ -272,9 +272,9 @@ def test_missing_records_are_sent_in_both_directions() -> None:
     node = AntiEntropyNode(holds={KEY: VALUE, OTHER: VALUE})
     other = peer_of(node, {THIRD: VALUE, OTHER: VALUE})
 
-    said = relay(node, other, run_to_key_comparison(node, other))
+    messages = relay(node, other, run_to_key_comparison(node, other))
 
-    swaps = [message for message in said if isinstance(message, SwapRecords | RecordsSwapped)]
+    swaps = [message for message in messages if isinstance(message, SwapRecords | RecordsSwapped)]
     assert len(swaps) == 2
     swap, swapped = swaps
     assert isinstance(swap, SwapRecords)
@@ -329,11 +329,11 @@ def test_an_empty_side_is_filled_by_pages(here: bool) -> None:
     holds = dict.fromkeys(keys_in(3, 1_000), VALUE)
     node, other = AntiEntropyNode(holds=holds if here else {}), peer_of(AntiEntropyNode(), {} if here else holds)
 
-    said = relay(node, other, run_to_key_comparison(node, other))
+    messages = relay(node, other, run_to_key_comparison(node, other))
 
     assert all(node.record(key) == other.record(key) == VALUE for key in holds)
-    pages = [message for message in said if isinstance(message, LeafKeys)]
-    swaps = [message for message in said if isinstance(message, SwapRecords)]
+    pages = [message for message in messages if isinstance(message, LeafKeys)]
+    swaps = [message for message in messages if isinstance(message, SwapRecords)]
     assert all(len(page.entries) <= KEYS_MAX for page in pages)
     assert all(len(swap.records) <= SWAP_KEYS for swap in swaps)
     assert len(pages) == (1 if here else 4)
@@ -345,9 +345,9 @@ def test_records_go_in_messages_of_bounded_size() -> None:
     keys = keys_in(3, 6)
     node, other = AntiEntropyNode(), peer_of(AntiEntropyNode(), dict.fromkeys(keys, big))
 
-    said = relay(node, other, run_to_key_comparison(node, other))
+    messages = relay(node, other, run_to_key_comparison(node, other))
 
-    given = [message.records for message in said if isinstance(message, RecordsSwapped)]
+    given = [message.records for message in messages if isinstance(message, RecordsSwapped)]
     assert [len(records) for records in given] == [1] * 6
     assert all(node.record(key) == big for key in keys)
 
@@ -425,10 +425,10 @@ def test_a_partition_that_cannot_be_compared_is_reported() -> None:
     node = AntiEntropyNode(store=first.store)  # After a restart, the trees must be rebuilt.
     node.node.replica.partitions[0].doubt("for this test")
 
-    told = message_to(node.receive("b", CompareHashes(7, 1, ALL, 0)))
+    response = message_to(node.receive("b", CompareHashes(7, 1, ALL, 0)))
 
-    assert isinstance(told, Hashes)
-    assert array("Q", told.hashes).tolist() == [UNKNOWN] + [BUILDING] * (PARTITIONS - 1)
+    assert isinstance(response, Hashes)
+    assert array("Q", response.hashes).tolist() == [UNKNOWN] + [BUILDING] * (PARTITIONS - 1)
 
 
 def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared() -> None:
@@ -527,21 +527,21 @@ def test_keys_are_returned_for_the_requested_leaves_or_for_all_by_default() -> N
 def test_tombstones_are_not_listed() -> None:
     node = AntiEntropyNode(holds={KEY: record(tombstone=True), OTHER: VALUE})
 
-    told = message_to(node.receive("b", CompareKeys(7, 3, 0, (), b"")))
+    response = message_to(node.receive("b", CompareKeys(7, 3, 0, (), b"")))
 
-    assert isinstance(told, LeafKeys)
-    assert [key for key, _ in told.entries] == [OTHER]
+    assert isinstance(response, LeafKeys)
+    assert [key for key, _ in response.entries] == [OTHER]
 
 
 def test_one_step_scans_a_bounded_number_of_keys() -> None:
     node = AntiEntropyNode(holds=dict.fromkeys(keys_in(3, SCAN_RECORDS + 5), VALUE))
     nowhere = LEAVES + 1  # no key is in that leaf
 
-    told = message_to(node.receive("b", CompareKeys(7, 3, 0, (nowhere,), b"")))
+    response = message_to(node.receive("b", CompareKeys(7, 3, 0, (nowhere,), b"")))
 
-    assert isinstance(told, LeafKeys)
-    assert (told.entries, told.last) == ((), False)
-    assert told.reached == keys_in(3, SCAN_RECORDS)[-1] or told.reached > b""
+    assert isinstance(response, LeafKeys)
+    assert (response.entries, response.last) == ((), False)
+    assert response.reached == keys_in(3, SCAN_RECORDS)[-1] or response.reached > b""
 
 
 EXPIRED = record(expires_ms=WALL_MS - 10_000)
@@ -568,20 +568,20 @@ def test_a_dead_record_is_not_returned_to_an_empty_replica() -> None:
 def test_a_dead_record_is_not_sent_for_a_key_that_the_peer_did_not_list() -> None:
     node, other = AntiEntropyNode(holds={KEY: EXPIRED}), peer_of(AntiEntropyNode(), {})
 
-    said = relay(node, other, run_to_key_comparison(node, other))
+    messages = relay(node, other, run_to_key_comparison(node, other))
 
-    assert [type(message) for message in said] == [CompareKeys, LeafKeys]
+    assert [type(message) for message in messages] == [CompareKeys, LeafKeys]
 
 
 def test_a_dead_lww_record_with_a_hidden_value_is_not_sent() -> None:
     hiding = encode_record(merged(sibling(actor=8), sibling(ahead_ms=1, tombstone=True)))
-    said = []
+    messages = []
 
     for table in ((), (Bucket("default", conflict="lww"),)):
         node, other = AntiEntropyNode(holds={KEY: hiding}, buckets=table), peer_of(AntiEntropyNode(), {})
-        said.append([type(message) for message in relay(node, other, run_to_key_comparison(node, other))])
+        messages.append([type(message) for message in relay(node, other, run_to_key_comparison(node, other))])
 
-    assert said == [[CompareKeys, LeafKeys, SwapRecords, RecordsSwapped], [CompareKeys, LeafKeys]]
+    assert messages == [[CompareKeys, LeafKeys, SwapRecords, RecordsSwapped], [CompareKeys, LeafKeys]]
 
 
 @pytest.mark.parametrize(
@@ -672,9 +672,9 @@ def test_a_repair_uses_regular_exchanges() -> None:
     other = peer_of(node, {})
     run = begun(node, 3).run
 
-    said = relay(node, other, run_to_key_comparison(node, other))
+    messages = relay(node, other, run_to_key_comparison(node, other))
 
-    assert [type(message) for message in said] == [CompareKeys, LeafKeys, SwapRecords, RecordsSwapped]
+    assert [type(message) for message in messages] == [CompareKeys, LeafKeys, SwapRecords, RecordsSwapped]
     progress = progress_of(node, run)
     assert (progress.compared, progress.differing, progress.stored_there, progress.total) == (1, 1, 1, 2)
 
@@ -684,9 +684,9 @@ def test_a_repair_repeats_an_exchange_that_began_before_it() -> None:
     keys = message_to(run_to_key_comparison(node, other))
     run = begun(node, 3).run
 
-    said = relay(node, other, [Send("b", keys)])
+    messages = relay(node, other, [Send("b", keys)])
 
-    assert {type(message) for message in said} == {
+    assert {type(message) for message in messages} == {
         CompareKeys, LeafKeys, SwapRecords, RecordsSwapped, CompareHashes, Hashes
     }  # fmt: skip
     progress = progress_of(node, run)

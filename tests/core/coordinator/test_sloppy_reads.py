@@ -19,7 +19,7 @@ from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaRefused, 
 TIMEOUT_MS = LIMITS.replica_timeout_ms
 
 
-def asked(effects: list[Effect]) -> list[str]:
+def queried(effects: list[Effect]) -> list[str]:
     return [to for to, _ in sent(effects, FetchReplica)]
 
 
@@ -31,7 +31,7 @@ def kinds(effects: list[Effect]) -> list[type]:
     return [type(answer) for answer in responses(effects)]
 
 
-class Reading(NodeOfFive):
+class ScriptedRead(NodeOfFive):
     """A node with one read in progress, and scripted peer responses."""
 
     def __init__(self, *, owning: bool = True, down: int = 0, has: bytes = RECORD, **fields: int) -> None:
@@ -41,7 +41,7 @@ class Reading(NodeOfFive):
         elif has:
             self.store_hint(self.others[0], record=has)
         self.begun = self.submit(get(1, self.name, **fields))
-        self.number = number_of(self.begun) if asked(self.begun) else 0
+        self.number = number_of(self.begun) if queried(self.begun) else 0
 
     def told(self, peer: str, record: bytes = b"", *, settled: bool = True, round: int = 0) -> list[Effect]:
         return self.receive(peer, ReplicaFetched(self.number, settled, round, record))
@@ -51,37 +51,37 @@ class Reading(NodeOfFive):
 
 
 def test_no_fallback_is_queried_when_all_owners_are_up() -> None:
-    node = Reading()
+    node = ScriptedRead()
 
-    assert asked(node.begun) == [*node.others]
+    assert queried(node.begun) == [*node.others]
 
 
 def test_a_fallback_replaces_a_down_owner() -> None:
-    node = Reading(down=1)
+    node = ScriptedRead(down=1)
 
-    assert asked(node.begun) == [node.others[0], node.fallbacks[0]]
+    assert queried(node.begun) == [node.others[0], node.fallbacks[0]]
 
 
 def test_a_fallback_replaces_a_disconnected_owner() -> None:
     node = NodeOfFive()
     node.step(PeerUnreachable(node.others[1]))
 
-    assert asked(node.submit(get(1, node.name))) == [node.others[0], node.fallbacks[0]]
+    assert queried(node.submit(get(1, node.name))) == [node.others[0], node.fallbacks[0]]
 
 
 def test_a_fallback_replaces_an_unresponsive_owner_after_its_timeout() -> None:
-    node = Reading(r=3)
+    node = ScriptedRead(r=3)
     node.told(node.others[0], RECORD)
 
     early = node.advance(TIMEOUT_MS - 1)
     late = node.advance(1)
     done = node.told(node.fallbacks[0], RECORD, settled=False)
 
-    assert (early, asked(late), kinds(done)) == ([], [node.fallbacks[0]], [Found])
+    assert (early, queried(late), kinds(done)) == ([], [node.fallbacks[0]], [Found])
 
 
 def test_fallback_latency_is_measured_from_its_own_request() -> None:
-    node = Reading()
+    node = ScriptedRead()
     node.advance(TIMEOUT_MS)
 
     node.told(node.fallbacks[0], RECORD, settled=False)
@@ -102,12 +102,12 @@ def test_consecutive_read_timeouts_raise_a_suspicion_even_if_the_reads_succeed(
     r: int,
 ) -> None:
     node = NodeOfFive()
-    heard, silent = node.others
+    responsive, silent = node.others
 
     told = []
     for number in range(TIMEOUTS_MAX):
         begun = node.submit(get(number, node.name, r=r))
-        node.receive(heard, ReplicaFetched(number_of(begun), True, 0, b""))
+        node.receive(responsive, ReplicaFetched(number_of(begun), True, 0, b""))
         told.append(path_losses(node.advance(TIMEOUT_MS if r == 3 else LINGER * TIMEOUT_MS)))
 
     assert told == [[]] * (TIMEOUTS_MAX - 1) + [[PathLost(silent, "timeouts")]]
@@ -115,26 +115,26 @@ def test_consecutive_read_timeouts_raise_a_suspicion_even_if_the_reads_succeed(
 
 @pytest.mark.parametrize("reason", ["disk", "limit"])
 def test_a_fallback_replaces_an_owner_that_cannot_read_only_once(reason: str) -> None:
-    node = Reading(r=3)
+    node = ScriptedRead(r=3)
 
     effects = [node.receive(node.others[0], ReplicaRefused(node.number, reason)) for _ in range(2)]
 
-    assert [asked(each) for each in effects] == [[node.fallbacks[0]], []]
+    assert [queried(each) for each in effects] == [[node.fallbacks[0]], []]
 
 
 def test_a_fallback_that_goes_down_is_replaced_by_the_next() -> None:
-    node = Reading(down=1, r=3)
+    node = ScriptedRead(down=1, r=3)
 
     effects = node.mark_down(node.others[1], node.fallbacks[0])
 
-    assert asked(effects) == [node.fallbacks[1]]
+    assert queried(effects) == [node.fallbacks[1]]
 
 
 # Counting responses
 
 
 def test_a_value_stored_only_on_a_fallback_is_found() -> None:
-    node = Reading(down=2, has=b"")
+    node = ScriptedRead(down=2, has=b"")
 
     done = node.told(node.fallbacks[0], RECORD, settled=False)
 
@@ -142,7 +142,7 @@ def test_a_value_stored_only_on_a_fallback_is_found() -> None:
 
 
 def test_records_of_fallbacks_and_owners_are_merged() -> None:
-    node = Reading(down=1, r=3)
+    node = ScriptedRead(down=1, r=3)
 
     node.told(node.others[0], RECORD)
     done = node.told(node.fallbacks[0], record(b"beside", 2, actor=8), settled=False)
@@ -153,7 +153,7 @@ def test_records_of_fallbacks_and_owners_are_merged() -> None:
 
 
 def test_fallbacks_without_the_key_do_not_make_it_absent() -> None:
-    node = Reading(down=2, has=b"")
+    node = ScriptedRead(down=2, has=b"")
 
     effects = [node.told(fallback, settled=False) for fallback in node.fallbacks]
 
@@ -163,7 +163,7 @@ def test_fallbacks_without_the_key_do_not_make_it_absent() -> None:
 
 def test_a_tombstone_of_one_owner_does_not_make_it_absent() -> None:
     """The two unavailable owners may have acknowledged a later put."""
-    node = Reading(down=2, has=record(tombstone=True))
+    node = ScriptedRead(down=2, has=record(tombstone=True))
 
     effects = [node.told(fallback, settled=False) for fallback in node.fallbacks]
 
@@ -171,16 +171,16 @@ def test_a_tombstone_of_one_owner_does_not_make_it_absent() -> None:
 
 
 def test_a_tombstone_that_a_fallback_holds_does_not_make_it_absent() -> None:
-    node = Reading(owning=False, has=record(tombstone=True), r=1)
+    node = ScriptedRead(owning=False, has=record(tombstone=True), r=1)
 
     effects = [node.told(owner) for owner in node.others[:1]]
 
-    assert asked(node.begun) == [*node.others]
+    assert queried(node.begun) == [*node.others]
     assert [kinds(node.begun), *map(kinds, effects)] == [[], [Absent]]
 
 
 def test_r_empty_owners_confirm_absence_regardless_of_fallbacks() -> None:
-    node = Reading(down=1, has=b"")
+    node = ScriptedRead(down=1, has=b"")
 
     unknown = node.told(node.fallbacks[0], settled=False)
     done = node.told(node.others[0])
@@ -190,7 +190,7 @@ def test_r_empty_owners_confirm_absence_regardless_of_fallbacks() -> None:
 
 def test_an_inconclusive_response_does_not_count_while_an_owner_is_pending() -> None:
     """Otherwise, with one owner down, a read could miss an acknowledged write that the pending owner has."""
-    node = Reading(down=1)
+    node = ScriptedRead(down=1)
 
     unknown = node.told(node.fallbacks[0], settled=False)
     done = node.told(node.others[0], record(b"later", 2))
@@ -200,28 +200,28 @@ def test_an_inconclusive_response_does_not_count_while_an_owner_is_pending() -> 
 
 
 def test_an_inconclusive_response_counts_when_the_pending_owner_times_out() -> None:
-    node = Reading(down=1)
+    node = ScriptedRead(down=1)
     node.told(node.fallbacks[0], settled=False)
 
     assert kinds(node.advance(TIMEOUT_MS)) == [Found]
 
 
 def test_an_inconclusive_response_counts_when_the_pending_owner_fails() -> None:
-    node = Reading(down=1)
+    node = ScriptedRead(down=1)
     node.told(node.fallbacks[0], settled=False)
 
     assert kinds(node.mark_down(*node.others)) == [Found]
 
 
 def test_a_fallback_that_has_the_key_counts_immediately() -> None:
-    node = Reading(down=1)
+    node = ScriptedRead(down=1)
 
     assert kinds(node.told(node.fallbacks[0], RECORD, settled=False)) == [Found]
 
 
 def test_a_stale_fallback_does_not_count() -> None:
     """A record more than one round behind may have been reaped."""
-    node = Reading(down=1, has=b"")
+    node = ScriptedRead(down=1, has=b"")
     node.node.replica.partitions[node.partition].begin_round(2)
 
     node.told(node.others[0], round=2)
@@ -234,21 +234,21 @@ def test_a_stale_fallback_does_not_count() -> None:
 
 
 def test_a_coordinator_uses_its_hinted_record() -> None:
-    node = Reading(owning=False, down=3)
+    node = ScriptedRead(owning=False, down=3)
 
     assert kinds(node.told(node.fallbacks[0], settled=False)) == [Found]
 
 
 def test_with_r_1_a_node_that_has_the_key_sends_no_message() -> None:
-    node = Reading(owning=False, r=1)
+    node = ScriptedRead(owning=False, r=1)
 
-    assert (asked(node.begun), kinds(node.begun)) == ([], [Found])
+    assert (queried(node.begun), kinds(node.begun)) == ([], [Found])
 
 
 def test_a_node_that_holds_nothing_of_the_key_does_not_count_itself() -> None:
-    node = Reading(owning=False, has=b"")
+    node = ScriptedRead(owning=False, has=b"")
 
-    assert asked(node.begun) == [*node.others]
+    assert queried(node.begun) == [*node.others]
     assert kinds(node.told(node.others[0], RECORD)) == []
     assert kinds(node.told(node.others[1], RECORD)) == [Found]
 
@@ -267,29 +267,29 @@ def test_with_too_few_candidates_a_read_fails_immediately() -> None:
 
 
 def test_a_strict_read_queries_and_counts_only_owners() -> None:
-    node = Reading(down=1, pr=2)
+    node = ScriptedRead(down=1, pr=2)
 
-    assert asked(node.begun) == [node.others[0]]
+    assert queried(node.begun) == [node.others[0]]
     assert kinds(node.told(node.others[0], RECORD)) == [Found]
 
 
 def test_a_strict_read_uses_no_fallback() -> None:
-    node = Reading(pr=2)
+    node = ScriptedRead(pr=2)
 
     silent = node.advance(TIMEOUT_MS)
     refused = node.receive(node.others[0], ReplicaRefused(node.number, "disk"))
 
-    assert (asked(silent), asked(refused)) == ([], [])
+    assert (queried(silent), queried(refused)) == ([], [])
 
 
 def test_a_strict_read_with_too_few_owners_up_fails_immediately() -> None:
-    node = Reading(down=2, pr=2)
+    node = ScriptedRead(down=2, pr=2)
 
     assert responses(node.begun) == [QuorumNotMet(request_id(1), 2, 1, f"down: {', '.join(node.others)}")]
 
 
 def test_a_strict_read_on_a_fallback_does_not_count_the_local_record() -> None:
-    node = Reading(owning=False, pr=2)
+    node = ScriptedRead(owning=False, pr=2)
 
     first = node.told(node.others[0], RECORD)
     second = node.told(node.others[1], RECORD)
@@ -299,7 +299,7 @@ def test_a_strict_read_on_a_fallback_does_not_count_the_local_record() -> None:
 
 def test_pr_1_requires_r_settled_owners() -> None:
     """The read then overlaps any write that W owners acknowledged."""
-    node = Reading(down=1, pr=1)
+    node = ScriptedRead(down=1, pr=1)
 
     unsure = node.told(node.others[0], RECORD, settled=False)
 
@@ -359,7 +359,7 @@ def test_a_fallback_returns_its_record_as_inconclusive() -> None:
 
 
 def test_owners_are_repaired_from_a_fallback() -> None:
-    node = Reading(down=1, has=b"", r=3)
+    node = ScriptedRead(down=1, has=b"", r=3)
     node.told(node.others[0])
 
     done = node.told(node.fallbacks[0], RECORD, settled=False)
@@ -370,7 +370,7 @@ def test_owners_are_repaired_from_a_fallback() -> None:
 
 def test_a_fallback_is_never_repaired() -> None:
     """The fallback would store a record without a hint."""
-    node = Reading(down=1, r=3)
+    node = ScriptedRead(down=1, r=3)
     node.told(node.others[0], RECORD)
 
     done = node.told(node.fallbacks[0], settled=False)
@@ -379,7 +379,7 @@ def test_a_fallback_is_never_repaired() -> None:
 
 
 def test_nothing_is_left_in_memory_when_all_have_answered() -> None:
-    node = Reading(r=3)
+    node = ScriptedRead(r=3)
     node.advance(TIMEOUT_MS)
     for peer in (*node.others, *node.fallbacks):
         node.told(peer, RECORD, settled=peer in node.others)
