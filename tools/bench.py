@@ -25,7 +25,7 @@ Run a benchmark. Use an otherwise idle machine.
 
 import sys
 
-from harness.dispatch import dispatch
+from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",

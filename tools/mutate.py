@@ -13,7 +13,6 @@ exactly once in its file, so mutations.toml is out of date.
 Exits with 0 if all mutations were caught, 1 if one survived, and 2 if one does not apply or could not be run.
 """
 
-import argparse
 import os
 import re
 import shutil
@@ -22,29 +21,34 @@ import sys
 import tempfile
 import time
 import tomllib
-from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Literal
+from typing import Annotated, Literal
 
 import msgspec
-from harness.progress import ProgressBar
+from harness.runner import run_tool
 
-from zdynamo.console import note, show_json, show_table
-from zdynamo.system.processes import end_as_interrupted
+from zdynamo.console import WrongUsage, note, progress_bar, show_table
 
 ROOT = Path(__file__).parent.parent
 LIST = Path(__file__).parent / "mutations.toml"
 COPIED = ("zdynamo", "tests", "tools", "docs", "configs", "pyproject.toml", "README.md", "ARCHITECTURE.md")
 TEST_S = 60  # Timeout per test, because a mutation may cause a hang.
 RUN_S = 600  # Timeout for all tests of a mutation. Exceeding it is inconclusive.
-JOBS = 2
 SHOWN = 100  # Maximum length of a test name in the table. JSON output is not truncated.
 FAILED = re.compile(r"^(?:FAILED|ERROR) (.+?)(?: - (.*))?$", re.MULTILINE)
 SUITE = "tests without a mutation"
 
 Outcome = Literal["caught", "SURVIVED", "does not apply", "could not be run"]
+
+
+class Options(msgspec.Struct):
+    words: Annotated[Sequence[str], "select mutations by part of their name", {"flags": ["words"], "nargs": "*"}] = ()
+    jobs: Annotated[int, "number of parallel jobs"] = 2
+    no_check: Annotated[bool, "do not run the tests without a mutation first"] = False
+    list: Annotated[bool, "list the mutations without running tests"] = False
 
 
 class Mutation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -91,14 +95,14 @@ def check(mutation: Mutation, tree: Path) -> Result:
     original = path.read_text()
     path.write_text(mutated)
     try:
-        result.outcome, result.by = run(mutation.tests, tree)
+        result.outcome, result.by = run_tests(mutation.tests, tree)
     finally:
         path.write_text(original)
     result.seconds = time.monotonic() - began
     return result
 
 
-def run(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
+def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
     """Run the tests in `tree` until one fails. Return the outcome and the failing test or an explanation."""
     command = [sys.executable, "-m", "pytest", "-x", "-q", "--tb=no", "-p", "no:cacheprovider", f"--timeout={TEST_S}"]
     environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "1", "COLUMNS": "1000"}
@@ -127,64 +131,49 @@ def copies(count: int) -> Iterator[list[Path]]:
             for name in COPIED:
                 source = ROOT / name
                 if source.is_dir():
-                    shutil.copytree(source, tree / name, ignore=shutil.ignore_patterns("__pycache__"))
+                    shutil.copytree(source, tree / name, symlinks=True, ignore=shutil.ignore_patterns("__pycache__"))
                 else:
                     shutil.copy(source, tree / name)
         yield trees
 
 
-def run_all(mutations: list[Mutation], jobs: int, seen: Callable[[Result], None]) -> list[Result]:
-    """Check mutations concurrently, calling `seen` as each completes. Return the results in input order."""
-    with copies(jobs) as trees, ThreadPoolExecutor(jobs) as pool:
-        free = list(trees)
+def run_all(mutations: list[Mutation], jobs: int) -> list[Result]:
+    """Check mutations concurrently and return the results in input order."""
 
-        def one(mutation: Mutation) -> Result:
-            tree = free.pop()  # There is one tree per thread.
-            try:
-                return check(mutation, tree)
-            finally:
-                free.append(tree)
-
-        started = {pool.submit(one, mutation): mutation.name for mutation in mutations}
-        results: dict[str, Result] = {}
-        for done in as_completed(started):
-            results[started[done]] = done.result()
-            seen(done.result())
-    return [results[mutation.name] for mutation in mutations]
-
-
-def sound(mutations: list[Mutation]) -> Result:
-    """Run the tests on unmodified code, so that later failures are meaningful. The outcome is "caught" if all pass."""
-    tests = sorted({test for mutation in mutations for test in mutation.tests})
-    with copies(1) as (tree,):
-        began = time.monotonic()
-        outcome, by = run(tests, tree)
-        result = Result(SUITE, "", "caught", seconds=time.monotonic() - began)
-        if outcome != "SURVIVED":
-            result.outcome, result.by = "could not be run", by
+    def check_in_free_tree(mutation: Mutation) -> Result:
+        tree = trees.pop()  # There is one tree per thread.
+        try:
+            result = check(mutation, tree)
+        finally:
+            trees.append(tree)
+        progress(description=result.name, advance=1)
+        if result.outcome != "caught":
+            note(f"{result.name}: {result.outcome}: {result.by}")
         return result
 
+    with copies(jobs) as trees, progress_bar("mutating", len(mutations)) as progress, ThreadPoolExecutor(jobs) as pool:
+        return list(pool.map(check_in_free_tree, mutations))
 
-def chosen(words: list[str]) -> list[Mutation]:
-    return [each for each in load() if not words or any(word in each.name for word in words)]
+
+class Results(list[Result]):
+    @property
+    def exit_status(self) -> int:
+        return max({"caught": 0, "SURVIVED": 1}.get(result.outcome, 2) for result in self)
 
 
-def judge(given: argparse.Namespace, mutations: list[Mutation]) -> list[Result]:
-    """Run the unmodified tests unless --no-check is set, then check the mutations, showing progress."""
-    with ProgressBar(len(mutations)) as progress:
-        if not given.no_check:
-            progress.say("the tests as they are")
-            whole = sound(mutations)
-            if whole.outcome != "caught":
-                return [whole]
-
-        def seen(result: Result) -> None:
-            progress.say(result.name)
-            progress.step()
-            if result.outcome != "caught":
-                note(f"{result.name}: {result.outcome}: {result.by}")
-
-        return run_all(mutations, given.jobs, seen)
+def run(options: Options) -> Results:
+    mutations = [each for each in load() if not options.words or any(word in each.name for word in options.words)]
+    if not mutations:
+        raise WrongUsage(f"no mutation name contains {' or '.join(options.words)}: see --list")
+    if options.list:
+        show_table(["MUTATION", "GUARANTEE", "RULE"], [(each.name, each.promise, each.rule) for each in mutations])
+        sys.exit()
+    if not options.no_check:  # A failure under a mutation is meaningful only if the test passes without it.
+        with copies(1) as (tree,), progress_bar(SUITE):
+            outcome, reason = run_tests(sorted({test for each in mutations for test in each.tests}), tree)
+        if outcome != "SURVIVED":
+            return Results([Result(SUITE, "", "could not be run", reason)])
+    return Results(run_all(mutations, options.jobs))
 
 
 def short(by: str) -> str:
@@ -192,42 +181,10 @@ def short(by: str) -> str:
     return by.rpartition("::")[2].partition("[")[0][:SHOWN]
 
 
-def positive(text: str) -> int:
-    """Parse a positive integer. Raises: ArgumentTypeError."""
-    if not text.isdecimal() or not int(text):
-        raise argparse.ArgumentTypeError(f"{text} is not a number of 1 or more")
-    return int(text)
-
-
-def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="WORD", help="run only mutations whose name contains a WORD")
-    parser.add_argument("--jobs", type=positive, default=JOBS, metavar="N", help="parallel jobs (default %(default)s)")
-    parser.add_argument("--no-check", action="store_true", help="do not run the tests without a mutation first")
-    parser.add_argument("--list", action="store_true", help="show the rules and run nothing")
-    parser.add_argument("--json", action="store_true", help="print the results as JSON")
-    return parser.parse_args()
-
-
-def main() -> int:
-    end_as_interrupted()  # Ensures that the temporary copies are removed.
-    given = arguments()
-    mutations = chosen(given.words)
-    if not mutations:
-        note(f"no mutation is named like that: there are {', '.join(each.name for each in load())}")
-        return 2
-    if given.list:
-        show_table(["MUTATION", "PROMISE", "RULE"], [(each.name, each.promise, each.rule) for each in mutations])
-        return 0
-    results = judge(given, mutations)
-    if given.json:
-        show_json(msgspec.to_builtins(results))
-    else:
-        rows = [(each.name, each.promise, each.outcome, f"{each.seconds:.1f}", short(each.by)) for each in results]
-        show_table(["MUTATION", "PROMISE", "OUTCOME", "SECONDS", "BY"], rows, right=["SECONDS"])
-    outcomes = {each.outcome for each in results}
-    return 2 if outcomes & {"does not apply", "could not be run"} else 1 if "SURVIVED" in outcomes else 0
+def show(results: Results) -> None:
+    rows = [(each.name, each.promise, each.outcome, f"{each.seconds:.1f}", short(each.by)) for each in results]
+    show_table(["MUTATION", "GUARANTEE", "OUTCOME", "SECONDS", "TEST"], rows, right=["SECONDS"])
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_tool(__doc__, Options, run, show))

@@ -15,19 +15,17 @@ with different node IDs.
     tools/bench.py balance --plot docs/images/balance.svg
 """
 
-import argparse
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from heapq import nlargest
 from pathlib import Path
 from random import Random
 from statistics import fmean
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
-from harness.plots import draw_lines
-from harness.progress import ProgressBar
+from harness.output import draw_lines, show_rows, track
+from msgspec import Struct
 
-from zdynamo.console import show_json, show_table
 from zdynamo.core.ring.assignment import next_owners
 from zdynamo.core.ring.ring import rendezvous_hash
 from zdynamo.protocol.cluster import LayoutMember, NodeId
@@ -39,6 +37,12 @@ JOINS = (3, 5, 10, 30)  # Cluster sizes before a join.
 HASHES = 2**64
 
 Owners = Sequence[tuple[NodeId, ...]]  # by slice of the ring
+Figures = dict[str, dict[int, float]]  # By strategy and cluster size.
+
+
+class Options(Struct):
+    clusters: Annotated[int, "number of clusters to average"] = 10
+    plot: Annotated[Path | None, "also plot the highest load in this SVG file"] = None
 
 
 class Placement(NamedTuple):
@@ -102,17 +106,19 @@ STRATEGIES: dict[str, Callable[[Sequence[NodeId]], Placement]] = {
 }
 
 
-def measure(clusters: int) -> dict[str, Balance]:
-    """Return each strategy's balance, averaged over `clusters` clusters."""
-    found: dict[str, list[Balance]] = {name: [] for name in STRATEGIES}
-    with ProgressBar(clusters * len(STRATEGIES)) as progress:
-        for cluster in range(clusters):
-            random = Random(cluster)
-            ids = [f"{random.getrandbits(64):016x}" for _ in range(NODES[-1])]
-            for name, place in STRATEGIES.items():
-                found[name].append(balance_of(place(ids)))
-                progress.step()
-    return {name: _mean(balances) for name, balances in found.items()}
+def run(options: Options) -> dict[str, Figures]:
+    """Return each strategy's highest load and data movement, averaged over the clusters."""
+    generators = map(Random, range(options.clusters))
+    clusters = [[f"{rng.getrandbits(64):016x}" for _ in range(NODES[-1])] for rng in generators]
+    fullest, moved = {}, {"least": {nodes: least_moved(nodes) for nodes in JOINS}}
+    for name, place in STRATEGIES.items():
+        balances = [balance_of(place(ids)) for ids in track(clusters, name)]
+        fullest[name] = {nodes: fmean(balance.fullest[nodes] for balance in balances) for nodes in NODES}
+        moved[name] = {nodes: fmean(balance.moved[nodes] for balance in balances) for nodes in JOINS}
+    if options.plot:
+        lines = {name: list(loads.values()) for name, loads in fullest.items()}
+        draw_lines(options.plot, NODES, lines, xlabel="nodes", ylabel="highest load / mean", xlim=(NODES[0], NODES[-1]))
+    return {"fullest": fullest, "moved": moved}
 
 
 def balance_of(placement: Placement) -> Balance:
@@ -135,46 +141,18 @@ def _loads(widths: Sequence[float], owners: Iterable[Iterable[NodeId]]) -> dict[
     return loads
 
 
-def _mean(balances: Sequence[Balance]) -> Balance:
-    fullest = {nodes: fmean(balance.fullest[nodes] for balance in balances) for nodes in NODES}
-    return Balance(fullest, {nodes: fmean(balance.moved[nodes] for balance in balances) for nodes in JOINS})
-
-
 def least_moved(nodes: int) -> float:
     """Return the share of all replicas that a joining node needs for an equal load, rounded down."""
     copies = N * PARTITIONS
     return copies // (nodes + 1) / copies
 
 
-def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--clusters", type=int, default=10, metavar="COUNT", help="default %(default)s")
-    parser.add_argument("--json", action="store_true", help="print JSON, including every cluster size")
-    parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="also draw the load of the fullest node")
-    return parser.parse_args()
+def show(result: dict[str, Figures]) -> None:
+    _show_figures("Highest load of any node, as a multiple of the mean", IN_TABLE, result["fullest"], ".3f")
+    _show_figures("\nShare of all replicas that move when one more node joins", JOINS, result["moved"], ".2%")
 
 
-def main() -> None:
-    given = arguments()
-    balances = measure(given.clusters)
-    fullest = {name: balance.fullest for name, balance in balances.items()}
-    if given.plot:
-        lines = {name: list(of.values()) for name, of in fullest.items()}
-        label = "load of the fullest node / mean"
-        draw_lines(given.plot, NODES, lines, xlabel="nodes", ylabel=label, xlim=(NODES[0], NODES[-1]))
-    moved = {"least": {nodes: least_moved(nodes) for nodes in JOINS}}
-    moved |= {name: balance.moved for name, balance in balances.items()}
-    if given.json:
-        show_json({"fullest": fullest, "moved": moved})
-        return
-    print("Load of the fullest node, as a multiple of the mean")
-    _show({str(nodes): nodes for nodes in IN_TABLE}, fullest, "{:.3f}")
-    print("\nShare of all copies that move when a node joins")
-    _show({f"{nodes} -> {nodes + 1}": nodes for nodes in JOINS}, moved, "{:.2%}")
-
-
-def _show(rows: dict[str, int], figures: dict[str, dict[int, float]], form: str) -> None:
-    """Print a table with one column per strategy. `rows` maps row labels to cluster sizes."""
-    columns = ["NODES", *map(str.upper, figures)]
-    cells = [(shown, *(form.format(of[nodes]) for of in figures.values())) for shown, nodes in rows.items()]
-    show_table(columns, cells, right=columns)
+def _show_figures(title: str, sizes: Sequence[int], figures: Figures, spec: str) -> None:
+    print(title)
+    rows = [(nodes, *(format(column[nodes], spec) for column in figures.values())) for nodes in sizes]
+    show_rows(["NODES", *map(str.upper, figures)], rows)

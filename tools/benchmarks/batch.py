@@ -8,27 +8,35 @@ so that machine noise affects them equally, and the median is reported.
     tools/bench.py batch --in-flight 4 16 --keys 100 --seconds 2 --json
 """
 
-import argparse
 import os
-import statistics
-import threading
 import time
-from collections.abc import Callable, Mapping
-from itertools import count
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from statistics import median
+from typing import Annotated
 
 from harness.cluster import running_cluster
-from harness.verdict import conclude
-from msgspec import Struct, to_builtins
+from harness.measurement import Rounds, Seconds, ValueBytes, alternate
+from harness.output import show_rows
+from msgspec import Struct
 
-from benchmarks.throughput import ceiling_ops_s
+from benchmarks import ceiling
 from zdynamo.client import Client
-from zdynamo.console import show_table
+from zdynamo.console import WrongUsage
 from zdynamo.errors import RequestError, ZdynamoError
 
 BUCKET = "many"
-NAMES = 10_000  # different keys
+KEYS = 10_000
 BARE_IN_FLIGHT = 64  # Concurrent requests of the baseline.
-FAR = 7_919  # Offset between threads. Coprime to NAMES, so that threads use different keys.
+THREAD_OFFSET = 7_919  # Coprime to KEYS, so that threads use different keys.
+
+
+class Options(Struct):
+    in_flight: Annotated[Sequence[int], "numbers of concurrent calls"] = (1, 4, 16)
+    keys: Annotated[int, "keys per batch call"] = 100
+    seconds: Seconds = 1.0
+    rounds: Rounds = 5
+    value_bytes: ValueBytes = 100
 
 
 class Row(Struct):
@@ -52,95 +60,73 @@ class Comparison(Struct):
         return not any(row.errors for row in self.results)
 
 
-class Bench:
+class ClientLoad:
     """Generates load from several threads that share one client."""
 
-    def __init__(self, client: Client, keys: int, value_bytes: int) -> None:
+    def __init__(self, client: Client, options: Options) -> None:
         self.errors = 0
         self._client = client
-        self._keys = keys
-        self._value = os.urandom(value_bytes)
-        self._names = [f"key-{number:07d}" for number in range(NAMES)]
+        self._options = options
+        self._value = os.urandom(options.value_bytes)
+        self._names = [f"key-{number:07d}" for number in range(KEYS)]
 
     def fill(self) -> None:
-        for start in range(0, NAMES, 1_000):
-            self._client.put_many(dict.fromkeys(self._names[start : start + 1_000], self._value), bucket=BUCKET)
+        for start in range(0, KEYS, 1_000):
+            self._call_batch("put", self._names[start : start + 1_000])
 
-    def keys_a_second(self, op: str, in_flight: int, seconds: float, many: bool) -> float:
-        call: Callable[[list[str]], None] = getattr(self, f"_{op}_many" if many else f"_{op}")
-        keys = self._keys if many else 1
-        end = time.perf_counter() + seconds
-        done = [0] * in_flight
+    def keys_per_second(self, op: str, in_flight: int, *, batched: bool) -> float:
+        call, size = (self._call_batch, self._options.keys) if batched else (self._call_single, 1)
+        deadline = time.perf_counter() + self._options.seconds
 
-        def work(thread: int) -> None:
-            for turn in count(thread * FAR):
-                at = turn * keys % (NAMES - keys + 1)
-                call(self._names[at : at + keys])
-                if time.perf_counter() >= end:
-                    return
-                done[thread] += keys
+        def work(thread: int) -> int:
+            calls = 0
+            while True:
+                start = (thread * THREAD_OFFSET + calls) * size % (KEYS - size + 1)
+                call(op, self._names[start : start + size])
+                if time.perf_counter() >= deadline:
+                    return calls * size
+                calls += 1
 
-        threads = [threading.Thread(target=work, args=[thread]) for thread in range(in_flight)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        return sum(done) / seconds
+        with ThreadPoolExecutor(in_flight) as pool:
+            return sum(pool.map(work, range(in_flight))) / self._options.seconds
 
-    def _get(self, keys: list[str]) -> None:
+    def _call_single(self, op: str, keys: list[str]) -> None:
         try:
-            self._client.get(keys[0], bucket=BUCKET)
+            if op == "put":
+                self._client.put(keys[0], self._value, bucket=BUCKET)
+            else:
+                self._client.get(keys[0], bucket=BUCKET)
         except RequestError:
             self.errors += 1
 
-    def _put(self, keys: list[str]) -> None:
-        try:
-            self._client.put(keys[0], self._value, bucket=BUCKET)
-        except RequestError:
-            self.errors += 1
-
-    def _get_many(self, keys: list[str]) -> None:
-        self._count(self._client.get_many(keys, bucket=BUCKET))
-
-    def _put_many(self, keys: list[str]) -> None:
-        self._count(self._client.put_many(dict.fromkeys(keys, self._value), bucket=BUCKET))
-
-    def _count(self, answers: Mapping[str, object]) -> None:
-        self.errors += sum(isinstance(answer, ZdynamoError) for answer in answers.values())
+    def _call_batch(self, op: str, keys: list[str]) -> None:
+        if op == "put":
+            results: Mapping[str, object] = self._client.put_many(dict.fromkeys(keys, self._value), bucket=BUCKET)
+        else:
+            results = self._client.get_many(keys, bucket=BUCKET)
+        self.errors += sum(isinstance(result, ZdynamoError) for result in results.values())
 
 
-def measure(bench: Bench, op: str, in_flight: int, given: argparse.Namespace) -> Row:
-    bench.errors = 0
-    single, many, bare = [], [], []
-    for _ in range(given.rounds):
-        single.append(bench.keys_a_second(op, in_flight, given.seconds, many=False))
-        many.append(bench.keys_a_second(op, in_flight, given.seconds, many=True))
-        bare.append(ceiling_ops_s(op, BARE_IN_FLIGHT, given.seconds, NAMES, given.value_bytes))
-    together = statistics.median(many)
-    ratio = round(together / statistics.median(bare), 2)
-    return Row(op, in_flight, round(statistics.median(single)), round(together), ratio, bench.errors)
+def measure(load: ClientLoad, op: str, in_flight: int, options: Options) -> Row:
+    load.errors = 0
+    baseline = ceiling.Options(op, BARE_IN_FLIGHT, options.seconds, options.value_bytes, KEYS)
+    measurements = {
+        "single": lambda: load.keys_per_second(op, in_flight, batched=False),
+        "batched": lambda: load.keys_per_second(op, in_flight, batched=True),
+        "bare": lambda: ceiling.run(baseline).ops_s,
+    }
+    single, batched, bare = map(median, alternate(options.rounds, measurements, f"{op}:{in_flight}").values())
+    return Row(op, in_flight, round(single), round(batched), round(batched / bare, 2), load.errors)
 
 
-def compare(given: argparse.Namespace) -> Comparison:
-    """Start a cluster and measure both operations at each concurrency level. Raises: ClusterFailed."""
-    with running_cluster("many") as cluster, Client(*cluster.addresses) as client:
-        bench = Bench(client, given.keys, given.value_bytes)
-        bench.fill()
-        return Comparison([measure(bench, op, level, given) for op in ("get", "put") for level in given.in_flight])
+def run(options: Options) -> Comparison:
+    if options.keys > KEYS:
+        raise WrongUsage(f"--keys is {options.keys}: use at most {KEYS}")
+    with running_cluster("batch") as cluster, Client(*cluster.addresses) as client:
+        load = ClientLoad(client, options)
+        load.fill()
+        return Comparison([measure(load, op, level, options) for op in ("get", "put") for level in options.in_flight])
 
 
 def show(comparison: Comparison) -> None:
-    columns = ("OP", "CALLS IN FLIGHT", "KEYS/S, 1 A CALL", "KEYS/S, MANY A CALL", "OF BARE ZEROMQ", "ERRORS")
-    show_table(columns, [(*to_builtins(row).values(),) for row in comparison.results], right=columns[1:])
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 4, 16], help="calls in flight")
-    parser.add_argument("--keys", type=int, default=100, help="keys per batch call; default %(default)s")
-    parser.add_argument("--seconds", type=float, default=1.0, help="duration of a measurement; default %(default)s")
-    parser.add_argument("--rounds", type=int, default=5, help="number of rounds; default %(default)s")
-    parser.add_argument("--value-bytes", type=int, default=100, help="value size; default %(default)s")
-    parser.add_argument("--json", action="store_true", help="print JSON")
-    given = parser.parse_args()
-    return conclude(lambda: compare(given), show, as_json=given.json)
+    show_rows(("OP", "IN FLIGHT", "SINGLE KEYS/S", "BATCHED KEYS/S", "BATCHED / BARE", "ERRORS"), comparison.results)

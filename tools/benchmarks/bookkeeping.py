@@ -12,18 +12,17 @@ N=3, R=W=2. Each figure is the median of several rounds, in microseconds.
     tools/bench.py bookkeeping --rounds 31 --json
 """
 
-import argparse
 import gc
-import json
-import statistics
 from collections.abc import Callable, Sequence
 from itertools import count
 from random import Random
+from statistics import median
 from time import process_time
 from typing import TypeVar
 
-from rich.console import Console
-from rich.table import Table
+from harness.measurement import Rounds
+from harness.output import show_rows
+from msgspec import Struct
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Send, ViewChanged
@@ -61,36 +60,23 @@ NAMES = "abc"
 CLIENT = b"bookkeep"  # the first half of request ids
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=21, help="number of rounds (default 21)")
-    parser.add_argument("--json", action="store_true", help="print one JSON object")
-    chosen = parser.parse_args()
-    measured = measure(chosen.rounds)
-    if chosen.json:
-        print(json.dumps({name: round(us, 3) for name, us in measured.items()}))
-        return
-    table = Table("what", "us", title=f"median of {chosen.rounds} rounds, microseconds each")
-    table.columns[1].justify = "right"
-    for name, us in measured.items():
-        table.add_row(name, f"{us:.2f}")
-    Console().print(table)
+class Options(Struct):
+    rounds: Rounds = 21
 
 
-def measure(rounds: int) -> dict[str, float]:
-    """Return the median microseconds of each benchmark, by name."""
-    records, nodes = _records(), _Trio()
-    figures: dict[str, list[float]] = {}
-    gc.collect()
+def show(result: dict[str, float]) -> None:
+    show_rows(("OPERATION", "MICROSECONDS"), result.items())
+
+
+def run(options: Options) -> dict[str, float]:
+    """Return the median microseconds of each benchmark. The names are released JSON fields."""
+    records, nodes, rounds = _records(), _Trio(), []
     gc.disable()
-    for _ in range(rounds):
-        for name, action in records.items():
-            figures.setdefault(name, []).append(_timed(action))
-        for name, us in nodes.one_round().items():
-            figures.setdefault(name, []).append(us)
+    for _ in range(options.rounds):
         gc.collect()
+        rounds.append({name: _timed(action) for name, action in records.items()} | nodes.one_round())
     gc.enable()
-    return {name: statistics.median(us) for name, us in figures.items()}
+    return {name: round(median(figures[name] for figures in rounds), 3) for name in rounds[0]}
 
 
 def _timed(action: Callable[[], object], times: int = 2000) -> float:

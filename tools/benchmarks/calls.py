@@ -10,7 +10,6 @@ generators. Calls made by idle nodes are measured first and subtracted.
     tools/bench.py calls --json
 """
 
-import argparse
 import sys
 import threading
 import time
@@ -19,11 +18,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import FrameType
-from typing import NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
+
+from harness.output import show_rows
+from harness.runner import non_negative
+from msgspec import Struct
 
 import zdynamo
 from zdynamo.client import Client
-from zdynamo.console import show_json, show_table
 from zdynamo.testkit.cluster import InProcessCluster
 
 PACKAGE = f"{Path(zdynamo.__file__).parent}/"
@@ -32,6 +34,12 @@ WARM_UP = 200  # Uncounted operations on another key, because a client's first r
 BATCHES = 10  # Put and get batches alternate so that machine noise affects both.
 IDLE_S = 2.0
 SWITCH_S = 1.0  # Threads switch only when they block. Otherwise the count would depend on machine load.
+
+
+class Options(Struct):
+    by: Annotated[Literal["thread", "file", "function"], "how to group the calls"] = "thread"
+    most: Annotated[int | None, "show only the top N rows", {"type": non_negative(int)}] = None
+    operations: Annotated[int, "number of puts and of gets"] = 2_000
 
 
 class Function(NamedTuple):
@@ -131,24 +139,13 @@ def summed(calls: dict[str, Calls], by: str) -> dict[str, dict[str, float]]:
     return {name: counts for name, counts in most_first if max(counts.values()) >= 0.05}
 
 
-def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--by", choices=Function._fields, default="thread", help="default %(default)s")
-    parser.add_argument("--most", type=int, metavar="N", help="show only the top N rows")
-    parser.add_argument(
-        "--operations", type=int, default=2_000, metavar="N", help="number of puts and of gets; default %(default)s"
-    )
-    parser.add_argument("--json", action="store_true", help="print JSON")
-    return parser.parse_args()
+def run(options: Options) -> dict[str, Any]:
+    calls = measure(options.operations)
+    totals = {op: sum(counts.values()) for op, counts in calls.items()}
+    return {"total": totals, options.by: dict(list(summed(calls, options.by).items())[: options.most])}
 
 
-def main() -> None:
-    given = arguments()
-    calls = measure(given.operations)
-    totals = {kind: sum(of_kind.values()) for kind, of_kind in calls.items()}
-    rows = list(summed(calls, given.by).items())[: given.most]
-    if given.json:
-        show_json({"total": totals, given.by: dict(rows)})
-        return
-    cells = [(name, *(f"{count:.1f}" for count in counts.values())) for name, counts in [*rows, ("ALL", totals)]]
-    show_table([given.by.upper(), "A PUT", "A GET"], cells, right=["A PUT", "A GET"])
+def show(result: dict[str, Any]) -> None:
+    (_, totals), (by, groups) = result.items()
+    rows = [(name, f"{calls['put']:.1f}", f"{calls['get']:.1f}") for name, calls in (groups | {"ALL": totals}).items()]
+    show_rows((by.upper(), "PER PUT", "PER GET"), rows)

@@ -9,19 +9,21 @@ deadlines, membership or disks.
     tools/bench.py ceiling --shape single --op get --in-flight 16 --seconds 5 --json
 """
 
-import argparse
-import json
-import multiprocessing
 import os
 import threading
 import time
 from collections import defaultdict
-from typing import Any
+from contextlib import ExitStack
+from typing import Annotated, Any, Literal
 
 import msgpack
 import zmq
+from harness.background import background_process
+from harness.measurement import InFlight, Keys, Seconds, ValueBytes, percentile
+from harness.output import show_rows
+from msgspec import Struct
 
-from zdynamo.system.processes import end_with_parent
+from zdynamo.devtools.local_cluster import free_ports
 
 COPIES = 3
 ENOUGH = 2  # The quorum, both W and R.
@@ -30,6 +32,18 @@ PUT, GET, KEEP, FETCH, HELD = range(5)
 
 Message = tuple[Any, ...]
 Socket = zmq.Socket[bytes]
+
+
+class Options(Struct):
+    op: Annotated[str, "operation", {"choices": ("put", "get")}] = "put"
+    in_flight: InFlight = 64
+    seconds: Seconds = 3.0
+    value_bytes: ValueBytes = 100
+    keys: Keys = 10_000
+    requests: Annotated[int, "number of requests, instead of --seconds"] = 0
+    shape: Annotated[Literal["single", "threads"], "one thread per node, or zdynamo's threads"] = "threads"
+    client_frames: Annotated[Literal["batch", "single"], "whether client requests share frames"] = "batch"
+    port: Annotated[int, "first of six consecutive ports (default: free ports)"] = 0
 
 
 class Copies:
@@ -148,16 +162,15 @@ class Bare:
 class Client:
     """Keeps a fixed number of requests in flight and times each request."""
 
-    def __init__(self, arguments: argparse.Namespace) -> None:
-        context = zmq.Context()
-        self.single = arguments.client_frames == "single"
-        self.op = PUT if arguments.op == "put" else GET
-        self.value = os.urandom(arguments.value_bytes) if arguments.op == "put" else None
-        self.keys = [b"key-%07d" % number for number in range(arguments.keys)]
+    def __init__(self, context: zmq.Context[Socket], port: int, options: Options) -> None:
+        self.single = options.client_frames == "single"
+        self.op = PUT if options.op == "put" else GET
+        self.value = os.urandom(options.value_bytes) if options.op == "put" else None
+        self.keys = [b"key-%07d" % number for number in range(options.keys)]
         self.nodes = [opened(context, zmq.DEALER) for _ in range(COPIES)]
         self.poller = zmq.Poller()
         for at, node in enumerate(self.nodes):
-            node.connect(f"tcp://127.0.0.1:{arguments.port + at}")
+            node.connect(f"tcp://127.0.0.1:{port + at}")
             self.poller.register(node, zmq.POLLIN)
         self.started: dict[int, float] = {}
         self.number = 0
@@ -219,38 +232,31 @@ def arrived(source: Socket) -> list[list[bytes]]:
     return frames
 
 
-def run_node(me: int, port: int, shape: str, single: bool) -> None:
-    end_with_parent()
-    Bare(me, port, shape, single).run()
+def run_node(me: int, port: int, options: Options) -> None:
+    Bare(me, port, options.shape, options.client_frames == "single").run()
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--shape", choices=("single", "threads"), default="threads")
-    parser.add_argument("--op", choices=("put", "get"), default="put")
-    parser.add_argument("--in-flight", type=int, default=64)
-    parser.add_argument("--seconds", type=float, default=3.0)
-    parser.add_argument("--requests", type=int, default=0, help="number of requests, instead of --seconds")
-    parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--keys", type=int, default=10_000)
-    parser.add_argument("--port", type=int, default=24_700, help="first of six consecutive ports")
-    parser.add_argument("--client-frames", choices=("batch", "single"), default="batch")
-    parser.add_argument("--json", action="store_true")
-    measure(parser.parse_args())
+class Result(Struct):
+    shape: str
+    op: str
+    in_flight: int
+    ops_s: float
+    p50_ms: float
+    p99_ms: float
 
 
-def measure(arguments: argparse.Namespace) -> None:
-    spawn = multiprocessing.get_context("spawn")
-    shared = (arguments.port, arguments.shape, arguments.client_frames == "single")
-    nodes = [spawn.Process(target=run_node, args=(me, *shared), daemon=True) for me in range(COPIES)]
-    for node in nodes:
-        node.start()
-    client = Client(arguments)
-    client.drive(in_flight=COPIES, seconds=0, requests=arguments.keys // 10 + COPIES)  # Connect and warm up.
-    ops_s, took = client.drive(arguments.in_flight, arguments.seconds, arguments.requests)
-    for node in nodes:
-        node.kill()
-    took.sort()
-    result = {"shape": arguments.shape, "op": arguments.op, "in_flight": arguments.in_flight, "ops_s": round(ops_s, 1)}
-    result |= {"p50_ms": round(took[len(took) // 2] * 1000, 3), "p99_ms": round(took[len(took) * 99 // 100] * 1000, 3)}
-    print(json.dumps(result) if arguments.json else "  ".join(f"{name} {value}" for name, value in result.items()))
+def run(options: Options) -> Result:
+    port, context = options.port or free_ports(1), zmq.Context()
+    with ExitStack() as stack:
+        stack.callback(context.destroy)
+        for node in range(COPIES):
+            stack.enter_context(background_process(run_node, node, port, options))
+        client = Client(context, port, options)
+        client.drive(in_flight=COPIES, seconds=0, requests=options.keys // 10 + COPIES)  # Connect and warm up.
+        ops_s, latencies = client.drive(options.in_flight, options.seconds, options.requests)
+    p50_ms, p99_ms = (round(percentile(latencies, share) * 1000, 3) for share in (0.5, 0.99))
+    return Result(options.shape, options.op, options.in_flight, round(ops_s, 1), p50_ms, p99_ms)
+
+
+def show(result: Result) -> None:
+    show_rows(("SHAPE", "OP", "IN FLIGHT", "OPS/S", "P50 MS", "P99 MS"), [result])

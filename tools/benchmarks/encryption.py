@@ -7,26 +7,36 @@ multiplies the CPU time by more than 1.15 for small values or 2.2 for large valu
     tools/bench.py encryption --rounds 10 --seconds 2 --json
 """
 
-import argparse
 import os
-import statistics
-from pathlib import Path
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from statistics import median
 
-import msgspec
-from harness.cluster import KillableCluster
+from harness.cluster import KillableCluster, run_folder, running_cluster
+from harness.measurement import (
+    OPERATIONS,
+    Rounds,
+    Seconds,
+    alternate,
+    load_generator,
+    measure_without_errors,
+    percentile,
+)
+from harness.output import show_rows
 from harness.resources import processes_of
-from harness.verdict import conclude, run_folder
+from harness.runner import CheckedResult
 from msgspec import Struct
-from rich.console import Console
-from rich.progress import track
 
-from zdynamo.admin.rpc import topology_of
-from zdynamo.console import show_table
-from zdynamo.devtools.load import LoadGenerator
 from zdynamo.security.keys import PLAIN, read_keys, write_key
 from zdynamo.security.tokens import ALL, VARIABLE, Grant, token_for
 
-OPERATIONS = ("put", "get")
+Meter = Callable[[str], float]  # Measures an operation and returns its CPU microseconds, summed over all nodes.
+
+
+class Options(Struct):
+    rounds: Rounds = 10
+    seconds: Seconds = 2.0
 
 
 class Case(Struct, frozen=True):
@@ -53,86 +63,54 @@ class Row(Struct):
     high: float
 
 
-class Verdict(Struct):
-    rows: list[Row]
-    problems: list[str]
-
-    @property
-    def holds(self) -> bool:
-        return not self.problems
+class Result(CheckedResult):
+    rows: list[Row] = []
 
 
-class Measured:
-    """A cluster and the load on it."""
+@contextmanager
+def cpu_meter(cluster: KillableCluster, token: str, case: Case, seconds: float) -> Iterator[Meter]:
+    """Fill the cluster and yield a function that measures it."""
 
-    def __init__(self, cluster: KillableCluster, case: Case, token: str) -> None:
-        os.environ[VARIABLE] = token
-        topology = topology_of(cluster.addresses[0], 5_000)
-        self._nodes = processes_of(cluster)
-        self._case = case
-        self.load = LoadGenerator(topology, keys=case.keys, value_bytes=case.value_bytes)
-        self.load.fill()
+    def measure(op: str) -> float:
+        before = sum(node.sample().cpu_s for node in nodes)
+        requests = measure_without_errors(load, op, case.in_flight, seconds).requests
+        return (sum(node.sample().cpu_s for node in nodes) - before) * 1e6 / requests
 
-    def cpu_us(self, op: str, seconds: float) -> float:
-        """Measure the CPU microseconds per operation, summed over all nodes."""
-        before = sum(node.sample().cpu_s for node in self._nodes)
-        measured = self.load.measure(op, self._case.in_flight, seconds=seconds)
-        after = sum(node.sample().cpu_s for node in self._nodes)
-        if measured.errors:
-            raise SystemExit(f"encryption_cost: {op} failed: {measured.errors}")
-        return (after - before) * 1e6 / measured.requests
+    os.environ[VARIABLE] = token
+    nodes = processes_of(cluster)
+    with load_generator(cluster, case.keys, case.value_bytes) as load:
+        load.fill()
+        yield measure
 
 
-def measure(folder: Path, rounds: int, seconds: float) -> Verdict:
-    path = folder / "cluster.key"
-    write_key(path)
-    [key] = read_keys([str(path)], "--key")
-    assert key is not None
-    token = token_for(key, Grant("measured", (), (ALL,)))
-    os.environ[VARIABLE] = f"{token} {PLAIN}"
-    verdict = Verdict([], [])
-    with (
-        KillableCluster(nodes=3, folder=folder / "plain", memory=True) as plain,
-        KillableCluster(nodes=3, folder=folder / "secured", memory=True, flags=("--key", str(path))) as secured,
-    ):
-        plain.start_and_open()
-        secured.start_and_open()
+def run(options: Options) -> Result:
+    result = Result()
+    with run_folder("key") as folder, ExitStack() as stack:
+        path = folder / "cluster.key"
+        write_key(path)
+        [key] = read_keys([str(path)], "--key")
+        assert key is not None
+        token = token_for(key, Grant("benchmark", (), (ALL,)))
+        os.environ[VARIABLE] = f"{token} {PLAIN}"
+        plain = stack.enter_context(running_cluster("plain"))
+        secured = stack.enter_context(running_cluster("secured", flags=("--key", str(path))))
         for case in CASES:
-            _measure(case, Measured(plain, case, PLAIN), Measured(secured, case, token), rounds, seconds, verdict)
-    return verdict
-
-
-def _measure(case: Case, plain: Measured, secured: Measured, rounds: int, seconds: float, verdict: Verdict) -> None:
-    taken: dict[str, list[tuple[float, float]]] = {op: [] for op in OPERATIONS}
-    with plain.load, secured.load:
-        about = f"{case.value_bytes:,} bytes"
-        for _ in track(range(rounds), about, console=Console(stderr=True), transient=True):
+            plain_meter = stack.enter_context(cpu_meter(plain, PLAIN, case, options.seconds))
+            secured_meter = stack.enter_context(cpu_meter(secured, token, case, options.seconds))
             for op in OPERATIONS:
-                taken[op].append((plain.cpu_us(op, seconds), secured.cpu_us(op, seconds)))
-    for op, pairs in taken.items():
-        low, middle, high = statistics.quantiles([with_key / without for without, with_key in pairs], n=4)
-        without_us, with_us = (round(statistics.median(of), 1) for of in zip(*pairs, strict=True))
-        times = (round(each, 2) for each in (middle, low, high))
-        verdict.rows.append(Row(op, case.value_bytes, without_us, with_us, *times))
-        if middle > case.times_max:
-            verdict.problems.append(f"a {op} of {about} costs {middle:.2f} times as much with a key")
+                row = compare(op, case, plain_meter, secured_meter, options.rounds)
+                result.rows.append(row)
+                if row.times > case.times_max:
+                    result.problems.append(f"an encrypted {case.value_bytes:,}-byte {op} uses {row.times}x the CPU")
+    return result
 
 
-def show(verdict: Verdict) -> None:
-    columns = ["OP", "BYTES", "PLAIN US", "WITH KEY US", "TIMES", "LOW", "HIGH"]
-    show_table(columns, [list(msgspec.to_builtins(row).values()) for row in verdict.rows], right=columns[1:])
-    print("; ".join(verdict.problems) or "encryption costs no more than it may")
+def compare(op: str, case: Case, plain: Meter, secured: Meter, rounds: int) -> Row:
+    plain_us, secured_us = alternate(rounds, {"plain": partial(plain, op), "secured": partial(secured, op)}).values()
+    ratios = [round(with_key / without, 2) for without, with_key in zip(plain_us, secured_us, strict=True)]
+    quartiles = (percentile(ratios, share) for share in (0.5, 0.25, 0.75))
+    return Row(op, case.value_bytes, round(median(plain_us), 1), round(median(secured_us), 1), *quartiles)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=10, help="rounds per operation (default %(default)s)")
-    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each round (default %(default)s)")
-    parser.add_argument("--json", action="store_true")
-    given = parser.parse_args()
-
-    def attempt() -> Verdict:
-        with run_folder("encryption") as folder:
-            return measure(folder, given.rounds, given.seconds)
-
-    return conclude(attempt, show, as_json=given.json)
+def show(result: Result) -> None:
+    show_rows(("OP", "BYTES", "PLAIN US", "ENCRYPTED US", "RATIO", "P25", "P75"), result.rows)

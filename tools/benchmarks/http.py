@@ -8,24 +8,33 @@ and its HTTP process, and their memory use after the run.
     tools/bench.py http --connections 64 --seconds 5 --rounds 3 --value-bytes 100 --json
 """
 
-import argparse
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 from itertools import count
+from typing import Annotated, Any
 
 import psutil
 from harness.cluster import running_cluster
-from msgspec import Struct, to_builtins
+from harness.measurement import Rounds, Seconds, ValueBytes, alternate, percentile
+from harness.output import show_rows
+from msgspec import Struct
 
 from zdynamo.client import Client
-from zdynamo.console import show_json, show_table
 from zdynamo.devtools.local_cluster import HOST, LocalCluster
 
 IDLE_SECONDS = 10.0
 KEYS = 10_000
 WARM_SECONDS = 0.5  # Warm-up before each measurement.
 LENGTH = b"content-length: "
+
+
+class Options(Struct):
+    connections: Annotated[int, "number of keep-alive connections"] = 64
+    seconds: Seconds = 5.0
+    rounds: Rounds = 3
+    value_bytes: ValueBytes = 100
 
 
 class Row(Struct):
@@ -71,7 +80,7 @@ class Connection(asyncio.Protocol):
         if len(received) < head + 4 + int(received[at : received.find(b"\r\n", at)]):
             return
         self._received = b""
-        self._bench.took(time.perf_counter() - self._sent_s, received.startswith(b"HTTP/1.1 2"))
+        self._bench.record(time.perf_counter() - self._sent_s, received.startswith(b"HTTP/1.1 2"))
         self._send()
 
     def _send(self) -> None:
@@ -90,7 +99,7 @@ class Bench:
         self._took_s: list[float] = []
         self._errors = 0
 
-    def took(self, seconds: float, fine: bool) -> None:
+    def record(self, seconds: float, fine: bool) -> None:
         self._took_s.append(seconds)
         self._errors += not fine
 
@@ -109,9 +118,9 @@ class Bench:
         for transport in transports:
             transport.abort()
         asked = max(1, len(took))
-        used = (1e6 * (now - then) / asked for then, now in zip(before, after, strict=True))
-        centiles = (1e3 * took[int(share * (asked - 1))] for share in (0.5, 0.99))
-        numbers = [round(number, 2) for number in (asked / lasted, *centiles, *used, 1e6 * spent / asked)]
+        cpu_us = (1e6 * (now - then) / asked for then, now in zip(before, after, strict=True))
+        centiles = (1e3 * percentile(took, share) for share in (0.5, 0.99))
+        numbers = [round(number, 2) for number in (asked / lasted, *centiles, *cpu_us, 1e6 * spent / asked)]
         return Row(name, errors, *numbers)
 
 
@@ -130,41 +139,31 @@ def requests(value_bytes: int) -> dict[str, Callable[[int], bytes]]:
     }
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--connections", type=int, default=64)
-    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each round")
-    parser.add_argument("--rounds", type=int, default=3, help="number of rounds; the median is reported")
-    parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
-    with running_cluster("http-bench", http=True) as cluster:
+def run(options: Options) -> dict[str, Any]:
+    with running_cluster("http", http=True) as cluster:
         with Client(*cluster.addresses) as client:
             client.put_many({f"key-{number:07d}": "x" * options.value_bytes for number in range(KEYS)})
-        rows, idle = measured(cluster, options)
-    show(rows, idle, options.json)
+        return measure(cluster, options)
 
 
-def measured(cluster: LocalCluster, options: argparse.Namespace) -> tuple[list[Row], Idle]:
+def measure(cluster: LocalCluster, options: Options) -> dict[str, Any]:
     nodes = [psutil.Process(child.process.pid) for child in cluster.children if child.process]
     time.sleep(1)
     (http,) = nodes[0].children()
 
-    def cpu() -> tuple[float, float]:
-        return used(http), sum(map(used, nodes))
+    def measure_request(name: str, request: Callable[[int], bytes]) -> Row:
+        bench = Bench(cluster.children[0].port + 3, options.connections, options.seconds)
+        return runner.run(bench.run(name, request, lambda: (used(http), sum(map(used, nodes)))))
 
     before = used(http) + used(nodes[0])
     time.sleep(IDLE_SECONDS)
     percent = 100 * (used(http) + used(nodes[0]) - before) / IDLE_SECONDS
-    found: dict[str, list[Row]] = {}
+    builders = requests(options.value_bytes)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        for _ in range(options.rounds):
-            for name, request in requests(options.value_bytes).items():
-                bench = Bench(cluster.children[0].port + 3, options.connections, options.seconds)
-                found.setdefault(name, []).append(runner.run(bench.run(name, request, cpu)))
-    rows = [sorted(rounds, key=lambda row: row.ops_s)[len(rounds) // 2] for rounds in found.values()]
-    node_mib, http_mib = (process.memory_info().rss / 2**20 for process in (nodes[0], http))
-    return rows, Idle(round(percent, 2), round(node_mib, 1), round(http_mib, 1))
+        results = alternate(options.rounds, {name: partial(measure_request, name, builders[name]) for name in builders})
+    rows = [sorted(rounds, key=lambda row: row.ops_s)[len(rounds) // 2] for rounds in results.values()]
+    node_mib, http_mib = (round(process.memory_info().rss / 2**20, 1) for process in (nodes[0], http))
+    return {"rows": rows, "idle": Idle(round(percent, 2), node_mib, http_mib)}
 
 
 def used(process: psutil.Process) -> float:
@@ -181,10 +180,7 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-def show(rows: list[Row], idle: Idle, as_json: bool) -> None:
-    if as_json:
-        show_json({"rows": to_builtins(rows), "idle": to_builtins(idle)})
-        return
-    columns = ["request", "errors", "ops/s", "p50 ms", "p99 ms", "HTTP us", "nodes us", "generator us"]
-    show_table(columns, [list(to_builtins(row).values()) for row in rows], right=columns[1:])
-    print(f"idle: {idle.cpu_percent} % of a core; node {idle.node_mib} MiB, HTTP process {idle.http_mib} MiB")
+def show(result: dict[str, Any]) -> None:
+    show_rows(("REQUEST", "ERRORS", "OPS/S", "P50 MS", "P99 MS", "HTTP US", "NODES US", "GENERATOR US"), result["rows"])
+    idle = result["idle"]
+    print(f"idle: {idle.cpu_percent}% of a core; node {idle.node_mib} MiB, HTTP process {idle.http_mib} MiB")

@@ -1,24 +1,31 @@
-"""Measure large values on real nodes, and print the result as JSON.
+"""Measure large values on real nodes.
 
 tools/bench.py large-values memory      Node memory added by one call that reads 400 MiB.
 tools/bench.py large-values slow-link   An 8 MiB put to all replicas over one shared 10 Mbit/s link.
-                                  Runs in a private network namespace, which needs root, unshare and iproute2.
+                                        Runs in a private network namespace, which needs root, unshare and iproute2.
 """
 
 import argparse
 import os
-import subprocess
 import sys
 import time
+from typing import Annotated, Literal
 
 from harness.cluster import KillableCluster, running_cluster
+from harness.output import show_summary
 from harness.resources import MIB, processes_of
+from msgspec import Struct
 
 from zdynamo import Client, Value
-from zdynamo.console import note, show_json
+from zdynamo.console import note
 
 LIMIT_LINK = "ip link set lo up mtu 1500 && tc qdisc add dev lo root tbf rate 10mbit burst 32kb latency 30ms"
-ISOLATED = "--isolated"
+
+
+class Options(Struct):
+    measurement: Annotated[Literal["memory", "slow-link"], "the measurement to run", {"flags": ["measurement"]}]
+    nodes: Annotated[Literal[1, 3], "number of nodes"] = 3
+    isolated: Annotated[bool, argparse.SUPPRESS] = False  # Set inside the network namespace.
 
 
 def measure_memory(cluster: KillableCluster, db: Client) -> dict[str, object]:
@@ -40,20 +47,18 @@ def measure_slow_link(cluster: KillableCluster, db: Client) -> dict[str, object]
     return {"put_s": put_s, "read_back": is_correct, **events}
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("measurement", choices=("memory", "slow-link"))
-    parser.add_argument("--nodes", type=int, choices=(1, 3), default=3)
-    parser.add_argument(ISOLATED, action="store_true", help=argparse.SUPPRESS)
-    arguments = parser.parse_args()
-    if arguments.measurement == "slow-link" and not arguments.isolated:
+def run(options: Options) -> dict[str, object]:
+    if options.measurement == "slow-link" and not options.isolated:
         shell = ["unshare", "--net", "sh", "-c", f'{LIMIT_LINK} && exec "$@"', "sh"]
-        return subprocess.call([*shell, sys.executable, *sys.orig_argv[1:], ISOLATED])
+        os.execvp("unshare", [*shell, sys.executable, *sys.orig_argv[1:], "--isolated"])
     note("measuring for about a minute")
-    measure = measure_memory if arguments.measurement == "memory" else measure_slow_link
+    measure = measure_memory if options.measurement == "memory" else measure_slow_link
     with (
-        running_cluster("large-values", nodes=arguments.nodes, memory=False) as cluster,
+        running_cluster("large-values", nodes=options.nodes, memory=False) as cluster,
         Client(*cluster.addresses, deadline_ms=60_000) as db,
     ):
-        show_json(measure(cluster, db))
-    return 0
+        return measure(cluster, db)
+
+
+def show(result: dict[str, object]) -> None:
+    show_summary(result)

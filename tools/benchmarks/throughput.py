@@ -6,28 +6,33 @@
     tools/bench.py throughput --in-flight 64 256 --seconds 5 --json
 """
 
-import argparse
-import json
-import subprocess
-import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from pathlib import Path
+from functools import partial
 from statistics import median
+from typing import Annotated, Any
 
 from harness.cluster import running_cluster
-from harness.verdict import conclude
-from msgspec import Struct, to_builtins
+from harness.measurement import OPERATIONS, Keys, Rounds, Seconds, Storage, ValueBytes, alternate
+from harness.output import show_rows
+from msgspec import Struct
+from zdynamo.devtools.cleanup import delete_keys_on_exit
 
+from benchmarks import ceiling
 from zdynamo import Client
-from zdynamo.cli.commands.bench import cleaned_up
-from zdynamo.console import show_table
-from zdynamo.devtools.load import LoadGenerator, Measurement
-from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.devtools.load import LoadGenerator
 
-ROUNDS = 5  # The two systems alternate so that machine noise affects both.
-BENCH = Path(__file__).parents[1] / "bench.py"
+
+class Options(Struct):
+    in_flight: Annotated[Sequence[int], "numbers of concurrent requests"] = (1, 16, 64, 256)
+    seconds: Seconds = 3.0
+    rounds: Rounds = 5
+    requests: Annotated[int, "requests per measurement, instead of --seconds"] = 0
+    node: Annotated[Sequence[str], "measure this running cluster instead of a temporary one", {"action": "extend"}] = ()
+    keys: Keys = 10_000
+    value_bytes: ValueBytes = 100
+    storage: Storage = "memory"
 
 
 class Row(Struct):
@@ -59,60 +64,35 @@ class Comparison(Struct):
         return all(row.ops_s for row in self.results)
 
 
-def compare(load: LoadGenerator, op: str, in_flight: int, given: argparse.Namespace, requests: int = 0) -> Row:
-    ours: list[Measurement] = []
-    ceilings: list[float] = []
-    for _ in range(ROUNDS):
-        ours.append(load.measure(op, in_flight, seconds=0 if requests else given.seconds, requests=requests))
-        ceilings.append(ceiling_ops_s(op, in_flight, given.seconds, given.keys, given.value_bytes, requests))
-    middle = sorted(ours, key=lambda measured: measured.ops_s)[ROUNDS // 2]
-    errors = sum((Counter(measured.errors) for measured in ours), Counter[str]())
-    total = sum(measured.requests for measured in ours)
-    bare = median(ceilings)
-    took = middle.p50_ms, middle.p99_ms
+def compare(load: LoadGenerator, op: str, in_flight: int, options: Options) -> Row:
+    seconds = 0 if options.requests else options.seconds
+    baseline = ceiling.Options(op, in_flight, seconds, options.value_bytes, options.keys, options.requests)
+    measurements: dict[str, Callable[[], Any]] = {
+        "zdynamo": partial(load.measure, op, in_flight, seconds=seconds, requests=options.requests),
+        "bare": partial(ceiling.run, baseline),
+    }
+    rounds, bare_rounds = alternate(options.rounds, measurements, f"{op}:{in_flight}").values()
+    middle = sorted(rounds, key=lambda result: result.ops_s)[options.rounds // 2]
+    errors = sum((Counter(result.errors) for result in rounds), Counter[str]())
+    bare = median(result.ops_s for result in bare_rounds)
+    ratio, requests = round(middle.ops_s / bare, 4), sum(result.requests for result in rounds)
     return Row(
-        op, in_flight, middle.ops_s, *took, errors.total(), bare, round(middle.ops_s / bare, 4), total, dict(errors)
+        op, in_flight, middle.ops_s, middle.p50_ms, middle.p99_ms, errors.total(), bare, ratio, requests, dict(errors)
     )
 
 
-def ceiling_ops_s(op: str, in_flight: int, seconds: float, keys: int, value_bytes: int, requests: int = 0) -> float:
-    """Measure the operations per second of bare pyzmq, over `requests` requests or else for `seconds`."""
-    length = {"requests": requests} if requests else {"seconds": seconds}
-    numbers = {"in-flight": in_flight, **length, "keys": keys, "value-bytes": value_bytes}
-    flags = [f"--{name}={number}" for name, number in numbers.items()]
-    command = [sys.executable, str(BENCH), "ceiling", f"--op={op}", f"--port={free_ports(1)}", *flags, "--json"]
-    return float(json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)["ops_s"])
-
-
-def measure(given: argparse.Namespace, nodes: Sequence[str] = (), requests: int = 0) -> Comparison:
-    """Measure the cluster at `nodes`, or else a temporary one. Raises: ClusterFailed, RequestError."""
+def run(options: Options) -> Comparison:
     with ExitStack() as stack:
-        temporary = running_cluster("beside-ceiling", memory=given.storage == "memory")
-        addresses = nodes or stack.enter_context(temporary).addresses
+        temporary = running_cluster("throughput", memory=options.storage == "memory")
+        addresses = options.node or stack.enter_context(temporary).addresses
         with Client(*addresses) as client:
             topology = client.topology()
-        with LoadGenerator(topology, keys=given.keys, value_bytes=given.value_bytes) as load, cleaned_up(nodes, load):
-            warm_up_errors = load.fill()
-            rows = [compare(load, op, level, given, requests) for op in ("put", "get") for level in given.in_flight]
-    return Comparison(list(addresses), given.value_bytes, given.keys, warm_up_errors, rows)
+        load = stack.enter_context(LoadGenerator(topology, keys=options.keys, value_bytes=options.value_bytes))
+        stack.enter_context(delete_keys_on_exit(options.node, load))
+        warm_up_errors = dict(load.fill())
+        rows = [compare(load, op, level, options) for op in OPERATIONS for level in options.in_flight]
+    return Comparison(list(addresses), options.value_bytes, options.keys, warm_up_errors, rows)
 
 
 def show(comparison: Comparison) -> None:
-    columns = ("OP", "IN FLIGHT", "OPS/S", "P50 MS", "P99 MS", "ERRORS", "CEILING", "RATIO")
-    show_table(
-        columns, [(*to_builtins(row).values(),)[: len(columns)] for row in comparison.results], right=columns[1:]
-    )
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 16, 64, 256])
-    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each round")
-    parser.add_argument("--requests", type=int, default=0, help="per round, instead of --seconds")
-    parser.add_argument("--node", action="append", default=[], help="measure this running cluster")
-    parser.add_argument("--keys", type=int, default=10_000)
-    parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--storage", choices=("memory", "rocksdb"), default="memory")
-    parser.add_argument("--json", action="store_true")
-    given = parser.parse_args()
-    return conclude(lambda: measure(given, given.node, given.requests), show, as_json=given.json)
+    show_rows(("OP", "IN FLIGHT", "OPS/S", "P50 MS", "P99 MS", "ERRORS", "CEILING", "RATIO"), comparison.results)

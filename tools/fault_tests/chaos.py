@@ -13,98 +13,79 @@ reads every key. Exits with 1 if a guarantee is violated, for example if an ackn
     tools/chaos.py --check history.jsonl    the verdict on an earlier run
 
 With --storage memory, a killed node loses its data. Until the node recovers, only the other replicas have that data.
+
+Further fault tests, each with its own --help: tools/chaos.py sets, detection and flood.
 """
 
-import argparse
-import random
+import sys
 from contextlib import ExitStack
 from pathlib import Path
-from typing import IO
+from typing import IO, Annotated, Literal
 
-from harness.progress import ProgressBar
-from harness.verdict import conclude, run_folder
+from harness.cluster import run_folder
+from harness.runner import Seed, random_seed, replay_command
+from msgspec import Struct, field
 
 from fault_tests.experiment import plan as plans
-from fault_tests.experiment.history import HistoryDamaged, Recorder, check_whole, read
+from fault_tests.experiment.history import Line, Recorder, check_whole, read
 from fault_tests.experiment.plan import Plan, PlanError
-from fault_tests.experiment.run import run
+from fault_tests.experiment.run import run_plan
 from fault_tests.experiment.verdict import Verdict, judge, show
 from fault_tests.faults.tmpfs import may_mount, start_again_to_mount
-from zdynamo.console import note, show_table
+from zdynamo.console import note, progress_bar, show_table
 
-DEFAULT_PLAN = "kills"
-
-
-def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--plan", default=DEFAULT_PLAN, metavar="NAME|FILE", help="plan to run (default %(default)s)")
-    parser.add_argument("--list", action="store_true", help="list the bundled plans")
-    parser.add_argument("--check", type=Path, metavar="FILE", help="only check the history of an earlier run")
-    parser.add_argument(
-        "--kills", "--rounds", "--steps", type=int, dest="steps", metavar="K", help="number of steps to run"
-    )
-    parser.add_argument("--seconds", type=float, metavar="S", help="start no new step after S seconds")
-    parser.add_argument("--nodes", type=int, metavar="N", help="number of nodes")
-    parser.add_argument("--storage", choices=("rocksdb", "memory"), help="storage engine")
-    parser.add_argument("--seed", type=int, metavar="N", help="seed for faults and load; default: random")
-    parser.add_argument("--workers", type=int, metavar="N", help="number of load threads")
-    parser.add_argument("--rate", type=float, metavar="N", help="total operations per second")
-    parser.add_argument("--history", type=Path, metavar="FILE", help="write the history to FILE as JSON Lines")
-    parser.add_argument(
-        "--keep",
-        type=Path,
-        metavar="DIR",
-        help="run in this new directory and keep data and logs (only logs with full-disk faults)",
-    )
-    parser.add_argument("--json", action="store_true", help="print the verdict as JSON")
-    return parser.parse_args()
+__all__ = ["Options", "run", "show"]
 
 
-def planned(given: argparse.Namespace) -> tuple[str, Plan]:
-    """Read the plan and apply the flags to it. Raises: PlanError."""
-    for name in ("steps", "seconds", "nodes", "workers", "rate"):
-        if (number := getattr(given, name)) is not None and not number > 0:
-            raise PlanError(f"--{name} is {number}: use more than 0")
-    path = plans.find(given.plan)
+class Options(Struct):
+    plan: Annotated[str, "name or file of the plan to run"] = "kills"
+    list: Annotated[bool, "list the bundled plans"] = False
+    check: Annotated[Path | None, "only check the history of an earlier run"] = None
+    steps: Annotated[int | None, "number of steps to run", {"flags": ["--steps", "--kills", "--rounds"]}] = None
+    seconds: Annotated[float | None, "start no new step after N seconds"] = None
+    nodes: Annotated[int | None, "number of nodes"] = None
+    storage: Annotated[Literal["rocksdb", "memory"] | None, "storage engine"] = None
+    workers: Annotated[int | None, "number of load threads"] = None
+    rate: Annotated[float | None, "total operations per second"] = None
+    seed: Seed = field(default_factory=random_seed)
+    history: Annotated[Path | None, "write the history to this file as JSON Lines"] = None
+    keep: Annotated[Path | None, "keep data and logs in this new directory (only logs with full-disk faults)"] = None
+
+
+def load_plan(options: Options) -> tuple[str, Plan]:
+    """Read the plan and apply the options to it. Return its name and the plan. Raises: PlanError."""
+    path = plans.find(options.plan)
     plan = plans.load(path)
-    for name in ("steps", "seconds", "nodes"):
-        if getattr(given, name) is not None:
-            setattr(plan, name, getattr(given, name))
-    for name in ("workers", "rate"):
-        if getattr(given, name) is not None:
-            setattr(plan.load, name, getattr(given, name))
-    if given.storage:
-        plan.memory = given.storage == "memory"
+    plan.steps = options.steps or plan.steps
+    plan.seconds = options.seconds or plan.seconds
+    plan.nodes = options.nodes or plan.nodes
+    plan.load.workers = options.workers or plan.load.workers
+    plan.load.rate = options.rate or plan.load.rate
+    if options.storage:
+        plan.memory = options.storage == "memory"
     return path.stem, plans.checked(plan)
 
 
-def again(given: argparse.Namespace, seed: int) -> str:
-    """Return the command line that repeats this run."""
-    flags = {name: getattr(given, name) for name in ("plan", "steps", "seconds", "nodes", "storage", "workers", "rate")}
-    told = " ".join(f"--{name} {value}" for name, value in flags.items() if value is not None)
-    return f"tools/chaos.py {told} --seed {seed}"
+def run(options: Options) -> Verdict:
+    if options.list:
+        show_table(["PLAN", "DESCRIPTION"], [(path.stem, plans.load(path).about) for path in plans.all_files()])
+        sys.exit()
+    lines = read(options.check) if options.check else record_history(options)
+    check_whole(lines)
+    return judge(lines)
 
 
-def attempt(given: argparse.Namespace) -> Verdict:
-    """Run the plan, or read an earlier history, and judge it. Raises: ZdynamoError if there is no verdict."""
-    if given.check:
-        lines = read(given.check)
-        check_whole(lines)
-        return judge(lines)
-    name, plan = planned(given)
+def record_history(options: Options) -> list[Line]:
+    """Run the plan and return its history."""
+    name, plan = load_plan(options)
     if any(kind.needs == "mounts" for kind in plan.kinds()) and not may_mount():
         start_again_to_mount()
-        note("FULL DISKS ARE SKIPPED: neither root nor unprivileged user namespaces, so nothing can be mounted")
-    seed = random.randrange(10**6) if given.seed is None else given.seed
-    note(f"again with: {again(given, seed)}")
-    with ExitStack() as stack:
-        folder = stack.enter_context(run_folder("chaos", given.keep))
-        history = stack.enter_context(_opened(given.history)) if given.history else None
-        progress = stack.enter_context(ProgressBar(plan.steps))
-        recorder = Recorder(history)
-        run(plan, name, seed, folder, recorder, progress)
-    check_whole(recorder.lines)
-    return judge(recorder.lines)
+        note("full-disk faults will be SKIPPED: mounting requires root or unprivileged user namespaces")
+    note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'keep'))}")
+    with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
+        recorder = Recorder(stack.enter_context(_opened(options.history)) if options.history else None)
+        run_plan(plan, name, options.seed, folder, recorder, progress)
+    return recorder.lines
 
 
 def _opened(path: Path) -> IO[bytes]:
@@ -113,11 +94,3 @@ def _opened(path: Path) -> IO[bytes]:
         return path.open("wb")
     except OSError as error:
         raise PlanError(f"--history: {path} cannot be written: {error.strerror}") from None
-
-
-def main() -> int:
-    given = arguments()
-    if given.list:
-        show_table(["PLAN", "ABOUT"], [(path.stem, plans.load(path).about) for path in plans.all_files()])
-        return 0
-    return conclude(lambda: attempt(given), show, as_json=given.json, usage=(PlanError, HistoryDamaged))

@@ -1,20 +1,23 @@
 """A local cluster whose nodes can be killed, restarted and queried individually."""
 
+import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Self
 
-from harness.verdict import run_folder
 from zdynamo.admin.rpc import ask, topology_of
+from zdynamo.console import WrongUsage
 from zdynamo.devtools.local_cluster import Child, ClusterFailed, LocalCluster, free_ports
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import ChangeMember, DescribeNode, MemberChanged, NodeDescription, Topology
 from zdynamo.protocol.cluster import Layout, MemberView
+from zdynamo.system.processes import command
 
 POLL_SECONDS = 0.02
 READY_SECONDS = 30.0
+DOWN_SECONDS = 15.0
 ASK_MS = 5_000
 
 
@@ -26,8 +29,9 @@ class KillableCluster(LocalCluster):
     ) -> None:
         super().__init__(nodes=nodes, port=free_ports(nodes), folder=folder, memory=memory, flags=flags, http=http)
 
-    def __enter__(self) -> Self:
-        return self
+    def topology(self) -> Topology:
+        """Return the topology that the first node reports. Raises: RequestError."""
+        return topology_of(self.addresses[0], ASK_MS)
 
     def start_and_open(self) -> None:
         """Start the nodes and wait until they see each other and accept requests."""
@@ -47,10 +51,18 @@ class KillableCluster(LocalCluster):
         self.restart(child)
         return child
 
+    def crash_and_restart(self, victim: Child) -> float:
+        """Kill a node, wait until it is marked down, and restart it. Return the detection time in seconds."""
+        kill(victim)
+        detection_s = self.wait_down(victim)
+        self.restart(victim)
+        self.wait_ready(READY_SECONDS)
+        return detection_s
+
     def _new_child(self, name: str) -> Child:
         return Child(name, free_ports(1), self.children[0].data.parent)
 
-    def wait_down(self, victim: Child, within_seconds: float) -> float:
+    def wait_down(self, victim: Child, within_seconds: float = DOWN_SECONDS) -> float:
         """Wait until all other running nodes mark `victim` down. Return the elapsed seconds. Raises: ClusterFailed."""
         others = [child for child in self.children if child is not victim and child.ended is None]
         return wait_until(lambda: all(states_at(child).get(victim.name) == "down" for child in others), within_seconds)
@@ -58,15 +70,16 @@ class KillableCluster(LocalCluster):
 
 @contextmanager
 def running_cluster(
-    tool: str, *, nodes: int = 3, memory: bool = True, http: bool = False, environment: Mapping[str, str] | None = None
-) -> Iterator[KillableCluster]:
-    """Yield a ready cluster in a temporary directory. Raises: ClusterFailed.
+    tool: str, *, nodes: int = 3, memory: bool = True, http: bool = False, environment: Mapping[str, str] | None = None,
+    flags: tuple[str, ...] = (), keep: Path | None = None,
+) -> Iterator[KillableCluster]:  # fmt: skip
+    """Yield a ready cluster in the directory `keep`, or else in a temporary one. Raises: ClusterFailed.
 
     `environment` contains additional environment variables for the nodes.
     """
     with (
-        run_folder(tool) as folder,
-        KillableCluster(nodes=nodes, folder=folder, memory=memory, http=http) as cluster,
+        run_folder(tool, keep) as folder,
+        KillableCluster(nodes=nodes, folder=folder, memory=memory, http=http, flags=flags) as cluster,
     ):
         for child in cluster.children:
             child.environment.update(environment or {})
@@ -123,10 +136,15 @@ def owners_in(topology: Topology) -> set[str]:
     return {member.record.name for member in topology.members if member.record.id in owning}
 
 
+def node_status(child: Child, deadline_ms: int = ASK_MS) -> NodeDescription:
+    """Return the node's status. Raises: RequestError."""
+    return ask(child.address, lambda request: DescribeNode(request, ""), NodeDescription, deadline_ms)
+
+
 def description_of(child: Child) -> NodeDescription | None:
     """Return the node's status, or None if the request fails."""
     try:
-        return ask(child.address, lambda request: DescribeNode(request, ""), NodeDescription, 500)
+        return node_status(child, deadline_ms=500)
     except RequestError:
         return None
 
@@ -142,6 +160,30 @@ def wait_until(holds: Callable[[], bool], within_seconds: float = READY_SECONDS)
     began = time.monotonic()
     while not holds():
         if time.monotonic() > began + within_seconds:
-            raise ClusterFailed(f"the cluster is not as expected after {within_seconds:.0f} s")
+            raise ClusterFailed(f"the cluster did not reach the expected state within {within_seconds:.0f} s")
         time.sleep(POLL_SECONDS)
     return time.monotonic() - began
+
+
+@contextmanager
+def run_folder(tool: str, keep: Path | None = None) -> Iterator[Path]:
+    """Yield the empty directory `keep` if given, otherwise a temporary directory. Raises: WrongUsage."""
+    if keep is None:
+        with tempfile.TemporaryDirectory(prefix=f"zdynamo-{tool}-") as folder:
+            yield Path(folder)
+        return
+    try:
+        keep.mkdir(parents=True, exist_ok=True)
+        if any(keep.iterdir()):
+            raise WrongUsage(f"{keep} is not empty: choose another directory, or remove it")
+    except OSError as error:
+        raise WrongUsage(f"{keep} cannot be used: {error.strerror}") from None
+    yield keep
+
+
+def run_zdynamo(*arguments: str | Path) -> str:
+    """Run a zdynamo command and return its output. Raises: ClusterFailed."""
+    process = subprocess.run(command("zdynamo", *map(str, arguments)), capture_output=True, text=True, check=False)
+    if process.returncode:
+        raise ClusterFailed(process.stderr.strip().removeprefix("zdynamo: "))
+    return process.stdout

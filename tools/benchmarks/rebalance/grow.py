@@ -14,95 +14,85 @@ cost of a rebalance dominates the transfer time.
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
-from harness.cluster import KillableCluster, description_of, layout_at, leave, owners_at, wait_until
+from harness.cluster import (
+    KillableCluster,
+    description_of,
+    layout_at,
+    leave,
+    node_status,
+    owners_at,
+    running_cluster,
+    wait_until,
+)
+from harness.measurement import InFlight, load_generator
 from harness.resources import NodeProcess, processes_of
-from harness.turns import OPERATIONS, Plan, Service, conclude_run, served, too_little, turns_for
-from msgspec import Struct, field
+from msgspec import field
 
-from zdynamo.admin.rpc import topology_of
-from zdynamo.console import note, show_table
-from zdynamo.devtools.load import LoadGenerator
+from benchmarks.rebalance import impact
+from benchmarks.rebalance.impact import TIMEOUT_SECONDS, ImpactResult, Service, measure_service, show_impact
 from zdynamo.devtools.local_cluster import Child
 
-NODES = 3
-ASK_MS = 5_000
 RECORDS_S_MIN = 40_000
 MORE_BYTES_MAX = 100_000_000
-ALL_SECONDS = 600.0  # Timeout for one rebalance.
 
 
-class Verdict(Struct, kw_only=True):
+class Options(impact.Options):
+    in_flight: InFlight = 64
+
+
+class Result(ImpactResult):
     """Rebalancing times and their effect on clients."""
 
-    keys: int
     records: int = 0  # Records transferred to the first new node.
     taken_s: float = 0.0  # From the start of rebalancing to the end of the transfer.
     idle_s: float = 0.0  # From the start of rebalancing to the end of cleanup.
     left_s: float = 0.0  # From the leave request to the node's exit.
     loaded_s: float = 0.0  # Like `idle_s`, for the join under load.
     at_rest: Service = field(default_factory=Service)
-    during: Service = field(default_factory=Service)
-    kept: dict[str, float] = field(default_factory=dict)
     more_bytes: dict[str, int] = field(default_factory=dict)  # Peak memory growth of each original node.
-    problems: list[str] = field(default_factory=list)
-
-    @property
-    def holds(self) -> bool:
-        return not self.problems
 
 
-def main() -> int:
-    return conclude_run("grow", __doc__, Plan(in_flight=64), run, show)
-
-
-def run(plan: Plan, folder: Path) -> Verdict:
+def run(options: Options) -> Result:
     """Measure a join, a leave and a join under load. Raises: ClusterFailed, RequestError."""
-    verdict = Verdict(keys=plan.keys)
-    with KillableCluster(nodes=NODES, folder=folder, memory=False) as cluster:
-        cluster.start_and_open()
-        with _load(cluster, plan) as load:
-            load.measure("put", plan.in_flight, requests=plan.keys)
+    result = Result(keys=options.keys)
+    with running_cluster("grow", memory=False) as cluster:
+        with load_generator(cluster, options.keys, options.value_bytes) as load:
+            load.measure("put", options.in_flight, requests=options.keys)
         old = processes_of(cluster)
-        with _memory_watched(old, verdict):
+        with _memory_watched(old, result):
             first = _joined(cluster, "d")
             began = time.monotonic()
-            wait_until(lambda: getattr(layout_at(first), "step", "taking") != "taking", ALL_SECONDS)
-            verdict.taken_s = time.monotonic() - began
-            wait_until(lambda: _is_done(cluster), ALL_SECONDS)
-            verdict.idle_s = time.monotonic() - began
-        described = description_of(first)
-        verdict.records = described.counters["transfers.records"] if described else 0
-        with _load(cluster, plan) as load:
-            verdict.at_rest = served(load, turns_for(plan.seconds), plan, verdict.problems)
+            wait_until(lambda: getattr(layout_at(first), "step", "taking") != "taking", TIMEOUT_SECONDS)
+            result.taken_s = time.monotonic() - began
+            wait_until(lambda: _is_done(cluster), TIMEOUT_SECONDS)
+            result.idle_s = time.monotonic() - began
+        result.records = node_status(first).counters["transfers.records"]
+        with load_generator(cluster, options.keys, options.value_bytes) as load:
+            result.at_rest = measure_service(load, options, result)
         began = time.monotonic()
         leave(first)
-        wait_until(lambda: first.ended is not None, ALL_SECONDS)
-        verdict.left_s = time.monotonic() - began
-        with _load(cluster, plan) as load:
-            with _memory_watched(old, verdict):
+        wait_until(lambda: first.ended is not None, TIMEOUT_SECONDS)
+        result.left_s = time.monotonic() - began
+        with load_generator(cluster, options.keys, options.value_bytes) as load:
+            with _memory_watched(old, result):
                 _joined(cluster, "e")
                 began = time.monotonic()
-                verdict.during = served(load, _until_done(cluster, verdict), plan, verdict.problems)
-                verdict.loaded_s = time.monotonic() - began
-            after = served(load, turns_for(plan.seconds), plan, verdict.problems)
-        verdict.at_rest = verdict.at_rest.mean_with(after)  # Averaging compensates for drift in machine speed.
-    _judge(verdict)
-    return verdict
-
-
-def _load(cluster: KillableCluster, plan: Plan) -> LoadGenerator:
-    return LoadGenerator(topology_of(cluster.addresses[0], ASK_MS), keys=plan.keys, value_bytes=plan.value_bytes)
+                result.during = measure_service(load, options, result, until=lambda: _is_done(cluster))
+                result.loaded_s = time.monotonic() - began
+            after = measure_service(load, options, result)
+        result.at_rest = result.at_rest.mean_with(after)  # Averaging compensates for drift in machine speed.
+    _judge(result)
+    return result
 
 
 @contextmanager
-def _memory_watched(nodes: list[NodeProcess], verdict: Verdict) -> Iterator[None]:
+def _memory_watched(nodes: list[NodeProcess], result: Result) -> Iterator[None]:
     before = {node.name: node.forget_peak() for node in nodes}
     yield
     for node in nodes:
         more = node.peak_bytes - before[node.name]
-        verdict.more_bytes[node.name] = max(more, verdict.more_bytes.get(node.name, 0))
+        result.more_bytes[node.name] = max(more, result.more_bytes.get(node.name, 0))
 
 
 def _joined(cluster: KillableCluster, name: str) -> Child:
@@ -123,45 +113,19 @@ def _is_done(cluster: KillableCluster) -> bool:
     return all(owners_at(child) == {each.name for each in running} for child in running)
 
 
-def _until_done(cluster: KillableCluster, verdict: Verdict) -> Iterator[None]:
-    give_up = time.monotonic() + ALL_SECONDS
-    while time.monotonic() < give_up:
-        yield
-        if _is_done(cluster):
-            return
-    verdict.problems.append(f"under load the new node has not got everything after {ALL_SECONDS:.0f} s")
+def _judge(result: Result) -> None:
+    if (records_s := result.records / result.taken_s) < RECORDS_S_MIN:
+        result.problems.append(f"transfer throughput was only {records_s:,.0f} records per second")
+    result.check_throughput(result.at_rest)
+    for name, growth in result.more_bytes.items():
+        if growth > MORE_BYTES_MAX:
+            result.problems.append(f"the memory use of {name} grew by {growth / 1e6:.0f} MB")
 
 
-def _judge(verdict: Verdict) -> None:
-    records_s = verdict.records / verdict.taken_s
-    if records_s < RECORDS_S_MIN:
-        verdict.problems.append(f"the new node took only {records_s:,.0f} records a second")
-    verdict.kept = verdict.during.kept_of(verdict.at_rest)
-    verdict.problems += too_little(verdict.kept)
-    verdict.problems += [
-        f"{name} needed {more / 1e6:.0f} MB more" for name, more in verdict.more_bytes.items() if more > MORE_BYTES_MAX
-    ]
-
-
-def show(verdict: Verdict) -> None:
-    at_rest, during = verdict.at_rest, verdict.during
-    rows = [
-        (
-            op,
-            f"{at_rest.ops_s[op]:,.0f}",
-            f"{during.ops_s[op]:,.0f}",
-            f"{verdict.kept[op]:.0%}",
-            f"{at_rest.p99_ms[op]:.1f}",
-            f"{during.p99_ms[op]:.1f}",
-        )
-        for op in OPERATIONS
-    ]
-    titles = ("AT REST /s", "DURING /s", "KEPT", "P99 AT REST MS", "P99 DURING MS")
-    show_table(("OP", *titles), rows, right=titles)
-    taken_s, more = verdict.taken_s, max(verdict.more_bytes.values())
-    print(f"{verdict.keys:,} keys: without load the new node took {verdict.records:,} records in {taken_s:.1f} s")
-    print(f"that is {verdict.records / taken_s:,.0f} a second; nothing was left over after {verdict.idle_s:.1f} s")
-    print(f"it left again within {verdict.left_s:.1f} s; under load all was done after {verdict.loaded_s:.1f} s")
-    print(f"old nodes needed {more / 1e6:.0f} MB more than before at most")
-    for problem in verdict.problems:
-        note(problem)
+def show(result: Result) -> None:
+    show_impact(result, baseline=result.at_rest, during=result.during)
+    rate = result.records / result.taken_s
+    print(f"transfer without load: {result.records:,} records in {result.taken_s:.1f} s ({rate:,.0f} per second)")
+    print(f"join and cleanup: {result.idle_s:.1f} s without load, {result.loaded_s:.1f} s under load")
+    print(f"leave: {result.left_s:.1f} s")
+    print(f"largest memory growth of an existing node: {max(result.more_bytes.values()) / 1e6:.0f} MB")

@@ -14,96 +14,61 @@ only reads the clock.
 
 import shutil
 import time
-from collections.abc import Iterator
-from pathlib import Path
+from multiprocessing import get_context
 
-from harness.cluster import READY_SECONDS, KillableCluster, has_recovered, kill, wait_until
+from harness.background import background_process
+from harness.cluster import ASK_MS, READY_SECONDS, KillableCluster, has_recovered, kill, running_cluster, wait_until
 from harness.disks import records_on
-from harness.stalls import StallCounter
-from harness.turns import OPERATIONS, Plan, Service, conclude_run, served, too_little, turns_for
-from msgspec import Struct, field
+from harness.measurement import load_generator
+from msgspec import field
 
-from zdynamo.admin.rpc import ask, topology_of
-from zdynamo.console import note, show_table
-from zdynamo.devtools.load import LoadGenerator
+from benchmarks.rebalance.impact import TIMEOUT_SECONDS, ImpactResult, Options, Service, measure_service, show_impact
+from benchmarks.rebalance.stalls import count_pauses, count_stalls
+from zdynamo.admin.rpc import ask
 from zdynamo.devtools.local_cluster import Child
 from zdynamo.protocol.client import Repair, RepairProgress
 
-NODES = 3
-ASK_MS = 5_000
-DOWN_SECONDS = 20.0
-ALL_SECONDS = 600.0  # Recovery timeout.
 
-
-class Verdict(Struct, kw_only=True):
+class Result(ImpactResult):
     """The recovery time and its effect on clients."""
 
-    keys: int
     before: Service = field(default_factory=Service)
-    during: Service = field(default_factory=Service)
     after: Service = field(default_factory=Service)
-    kept: dict[str, float] = field(default_factory=dict)  # Fraction of the baseline throughput.
     refilled_s: float = 0.0  # From the restart until no partition is recovering.
     equal_s: float = 0.0  # from the end of the load until all trees are equal
     records: dict[str, int] = field(default_factory=dict)  # in each store
     long_turns: list[int] = field(default_factory=list)  # Before and during recovery.
     bare_pauses: list[int] = field(default_factory=list)
-    problems: list[str] = field(default_factory=list)
-
-    @property
-    def holds(self) -> bool:
-        return not self.problems
-
-    def note_stalls(self, stalls: StallCounter) -> None:
-        turns, pauses = stalls.taken()
-        self.long_turns.append(turns)
-        self.bare_pauses.append(pauses)
 
 
-def main() -> int:
-    return conclude_run("refill", __doc__, Plan(), run, show)
+def run(options: Options) -> Result:
+    result = Result(keys=options.keys)
+    with running_cluster("refill", memory=False) as cluster:
+        measure_recovery(cluster, options, result)
+        result.equal_s = wait_until(lambda: all(map(_is_like_the_others, cluster.children)), TIMEOUT_SECONDS)
+        cluster.stop()
+        _judge(result, cluster.children)
+    return result
 
 
-def run(plan: Plan, folder: Path) -> Verdict:
-    """Erase a disk, measure recovery under load and compare all stores. Raises: ClusterFailed."""
-    verdict = Verdict(keys=plan.keys)
-    with KillableCluster(nodes=NODES, folder=folder, memory=False) as cluster:
-        cluster.start_and_open()
-        victim = cluster.children[-1]
-        topology = topology_of(cluster.addresses[0], ASK_MS)
-        with (
-            LoadGenerator(topology, keys=plan.keys, value_bytes=plan.value_bytes) as load,
-            StallCounter(cluster.children) as stalls,
-        ):
-            load.measure("put", 64, requests=plan.keys)
-            stalls.taken()
-            verdict.before = served(load, turns_for(plan.seconds), plan, verdict.problems)
-            verdict.note_stalls(stalls)
-            kill(victim)
-            shutil.rmtree(victim.data)
-            cluster.wait_down(victim, DOWN_SECONDS)
-            cluster.restart(victim)
-            began = time.monotonic()
-            cluster.wait_ready(READY_SECONDS)
-            stalls.taken()
-            verdict.during = served(load, _until_settled(victim, verdict), plan, verdict.problems)
-            verdict.refilled_s = time.monotonic() - began
-            verdict.note_stalls(stalls)
-            verdict.after = served(load, turns_for(plan.seconds), plan, verdict.problems)
-        began = time.monotonic()
-        wait_until(lambda: all(_is_like_the_others(child) for child in cluster.children), ALL_SECONDS)
-        verdict.equal_s = time.monotonic() - began
-    _judge(verdict, cluster.children)
-    return verdict
-
-
-def _until_settled(child: Child, verdict: Verdict) -> Iterator[None]:
-    give_up = time.monotonic() + ALL_SECONDS
-    while time.monotonic() < give_up:
-        yield
-        if has_recovered(child, after_loss=True):
-            return
-    verdict.problems.append(f"{child.name} has not got back everything after {ALL_SECONDS:.0f} s")
+def measure_recovery(cluster: KillableCluster, options: Options, result: Result) -> None:
+    victim, pauses = cluster.children[-1], get_context("spawn").Value("L", 0)
+    stalls: list[tuple[int, int]] = []
+    with load_generator(cluster, options.keys, options.value_bytes) as load, background_process(count_pauses, pauses):
+        load.measure("put", 64, requests=options.keys)
+        with count_stalls(cluster.children, pauses, stalls):
+            result.before = measure_service(load, options, result)
+        kill(victim)
+        shutil.rmtree(victim.data)
+        cluster.wait_down(victim)
+        cluster.restart(victim)
+        started = time.monotonic()
+        cluster.wait_ready(READY_SECONDS)
+        with count_stalls(cluster.children, pauses, stalls):
+            result.during = measure_service(load, options, result, lambda: has_recovered(victim, after_loss=True))
+            result.refilled_s = time.monotonic() - started
+        result.after = measure_service(load, options, result)
+    result.long_turns, result.bare_pauses = map(list, zip(*stalls, strict=True))
 
 
 def _is_like_the_others(child: Child) -> bool:
@@ -116,45 +81,20 @@ def _is_like_the_others(child: Child) -> bool:
     return progress.differing == 0 and progress.compared == progress.total > 0
 
 
-def _judge(verdict: Verdict, children: list[Child]) -> None:
+def _judge(result: Result, children: list[Child]) -> None:
     stores = {child.name: records_on(child.data) for child in children}
-    verdict.records = {name: len(records) for name, records in stores.items()}
+    result.records = {name: len(records) for name, records in stores.items()}
     first, *others = stores
     for other in others:
-        differing = dict_difference(stores[first], stores[other])
-        if differing:
-            verdict.problems.append(f"{differing} records differ between {first} and {other}")
-    verdict.kept = verdict.during.kept_of(verdict.before)
-    verdict.problems += too_little(verdict.kept)
+        if differing := {key for key, _ in stores[first].items() ^ stores[other].items()}:
+            result.problems.append(f"{len(differing)} records differ between {first} and {other}")
+    result.check_throughput(result.before)
 
 
-def dict_difference(one: dict[bytes, bytes], other: dict[bytes, bytes]) -> int:
-    return sum(one.get(key) != other.get(key) for key in one.keys() | other.keys())
-
-
-def show(verdict: Verdict) -> None:
-    rows = [
-        (
-            op,
-            f"{verdict.before.ops_s[op]:,.0f}",
-            f"{verdict.during.ops_s[op]:,.0f}",
-            f"{verdict.after.ops_s[op]:,.0f}",
-            f"{verdict.kept[op]:.0%}",
-            f"{verdict.before.p999_ms[op]:.1f}",
-            f"{verdict.during.p999_ms[op]:.1f}",
-        )
-        for op in OPERATIONS
-    ]
-    titles = ("BEFORE /s", "DURING /s", "AFTER /s", "KEPT", "P99.9 BEFORE MS", "P99.9 DURING MS")
-    show_table(("OP", *titles), rows, right=titles)
-    records = ", ".join(f"{name} {count:,}" for name, count in verdict.records.items())
-    print(f"{verdict.keys:,} keys: the disk was refilled in {verdict.refilled_s:.1f} s")
-    print(f"all trees were equal {verdict.equal_s:.1f} s after the load had ended")
-    print(f"records: {records}")
-    (before, during), (bare_before, bare_during) = verdict.long_turns, verdict.bare_pauses
-    print(
-        f"turns over 50 ms: {before} before, {during} during; "
-        f"pauses of a program that only reads the clock: {bare_before}, {bare_during}"
-    )
-    for problem in verdict.problems:
-        note(problem)
+def show(result: Result) -> None:
+    show_impact(result, before=result.before, during=result.during, after=result.after)
+    print(f"recovered {result.keys:,} keys in {result.refilled_s:.1f} s")
+    print(f"Merkle trees were identical {result.equal_s:.1f} s after the load stopped")
+    print("records:", ", ".join(f"{name} {count:,}" for name, count in result.records.items()))
+    print("event-loop iterations over 50 ms: {} before, {} during".format(*result.long_turns))
+    print("pauses of the control process: {} before, {} during".format(*result.bare_pauses))

@@ -1,19 +1,16 @@
 """Backup under load, and verification of a cluster restored from the last backup."""
 
-import subprocess
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness.cluster import KillableCluster
+from harness.cluster import KillableCluster, run_zdynamo
 
 from fault_tests.experiment.convergence import THREADS, Key, read_everywhere
 from fault_tests.experiment.history import BackupMade, FinalValues, Recorder, RestoredValues
 from fault_tests.experiment.plan import Plan
 from fault_tests.faults.cluster import ChaosCluster
 from zdynamo.client import Client
-from zdynamo.devtools.local_cluster import ClusterFailed
-from zdynamo.system.processes import command
 
 FOLDER = "backups"
 
@@ -21,23 +18,17 @@ FOLDER = "backups"
 def back_up(cluster: ChaosCluster, folder: Path, recorder: Recorder) -> None:
     """Back up the cluster and record the backup's start and end. Raises: ClusterFailed."""
     from_ms = recorder.now_ms()
-    _zdynamo("backup", str(folder / FOLDER), "--node", cluster.addresses[0])
+    run_zdynamo("backup", folder / FOLDER, "--node", cluster.addresses[0])
     recorder.add(BackupMade(from_ms, recorder.now_ms()))
 
 
 def begin_anew(folder: Path, plan: Plan, keys: Sequence[Key], recorder: Recorder) -> None:
     """Restore the last backup to a new cluster and record each key's values. Raises: ClusterFailed, RequestError."""
     restored = folder / "restored"
-    _zdynamo("restore", str(folder / FOLDER), "--data", str(restored))
+    run_zdynamo("restore", folder / FOLDER, "--data", restored)
     with KillableCluster(nodes=plan.nodes, folder=restored, memory=False) as cluster:
         cluster.start_and_open()
         with Client(*cluster.addresses) as client, ThreadPoolExecutor(THREADS) as pool:
             for found in pool.map(lambda key: read_everywhere(client, key, min(3, plan.nodes)), keys):
                 values = found.values if isinstance(found, FinalValues) else ()
                 recorder.add(RestoredValues(found.bucket, found.key, values))
-
-
-def _zdynamo(*arguments: str) -> None:
-    done = subprocess.run(command("zdynamo", *arguments), capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise ClusterFailed(done.stderr.strip().removeprefix("zdynamo: "))

@@ -5,6 +5,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from harness.output import Progress
+
 from fault_tests.experiment.history import Convergence, FinalValues, Recorder, UnreadableKey
 from fault_tests.experiment.workers import text_of
 from fault_tests.faults.cluster import ChaosCluster
@@ -59,7 +61,7 @@ class ReplicaComparison:
 
 def converge(
     client: Client, keys: Sequence[Key], recorder: Recorder, within_s: float = 0.0,
-    cluster: ChaosCluster | None = None, say: Callable[[str], None] = lambda what: None,
+    cluster: ChaosCluster | None = None, progress: Progress = lambda **_: None,
 ) -> None:  # fmt: skip
     """Wait for convergence, read every key, compare the replicas again and record the results.
 
@@ -76,16 +78,16 @@ def converge(
             alike_s = cluster.alike_s() if cluster else 0.0
             return alike_s is None or alike_s > replicas.spent_s
 
-        say("waiting until no hints are held")
+        progress(description="waiting until no hints are held")
         line.hints = replicas.wait(hints_held, within_s)
         line.hints_s = None if line.hints else replicas.spent_s
-        say("waiting until the hash trees are alike")
+        progress(description="waiting until the hash trees are alike")
         line.trees_s = None if replicas.wait(trees_differ, within_s) else replicas.spent_s
-        say("waiting until the replicas are equal")
+        progress(description="waiting until the replicas are equal")
         line.differed = len(replicas.wait(replicas.differing, within_s))
         line.by_itself_s = None if line.differed else replicas.spent_s
         line.differed_until_s = replicas.differed_until_s
-        say(f"reading {len(keys):,} keys")
+        progress(description=f"reading {len(keys):,} keys")
         copies = min(COPIES, len(client.members()))
         for found in pool.map(lambda key: read_everywhere(client, key, copies), keys):
             recorder.add(found)

@@ -13,7 +13,7 @@ from typing import IO
 import msgspec
 from msgspec import Struct
 
-from zdynamo.errors import ZdynamoError
+from zdynamo.console import WrongUsage
 from zdynamo.simulation.checks.history import History, Operation, OperationKind, OperationOutcome
 
 STRICT, SLOPPY = "strict", "sloppy"  # buckets: with pr=2 and pw=2, and with the defaults
@@ -21,7 +21,7 @@ EVERYWHERE = "every replica"
 RESTORED = "the restored cluster"
 
 
-class HistoryDamaged(ZdynamoError):
+class HistoryDamaged(WrongUsage):
     """A history file is unreadable or incomplete."""
 
 

@@ -11,7 +11,7 @@ from msgspec import Meta, Struct, field
 from fault_tests.faults import disks, links, processes
 from fault_tests.faults.fault import Fault, Positive, Share
 from fault_tests.relay.process import NODES_MAX
-from zdynamo.errors import ZdynamoError
+from zdynamo.console import WrongUsage
 
 FOLDER = Path(__file__).parents[3] / "configs" / "chaos"
 KINDS: dict[str, type[Fault]] = {
@@ -41,7 +41,7 @@ Setting = Plain | list[Plain] | dict[str, Plain | list[Plain]]
 T = TypeVar("T")
 
 
-class PlanError(ZdynamoError):
+class PlanError(WrongUsage):
     """A plan is invalid. The message names the key and the remedy."""
 
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from harness.cluster import wait_until
-from harness.progress import ProgressBar
+from harness.output import Progress
 
 from fault_tests.experiment.backups import back_up, begin_anew
 from fault_tests.experiment.clients import clients_of
@@ -45,7 +45,7 @@ class Experiment:
     """Carries out the steps of a plan on a cluster."""
 
     def __init__(
-        self, plan: Plan, seed: int, folder: Path, cluster: ChaosCluster, recorder: Recorder, progress: ProgressBar
+        self, plan: Plan, seed: int, folder: Path, cluster: ChaosCluster, recorder: Recorder, progress: Progress
     ) -> None:
         self._plan = plan
         self._folder = folder
@@ -66,13 +66,13 @@ class Experiment:
                 break
             self._revive()
             if self._plan.backs_up:
-                self._progress.say("backing up")
+                self._progress(description="backing up")
                 back_up(self._cluster, self._folder, self._recorder)
             if self._plan.joining:
                 self._join_and_leave()
             else:
                 self._strike_and_recover()
-            self._progress.step()
+            self._progress(advance=1)
         self._wait(self._plan.calm_s, "calm")
         self._revive()
 
@@ -104,11 +104,11 @@ class Experiment:
     def _change(self, verb: str, names: Sequence[str], began_ms: float) -> None:
         """Inject faults during a rebalance and wait for the rebalance to complete."""
         cluster, what = self._cluster, f"{' '.join(names)} {verb}"
-        self._progress.say(what)
+        self._progress(description=what)
         self._wait_until(cluster.changes_owners, f"{what}: no partition changes hands")
         self._wait(self._plan.middle_s, what)
         self._strike_and_recover()
-        self._progress.say(what)
+        self._progress(description=what)
         unfinished = f"{what}: not all own what they should"
         self._wait_until(
             lambda: not cluster.has_leavers() and cluster.owned_by_all() and not cluster.left_over(), unfinished
@@ -163,7 +163,7 @@ class Experiment:
         waiting = [(active, record) for active, record in self._active if active.down]
         give_up = time.monotonic() + self._plan.detect_s
         while waiting and time.monotonic() < give_up:
-            self._progress.say(f"{waiting[0][0].what}, until it is noticed")
+            self._progress(description=f"{waiting[0][0].what}, until it is noticed")
             for active, record in list(waiting):
                 if self._cluster.call_down(active.down):
                     record.detected_s = round((self._recorder.now_ms() - record.at_ms) / 1000, 3)
@@ -184,7 +184,7 @@ class Experiment:
         self._cluster.impair(link for active, _ in self._active for link in active.links)
 
     def _recover(self, ended: list[FaultRecord]) -> None:
-        self._progress.say("until all see each other")
+        self._progress(description="until all see each other")
         began = time.monotonic()
         self._revive(*ended)
         give_up = began + WHOLE_SECONDS
@@ -197,7 +197,7 @@ class Experiment:
             record.rejoined_s = round(time.monotonic() - began, 3)
             self._recorder.add(record)
         if self._cluster.lost_disk:
-            self._progress.say("until the lost disk is refilled")
+            self._progress(description="until the lost disk is refilled")
             wait_until(self._cluster.has_recovered, RECOVERED_SECONDS)
             self._cluster.lost_disk = False
         self._before = ended
@@ -210,7 +210,7 @@ class Experiment:
             self._recorder.add(NodeExit(words, int(self._recorder.now_ms()), may_end(words.split()[0], faults)))
 
     def _wait(self, span: tuple[float, float], what: str) -> None:
-        self._progress.say(what)
+        self._progress(description=what)
         time.sleep(self._chance.uniform(*span))
 
 
@@ -219,11 +219,11 @@ def may_end(name: str, faults: Sequence[FaultRecord]) -> bool:
     return any(KINDS[fault.kind].ends_nodes and name in fault.what.split() for fault in faults)
 
 
-def run(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, progress: ProgressBar) -> None:
+def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, progress: Progress) -> None:
     """Run a plan and record its history. Raises: ClusterFailed, RequestError if no verdict is possible."""
     recorder.add(Header(name, seed, plan.nodes, plan.must_converge_s, plan.must_p999_ms, plan.must_p99_times))
     with ExitStack() as stack:
-        progress.say("starting")
+        progress(description="starting")
         cluster = stack.enter_context(cluster_of(plan, seed, folder))
         cluster.start_and_open()
         clients = clients_of(cluster, plan.load.deadline_ms)
@@ -236,10 +236,10 @@ def run(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, prog
             recorder.add(LoadSpan(from_ms, int(recorder.now_ms())))
         time.sleep(plan.quiet_s)
         with Client(*cluster.addresses, deadline_ms=FINAL_DEADLINE_MS) as client:
-            converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, progress.say)
+            converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, progress)
         experiment.finish()
     if plan.backs_up:
-        progress.say("beginning anew from the last backup")
+        progress(description="beginning anew from the last backup")
         begin_anew(folder, plan, written_keys(recorder.lines), recorder)
 
 

@@ -5,6 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import compress, pairwise
 
+from harness.measurement import percentile
 from msgspec import Struct
 
 from fault_tests.experiment.history import Call, CalmSpan, FaultRecord, LoadSpan, OwnerChange
@@ -36,7 +37,7 @@ def latency_of(calls: Sequence[Call]) -> Latency:
     if not calls:
         return Latency()
     took = sorted(call.took_ms for call in calls)
-    p50_ms, p99_ms, p999_ms = (took[min(len(took) - 1, int(len(took) * share))] for share in (0.5, 0.99, 0.999))
+    p50_ms, p99_ms, p999_ms = (percentile(took, share) for share in (0.5, 0.99, 0.999))
     return Latency(len(took), sum(call.outcome != "ok" for call in calls), p50_ms, p99_ms, p999_ms, took[-1])
 
 

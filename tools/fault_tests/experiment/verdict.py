@@ -3,7 +3,9 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
+from harness.output import show_rows, show_summary
 from msgspec import Struct, field
+from msgspec.structs import astuple
 
 from fault_tests.experiment.history import (
     Call,
@@ -31,7 +33,7 @@ from fault_tests.experiment.statistics import (
     longest_gap_of_one_ms,
     spread,
 )
-from zdynamo.console import note, show_table
+from zdynamo.console import note
 from zdynamo.simulation.checks.client_invariants import Violation, check
 
 PROMISES = (
@@ -138,51 +140,43 @@ def judge(lines: Sequence[Line]) -> Verdict:
 
 
 def show(verdict: Verdict) -> None:
-    title = f"PLAN {verdict.plan}, SEED {verdict.seed}"
     faults = ", ".join(f"{count} {kind}" for kind, count in verdict.faults.items())
-    print(f"{verdict.seconds:.0f} s of load, faults: {faults or 'none'}\n")
-    show_table(["CHAOS", title], _rows(verdict), right=[title])
+    print(f"plan {verdict.plan}, seed {verdict.seed}, {verdict.seconds:.0f} s of load, faults: {faults or 'none'}\n")
+    show_summary(_summary(verdict))
     print()
-    around = [("all", verdict.latency), *((f"around {kind}", each) for kind, each in verdict.around.items())]
-    around += [(what, each) for what, each in (("in changes", verdict.changing), ("in calm", verdict.calm)) if each]
-    show_table(
-        ["OPERATIONS", "COUNT", "FAILED", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS"],
-        [(name, f"{each.count:,}", f"{each.failed:,}", *_times(each)) for name, each in around],
-        right=["COUNT", "FAILED", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS"],
-    )
+    around = {f"around {kind}": latency for kind, latency in verdict.around.items()}
+    periods = {"all": verdict.latency, **around, "rebalancing": verdict.changing, "steady state": verdict.calm}
+    rows = [(name, *astuple(latency)) for name, latency in periods.items() if latency]
+    show_rows(("OPERATIONS", "COUNT", "FAILED", "P50 MS", "P99 MS", "P99.9 MS", "MAX MS"), rows)
     print()
-    show_table(
-        ["PROMISE", "VERDICT"],
-        [(name, "holds" if not count else f"BROKEN, {count:,} times") for name, count in verdict.promises.items()],
-    )
+    show_rows(("GUARANTEE", "VIOLATIONS"), verdict.promises.items())
     for violation in verdict.violations[:SHOWN]:
         note(violation)
-    for words in verdict.ended:
-        note(f"a node ended by itself: {words}")
+    for message in verdict.ended:
+        note(f"unrequested node exit: {message}")
     for reason, count in verdict.skipped.items():
         note(f"SKIPPED {count} times: {reason}")
     for key in verdict.unreadable[:SHOWN]:
         note(f"unreadable: {key}")
-    print("every promise holds" if verdict.holds else "BROKEN")
 
 
-def _rows(verdict: Verdict) -> list[tuple[str, str]]:
-    return [
-        ("operations", f"{verdict.operations:,}"),
-        ("acknowledged writes", f"{verdict.acknowledged:,}"),
-        ("puts found or covered by a later write", f"{verdict.found:,}"),
-        ("shown though never written", f"{verdict.phantom:,}"),
-        *((f"failed: {name}", f"{count:,}") for name, count in verdict.failed.items()),
-        ("longest without service", f"{verdict.longest_without_service_s:.3f} s"),
-        ("longest one worker was without", f"{verdict.longest_without_service_of_one_worker_s:.3f} s"),
-        ("victim struck until all others call it down", _spread(verdict.detected)),
-        ("victims never called down", f"{verdict.not_detected:,}"),
-        ("end of a fault until all see each other", _spread(verdict.rejoined)),
-        *((change.what, f"{(change.ended_ms - change.at_ms) / 1000:.1f} s") for change in verdict.changes),
-        ("hints handed over", _hints(verdict.convergence)),
-        ("hash trees alike", _trees(verdict.convergence)),
-        ("replicas equal", _equal(verdict.convergence)),
-    ]
+def _summary(verdict: Verdict) -> dict[str, object]:
+    return {
+        "operations": verdict.operations,
+        "acknowledged writes": verdict.acknowledged,
+        "puts found or superseded": verdict.found,
+        "values read but never written": verdict.phantom,
+        **{f"failed: {name}": count for name, count in verdict.failed.items()},
+        "longest outage of all workers, s": verdict.longest_without_service_s,
+        "longest outage of one worker, s": verdict.longest_without_service_of_one_worker_s,
+        "failure detection, min / median / max": _spread(verdict.detected),
+        "undetected failures": verdict.not_detected,
+        "rejoin after a fault, min / median / max": _spread(verdict.rejoined),
+        **{f"{change.what}, s": (change.ended_ms - change.at_ms) / 1000 for change in verdict.changes},
+        "hints delivered": _hints(verdict.convergence),
+        "Merkle trees identical": _trees(verdict.convergence),
+        "replicas converged": _equal(verdict.convergence),
+    }
 
 
 def _equal(convergence: Convergence) -> str:
@@ -271,10 +265,6 @@ def _span_of(calls: Sequence[Call]) -> LoadSpan:
     if not calls:
         return LoadSpan(0, 0)
     return LoadSpan(int(calls[0].begin_ms), int(max(call.end_ms for call in calls)))
-
-
-def _times(latency: Latency) -> tuple[str, ...]:
-    return tuple(f"{ms:,.1f}" for ms in (latency.p50_ms, latency.p99_ms, latency.p999_ms, latency.max_ms))
 
 
 def _spread(seconds: Spread | None) -> str:

@@ -10,10 +10,11 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterable, Set
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Literal
 
+from harness.background import background_thread
 from harness.cluster import KillableCluster, kill, leave, owners_in
 from harness.disks import records_on
 from harness.observer import Observer
@@ -164,23 +165,17 @@ class ChaosCluster(KillableCluster):
 
     def blink(self, name: str, stopped_s: float, every_s: float) -> Callable[[], None]:
         """Pause the node repeatedly. Return a function that stops the pauses."""
-        ending = threading.Event()
 
-        def blink() -> None:
+        def blink(ending: threading.Event) -> None:
             while not ending.is_set():
                 self.pause(name)
                 ending.wait(stopped_s)
                 self.resume(name)
                 ending.wait(max(0.0, every_s - stopped_s))
 
-        thread = threading.Thread(target=blink, name=f"blink-{name}", daemon=True)
-        thread.start()
-
-        def end() -> None:
-            ending.set()
-            thread.join()
-
-        return end
+        stack = ExitStack()
+        stack.enter_context(background_thread(blink))
+        return stack.close
 
     def shift_clock(self, name: str, ms: int) -> None:
         with self._clock_of(name).open("r+b") as file:

@@ -8,12 +8,12 @@ from contextlib import suppress
 from itertools import cycle, islice
 
 import zmq
-from harness.cluster import READY_SECONDS, KillableCluster, kill, wait_until
+from harness.cluster import READY_SECONDS, KillableCluster, kill, node_status, wait_until
 from harness.resources import MIB, NodeProcess, processes_of
-from msgspec import Struct, field
+from harness.runner import CheckedResult
+from msgspec import Struct
 
 from fault_tests.floods.frames import Decode, client_frames, gossip_frames, is_malformed, peer_frames, tcp_opening
-from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.protocol import codec
@@ -44,7 +44,7 @@ class NodeUnderGarbage(Struct):
     counted: dict[str, int]
 
 
-class GarbageVerdict(Struct):
+class GarbageVerdict(CheckedResult):
     seed: int
     frames: int
     seconds: float
@@ -53,11 +53,6 @@ class GarbageVerdict(Struct):
     malformed_counted: int
     gossip_logged: int  # Log lines about malformed gossip, which the router thread does not count.
     nodes: list[NodeUnderGarbage]
-    problems: list[str] = field(default_factory=list)
-
-    @property
-    def holds(self) -> bool:
-        return not self.problems
 
 
 class GarbageFlood:
@@ -76,7 +71,7 @@ class GarbageFlood:
         began = time.monotonic()
         lines = {node.name: node.log_lines for node in processes_of(self._cluster)}
         self._gossip(int(self._frames * SHARE_GOSSIP))
-        topology, nodes, counters = self._topology(), processes_of(self._cluster), self._counters()
+        topology, nodes, counters = self._cluster.topology(), processes_of(self._cluster), self._counters()
         for node in nodes:
             node.sample()
         rest = self._frames - sum(self._sent.values())
@@ -94,9 +89,6 @@ class GarbageFlood:
         )  # fmt: skip
         verdict.problems = _problems(verdict) + self._service()
         return verdict
-
-    def _topology(self) -> Topology:
-        return topology_of(self._cluster.addresses[0], deadline_ms=5000)
 
     def _flood(self, topology: Topology, frames: int) -> None:
         tcp, clients = int(frames * SHARE_TCP), int(frames * SHARE_CLIENTS)
@@ -162,7 +154,7 @@ class GarbageFlood:
 
     def _gossip(self, frames: int) -> None:
         """Kill a node, publish garbage to its subscribers from its gossip address, then restart the node."""
-        victim, topology = self._cluster.children[-1], self._topology()
+        victim, topology = self._cluster.children[-1], self._cluster.topology()
         record = next(view.record for view in topology.members if view.record.addresses.client == victim.address)
         others = [child for child in self._cluster.children if child is not victim]
         logged = [_gossip_lines(child.log.read_text()) for child in others]
@@ -188,8 +180,7 @@ class GarbageFlood:
         self._cluster.wait_ready(READY_SECONDS)
 
     def _counters(self) -> dict[str, dict[str, int]]:
-        with Client(*self._cluster.addresses) as client:
-            found = {child.name: client.node_status(child.address).counters for child in self._cluster.children}
+        found = {child.name: node_status(child).counters for child in self._cluster.children}
         return {name: {counter: counters.get(counter, 0) for counter in COUNTERS} for name, counters in found.items()}
 
     def _wait_counted(self, before: dict[str, dict[str, int]]) -> dict[str, dict[str, int]]:
@@ -219,7 +210,7 @@ class GarbageFlood:
             self._cluster.wait_ready(READY_SECONDS)
         except ClusterFailed as error:
             problems.append(str(error))
-        members = len(self._topology().members)
+        members = len(self._cluster.topology().members)
         if members != len(self._cluster.children):
             problems.append(f"{members} members are listed, there are {len(self._cluster.children)}")
         return problems

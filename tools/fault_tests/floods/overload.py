@@ -3,15 +3,18 @@
 import multiprocessing
 import time
 from collections import Counter, deque
+from contextlib import ExitStack
 from multiprocessing.connection import Connection
-from multiprocessing.process import BaseProcess
+from typing import Annotated
 
+from harness.background import background_process
 from harness.cluster import KillableCluster
+from harness.measurement import percentile
 from harness.resources import MIB, NodeProcess, cores_used, processes_of, thread_cores
-from msgspec import Struct, field
+from harness.runner import CheckedResult
+from msgspec import Struct
 
 from fault_tests.floods.generator import OfferedLoad, generate
-from zdynamo.admin.rpc import topology_of
 from zdynamo.client import Client
 from zdynamo.devtools.load import LoadGenerator
 from zdynamo.errors import RequestError
@@ -35,10 +38,10 @@ QUIET_SECONDS = 3.0  # Duration of the idle CPU measurement.
 
 
 class OverloadPlan(Struct):
-    seconds: float = 60.0
-    times: float = 4.0
-    generators: int = 2
-    batch: int = 16  # Requests per frame.
+    seconds: Annotated[float, "duration of the overload"] = 60.0
+    times: Annotated[float, "overload as a multiple of the capacity"] = 4.0
+    generators: Annotated[int, "number of overload processes"] = 2
+    batch: Annotated[int, "overload requests per frame"] = 16
     capacity_s: float = 5.0  # Duration of the initial capacity measurement.
 
 
@@ -56,7 +59,7 @@ class NodeUnderLoad(Struct):
     rss_mib: list[int]  # One sample per second of the flood.
 
 
-class OverloadVerdict(Struct):
+class OverloadVerdict(CheckedResult):
     seconds: float
     capacity_ops_s: float
     offered_ops_s: float
@@ -67,25 +70,20 @@ class OverloadVerdict(Struct):
     normal_p99_ms: float
     recovered_s: float
     nodes: list[NodeUnderLoad]
-    problems: list[str] = field(default_factory=list)
-
-    @property
-    def holds(self) -> bool:
-        return not self.problems
 
 
 def overload(cluster: KillableCluster, plan: OverloadPlan) -> OverloadVerdict:
-    topology = topology_of(cluster.addresses[0], deadline_ms=5000)
+    topology = cluster.topology()
     with LoadGenerator(topology, keys=CAPACITY_KEYS, value_bytes=100) as load:
         load.fill()
         capacity = load.measure("put", IN_FLIGHT, seconds=plan.capacity_s).ops_s
-    with Client(*cluster.addresses, deadline_ms=PROBE_DEADLINE_MS) as client:
-        normal_p99_ms = sorted(_probe(client) for _ in range(PROBES))[int(PROBES * 0.99)]
+    with Client(*cluster.addresses, deadline_ms=PROBE_DEADLINE_MS) as client, ExitStack() as stack:
+        normal_p99_ms = percentile((_probe(client) for _ in range(PROBES)), 0.99)
         nodes = processes_of(cluster)
-        spawned = _start(topology, capacity * plan.times, plan)
-        flood_samples = _flood(spawned, plan, nodes)
+        pipes = [_start(stack, topology, capacity * plan.times / plan.generators, plan) for _ in range(plan.generators)]
+        flood_samples = _flood(pipes, plan, nodes)
         recovered_s = _recover(client, max(NORMAL_MS_MIN, normal_p99_ms * NORMAL_TIMES))
-    offered = [_ended(process, ours) for process, ours in spawned]
+        offered: list[OfferedLoad] = [pipe.recv() or pipe.recv() for pipe in pipes]  # The first message is None.
     for wait_s in (QUIET_SECONDS, 0.0):
         for node in nodes:
             node.sample()
@@ -103,45 +101,27 @@ def overload(cluster: KillableCluster, plan: OverloadPlan) -> OverloadVerdict:
     return verdict
 
 
-def _start(topology: Topology, rate: float, plan: OverloadPlan) -> list[tuple[BaseProcess, Connection]]:
-    spawned: list[tuple[BaseProcess, Connection]] = []
-    context = multiprocessing.get_context("spawn")
-    for _ in range(plan.generators):
-        ours, theirs = context.Pipe(duplex=False)
-        arguments = (topology, rate / plan.generators, plan.seconds, plan.batch, theirs)
-        process = context.Process(target=generate, args=arguments, daemon=True)
-        process.start()
-        theirs.close()
-        spawned.append((process, ours))
-    return spawned
+def _start(stack: ExitStack, topology: Topology, rate: float, plan: OverloadPlan) -> Connection:
+    """Start a generator, which `stack` stops, and return the pipe on which it reports."""
+    reader, writer = multiprocessing.Pipe(duplex=False)
+    with writer:
+        stack.enter_context(background_process(generate, topology, rate, plan.seconds, plan.batch, writer))
+    return stack.enter_context(reader)
 
 
-def _flood(spawned: list[tuple[BaseProcess, Connection]], plan: OverloadPlan, nodes: list[NodeProcess]) -> int:
+def _flood(pipes: list[Connection], plan: OverloadPlan, nodes: list[NodeProcess]) -> int:
     """Sample the nodes until the last request is sent. Return the number of samples per node."""
     give_up = time.monotonic() + plan.seconds + GIVE_UP_SECONDS
     for node in nodes:
         node.sample()
     due = time.monotonic()
-    while not all(ours.poll(0) for _, ours in spawned) and time.monotonic() < give_up:
+    while not all(pipe.poll(0) for pipe in pipes) and time.monotonic() < give_up:
         if time.monotonic() >= due:
             due += SAMPLE_SECONDS
             for node in nodes:
                 node.sample()
         time.sleep(0.01)
     return len(nodes[0].samples)
-
-
-def _ended(process: BaseProcess, ours: Connection) -> OfferedLoad:
-    """Wait for a generator to exit and return its report. Raises: EOFError if the generator crashed."""
-    try:
-        said: OfferedLoad | None = None
-        while said is None:
-            said = ours.recv()
-        process.join()
-    finally:
-        ours.close()
-        process.close()
-    return said
 
 
 def _probe(client: Client) -> float:
