@@ -30,9 +30,9 @@ lint: $(INSTALLED)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# Generate docs/reference/benchmarks.md. This takes ten minutes and needs an idle machine.
+# Generate docs/reference/benchmarks.md on an idle machine. Example: make bench ARGS='--only engines'
 bench: $(INSTALLED)
-	$(BIN)/python tools/bench.py report
+	$(BIN)/python tools/bench.py report $(ARGS)
 
 # Build site/ from docs/ and mkdocs.yml. A broken link or anchor fails the build.
 docs: $(DOCS_INSTALLED)

@@ -2,6 +2,7 @@
 
 import ast
 import re
+from collections import Counter
 from functools import cache
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "zdynamo"
 SOURCES = sorted(PACKAGE.rglob("*.py"))
+TOOLS = [path for path in (ROOT / "tools").rglob("[!_]*.py") if not path.is_symlink()]
 
 
 def name_sets(table):
@@ -241,3 +243,13 @@ def test_the_architecture_page_names_every_package_of_the_core():
     named = set(re.findall(r"^\| `core/(\w+)/`", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE))
 
     assert named == {path.parent.name for path in (PACKAGE / "core").glob("*/__init__.py")}
+
+
+def test_no_tools_directory_has_too_many_modules():
+    assert max(Counter(path.parent for path in TOOLS).values()) <= MODULES_PER_PACKAGE_MAX
+
+
+def test_tools_do_not_import_the_cli_except_to_list_its_interface():
+    importers = [path for path in TOOLS if any(name.split(".")[:2] == ["zdynamo", "cli"] for name in imports_of(path))]
+
+    assert importers == [ROOT / "tools" / "generate" / "interface.py"]

@@ -32,22 +32,25 @@ from itertools import product
 from pathlib import Path
 from shutil import which
 from statistics import median
+from typing import Annotated
 
 from benchmarks.systems.etcd import etcd
 from benchmarks.systems.ours import zdynamo
 from benchmarks.systems.redis import redis
 from benchmarks.systems.system import NAMES, VALUE_BYTES, Sample, System, SystemFailed, Workload, version_of
-from harness.progress import ProgressBar
-from harness.verdict import conclude
+from harness.measurement import Rounds, Seconds, alternate
+from harness.runner import run_tool
 from msgspec import Struct
 
 from zdynamo import __version__
-from zdynamo.console import note, show_table
+from zdynamo.console import WrongUsage, note, show_table
 
 IN_FLIGHT_MAX = 256  # More would require several connections to etcd.
 LEVELS = (1, 64, 256)
 EXTRA_ROWS = ("mixed:64", "put-connections:64", "get-connections:64", "put-async:64", "get-async:64")
 SYSTEMS = ("memory", "redis", "fsync", "etcd")
+
+Executables = Annotated[Sequence[str], "one executable per version", {"action": "extend", "metavar": "PATH"}]
 
 
 class Peer(Struct):
@@ -136,16 +139,15 @@ def measure(systems: dict[str, Installation], workloads: list[Workload], seconds
     """Measure every workload on every system. Raises: ClusterFailed, SystemFailed."""
     samples: defaultdict[tuple[Workload, str], list[Sample]] = defaultdict(list)
     for_baselines = [_for_baseline(workload) for workload in workloads]
-    with ProgressBar(rounds * len(systems)) as bar:
-        for number in range(rounds):
-            for title in reversed(systems) if number % 2 else systems:
-                bar.say(title)
-                with systems[title].start() as system:
-                    if len(system.read_back(NAMES[-1])) != VALUE_BYTES:
-                        raise SystemFailed(f"{title} did not return a value that it had stored")
-                    for workload in dict.fromkeys(for_baselines if systems[title].counterpart else workloads):
-                        samples[workload, title].append(system.measure(workload, seconds))
-                bar.step()
+
+    def measure_system(title: str) -> None:
+        with systems[title].start() as system:
+            if len(system.read_back(NAMES[-1])) != VALUE_BYTES:
+                raise SystemFailed(f"{title} did not return a value that it had stored")
+            for workload in dict.fromkeys(for_baselines if systems[title].counterpart else workloads):
+                samples[workload, title].append(system.measure(workload, seconds))
+
+    alternate(rounds, {title: partial(measure_system, title) for title in systems})
     rows = []
     for workload, title in product(dict.fromkeys(workloads + for_baselines), systems):
         baselines = [name for name, other in systems.items() if other.counterpart == title]
@@ -195,25 +197,24 @@ def show(comparison: Comparison) -> None:
     note("; ".join(f"{title}: {version}" for title, version in comparison.versions.items()))
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    rows = parser.add_mutually_exclusive_group()
-    rows.add_argument("--in-flight", type=int, nargs="+", metavar="N", help="measure only put:N and get:N")
-    rows.add_argument("--rows", type=parse_row, nargs="+", metavar="ROW", help="measure only these rows")
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="memory and fsync are zdynamo")
-    parser.add_argument("--seconds", type=float, default=0.8, metavar="N", help="per measurement; default %(default)s")
-    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="number of rounds; default %(default)s")
-    for name in PEERS:
-        parser.add_argument(f"--{name}", nargs="+", action="extend", metavar="PATH", help="one executable per version")
-    parser.add_argument("--json", action="store_true", help="print JSON")
-    options = parser.parse_args()
-    if not all(0 < level <= IN_FLIGHT_MAX for level in options.in_flight or ()):
-        parser.error(f"--in-flight must be from 1 to {IN_FLIGHT_MAX}")
-    if options.rounds < 1 or not options.seconds > 0:
-        parser.error("--rounds and --seconds must be positive")
-    systems, workloads = dict(present(vars(options), options.systems)), options.rows or workloads_at(options.in_flight)
-    return conclude(lambda: measure(systems, workloads, options.seconds, options.rounds), show, as_json=options.json)
+class Options(Struct):
+    in_flight: Annotated[Sequence[int], "measure only put:N and get:N"] = ()
+    rows: Annotated[Sequence[Workload], "measure only these rows", {"type": parse_row}] = ()
+    systems: Annotated[Sequence[str], "memory and fsync are zdynamo", {"choices": SYSTEMS}] = SYSTEMS
+    seconds: Seconds = 0.8
+    rounds: Rounds = 5
+    redis: Executables = ()
+    etcd: Executables = ()
+
+
+def run(options: Options) -> Comparison:
+    if options.rows and options.in_flight:
+        raise WrongUsage("pass either --rows or --in-flight, not both")
+    if any(level > IN_FLIGHT_MAX for level in options.in_flight):
+        raise WrongUsage(f"--in-flight must be from 1 to {IN_FLIGHT_MAX}")
+    systems = dict(present({"redis": options.redis, "etcd": options.etcd}, options.systems))
+    return measure(systems, list(options.rows) or workloads_at(options.in_flight), options.seconds, options.rounds)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_tool(__doc__, Options, run, show))

@@ -34,12 +34,11 @@ from fault_tests.experiment.history import (
     written_keys,
 )
 from fault_tests.experiment.plan import KINDS, LoadPlan, Plan, PlanError
-from fault_tests.experiment.run import Experiment, cluster_of, may_end, run
+from fault_tests.experiment.run import Experiment, cluster_of, may_end, run_plan
 from fault_tests.experiment.verdict import judge
 from fault_tests.experiment.workers import working
 from fault_tests.faults.cluster import ChaosCluster, as_toml
 from harness.cluster import wait_until
-from harness.progress import ProgressBar
 from msgspec.structs import replace
 
 CHAOS = Path(__file__).parent.parent.parent / "tools" / "chaos.py"
@@ -265,7 +264,7 @@ def test_a_run_of_nothing_is_refused(flag: str) -> None:
     done = subprocess.run([sys.executable, str(CHAOS), flag, "0"], capture_output=True, text=True, check=False)
 
     assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr.strip().endswith("use more than 0") and done.stderr.count("\n") == 1
+    assert "expected a positive" in done.stderr and done.stderr.count("\n") == 1
 
 
 @pytest.mark.parametrize(
@@ -326,7 +325,7 @@ def test_each_kind_of_fault_strikes_once_and_breaks_nothing(tmp_path: Path) -> N
         clients = clients_of(cluster, 5_000)
         with working(SMALL, clients, recorder, 1):
             for kind in kinds:
-                Experiment(replace(plan, faults={kind: {}}), 1, tmp_path, cluster, recorder, ProgressBar()).steps()
+                Experiment(replace(plan, faults={kind: {}}), 1, tmp_path, cluster, recorder, lambda **_: None).steps()
         converge(clients[0].client, written_keys(recorder.lines), recorder, 0.0, cluster)
         for each in clients:
             each.close()
@@ -344,7 +343,7 @@ def test_a_cluster_begins_from_a_backup_that_was_made_under_load(tmp_path: Path)
     )
     recorder = Recorder()
 
-    run(plan, "backups", 1, tmp_path, recorder, ProgressBar())
+    run_plan(plan, "backups", 1, tmp_path, recorder, lambda **_: None)
 
     assert judge(recorder.lines).violations == []
     assert sum(isinstance(line, RestoredValues) and bool(line.values) for line in recorder.lines) > 50
@@ -358,7 +357,7 @@ def test_nodes_join_and_leave_with_a_fault_in_each_change_and_nothing_is_lost_or
     )  # fmt: skip
     recorder = Recorder()
 
-    run(plan, "resize", 1, tmp_path, recorder, ProgressBar())
+    run_plan(plan, "resize", 1, tmp_path, recorder, lambda **_: None)
 
     check_whole(recorder.lines)
     verdict = judge(recorder.lines)
@@ -375,7 +374,7 @@ def test_a_node_that_crashed_is_told_though_it_is_the_next_victim(tmp_path: Path
 
     with cluster_of(plan, 1, tmp_path) as cluster:
         cluster.start_and_open()
-        runner = Experiment(plan, 1, tmp_path, cluster, recorder, ProgressBar())
+        runner = Experiment(plan, 1, tmp_path, cluster, recorder, lambda **_: None)
         for name in cluster.names:  # whichever is struck
             crash(cluster, name)
             cluster.kill_node(name) if kind == "kill" else cluster.terminate(name)
@@ -412,10 +411,10 @@ def crash(cluster: ChaosCluster, name: str) -> None:
     [
         (["--history", "{folder}/not/there.jsonl"], "there.jsonl cannot be written: No such file or directory"),
         (["--keep", "{folder}/file"], "file cannot be used: "),
-        (["--keep", "{folder}"], "is not empty: choose another folder"),
+        (["--keep", "{folder}"], "is not empty: choose another directory"),
         (["--nodes", "30"], "nodes: expected `int` <= 26"),
         (["--workers", "5000"], "load.workers: expected `int` <= 200"),
-        (["--rate", "nan"], "--rate is nan: use more than 0"),
+        (["--rate", "nan"], "--rate: expected a positive number, got 'nan'"),
     ],
 )
 def test_flags_that_cannot_be_are_refused_in_one_line(tmp_path: Path, flags: list[str], complaint: str) -> None:

@@ -36,12 +36,12 @@ def test_a_number_of_jobs_that_cannot_be_is_wrong_usage(jobs: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr.endswith(f"{jobs} is not a number of 1 or more\n")
+    assert done.stderr.endswith(f"expected a positive integer, got {jobs!r}\n")
 
 
 def test_a_broken_rule_is_caught_and_the_code_is_as_before() -> None:
     named = next(mutation for mutation in MUTATIONS if mutation.name == "duplicate-counted")
-    (result,) = mutate.run_all([named], 1, lambda result: None)
+    (result,) = mutate.run_all([named], 1)
 
     test = "tests/core/coordinator/test_put.py::test_one_replica_that_answers_twice_is_one_copy"
     assert result == Result("duplicate-counted", named.promise, "caught", test, result.seconds)
@@ -70,7 +70,7 @@ def test_what_is_not_caught_says_why(change: dict[str, object], outcome: str, by
     mutation = Mutation("name", "rule", "promise", STRAGGLERS, old, new, tests)
     mutation = replace(mutation, **change)
 
-    (result,) = mutate.run_all([mutation], 1, lambda result: None)
+    (result,) = mutate.run_all([mutation], 1)
 
     assert result.outcome == outcome
     assert by in result.by

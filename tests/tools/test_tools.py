@@ -1,17 +1,15 @@
 """The tools that prove the cluster, in a small size: they run, they end with a verdict, and it holds."""
 
-from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from benchmarks import balance, bookkeeping, calls, memory, report, scale, throughput
+from benchmarks import balance, batch, bookkeeping, calls, memory, scale, throughput
 from benchmarks.rebalance import drain, grow, refill
 from fault_tests import detection
 from fault_tests.floods.garbage import GarbageFlood
 from fault_tests.floods.overload import OverloadPlan, overload
 from harness.cluster import KillableCluster
-from rich.console import Console
 
 from zdynamo.admin.rpc import topology_of
 from zdynamo.devtools.load import LoadGenerator, Measurement
@@ -45,24 +43,22 @@ def test_a_cluster_that_is_offered_four_times_what_it_can_serve_says_so_and_reco
 @pytest.mark.slow
 def test_puts_are_compared_with_those_of_bare_pyzmq(cluster: KillableCluster) -> None:
     with LoadGenerator(topology_of(cluster.addresses[0], 5_000), keys=100, value_bytes=100) as load:
-        row = throughput.compare(load, "put", 4, Namespace(seconds=0.2, keys=100, value_bytes=10))
+        row = throughput.compare(load, "put", 4, throughput.Options(rounds=2, seconds=0.2, keys=100, value_bytes=10))
 
     assert (row.errors, row.ratio) == (0, round(row.ops_s / row.ceiling_ops_s, 4))
 
 
 @pytest.mark.slow
-def test_the_page_of_benchmarks_has_a_table_with_all_that_was_measured(tmp_path: Path) -> None:
-    measured = report.measure(0.1, only="workloads")
+def test_batch_benchmark_compares_batched_and_single_calls() -> None:
+    rows = batch.run(batch.Options(in_flight=[2], seconds=0.2, rounds=1, value_bytes=10)).results
 
-    report.write(measured, tmp_path)
-
-    assert measured.holds
-    assert "| workload | A | B | C |" in (tmp_path / "benchmarks.md").read_text()
+    assert [(row.op, row.in_flight, row.errors) for row in rows] == [("get", 2, 0), ("put", 2, 0)]
+    assert all(row.single_keys_s > 0 and row.many_keys_s > 0 and row.of_bare > 0 for row in rows)
 
 
 @pytest.mark.slow
-def test_kills_are_noticed_in_time(tmp_path: Path) -> None:
-    verdict = detection.run(detection.Plan(kills=3, nodes=4), tmp_path)
+def test_kills_are_noticed_in_time() -> None:
+    verdict = detection.run(detection.Options(kills=3, nodes=4))
 
     assert len(verdict.detected_s) == 3
     assert verdict.accusations == []
@@ -70,8 +66,8 @@ def test_kills_are_noticed_in_time(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_pause_of_half_a_second_accuses_nobody(tmp_path: Path) -> None:
-    verdict = detection.run(detection.Plan(minutes=0.084, nodes=3, pauses=True, pause_every_s=3.0, load=200), tmp_path)
+def test_a_pause_of_half_a_second_accuses_nobody() -> None:
+    verdict = detection.run(detection.Options(minutes=0.084, nodes=3, pauses=True, pause_every_s=3.0, load=200))
 
     assert (verdict.pauses, verdict.accusations) == (1, [])
     assert verdict.answers > 0
@@ -97,31 +93,31 @@ def test_only_the_dead_may_be_called_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_missed_is_handed_over_under_load(tmp_path: Path) -> None:
-    verdict = drain.run(3, 1_000, tmp_path, seconds=0.5)
+def test_what_was_missed_is_handed_over_under_load() -> None:
+    verdict = drain.run(drain.Options(keys=1_000, seconds=0.5))
 
     assert (verdict.errors, verdict.missing) == ({}, 0)
     assert verdict.held_most >= 1_000
 
 
 @pytest.mark.slow
-def test_a_lost_disk_is_refilled_under_load_byte_by_byte(tmp_path: Path) -> None:
-    verdict = refill.run(refill.Plan(keys=1_000, seconds=0.6, turn_s=0.3), tmp_path)
+def test_a_lost_disk_is_refilled_under_load_byte_by_byte() -> None:
+    verdict = refill.run(refill.Options(keys=1_000, seconds=0.6, round_s=0.3))
 
     assert [problem for problem in verdict.problems if "throughput" not in problem] == []
     assert set(verdict.records.values()) == {1_000}
 
 
 @pytest.mark.slow
-def test_a_node_that_joins_is_measured_without_load_and_with_it(tmp_path: Path) -> None:
-    verdict = grow.run(grow.Plan(keys=1_000, seconds=0.6, turn_s=0.3), tmp_path)
+def test_a_node_that_joins_is_measured_without_load_and_with_it() -> None:
+    verdict = grow.run(grow.Options(keys=1_000, seconds=0.6, round_s=0.3))
 
-    assert [problem for problem in verdict.problems if "only" not in problem] == []  # what depends on the machine
+    assert [problem for problem in verdict.problems if "throughput" not in problem] == []  # what depends on the machine
     assert 650 < verdict.records < 850
 
 
 def test_of_a_tool_a_request_of_the_foreground_that_failed_is_told() -> None:
-    verdict = drain.Verdict(3, 1)
+    verdict = drain.Result(3, 1)
 
     for _ in range(2):
         drain.counted(Measurement("put", 1, 0.0, 0.0, 0.0, 1, {"no answer": 3}), verdict)
@@ -131,7 +127,7 @@ def test_of_a_tool_a_request_of_the_foreground_that_failed_is_told() -> None:
 
 @pytest.mark.slow
 def test_the_cost_of_bookkeeping_is_measured() -> None:
-    assert all(us > 0 for us in bookkeeping.measure(rounds=1).values())
+    assert all(us > 0 for us in bookkeeping.run(bookkeeping.Options(rounds=1)).values())
 
 
 def test_the_calls_for_a_put_are_counted_on_every_thread_that_has_to_do_with_it() -> None:
@@ -164,9 +160,9 @@ def test_what_members_cost_is_measured_and_calculated_for_more() -> None:
 
 @pytest.mark.slow
 def test_keys_take_memory_or_disk_and_a_node_under_load_is_watched() -> None:
-    given = Namespace(keys=2_000, value_bytes=100, minutes=0.02)
+    given = memory.Options(keys=2_000, value_bytes=100, minutes=0.02)
 
-    in_memory, on_disk = (memory.measure(engine, given, Console(quiet=True)) for engine in ("memory", "rocksdb"))
+    in_memory, on_disk = (memory.measure(engine, given) for engine in ("memory", "rocksdb"))
 
     assert in_memory.disk_a_key is None and on_disk.disk_a_key is not None and on_disk.disk_a_key > 100
     assert in_memory.full_mib > in_memory.idle_mib

@@ -46,6 +46,7 @@ class Row(Struct):
     in_flight: int
     single_keys_s: float
     many_keys_s: float
+    ratio: float  # `many_keys_s` divided by `single_keys_s`.
     of_bare: float  # `many_keys_s` divided by the baseline's operations per second.
     errors: int
 
@@ -53,6 +54,8 @@ class Row(Struct):
 class Comparison(Struct):
     """The results of a run."""
 
+    keys_a_call: int
+    value_bytes: int
     results: list[Row]
 
     @property
@@ -116,7 +119,8 @@ def measure(load: ClientLoad, op: str, in_flight: int, options: Options) -> Row:
         "bare": lambda: ceiling.run(baseline).ops_s,
     }
     single, batched, bare = map(median, alternate(options.rounds, measurements, f"{op}:{in_flight}").values())
-    return Row(op, in_flight, round(single), round(batched), round(batched / bare, 2), load.errors)
+    speedup = round(batched / single, 1) if single else 0.0
+    return Row(op, in_flight, round(single), round(batched), speedup, round(batched / bare, 2), load.errors)
 
 
 def run(options: Options) -> Comparison:
@@ -125,8 +129,9 @@ def run(options: Options) -> Comparison:
     with running_cluster("batch") as cluster, Client(*cluster.addresses) as client:
         load = ClientLoad(client, options)
         load.fill()
-        return Comparison([measure(load, op, level, options) for op in ("get", "put") for level in options.in_flight])
+        rows = [measure(load, op, level, options) for op in ("get", "put") for level in options.in_flight]
+    return Comparison(options.keys, options.value_bytes, rows)
 
 
 def show(comparison: Comparison) -> None:
-    show_rows(("OP", "IN FLIGHT", "SINGLE KEYS/S", "BATCHED KEYS/S", "BATCHED / BARE", "ERRORS"), comparison.results)
+    show_rows(("OP", "IN FLIGHT", "SINGLE KEYS/S", "BATCHED", "VS SINGLE", "VS BARE", "ERRORS"), comparison.results)

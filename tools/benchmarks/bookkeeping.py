@@ -52,6 +52,7 @@ from zdynamo.storage.memory import MemoryStore
 
 Said = TypeVar("Said", bound=PeerMessage)
 
+LEGACY_NAME = "count an answer for the pace"  # The JSON field of release 0.1.
 WALL_MS = 1_800_000_000_000
 KEYS = 256
 A_ROUND = 64  # Messages per batch.
@@ -65,7 +66,7 @@ class Options(Struct):
 
 
 def show(result: dict[str, float]) -> None:
-    show_rows(("OPERATION", "MICROSECONDS"), result.items())
+    show_rows(("OPERATION", "MICROSECONDS"), (row for row in result.items() if row[0] != LEGACY_NAME))
 
 
 def run(options: Options) -> dict[str, float]:
@@ -76,7 +77,8 @@ def run(options: Options) -> dict[str, float]:
         gc.collect()
         rounds.append({name: _timed(action) for name, action in records.items()} | nodes.one_round())
     gc.enable()
-    return {name: round(median(figures[name] for figures in rounds), 3) for name in rounds[0]}
+    medians = {name: round(median(figures[name] for figures in rounds), 3) for name in rounds[0]}
+    return medians | {LEGACY_NAME: medians["count an answer for the throttle"]}
 
 
 def _timed(action: Callable[[], object], times: int = 2000) -> float:

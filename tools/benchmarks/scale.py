@@ -11,20 +11,19 @@ row is extrapolated linearly from the two largest clusters.
     tools/bench.py scale --members 10 --rarer 5
 """
 
-import argparse
 from collections import Counter
 from collections.abc import Iterable
+from typing import Annotated, Any
 
 from harness.cluster import running_cluster
 from harness.crowd import Crowd
-from harness.progress import ProgressBar
+from harness.output import show_rows, track
 from harness.resources import cores_used, processes_of
-from msgspec import Struct, to_builtins
-from msgspec.structs import replace
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
-from zdynamo.console import note, show_json, show_table
+from zdynamo.console import WrongUsage
 from zdynamo.core.settings import MembershipTiming
-from zdynamo.errors import ZdynamoError
 from zdynamo.protocol import codec
 from zdynamo.protocol.background import CompareHashes, Hashes
 from zdynamo.protocol.gossip import Gossip
@@ -36,6 +35,18 @@ PARTITIONS = 256
 REST_MS = 2_000
 SETTLE_S = 3.0
 KINDS = {Ping: "pings", Pong: "pings", Table: "tables", CompareHashes: "comparisons", Hashes: "comparisons"}
+COLUMNS = (
+    "MEMBERS", "HEARTBEATS B/S", "PINGS B/S", "TABLES B/S", "ANTI-ENTROPY B/S", "OTHER B/S", "JOIN SEEN MS",
+    "FAILURE SEEN MS", "JOIN TRAFFIC B", "CPU %", "DESCRIPTORS",
+)  # fmt: skip
+
+
+class Options(Struct):
+    members: Annotated[str, "comma-separated cluster sizes"] = "10,100"
+    to: Annotated[int, "extrapolate to N nodes"] = 1_000
+    seconds: Annotated[float, "CPU sampling time"] = 5.0
+    rarer: Annotated[int, "multiply the heartbeat and ping intervals by N"] = 1
+    no_simulation: Annotated[bool, "measure only the real node"] = False
 
 
 class Row(Struct):
@@ -144,59 +155,20 @@ def calculated(rows: list[Row], members: int) -> Row:
     return row
 
 
-def show(rows: list[Row], last: Row | None) -> None:
-    columns = {
-        "MEMBERS": "members", "HEARTBEATS B/S": "heartbeats_bytes_s", "PINGS B/S": "pings_bytes_s",
-        "TABLES B/S": "tables_bytes_s", "COMPARISONS B/S": "comparisons_bytes_s", "OTHERS B/S": "others_bytes_s",
-        "JOIN KNOWN MS": "join_known_ms",
-        "LOSS KNOWN MS": "loss_known_ms", "A JOIN, ALL NODES, B": "join_bytes", "CPU %": "cpu_percent",
-        "DESCRIPTORS": "descriptors",
-    }  # fmt: skip
-    cells = []
-    for row in [*rows, *([last] if last else [])]:
-        figures = [getattr(row, name) for name in columns.values()]
-        cells.append([f"{figure:,.1f}" if 0 < figure < 100 and figure % 1 else f"{figure:,.0f}" for figure in figures])
-        cells[-1] = [cell if cell != "0" else "-" for cell in cells[-1]]
-    if last:
-        cells[-1][0] += " (calculated)"
-    show_table(list(columns), cells, right=list(columns))
+def show(result: dict[str, Any]) -> None:
+    rows = filter(None, [*result["measured"], result["calculated"]])
+    show_rows(COLUMNS, ([figure or None for figure in astuple(row)] for row in rows))
+    if result["calculated"]:
+        print("The last row is extrapolated.")
 
 
-def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--members", default="10,100", metavar="N[,N...]", help="cluster sizes; default %(default)s")
-    parser.add_argument(
-        "--to", type=int, default=1_000, metavar="N", help="extrapolate to N nodes; default %(default)s"
-    )
-    parser.add_argument(
-        "--seconds", type=float, default=5.0, metavar="N", help="CPU sampling time; default %(default)s"
-    )
-    parser.add_argument(
-        "--rarer", type=int, default=1, metavar="N", help="multiply the heartbeat and ping intervals by N"
-    )
-    parser.add_argument("--no-simulation", action="store_true", help="measure only the real node")
-    parser.add_argument("--json", action="store_true", help="print JSON")
-    return parser.parse_args()
-
-
-def main() -> int:
-    given = arguments()
-    rows = [Row(members) for members in sorted({int(each) for each in given.members.split(",")})]
-    timing = timing_of(given.rarer)
-    try:
-        with ProgressBar(2 * len(rows)) as progress:
-            for row in rows:
-                run_real(row, timing, given.seconds)
-                progress.step()
-                if not given.no_simulation:
-                    simulate(row, timing)
-                progress.step()
-    except ZdynamoError as error:
-        note(f"no figures: {error}")
-        return 1
-    last = calculated(rows, given.to) if len(rows) > 1 else None
-    if given.json:
-        show_json({"measured": to_builtins(rows), "calculated": to_builtins(last)})
-    else:
-        show(rows, last)
-    return 0
+def run(options: Options) -> dict[str, Any]:
+    sizes = options.members.split(",")
+    if not all(size.strip().isdecimal() and int(size) > 1 for size in sizes):
+        raise WrongUsage(f"--members is {options.members!r}: use sizes of at least 2, such as 10,100")
+    rows, timing = [Row(members) for members in sorted(set(map(int, sizes)))], timing_of(options.rarer)
+    for row in track(rows, "cluster sizes"):
+        run_real(row, timing, options.seconds)
+        if not options.no_simulation:
+            simulate(row, timing)
+    return {"measured": rows, "calculated": calculated(rows, options.to) if len(rows) > 1 else None}

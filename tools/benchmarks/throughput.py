@@ -17,10 +17,10 @@ from harness.cluster import running_cluster
 from harness.measurement import OPERATIONS, Keys, Rounds, Seconds, Storage, ValueBytes, alternate
 from harness.output import show_rows
 from msgspec import Struct
-from zdynamo.devtools.cleanup import delete_keys_on_exit
 
 from benchmarks import ceiling
 from zdynamo import Client
+from zdynamo.devtools.cleanup import delete_keys_on_exit
 from zdynamo.devtools.load import LoadGenerator
 
 

@@ -2,7 +2,7 @@
 
 Starts node processes in a temporary directory. While several threads put, get and delete keys, the tool injects the
 process, network, disk and clock faults of a plan. It then clears all faults, waits for the replicas to converge and
-reads every key. Exits with 1 if a guarantee is violated, for example if an acknowledged write is lost.
+reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan or history is invalid.
 
     tools/chaos.py                          20 kills of three nodes with RocksDB, about three minutes
     tools/chaos.py --plan all               another plan: a name from --list, or a file
@@ -13,6 +13,11 @@ reads every key. Exits with 1 if a guarantee is violated, for example if an ackn
     tools/chaos.py --check history.jsonl    the verdict on an earlier run
 
 With --storage memory, a killed node loses its data. Until the node recovers, only the other replicas have that data.
+
+In the report, latencies include retries, and "around" a fault means within 0.5 s of its start. An outage of all workers
+is a period without a successful call. An outage of one worker lasts from the start of a call to its next success.
+Convergence is first measured without reads, from hint counts, Merkle trees and `explain`. After the plan's
+`converge_s`, every key is read from all owners, which repairs any remaining differences.
 
 Further fault tests, each with its own --help: tools/chaos.py sets, detection and flood.
 """

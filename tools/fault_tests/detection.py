@@ -10,52 +10,49 @@ puts and gets, whose timeouts also feed the detector. All three can be combined 
 percentile of the detection time is 1.5 s or more, or if a live node was marked down or unreachable.
 """
 
-import argparse
 import itertools
 import json
-import multiprocessing
 import os
 import random
 import signal
-import statistics
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from pathlib import Path
+from statistics import median
+from typing import Annotated
 
-from harness.cluster import READY_SECONDS, KillableCluster, kill
-from harness.progress import ProgressBar
+from harness.background import background_process, background_thread
+from harness.cluster import KillableCluster, running_cluster
+from harness.measurement import percentile
+from harness.output import show_summary, track
 from harness.resources import cores_used, processes_of
-from harness.verdict import conclude, run_folder
-from msgspec import Struct, field, to_builtins
+from harness.runner import Seed, random_seed
+from msgspec import Struct, field
 
 from zdynamo.client import Client
-from zdynamo.console import note, show_table
+from zdynamo.console import WrongUsage, note
 from zdynamo.devtools.local_cluster import Child
 from zdynamo.errors import RequestError
-from zdynamo.system.processes import end_with_parent
 
 DETECTED_P99_S = 1.5
-DOWN_WITHIN_SECONDS = 15.0
 PAUSE_S = 0.5
 CALM_S = 1.0  # Mean delay before each kill.
-SECOND_S = 1.0
 CLIENTS, KEYS, LOAD_DEADLINE_MS = 8, 1_000, 2_000
 ACCUSATIONS = ("member.down", "member.unreachable")
 
 
-class Plan(Struct):
-    """The parameters of a run: either a number of kills or a duration without kills."""
-
-    kills: int = 0
-    minutes: float = 0.0
-    nodes: int = 5
-    busy: bool = False
-    pauses: bool = False
-    load: int = 0  # Requests per second.
-    seed: int = 1
+class Options(Struct):
+    kills: Annotated[int, "kill N nodes, one at a time"] = 0
+    minutes: Annotated[float, "observe for N minutes without kills"] = 0.0
+    nodes: Annotated[int, "number of nodes"] = 5
+    busy: Annotated[bool, "run a busy loop on every core"] = False
+    pauses: Annotated[bool, "stop each node in turn for 0.5 s every 5 s"] = False
+    load: Annotated[int, "requests per second"] = 0
+    seed: Seed = field(default_factory=random_seed)
+    keep: Annotated[Path | None, "run in this directory and keep the logs"] = None
     pause_every_s: float = 5.0
 
 
@@ -93,46 +90,46 @@ class Deaths:
         return any(victim == name and begin <= at_s <= end for victim, begin, end in self.spans)
 
 
-def run(plan: Plan, folder: Path, advance: Callable[[], None] = lambda: None) -> Verdict:
-    """Start a cluster, and kill or watch its nodes. Raises: ClusterFailed."""
-    chance, deaths = random.Random(plan.seed), Deaths()
-    verdict = Verdict(seed=plan.seed, nodes=plan.nodes, busy=plan.busy)
-    with ExitStack() as stack:
-        cluster = stack.enter_context(KillableCluster(nodes=plan.nodes, folder=folder, memory=False))
-        cluster.start_and_open()
-        time.sleep(SECOND_S)
+def run(options: Options) -> Verdict:
+    if bool(options.kills) == bool(options.minutes):
+        raise WrongUsage("pass either --kills or --minutes")
+    rng, deaths, fault_lock = random.Random(options.seed), Deaths(), threading.Lock()
+    verdict = Verdict(seed=options.seed, nodes=options.nodes, busy=options.busy)
+    with (
+        running_cluster("detection", nodes=options.nodes, memory=False, keep=options.keep) as cluster,
+        ExitStack() as stack,
+    ):
+        time.sleep(CALM_S)
         began_s = time.time()
-        if plan.busy:
-            stack.enter_context(busy_cores())
-        if plan.load:
-            stack.enter_context(loading(cluster, plan.load, verdict))
-        frozen = stack.enter_context(pausing(cluster.children, plan, verdict)) if plan.pauses else threading.Lock()
-        if plan.kills:
-            for victim in victims(cluster.children, plan.kills, chance):
-                with frozen:
-                    kill_once(cluster, victim, chance, deaths, verdict)
-                advance()
-        else:
-            before = [(each, each.sample()) for each in processes_of(cluster)]
-            for _ in range(round(plan.minutes * 60)):
-                time.sleep(SECOND_S)
-                advance()
-            verdict.cores = {each.name: round(cores_used(sample, each.sample()), 3) for each, sample in before}
+        for _ in range((os.cpu_count() or 1) if options.busy else 0):
+            stack.enter_context(background_process(_spin))
+        for number in range(CLIENTS if options.load else 0):
+            stack.enter_context(background_thread(apply_load, cluster, number, options.load, verdict))
+        if options.pauses:
+            stack.enter_context(background_thread(pause_nodes, cluster, fault_lock, options.pause_every_s, verdict))
+        for victim in track(list(victims(cluster.children, options.kills, rng)), "killing nodes"):
+            with fault_lock:
+                time.sleep(CALM_S * rng.uniform(0.5, 1.5))
+                died_s = time.time()
+                verdict.detected_s.append(round(cluster.crash_and_restart(victim), 3))
+                deaths.spans.append((victim.name, died_s, time.time()))
+        if options.minutes:
+            verdict.cores = observe(cluster, round(options.minutes * 60))
         ended_s = time.time()
-    for child in cluster.children:
-        read_log(child, began_s, ended_s, deaths, verdict)
+        stack.close()
+        cluster.stop()  # Flushes the logs.
+        for child in cluster.children:
+            read_log(child, began_s, ended_s, deaths, verdict)
     verdict.seconds = round(ended_s - began_s, 1)
     return verdict
 
 
-def kill_once(cluster: KillableCluster, victim: Child, chance: random.Random, deaths: Deaths, verdict: Verdict) -> None:
-    time.sleep(CALM_S * chance.uniform(0.5, 1.5))
-    died_s = time.time()
-    kill(victim)
-    verdict.detected_s.append(round(cluster.wait_down(victim, DOWN_WITHIN_SECONDS), 3))
-    cluster.restart(victim)
-    cluster.wait_ready(READY_SECONDS)
-    deaths.spans.append((victim.name, died_s, time.time()))
+def observe(cluster: KillableCluster, seconds: int) -> dict[str, float]:
+    """Wait, and return the CPU cores that each node used meanwhile."""
+    before = {node: node.sample() for node in processes_of(cluster)}
+    for _ in track(range(seconds), "observing"):
+        time.sleep(1)
+    return {node.name: round(cores_used(sample, node.sample()), 3) for node, sample in before.items()}
 
 
 def victims(nodes: list[Child], kills: int, chance: random.Random) -> Iterator[Child]:
@@ -143,79 +140,36 @@ def victims(nodes: list[Child], kills: int, chance: random.Random) -> Iterator[C
         yield order[done % len(nodes)]
 
 
-@contextmanager
-def busy_cores() -> Iterator[None]:
-    """Keep every core busy with a loop."""
-    loops = [
-        multiprocessing.get_context("spawn").Process(target=_spin, daemon=True) for _ in range(os.cpu_count() or 1)
-    ]
-    for loop in loops:
-        loop.start()
-    try:
-        yield
-    finally:
-        for loop in loops:
-            loop.kill()
-            loop.join()
-
-
 def _spin() -> None:
-    end_with_parent()
     while True:
         pass
 
 
-@contextmanager
-def loading(cluster: KillableCluster, per_second: int, verdict: Verdict) -> Iterator[None]:
-    """Run puts and gets from several clients against all nodes."""
-    ended = threading.Event()
-
-    def load(keys: range) -> None:
-        with Client(*cluster.addresses, deadline_ms=LOAD_DEADLINE_MS) as client:
-            for number in itertools.cycle(keys):
-                if ended.wait(2 * CLIENTS / per_second):
-                    break
-                with suppress(RequestError):
-                    client.put(str(number), number, bucket="tools")
-                    client.get(str(number), bucket="tools")
-                    verdict.answers += 2
-
-    threads = [threading.Thread(target=load, args=(range(client, KEYS, CLIENTS),)) for client in range(CLIENTS)]
-    for thread in threads:
-        thread.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        for thread in threads:
-            thread.join()
+def apply_load(stop: threading.Event, cluster: KillableCluster, first_key: int, rate: int, verdict: Verdict) -> None:
+    """Send one client's share of `rate` puts and gets per second."""
+    keys = itertools.cycle(range(first_key, KEYS, CLIENTS))
+    with Client(*cluster.addresses, deadline_ms=LOAD_DEADLINE_MS) as client:
+        while not stop.wait(2 * CLIENTS / rate):
+            key = str(next(keys))
+            with suppress(RequestError):
+                client.put(key, key, bucket="tools")
+                client.get(key, bucket="tools")
+                verdict.answers += 2
 
 
-@contextmanager
-def pausing(children: list[Child], plan: Plan, verdict: Verdict) -> Iterator[threading.Lock]:
-    """Pause the nodes briefly in rotation. Yield a lock that prevents pauses while held."""
-    ended, frozen = threading.Event(), threading.Lock()
-
-    def pause() -> None:
-        turn = 0
-        while not ended.wait(plan.pause_every_s - PAUSE_S):
-            child = children[turn % len(children)]
-            turn += 1
-            with frozen:
-                if child.process is None or child.ended is not None:
-                    continue
+def pause_nodes(
+    stop: threading.Event, cluster: KillableCluster, fault_lock: threading.Lock, every_s: float, verdict: Verdict
+) -> None:
+    """Pause the nodes briefly in rotation, but never while `fault_lock` is held."""
+    children = itertools.cycle(cluster.children)
+    while not stop.wait(every_s - PAUSE_S):
+        with fault_lock:
+            child = next(children)
+            if child.process and child.ended is None:
                 child.process.send_signal(signal.SIGSTOP)
                 time.sleep(PAUSE_S)
                 child.process.send_signal(signal.SIGCONT)
                 verdict.pauses += 1
-
-    thread = threading.Thread(target=pause)
-    thread.start()
-    try:
-        yield frozen
-    finally:
-        ended.set()
-        thread.join()
 
 
 def read_log(child: Child, began_s: float, ended_s: float, deaths: Deaths, verdict: Verdict) -> None:
@@ -244,54 +198,19 @@ def seconds_of(timestamp: str) -> float:
         return 0.0
 
 
-def percentile(seconds: list[float], part: float) -> float:
-    return sorted(seconds)[min(len(seconds) - 1, int(len(seconds) * part))] if seconds else 0.0
-
-
 def show(verdict: Verdict) -> None:
-    rows = [("seconds", f"{verdict.seconds:.0f}"), ("pauses of 0.5 s", str(verdict.pauses))]
-    if verdict.answers:
-        rows.append(("answers that clients got", str(verdict.answers)))
-    if verdict.detected_s:
-        spread = (min(verdict.detected_s), statistics.median(verdict.detected_s), max(verdict.detected_s))
-        rows.append(("kills", str(len(verdict.detected_s))))
-        rows.append(("until all others say down: min / median / max", " / ".join(f"{each:.2f}" for each in spread)))
-        rows.append((f"99th percentile (below {DETECTED_P99_S} wanted)", f"{verdict.p99_s:.2f}"))
-    rows.append(("live nodes called down or unreachable (0 wanted)", str(len(verdict.accusations))))
-    rows.append(("suspicions of live nodes, cleared", str(verdict.suspicions)))
-    rows.append(("stalls of a second or more", str(verdict.stalls)))
-    rows += [(f"cores kept busy by {name}", f"{cores:.3f}") for name, cores in verdict.cores.items()]
-    show_table(["DETECTION", f"{verdict.nodes} NODES"], rows, right=[f"{verdict.nodes} NODES"])
-    for accusation in verdict.accusations[:20]:
-        note(accusation)
-    print("holds" if verdict.holds else "BROKEN")
-
-
-def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    what = parser.add_mutually_exclusive_group(required=True)
-    what.add_argument("--kills", type=int, default=0, metavar="K", help="kill K nodes, one at a time")
-    what.add_argument("--minutes", type=float, default=0.0, metavar="M", help="observe for M minutes without kills")
-    parser.add_argument("--nodes", type=int, default=5, metavar="N", help="default %(default)s")
-    parser.add_argument("--busy", action="store_true", help="run a busy loop on every core")
-    parser.add_argument("--pauses", action="store_true", help="stop each node in turn for 0.5 s every 5 s")
-    parser.add_argument("--load", type=int, default=0, metavar="R", help="requests per second; default none")
-    parser.add_argument("--seed", type=int, default=None, metavar="N", help="seed for the kill order; default: random")
-    parser.add_argument("--keep", type=Path, metavar="FOLDER", help="run in this directory and keep the logs")
-    parser.add_argument("--json", action="store_true", help="print the verdict as JSON")
-    return parser.parse_args()
-
-
-def main() -> int:
-    given = arguments()
-    seed = random.randrange(10**6) if given.seed is None else given.seed
-    plan = Plan(given.kills, given.minutes, given.nodes, given.busy, given.pauses, given.load, seed)
-    steps = plan.kills or round(plan.minutes * 60)  # kills or seconds
-
-    def attempt() -> Verdict:
-        with run_folder("detection", given.keep) as folder, ProgressBar(steps) as progress:
-            return run(plan, folder, progress.step)
-
-    return conclude(
-        attempt, show, as_json=given.json, told=lambda verdict: to_builtins(verdict) | {"p99_s": verdict.p99_s}
-    )
+    figures: dict[str, object] = {
+        "duration, s": verdict.seconds,
+        "kills": len(verdict.detected_s),
+        "injected pauses": verdict.pauses,
+        "responses to clients": verdict.answers,
+        "live nodes marked down or unreachable": len(verdict.accusations),
+        "live nodes suspected": verdict.suspicions,
+        "stalls of at least 1 s": verdict.stalls,
+    }
+    if times := verdict.detected_s:
+        figures["detection, min / median / max"] = f"{min(times):.2f} / {median(times):.2f} / {max(times):.2f} s"
+        figures[f"detection p99 (limit {DETECTED_P99_S} s)"] = verdict.p99_s
+    show_summary(figures | {f"cores used by {name}": cores for name, cores in verdict.cores.items()})
+    for message in verdict.accusations[:20]:
+        note(message)

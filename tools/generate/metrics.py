@@ -12,7 +12,7 @@ from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, MemberRecord, MemberView
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).resolve().parents[2]
 MARKDOWN = ROOT / "docs" / "reference" / "metrics.md"
 DASHBOARD = ROOT / "configs" / "grafana" / "zdynamo.json"
 BEGIN, END = "<!-- made by tools/generate/metrics.py -->\n", "<!-- end -->\n"

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from zdynamo.config.options import BUCKETS, BucketSettings, Config, kinds
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).resolve().parents[2]
 SOURCE = ROOT / "zdynamo" / "config" / "options.py"
 TOML = ROOT / "configs" / "zdynamo.toml"
 MARKDOWN = ROOT / "docs" / "reference" / "configuration.md"

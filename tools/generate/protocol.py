@@ -70,7 +70,7 @@ from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCo
 from zdynamo.security.keys import ClusterKey
 from zdynamo.security.tokens import Grant, credentials_of, token_for
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "client")]

@@ -91,11 +91,12 @@ def run_tool(
 
 
 def to_document(result: object) -> Any:
-    """Convert a result to JSON types. A struct's properties become additional fields."""
+    """Convert a result to JSON types. A struct's properties and `legacy_fields()` become additional fields."""
     if not isinstance(result, Struct):
         return to_builtins(result)
     properties = inspect.getmembers(type(result), lambda member: isinstance(member, property))
-    return to_builtins(result) | {name: getattr(result, name) for name, _ in properties}
+    legacy = getattr(result, "legacy_fields", dict)()
+    return to_builtins(result) | legacy | {name: getattr(result, name) for name, _ in properties}
 
 
 def parse_options(kind: type[OptionsT], arguments: Sequence[str], doc: str | None = None) -> tuple[OptionsT, bool]:

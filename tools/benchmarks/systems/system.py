@@ -14,8 +14,7 @@ from math import inf
 from pathlib import Path
 from typing import Protocol
 
-from harness.cluster import POLL_SECONDS, READY_SECONDS
-from harness.verdict import run_folder
+from harness.cluster import POLL_SECONDS, READY_SECONDS, run_folder
 from msgspec import Struct
 
 from zdynamo.devtools.local_cluster import HOST, PORTS_PER_NODE, free_ports

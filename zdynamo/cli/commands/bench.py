@@ -15,17 +15,15 @@ from typer import Option
 
 from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, check_addresses, duration_parser, size_parser
 from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_table
-from zdynamo.errors import ZdynamoError
 
 if TYPE_CHECKING:
-    from zdynamo.devtools.load import LoadGenerator, Measurement
+    from zdynamo.devtools.load import Measurement
     from zdynamo.protocol.client import Topology
 
 OPERATIONS = ("put", "get")
 IN_FLIGHT = "1,16,64,256"
 NODES = 3
 START_SECONDS = 30.0
-CLEAN_UP_MS = 60_000
 BENCH_TOOL = Path("tools", "bench.py")  # In a clone; it is not installed.
 CLONES = (Path(__file__).parents[3], Path())
 
@@ -67,12 +65,13 @@ def bench(
     if ceiling:
         settings = {"seconds": seconds, "value-bytes": value_bytes, "keys": keys, "storage": storage or "memory"}
         _compare(levels, settings | {"requests": requests}, nodes, as_json=as_json)
+    from zdynamo.devtools.cleanup import delete_keys_on_exit
     from zdynamo.devtools.load import LoadGenerator
 
     with (
         _nodes(nodes, storage or "memory") as addresses,
         LoadGenerator(_topology(addresses, value_bytes), keys=keys, value_bytes=value_bytes) as load,
-        cleaned_up(nodes, load),
+        delete_keys_on_exit(nodes, load),
         progress_bar("measuring", len(OPERATIONS) * len(levels)) as update,
     ):
         warm_up_errors = load.fill()
@@ -89,22 +88,6 @@ def bench(
         note(f"warm-up: {counted(count, 'error')} ({kind})")
     if not all(result.ops_s for result in results):
         raise typer.Exit(FAILED)
-
-
-@contextmanager
-def cleaned_up(nodes: Sequence[str], load: "LoadGenerator") -> Iterator[None]:
-    """On exit, delete the benchmark's keys from the cluster at `nodes`, if any are given."""
-    try:
-        yield
-    finally:
-        if nodes:
-            from zdynamo.client import Client
-            from zdynamo.devtools.load import BUCKET
-
-            with Client(*nodes, deadline_ms=CLEAN_UP_MS) as client:
-                answers = client.delete_many(load.names, bucket=BUCKET)
-            if failed := sum(isinstance(answer, ZdynamoError) for answer in answers.values()):
-                note(f"{counted(failed, 'key')} could not be deleted: run zdynamo delete --all --bucket {BUCKET}")
 
 
 def _compare(levels: list[int], settings: dict[str, object], nodes: Sequence[str], *, as_json: bool) -> NoReturn:

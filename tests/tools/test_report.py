@@ -1,0 +1,49 @@
+"""The benchmarks page is rendered from sections that are measured and saved separately."""
+
+import msgspec
+import peers
+import pytest
+from benchmarks import report
+
+from zdynamo.console import WrongUsage
+
+
+@pytest.fixture
+def peers_json(tmp_path):
+    rows = [
+        peers.Row("put", 64, "etcd, fsync", 2000, 1.0, 0, 7.0, {}),
+        peers.Row("put-async", 64, "zdynamo, fsync", 1000, 1.0, 3, 9.5, {"etcd, fsync": 0.5}),
+    ]
+    path = tmp_path / "peers.json"
+    path.write_bytes(msgspec.json.encode(peers.Comparison(rows, {"etcd, fsync": "3.4"}, rounds=5, seconds=2.0)))
+    return path
+
+
+def test_page_is_rendered_from_saved_results_including_their_errors(tmp_path, peers_json):
+    page = tmp_path / "benchmarks.md"
+    report.run(report.Options(render=True, peers_json=peers_json, folder=tmp_path))
+    page.unlink()
+
+    result = report.run(report.Options(render=True, folder=tmp_path))
+
+    assert "|Workload |zdynamo |etcd 3.4 |Ratio|" in page.read_text()
+    assert "|put-async:64 |1,000 (9.5), 3 errors |2,000 (7) |0.50|" in page.read_text()
+    assert not result.holds
+
+
+def test_rendering_without_saved_results_writes_no_page(tmp_path):
+    with pytest.raises(WrongUsage, match="cannot read saved results"):
+        report.run(report.Options(render=True, folder=tmp_path))
+
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_separate_runs_keep_their_methods_and_the_comparison_comes_first(tmp_path, peers_json):
+    report.run(report.Options(only=["workloads"], seconds=0.1, rounds=2, folder=tmp_path))
+    report.run(report.Options(render=True, peers_json=peers_json, folder=tmp_path))
+
+    introduction, comparison, workloads = (tmp_path / "benchmarks.md").read_text().split("\n## ")
+    assert "2 rounds of 0.1 s" in introduction
+    assert "5 rounds of 2 s" in comparison
+    assert "|Workload |A |B |C|" in workloads

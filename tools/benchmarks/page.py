@@ -1,0 +1,104 @@
+"""Renders saved benchmark results as the benchmarks page and its plots."""
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from statistics import mode
+from textwrap import fill
+
+from harness.output import draw_lines, format_cell
+from msgspec import Struct
+from peers import Comparison
+
+Figures = dict[str, dict[str, float]]  # By row and column.
+
+INTRODUCTION = """`make bench` generates this page. {method} Unless stated otherwise, clusters have three nodes, N=3,
+R=W=2, and 10,000 keys with 100-byte values. Nodes and clients share one machine, whose speed varies between runs, so
+compare figures only within a table."""
+PEERS = """`tools/peers.py` runs the systems in alternating rounds. Cells show operations per second, with p99 latency
+in milliseconds in parentheses. Each ratio is the median of zdynamo's throughput divided by the other system's: below 1,
+zdynamo is slower. `put:64` means 64 concurrent puts from one minimal pipelining client, and `mixed` is half gets.
+`connections` uses independent clients. `async` compares `AsyncClient` with the other system's minimal client."""
+DURABILITY = {
+    "zdynamo, fsync": "**On disk.** A put completes after fsync on two nodes. Only etcd's reads are linearizable.",
+    "zdynamo, memory": "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
+}
+# Title, name of the varied parameter, and description.
+TABLES = {
+    "engines": ("Storage engines", "Concurrency", "Operations per second. RocksDB calls fsync once per second."),
+    "workloads": ("YCSB", "Workload", "50% (A), 95% (B) or 100% (C) gets, Zipfian keys, concurrency 64, RocksDB."),
+    "nodes": ("Cluster size", "Concurrency", "Operations per second, in memory. Added nodes share the same cores."),
+    "sizes": ("Value size", "Bytes", "MB per second, in memory, concurrency 16. Values of 10 kB or more use 100 keys."),
+    "bare": (
+        "Overhead over ZeroMQ",
+        "Concurrency",
+        "In-memory throughput as a percentage of `tools/bench.py ceiling`, a pyzmq program with the same threads that "
+        "only replicates a dictionary. Its gets return no values.",
+    ),
+}
+PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
+
+
+class Section(Struct, omit_defaults=True):
+    """The saved results of one section, and how they were measured."""
+
+    environment: str
+    rounds: int
+    seconds: float
+    figures: Figures = {}
+    comparison: Comparison | None = None
+
+    @property
+    def method(self) -> str:
+        return f"Figures are medians of {self.rounds} rounds of {self.seconds:g} s ({self.environment})."
+
+
+def write_page(sections: dict[str, Section], folder: Path) -> Path:
+    """Write the page and its plots, and return the page's path. A section states its method only if that differs."""
+    method = mode([section.method for section in sections.values()] or [""])
+    blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
+    for name in filter(sections.__contains__, ["peers", *TABLES]):
+        section = sections[name]
+        blocks += _comparison(section.comparison) if section.comparison else _figures(name, section.figures, folder)
+        if section.method != method:
+            blocks.append(section.method)
+    page = folder / "benchmarks.md"
+    wrapped = (block if block.startswith("|") else fill(block, 120, break_on_hyphens=False) for block in blocks)
+    page.write_text("\n\n".join(wrapped) + "\n")
+    return page
+
+
+def _comparison(comparison: Comparison) -> Iterator[str]:
+    yield from ("## Comparison with etcd and Redis", PEERS)
+    cells = {
+        (row.op, row.in_flight, row.system): f"{row.ops_s:,.0f} ({format_cell(row.p99_ms)})"
+        + (f", {row.errors} errors" if row.errors else "")
+        for row in comparison.results
+    }
+    for system, description in DURABILITY.items():
+        results = [row for row in comparison.results if row.system == system]
+        baselines = list(dict.fromkeys(name for row in results for name in row.ratios))
+        header = ["Workload", "zdynamo"]
+        rows = [[f"{row.op}:{row.in_flight}", cells[row.op, row.in_flight, system]] for row in results]
+        for name in baselines:
+            header += [f"{name.split()[0].rstrip(',')} {comparison.versions[name]}", "Ratio"]
+            for line, row in zip(rows, results, strict=True):
+                ratio = f"{row.ratios[name]:.2f}" if name in row.ratios else "-"
+                line.extend([cells[row.op.removesuffix("-async"), row.in_flight, name], ratio])
+        if rows:
+            yield from (description, _table(header, rows))
+
+
+def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
+    title, parameter, description = TABLES[name]
+    columns = list(next(iter(figures.values())))
+    lines = {row: list(values.values()) for row, values in figures.items()}
+    yield from (f"## {title}", description)
+    yield _table([parameter, *columns], ([row, *map(format_cell, values)] for row, values in lines.items()))
+    if name in PLOTS:
+        draw_lines(folder / PLOTS[name], columns, lines, "o", xlabel=parameter, ylim=(0, None))
+        yield f"![{title}]({PLOTS[name]})"
+
+
+def _table(header: list[str], rows: Iterable[list[str]]) -> str:
+    first, *rest = ("|" + " |".join(row) + "|" for row in [header, *rows])
+    return "\n".join([first, "|---|" + "--:|" * (len(header) - 1), *rest])
