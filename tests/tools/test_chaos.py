@@ -41,6 +41,8 @@ from fault_tests.faults.cluster import ChaosCluster, as_toml
 from harness.cluster import wait_until
 from msgspec.structs import replace
 
+from zdynamo import Client
+
 CHAOS = Path(__file__).parent.parent.parent / "tools" / "chaos.py"
 SMALL = LoadPlan(workers=4, clients=2, rate=200, keys=20, sets=5)
 
@@ -97,6 +99,8 @@ def test_a_history_in_which_all_is_well_breaks_nothing() -> None:
         ((Convergence(keys=5, by_itself_s=None, differed=2, left=1),), "convergence"),
         ((Convergence(keys=5, hints=7, hints_left=2, by_itself_s=1.0),), "hints-drain"),
         ((NodeExit("a ended with 1: AssertionError", 9),), "no-crash"),
+        ((Convergence(keys=5, hints=None, hints_left=None, by_itself_s=1.0),), "hints-drain"),
+        ((LeftOver(partitions=None, records=0),), "nothing-left-over"),
         ((LeftOver(partitions=1, records=0),), "nothing-left-over"),
         ((LeftOver(partitions=0, records=1),), "nothing-left-over"),
     ],
@@ -397,6 +401,20 @@ def test_a_node_that_does_not_stop_in_order_is_told(tmp_path: Path) -> None:
         cluster.terminate("a", "b")
 
         assert cluster.exits() == ["b did not stop within 10 s of SIGTERM"]
+
+
+@pytest.mark.slow
+def test_unresponsive_node_is_not_counted_as_empty(tmp_path: Path) -> None:
+    recorder = Recorder()
+    with cluster_of(Plan(nodes=2, memory=True), 1, tmp_path) as cluster, Client(cluster.addresses[0]) as client:
+        cluster.start_and_open()
+        wait_until(lambda: (cluster.hints_held(), cluster.left_over()) == (0, 0))
+        cluster.kill_node("b")
+
+        assert (cluster.hints_held(), cluster.left_over()) == (None, None)
+        converge(client, [], recorder, cluster=cluster)
+
+    assert violations(*recorder.lines) == {"hints-drain": 1}
 
 
 def crash(cluster: ChaosCluster, name: str) -> None:

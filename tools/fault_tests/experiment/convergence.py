@@ -41,8 +41,8 @@ class ReplicaComparison:
         return time.monotonic() - self._began
 
     def wait(self, lacking: Callable[[], T], until_s: float) -> T:
-        """Poll `lacking` until its result is falsy or `spent_s` reaches `until_s`. Return the last result."""
-        while (left := lacking()) and self.spent_s < until_s:
+        """Poll `lacking` until its result is zero or empty, but not None, or until `until_s`. Return that result."""
+        while ((left := lacking()) or left is None) and self.spent_s < until_s:
             time.sleep(PAUSE_SECONDS)
         return left
 
@@ -71,7 +71,7 @@ def converge(
     with ThreadPoolExecutor(THREADS) as pool:
         replicas = ReplicaComparison(client, pool, keys)
 
-        def hints_held() -> int:
+        def hints_held() -> int | None:
             return cluster.hints_held() if cluster else 0
 
         def trees_differ() -> bool:
@@ -80,7 +80,7 @@ def converge(
 
         progress(description="waiting until no hints are held")
         line.hints = replicas.wait(hints_held, within_s)
-        line.hints_s = None if line.hints else replicas.spent_s
+        line.hints_s = replicas.spent_s if line.hints == 0 else None
         progress(description="waiting until the hash trees are alike")
         line.trees_s = None if replicas.wait(trees_differ, within_s) else replicas.spent_s
         progress(description="waiting until the replicas are equal")
@@ -95,7 +95,7 @@ def converge(
         line.after_reading_s = replicas.spent_s if line.differed and not left else None
         line.left = len(left)
         line.examples = [f"{bucket}/{key}: {why_different(client, (bucket, key))}" for bucket, key in left[:EXAMPLES]]
-        if line.hints:
+        if line.hints != 0:
             line.hints_left = replicas.wait(hints_held, replicas.spent_s + AFTER_READING_SECONDS)
     recorder.add(line)
 

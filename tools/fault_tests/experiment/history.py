@@ -99,7 +99,7 @@ class CalmSpan(Struct, tag="calm"):
 class LeftOver(Struct, tag="left-over", kw_only=True):
     """Data that remains on non-owners at the end of a run."""
 
-    partitions: int  # Reported by the running nodes.
+    partitions: int | None  # Reported by the running nodes. None if a node did not respond.
     records: int  # Found on disk after all nodes stopped.
 
 
@@ -130,10 +130,10 @@ class Convergence(Struct, tag="convergence", kw_only=True):
 
     keys: int
     began_ms: float = 0.0  # Origin of the durations below.
-    hints: int = 0  # Hints remaining at the time limit.
+    hints: int | None = 0  # Hints remaining at the time limit. None if a node did not respond.
     hints_s: float | None = None  # Time until all hints were delivered.
     trees_s: float | None = None  # Time until the nodes found all Merkle trees identical.
-    hints_left: int = 0  # Hints that were never delivered.
+    hints_left: int | None = 0  # Hints that were never delivered. None if a node did not respond.
     by_itself_s: float | None = None  # Time until all keys were seen in sync, without read repair.
     differed_until_s: float = 0.0  # When a key was last seen to differ. A lower bound, because a scan takes time.
     differed: int = 0  # Keys that differed at the time limit.

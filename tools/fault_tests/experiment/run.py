@@ -37,6 +37,7 @@ RECOVERED_SECONDS = 120.0  # Timeout for refilling a lost disk.
 CHANGE_SECONDS = 180.0  # Timeout for rebalancing after a join or leave.
 LOOK_SECONDS = 0.1  # Polling interval during rebalancing.
 APART_SECONDS = 0.3  # Longest delay between the faults of a step.
+STATUS_ATTEMPTS = 10
 FINAL_DEADLINE_MS = 5_000
 STRICT_RULES = {"pr": 2, "pw": 2}
 
@@ -78,7 +79,9 @@ class Experiment:
 
     def finish(self) -> None:
         """Stop all nodes. Record early exits, unclean shutdowns and data left on non-owners."""
-        partitions, owned = self._cluster.left_over(), self._cluster.partitions_owned()
+        counts = (self._cluster.left_over() for _ in range(STATUS_ATTEMPTS))
+        partitions = next((count for count in counts if count is not None), None)
+        owned = self._cluster.partitions_owned()
         self._cluster.terminate(*self._cluster.names)
         if self._plan.joining:
             records = 0 if self._plan.memory else self._cluster.records_elsewhere(owned)
@@ -111,7 +114,7 @@ class Experiment:
         self._progress(description=what)
         unfinished = f"{what}: not all own what they should"
         self._wait_until(
-            lambda: not cluster.has_leavers() and cluster.owned_by_all() and not cluster.left_over(), unfinished
+            lambda: not cluster.has_leavers() and cluster.owned_by_all() and cluster.left_over() == 0, unfinished
         )
         self._recorder.add(OwnerChange(what=what, at_ms=int(began_ms), ended_ms=int(self._recorder.now_ms())))
 

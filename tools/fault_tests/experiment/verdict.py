@@ -198,8 +198,7 @@ def _equal(convergence: Convergence) -> str:
 
 
 def _hints(convergence: Convergence) -> str:
-    hints, hints_s = convergence.hints, convergence.hints_s
-    return f"{hints:,} are still held" if hints_s is None else f"after {hints_s:.1f} s"
+    return "not in time" if convergence.hints_s is None else f"after {convergence.hints_s:.1f} s"
 
 
 def _trees(convergence: Convergence) -> str:
@@ -223,15 +222,17 @@ def _convergence(convergence: Convergence, header: Header, struck: Iterable[Faul
 
 
 def _hints_drain(convergence: Convergence) -> Iterator[Violation]:
-    if convergence.hints_left:
-        yield Violation("hints-drain", f"{convergence.hints_left} records are held for others for good")
+    if convergence.hints_left is None:
+        yield Violation("hints-drain", "a node did not report its hints")
+    elif convergence.hints_left:
+        yield Violation("hints-drain", f"{convergence.hints_left} hints were never delivered")
 
 
 def _left_over(lines: Iterable[Line]) -> Iterator[Violation]:
     for line in lines:
-        if isinstance(line, LeftOver) and (line.partitions or line.records):
-            what = f"{line.records} records, and something of {line.partitions} partitions, are where nobody owns them"
-            yield Violation("nothing-left-over", what)
+        if isinstance(line, LeftOver) and (line.partitions != 0 or line.records):
+            partitions = "an unreported number of" if line.partitions is None else line.partitions
+            yield Violation("nothing-left-over", f"non-owners store {partitions} partitions and {line.records} records")
 
 
 def _unreadable(lines: Iterable[UnreadableKey]) -> Iterator[Violation]:

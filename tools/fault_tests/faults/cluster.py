@@ -24,6 +24,7 @@ from fault_tests.relay.links import ImpairedLink
 from fault_tests.relay.process import PORT, LoopbackNetwork, RelayProcess
 from zdynamo.devtools.local_cluster import Child
 from zdynamo.keyspace import partition_of_storage_key
+from zdynamo.protocol.client import NodeDescription
 from zdynamo.server.clock import SHIFT, TEST_CLOCK
 
 TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
@@ -199,14 +200,11 @@ class ChaosCluster(KillableCluster):
 
     def has_recovered(self) -> bool:
         """Return True if every node responds and no partition is recovering."""
-        described = self._observer.descriptions(self.names)
-        recovering = [each.counters.get("partitions.recovering", 0) for each in described.values()]
-        return len(described) == len(self.names) and not any(recovering)
+        return self._total(lambda status: status.counters.get("partitions.recovering", 0)) == 0
 
-    def hints_held(self) -> int:
-        """Count the hints on all nodes."""
-        described = self._observer.descriptions(self.names)
-        return sum(held.count for each in described.values() for held in each.hints)
+    def hints_held(self) -> int | None:
+        """Count the hints on all nodes. Return None if a node does not respond."""
+        return self._total(lambda status: sum(hints.count for hints in status.hints))
 
     def alike_s(self) -> float | None:
         """Return the longest time since a node found its Merkle trees in sync, or None if any node has not."""
@@ -238,10 +236,9 @@ class ChaosCluster(KillableCluster):
         found = ((owned[name], records_on(self.child(name).data)) for name in self.names)
         return sum(partition_of_storage_key(key) not in partitions for partitions, records in found for key in records)
 
-    def left_over(self) -> int:
-        """Count the partitions that nodes store data for but do not own."""
-        described = self._observer.descriptions(self.names)
-        return sum(each.counters.get("partitions.left_over", 0) for each in described.values())
+    def left_over(self) -> int | None:
+        """Count the partitions that nodes store data for but do not own. Return None if a node does not respond."""
+        return self._total(lambda status: status.counters.get("partitions.left_over", 0))
 
     def call_down(self, victim: str) -> bool:
         """Return True if all other running nodes mark `victim` down or unreachable."""
@@ -253,6 +250,11 @@ class ChaosCluster(KillableCluster):
         """Return True if all nodes see each other alive."""
         seen = self._observer.states(self.names)
         return all(seen.get(at, {}).get(name) == "alive" for at in self.names for name in self.names)
+
+    def _total(self, count: Callable[[NodeDescription], int]) -> int | None:
+        names = self.names
+        statuses = self._observer.descriptions(names)
+        return sum(map(count, statuses.values())) if len(statuses) == len(names) else None
 
     def _has_ended(self, name: str) -> bool:
         """Return True if the node has exited. Record the exit unless the node has left the cluster."""
