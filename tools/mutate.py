@@ -33,11 +33,11 @@ from harness.runner import run_tool
 from zdynamo.console import WrongUsage, note, progress_bar, show_table
 
 ROOT = Path(__file__).parent.parent
-LIST = Path(__file__).parent / "mutations.toml"
+MUTATIONS_FILE = Path(__file__).parent / "mutations.toml"
 COPIED = ("zdynamo", "tests", "tools", "docs", "configs", "pyproject.toml", "README.md", "ARCHITECTURE.md")
 TEST_S = 60  # Timeout per test, because a mutation may cause a hang.
 RUN_S = 600  # Timeout for all tests of a mutation. Exceeding it is inconclusive.
-SHOWN = 100  # Maximum length of a test name in the table. JSON output is not truncated.
+NAME_LENGTH_MAX = 100  # Maximum length of a test name in the table. JSON output is not truncated.
 FAILED = re.compile(r"^(?:FAILED|ERROR) (.+?)(?: - (.*))?$", re.MULTILINE)
 SUITE = "tests without a mutation"
 
@@ -81,7 +81,7 @@ class Result(msgspec.Struct):
 
 def load() -> list[Mutation]:
     """Read all mutations from mutations.toml."""
-    listed = tomllib.loads(LIST.read_text())["mutation"]
+    listed = tomllib.loads(MUTATIONS_FILE.read_text())["mutation"]
     return msgspec.convert(listed, list[Mutation])
 
 
@@ -91,14 +91,14 @@ def check(mutation: Mutation, tree: Path) -> Result:
     mutated = mutation.applied(tree)
     if mutated is None:
         return result
-    path, began = tree / mutation.file, time.monotonic()
+    path, started = tree / mutation.file, time.monotonic()
     original = path.read_text()
     path.write_text(mutated)
     try:
         result.outcome, result.by = run_tests(mutation.tests, tree)
     finally:
         path.write_text(original)
-    result.seconds = time.monotonic() - began
+    result.seconds = time.monotonic() - started
     return result
 
 
@@ -107,22 +107,24 @@ def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
     command = [sys.executable, "-m", "pytest", "-x", "-q", "--tb=no", "-p", "no:cacheprovider", f"--timeout={TEST_S}"]
     environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "1", "COLUMNS": "1000"}
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             [*command, *tests], cwd=tree, env=environment, capture_output=True, text=True, timeout=RUN_S, check=False
         )
     except subprocess.TimeoutExpired:
-        return "could not be run", f"not done in {RUN_S} s"
-    if done.returncode == 0:
+        return "could not be run", f"timed out after {RUN_S} s"
+    if process.returncode == 0:
         return "SURVIVED", f"passed: {', '.join(tests)}"
-    failed = FAILED.search(done.stdout)
-    if done.returncode != 1 or failed is None or "::" not in failed[1]:
-        said = (done.stdout + done.stderr).strip().splitlines() or [f"pytest ended with {done.returncode}"]
-        return "could not be run", said[-1]
+    failed = FAILED.search(process.stdout)
+    if process.returncode != 1 or failed is None or "::" not in failed[1]:
+        output = (process.stdout + process.stderr).strip().splitlines() or [
+            f"pytest exited with status {process.returncode}"
+        ]
+        return "could not be run", output[-1]
     return "caught", failed[1]
 
 
 @contextmanager
-def copies(count: int) -> Iterator[list[Path]]:
+def copy_trees(count: int) -> Iterator[list[Path]]:
     """Yield `count` temporary copies of the source tree."""
     with tempfile.TemporaryDirectory(prefix="zdynamo-mutate-") as folder:
         trees = [Path(folder) / str(number) for number in range(count)]
@@ -151,7 +153,11 @@ def run_all(mutations: list[Mutation], jobs: int) -> list[Result]:
             note(f"{result.name}: {result.outcome}: {result.by}")
         return result
 
-    with copies(jobs) as trees, progress_bar("mutating", len(mutations)) as progress, ThreadPoolExecutor(jobs) as pool:
+    with (
+        copy_trees(jobs) as trees,
+        progress_bar("mutating", len(mutations)) as progress,
+        ThreadPoolExecutor(jobs) as pool,
+    ):
         return list(pool.map(check_in_free_tree, mutations))
 
 
@@ -169,20 +175,20 @@ def run(options: Options) -> Results:
         show_table(["MUTATION", "GUARANTEE", "RULE"], [(each.name, each.promise, each.rule) for each in mutations])
         sys.exit()
     if not options.no_check:  # A failure under a mutation is meaningful only if the test passes without it.
-        with copies(1) as (tree,), progress_bar(SUITE):
+        with copy_trees(1) as (tree,), progress_bar(SUITE):
             outcome, reason = run_tests(sorted({test for each in mutations for test in each.tests}), tree)
         if outcome != "SURVIVED":
             return Results([Result(SUITE, "", "could not be run", reason)])
     return Results(run_all(mutations, options.jobs))
 
 
-def short(by: str) -> str:
-    """Strip the file and parameters from a test ID and truncate it to SHOWN characters."""
-    return by.rpartition("::")[2].partition("[")[0][:SHOWN]
+def shorten(by: str) -> str:
+    """Strip the file and parameters from a test ID and truncate it to NAME_LENGTH_MAX characters."""
+    return by.rpartition("::")[2].partition("[")[0][:NAME_LENGTH_MAX]
 
 
 def show(results: Results) -> None:
-    rows = [(each.name, each.promise, each.outcome, f"{each.seconds:.1f}", short(each.by)) for each in results]
+    rows = [(each.name, each.promise, each.outcome, f"{each.seconds:.1f}", shorten(each.by)) for each in results]
     show_table(["MUTATION", "GUARANTEE", "OUTCOME", "SECONDS", "TEST"], rows, right=["SECONDS"])
 
 

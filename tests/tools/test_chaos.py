@@ -14,27 +14,27 @@ from fault_tests.experiment.convergence import converge
 from fault_tests.experiment.history import (
     SLOPPY,
     STRICT,
-    BackupMade,
+    BackupSpan,
     Call,
-    CalmSpan,
     Convergence,
     FaultRecord,
     FinalValues,
     Header,
     HistoryDamaged,
-    LeftOver,
     Line,
     LoadSpan,
     NodeExit,
-    OwnerChange,
+    QuietSpan,
+    RebalanceSpan,
     Recorder,
     RestoredValues,
-    check_whole,
+    UnownedData,
+    check_complete,
     read,
     written_keys,
 )
 from fault_tests.experiment.plan import KINDS, LoadPlan, Plan, PlanError
-from fault_tests.experiment.run import Experiment, cluster_of, may_end, run_plan
+from fault_tests.experiment.run import Experiment, cluster_of, is_exit_expected, run_plan
 from fault_tests.experiment.verdict import judge
 from fault_tests.experiment.workers import working
 from fault_tests.faults.cluster import ChaosCluster, as_toml
@@ -98,11 +98,11 @@ def test_a_history_in_which_all_is_well_breaks_nothing() -> None:
         ((call("get", 0, siblings=("never put",)),), "one-answer"),
         ((Convergence(keys=5, by_itself_s=None, differed=2, left=1),), "convergence"),
         ((Convergence(keys=5, hints=7, hints_left=2, by_itself_s=1.0),), "hints-drain"),
-        ((NodeExit("a ended with 1: AssertionError", 9),), "no-crash"),
+        ((NodeExit("a exited with status 1: AssertionError", 9),), "no-crash"),
         ((Convergence(keys=5, hints=None, hints_left=None, by_itself_s=1.0),), "hints-drain"),
-        ((LeftOver(partitions=None, records=0),), "nothing-left-over"),
-        ((LeftOver(partitions=1, records=0),), "nothing-left-over"),
-        ((LeftOver(partitions=0, records=1),), "nothing-left-over"),
+        ((UnownedData(partitions=None, records=0),), "nothing-left-over"),
+        ((UnownedData(partitions=1, records=0),), "nothing-left-over"),
+        ((UnownedData(partitions=0, records=1),), "nothing-left-over"),
     ],
 )
 def test_a_breach_ends_in_broken_and_has_the_name_of_its_promise(lines: tuple[Line, ...], broken: str) -> None:
@@ -144,19 +144,19 @@ def test_service_is_broken_by_slow_and_by_failed_calls_around_a_fault() -> None:
 
 
 def test_only_the_node_whose_disk_is_bad_may_end() -> None:
-    full = FaultRecord(kind="full-disk", what="disk of a full but for 0 MiB", at_ms=1)
-    stuck = FaultRecord(kind="stuck", what="no file of b grows", at_ms=1)
+    full = FaultRecord(kind="full-disk", what="disk of a limited to 0 MiB free", at_ms=1)
+    stuck = FaultRecord(kind="stuck", what="files of b cannot grow", at_ms=1)
     killed = FaultRecord(kind="kill", what="kill -9 c", at_ms=1)
 
-    assert [may_end(name, [full, stuck, killed]) for name in "abc"] == [True, True, False]
+    assert [is_exit_expected(name, [full, stuck, killed]) for name in "abc"] == [True, True, False]
 
 
 def test_a_node_may_end_by_itself_where_a_fault_makes_nodes_end() -> None:
-    ended = NodeExit("a ended with 1: the disk is full", 9, expected=True)
+    ended = NodeExit("a exited with status 1: the disk is full", 9, expected=True)
 
     verdict = judge([ended])
 
-    assert (verdict.holds, verdict.ended) == (True, ["a ended with 1: the disk is full"])
+    assert (verdict.holds, verdict.ended) == (True, ["a exited with status 1: the disk is full"])
 
 
 def test_a_read_that_began_within_the_millisecond_in_which_a_write_ended_may_miss_it() -> None:
@@ -185,7 +185,7 @@ def test_figures_are_of_the_second_around_each_fault_and_of_the_time_without_ser
 def test_calls_while_nodes_join_or_leave_are_to_be_about_as_quick_as_between(
     took_ms: float, outcome: str, broken: int
 ) -> None:
-    span = OwnerChange(what="d joins", at_ms=0, ended_ms=1_000), CalmSpan(2_000, 3_000)
+    span = RebalanceSpan(what="d joins", at_ms=0, ended_ms=1_000), QuietSpan(2_000, 3_000)
     meanwhile = replace(call("get", 500, outcome=outcome), took_ms=took_ms)
     between = replace(call("get", 2_500), took_ms=10.0)
 
@@ -210,7 +210,7 @@ def test_a_cluster_that_began_from_a_backup_has_what_was_written_before_it_and_n
     there = FinalValues(STRICT, "k", ("before", "during", "after"))
     puts = replace(put("before", 0), took_ms=5), put("during", 15), put("after", 40)
 
-    verdict = judge([*puts, BackupMade(10, 30), there, RestoredValues(STRICT, "k", held)])
+    verdict = judge([*puts, BackupSpan(10, 30), there, RestoredValues(STRICT, "k", held)])
 
     assert {promise: count for promise, count in verdict.promises.items() if count} == broken
 
@@ -233,12 +233,12 @@ def test_a_history_that_was_written_and_read_is_judged_alike(tmp_path: Path) -> 
 def test_a_history_that_is_not_whole_gives_no_verdict(tmp_path: Path) -> None:
     end = (LoadSpan(0, 10), Convergence(keys=1, by_itself_s=0.5), FinalValues(STRICT, "k", ("one",)))
     whole = (Header("kills", 1, 3), put("one", 0), *end)
-    check_whole(whole)
+    check_complete(whole)
     for left_out in (0, 2, 3, 4):
-        with pytest.raises(HistoryDamaged, match=r"proves nothing, it is not whole: .* is missing"):
-            check_whole(whole[:left_out] + whole[left_out + 1 :])
-    with pytest.raises(HistoryDamaged, match="what is left over is missing"):
-        check_whole([*whole, OwnerChange(what="d joins", at_ms=0, ended_ms=1)])
+        with pytest.raises(HistoryDamaged, match=r"is incomplete: it lacks the"):
+            check_complete(whole[:left_out] + whole[left_out + 1 :])
+    with pytest.raises(HistoryDamaged, match="lacks the count of unowned data"):
+        check_complete([*whole, RebalanceSpan(what="d joins", at_ms=0, ended_ms=1)])
     empty = tmp_path / "history.jsonl"
     empty.touch()
 
@@ -274,23 +274,23 @@ def test_a_run_of_nothing_is_refused(flag: str) -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("nodse = 3", "nodse is not known; there are: about, at_once, backs_up, calm_s"),
-        ("[load]\nrtae = 3", "load.rtae is not known; there are: clients, deadline_ms"),
-        ("[load.mix]\nnwe = 3", "load.mix.nwe is not known; there are: blind, delete"),
-        ("[faults.kil]", "faults.kil is not known; there are: blink, bridge"),
-        ("[faults.kill]\nwieght = 3", "faults.kill.wieght is not known; there are: weight"),
+        ("nodse = 3", "nodse is unknown; use one of: about, at_once, backs_up, calm_s"),
+        ("[load]\nrtae = 3", "load.rtae is unknown; use one of: clients, deadline_ms"),
+        ("[load.mix]\nnwe = 3", "load.mix.nwe is unknown; use one of: blind, delete"),
+        ("[faults.kil]", "faults.kil is unknown; use one of: blink, bridge"),
+        ("[faults.kill]\nwieght = 3", "faults.kill.wieght is unknown; use one of: weight"),
         ("[faults.kill]\nweight = 0", "faults.kill.weight: expected `float` > 0"),
         ("nodes = 'three'", "nodes: expected `int`, got `str`"),
-        ("nodes = 2\n[faults.bridge]", "faults.bridge needs 3 nodes, and nodes is 2"),
-        ("calm_s = [2, 1]\n[faults.kill]", "calm_s is [2, 1]: write the lower one first"),
-        ("nodes = 3", "there are no faults"),
+        ("nodes = 2\n[faults.bridge]", "faults.bridge needs 3 nodes, but the plan has 2"),
+        ("calm_s = [2, 1]\n[faults.kill]", "calm_s is [2, 1]: put the lower bound first"),
+        ("nodes = 3", "the plan has no faults"),
         ("[faults.kill]\nweight = inf", "faults.kill.weight: expected `float` <= 1000000.0"),
         ("calm_s = [0, inf]\n[faults.kill]", "calm_s[1]: expected `float` <= 86400.0"),
         ("[faults.full-disk]\nleft_mib = []", "faults.full-disk.left_mib: expected `array` of length >= 1"),
         ("[faults.clock]\noffset_ms = [inf, inf]", "faults.clock.offset_ms[0]: expected `float` <= 100000000000.0"),
         ("[node.storage]\nsync = 2026-11-26\n[faults.kill]", "node"),
         ("nodes =", "is not valid TOML"),
-        ("joining = 20\n[faults.kill]", "joining is 20, 10 times: at most 100 nodes in a run, all told"),
+        ("joining = 20\n[faults.kill]", "joining = 20 for 10 steps exceeds the limit of 100 nodes"),
     ],
 )
 def test_a_plan_that_is_wrong_is_refused_with_a_line_that_says_what_is(
@@ -313,7 +313,7 @@ def test_the_command_refuses_a_wrong_plan_in_one_line(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, CHAOS, "--plan", file], capture_output=True, text=True, check=False)
 
     assert (done.returncode, done.stderr.count("\n")) == (2, 1)
-    assert "nodse is not known" in done.stderr
+    assert "nodse is unknown" in done.stderr
 
 
 @pytest.mark.slow
@@ -363,7 +363,7 @@ def test_nodes_join_and_leave_with_a_fault_in_each_change_and_nothing_is_lost_or
 
     run_plan(plan, "resize", 1, tmp_path, recorder, lambda **_: None)
 
-    check_whole(recorder.lines)
+    check_complete(recorder.lines)
     verdict = judge(recorder.lines)
     assert verdict.violations == []
     assert [change.what.split()[1] for change in verdict.changes] == ["join", "leave"]
@@ -383,13 +383,13 @@ def test_a_node_that_crashed_is_told_though_it_is_the_next_victim(tmp_path: Path
             crash(cluster, name)
             cluster.kill_node(name) if kind == "kill" else cluster.terminate(name)
             cluster.restart_node(name)
-            wait_until(cluster.is_whole)
+            wait_until(cluster.all_alive)
         runner.steps()
         crash(cluster, "b")
         runner.finish()
 
     verdict = judge(recorder.lines)
-    assert [words[:14] for words in verdict.ended] == [f"{name} ended with -" for name in "abcb"]
+    assert [message[:22] for message in verdict.ended] == [f"{name} exited with status -" for name in "abcb"]
     assert verdict.promises["no-crash"] == 4
 
 
@@ -408,10 +408,10 @@ def test_unresponsive_node_is_not_counted_as_empty(tmp_path: Path) -> None:
     recorder = Recorder()
     with cluster_of(Plan(nodes=2, memory=True), 1, tmp_path) as cluster, Client(cluster.addresses[0]) as client:
         cluster.start_and_open()
-        wait_until(lambda: (cluster.hints_held(), cluster.left_over()) == (0, 0))
+        wait_until(lambda: (cluster.count_hints(), cluster.count_unowned_partitions()) == (0, 0))
         cluster.kill_node("b")
 
-        assert (cluster.hints_held(), cluster.left_over()) == (None, None)
+        assert (cluster.count_hints(), cluster.count_unowned_partitions()) == (None, None)
         converge(client, [], recorder, cluster=cluster)
 
     assert violations(*recorder.lines) == {"hints-drain": 1}

@@ -78,13 +78,13 @@ def test_only_the_dead_may_be_called_down(tmp_path: Path) -> None:
             ("13", "node.paused", ""), ("14", "member.unreachable", "b"), ("59", "member.down", "c")]  # fmt: skip
     lines = [f'{{"timestamp": "2026-01-01T00:00:{at}Z", "event": "{event}", "member": "{member}"}}\n'
              for at, event, member in said]  # fmt: skip
-    node, deaths = Child("a", 1, tmp_path), detection.Deaths()
+    node, outages = Child("a", 1, tmp_path), detection.Outages()
     node.log.write_text("no JSON\n" + "".join(lines))
     second = detection.seconds_of("2026-01-01T00:00:00Z")
-    deaths.spans.append(("b", second + 10, second + 13))
+    outages.spans.append(("b", second + 10, second + 13))
     verdict = detection.Verdict(seed=1, nodes=3, busy=False)
 
-    detection.read_log(node, second, second + 30, deaths, verdict)
+    detection.read_log(node, second, second + 30, outages, verdict)
 
     assert verdict.accusations == [
         "2026-01-01T00:00:12Z a: member.down c", "2026-01-01T00:00:14Z a: member.unreachable b",
@@ -120,7 +120,7 @@ def test_of_a_tool_a_request_of_the_foreground_that_failed_is_told() -> None:
     verdict = drain.Result(3, 1)
 
     for _ in range(2):
-        drain.counted(Measurement("put", 1, 0.0, 0.0, 0.0, 1, {"no answer": 3}), verdict)
+        drain.record_errors(Measurement("put", 1, 0.0, 0.0, 0.0, 1, {"no answer": 3}), verdict)
 
     assert verdict.errors == {"no answer": 6}
 
@@ -131,7 +131,7 @@ def test_the_cost_of_bookkeeping_is_measured() -> None:
 
 
 def test_the_calls_for_a_put_are_counted_on_every_thread_that_has_to_do_with_it() -> None:
-    by_thread = calls.summed(calls.measure(operations=10, idle_s=0.1), by="thread")
+    by_thread = calls.group_calls(calls.measure(operations=10, idle_s=0.1), by="thread")
 
     threads = "client: caller", "client: I/O", "coordinator: process", "replica 1: process", "replica 2: process"
     assert all(by_thread[thread]["put"] > 0 for thread in threads)
@@ -150,7 +150,7 @@ def test_what_members_cost_is_measured_and_calculated_for_more() -> None:
         scale.simulate(row, timing)
     scale.run_real(rows[1], timing, seconds=1.0)
 
-    far = scale.calculated(rows, 8)
+    far = scale.extrapolate(rows, 8)
 
     small, large = rows
     assert 0 < small.pings_bytes_s < large.pings_bytes_s < far.pings_bytes_s

@@ -32,7 +32,7 @@ from zdynamo.protocol.cluster import LayoutMember, NodeId
 
 N, PARTITIONS, TOKENS = 3, 256, 100
 NODES = range(3, 101)
-IN_TABLE = (3, 4, 5, 6, 10, 11, 20, 30, 31, 50, 75, 95, 100)
+TABLE_SIZES = (3, 4, 5, 6, 10, 11, 20, 30, 31, 50, 75, 95, 100)
 JOINS = (3, 5, 10, 30)  # Cluster sizes before a join.
 HASHES = 2**64
 
@@ -60,7 +60,7 @@ class Balance(NamedTuple):
 
 
 def zdynamo_tables(ids: Sequence[NodeId]) -> Placement:
-    def grown() -> Iterator[Owners]:
+    def tables() -> Iterator[Owners]:
         owners: Owners = ()
         for nodes in NODES:
             members = sorted(LayoutMember(node, "", 1) for node in ids[:nodes])
@@ -68,7 +68,7 @@ def zdynamo_tables(ids: Sequence[NodeId]) -> Placement:
             owners = [tuple(members[place].id for place in group) for group in places]
             yield owners
 
-    return Placement([1 / PARTITIONS] * PARTITIONS, grown())
+    return Placement([1 / PARTITIONS] * PARTITIONS, tables())
 
 
 def random_tokens(ids: Sequence[NodeId]) -> Placement:
@@ -110,7 +110,7 @@ def run(options: Options) -> dict[str, Figures]:
     """Return each strategy's highest load and data movement, averaged over the clusters."""
     generators = map(Random, range(options.clusters))
     clusters = [[f"{rng.getrandbits(64):016x}" for _ in range(NODES[-1])] for rng in generators]
-    fullest, moved = {}, {"least": {nodes: least_moved(nodes) for nodes in JOINS}}
+    fullest, moved = {}, {"least": {nodes: minimum_movement(nodes) for nodes in JOINS}}
     for name, place in STRATEGIES.items():
         balances = [balance_of(place(ids)) for ids in track(clusters, name)]
         fullest[name] = {nodes: fmean(balance.fullest[nodes] for balance in balances) for nodes in NODES}
@@ -127,7 +127,7 @@ def balance_of(placement: Placement) -> Balance:
     for nodes, owners in zip(NODES, placement.owners, strict=True):
         balance.fullest[nodes] = max(_loads(placement.widths, owners).values()) * nodes / N
         if nodes - 1 in JOINS:
-            new = [{*group} - {*was} for group, was in zip(owners, before, strict=True)]
+            new = [{*group} - {*previous} for group, previous in zip(owners, before, strict=True)]
             balance.moved[nodes - 1] = sum(_loads(placement.widths, new).values()) / N
         before = owners
     return balance
@@ -141,14 +141,14 @@ def _loads(widths: Sequence[float], owners: Iterable[Iterable[NodeId]]) -> dict[
     return loads
 
 
-def least_moved(nodes: int) -> float:
+def minimum_movement(nodes: int) -> float:
     """Return the share of all replicas that a joining node needs for an equal load, rounded down."""
-    copies = N * PARTITIONS
-    return copies // (nodes + 1) / copies
+    replicas = N * PARTITIONS
+    return replicas // (nodes + 1) / replicas
 
 
 def show(result: dict[str, Figures]) -> None:
-    _show_figures("Highest load of any node, as a multiple of the mean", IN_TABLE, result["fullest"], ".3f")
+    _show_figures("Highest load of any node, as a multiple of the mean", TABLE_SIZES, result["fullest"], ".3f")
     _show_figures("\nShare of all replicas that move when one more node joins", JOINS, result["moved"], ".2%")
 
 

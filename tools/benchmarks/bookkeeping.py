@@ -50,12 +50,12 @@ from zdynamo.protocol.peer import (
 )
 from zdynamo.storage.memory import MemoryStore
 
-Said = TypeVar("Said", bound=PeerMessage)
+MessageT = TypeVar("MessageT", bound=PeerMessage)
 
 LEGACY_NAME = "count an answer for the pace"  # The JSON field of release 0.1.
 WALL_MS = 1_800_000_000_000
 KEYS = 256
-A_ROUND = 64  # Messages per batch.
+BATCH_SIZE = 64  # Messages per batch.
 CLUSTER = "bookkeeping"
 NAMES = "abc"
 CLIENT = b"bookkeep"  # the first half of request ids
@@ -71,17 +71,17 @@ def show(result: dict[str, float]) -> None:
 
 def run(options: Options) -> dict[str, float]:
     """Return the median microseconds of each benchmark. The names are released JSON fields."""
-    records, nodes, rounds = _records(), _Trio(), []
+    records, nodes, rounds = _records(), _CorePair(), []
     gc.disable()
     for _ in range(options.rounds):
         gc.collect()
-        rounds.append({name: _timed(action) for name, action in records.items()} | nodes.one_round())
+        rounds.append({name: _time_us(action) for name, action in records.items()} | nodes.measure_round())
     gc.enable()
     medians = {name: round(median(figures[name] for figures in rounds), 3) for name in rounds[0]}
     return medians | {LEGACY_NAME: medians["count an answer for the throttle"]}
 
 
-def _timed(action: Callable[[], object], times: int = 2000) -> float:
+def _time_us(action: Callable[[], object], times: int = 2000) -> float:
     start = process_time()
     for _ in range(times):
         action()
@@ -90,66 +90,66 @@ def _timed(action: Callable[[], object], times: int = 2000) -> float:
 
 def _records() -> dict[str, Callable[[], object]]:
     """Return the microbenchmarks by name. Each input record has one sibling."""
-    older, newer, beside = _sibling(1, 1), _sibling(1, 2), _sibling(2, 3)
+    older, newer, concurrent = _sibling(1, 1), _sibling(1, 2), _sibling(2, 3)
     first = write(EMPTY, NOTHING_SEEN, older)
-    twin = decode_record(encode_record(first))
+    duplicate = decode_record(encode_record(first))
     second = write(first, first.clock, newer)
-    other = write(EMPTY, NOTHING_SEEN, beside)
+    other = write(EMPTY, NOTHING_SEEN, concurrent)
     encoded = encode_record(first)
     return {
-        "merge: equal": lambda: merge(first, twin),
+        "merge: equal": lambda: merge(first, duplicate),
         "merge: one covers the other": lambda: merge(first, second),
         "merge: concurrent": lambda: merge(first, other),
         "write over a sibling": lambda: write(first, first.clock, newer),
         "encode a record": lambda: encode_record(first),
         "decode a record": lambda: decode_record(encoded),
-        "adjust a hash tree": _adjusted_tree(first, second),
-        "count an answer for the throttle": _answer_counted(),
-        "count a request and its answer": _request_served(),
-        "put: its versions alone": _versions_of_a_put(encoded, newer),
+        "adjust a hash tree": _tree_update(first, second),
+        "count an answer for the throttle": _throttle_update(),
+        "count a request and its answer": _metrics_update(),
+        "put: its versions alone": _put_versioning(encoded, newer),
     }
 
 
-def _adjusted_tree(first: Record, second: Record) -> Callable[[], object]:
+def _tree_update(first: Record, second: Record) -> Callable[[], object]:
     """Return an action that replaces one record in a Merkle tree."""
     tree = MerkleTree(leaves_of(256), None)
     key = storage_key(b"default", b"key-0000000", 256)
-    was, encoded = encode_record(first), encode_record(second)
-    return lambda: tree.replace(key, first, was, second, encoded)
+    previous, encoded = encode_record(first), encode_record(second)
+    return lambda: tree.replace(key, first, previous, second, encoded)
 
 
-def _answer_counted() -> Callable[[], object]:
+def _throttle_update() -> Callable[[], object]:
     throttle, answered = Throttle(2**25), count()
     return lambda: throttle.answered(3, next(answered) >> 5)  # 32 responses per millisecond.
 
 
-def _request_served() -> Callable[[], object]:
+def _metrics_update() -> Callable[[], object]:
     """Return an action that counts one unbatched put and one response while other requests are pending."""
-    served, number = RequestStatistics(), count()
-    requests = [Put(_request(at), "", 5000, "default", b"key", b"", "x") for at in range(2 * A_ROUND)]
-    answers = [Done(put.request, b"") for put in requests]
-    served.on_requests(requests[:A_ROUND], 0)
+    metrics, number = RequestStatistics(), count()
+    requests = [Put(_request(at), "", 5000, "default", b"key", b"", "x") for at in range(2 * BATCH_SIZE)]
+    responses = [Done(put.request, b"") for put in requests]
+    metrics.on_requests(requests[:BATCH_SIZE], 0)
 
     def serve() -> None:
         at = next(number)
-        served.on_requests((requests[(at + A_ROUND) % len(requests)],), at)
-        served.on_responses((answers[at % len(answers)],), at + 3_000)
+        metrics.on_requests((requests[(at + BATCH_SIZE) % len(requests)],), at)
+        metrics.on_responses((responses[at % len(responses)],), at + 3_000)
 
     return serve
 
 
-def _versions_of_a_put(encoded: bytes, draft: Sibling) -> Callable[[], bytes]:
+def _put_versioning(encoded: bytes, draft: Sibling) -> Callable[[], bytes]:
     """Return an action that decodes a record and creates a put's dot, timestamp, new record and context."""
     store, clock = MemoryStore(), HybridClock()
     dots = Dots(store, 1 << 60)
     clock.look(Now(1_000, WALL_MS))
 
     def put() -> bytes:
-        held = decode_record(encoded)
+        stored = decode_record(encoded)
         store.commits += 1
-        dot, time = dots.mint(0), clock.next(held.siblings[0].time)
+        dot, time = dots.mint(0), clock.next(stored.siblings[0].time)
         sibling = Sibling(dot, time, 0, False, draft.content_type, draft.value, draft.request)
-        record = write(held, held.clock, sibling)
+        record = write(stored, stored.clock, sibling)
         return encode_context(record.clock, b"key")
 
     return put
@@ -164,52 +164,54 @@ def _request(number: int) -> bytes:
     return CLIENT + number.to_bytes(8, "big")
 
 
-class _Trio:
+class _CorePair:
     """A coordinator and one replica of a three-node cluster. The replica's responses also serve as the third's."""
 
     def __init__(self) -> None:
         self._coordinator, self._replica = _node("a"), _node("b")
         self._number = 0
         self._now = Now(1_000, WALL_MS)
-        self.one_round()
+        self.measure_round()
 
-    def one_round(self) -> dict[str, float]:
+    def measure_round(self) -> dict[str, float]:
         """Return the microseconds per put and per get, at the coordinator and at a replica."""
-        spent = dict.fromkeys(
+        cpu_s = dict.fromkeys(
             ("put: at the coordinator", "put: at a replica", "get: at the coordinator", "get: at a replica"), 0.0
         )
-        for start in range(0, KEYS, A_ROUND):
+        for start in range(0, KEYS, BATCH_SIZE):
             self._now = Now(self._now.monotonic_ms + 1, self._now.wall_ms + 1)
-            keys = [b"key-%d" % number for number in range(start, start + A_ROUND)]
-            self._put(keys, spent)
-            self._get(keys, spent)
-        return {name: seconds / KEYS * 1e6 for name, seconds in spent.items()}
+            keys = [b"key-%d" % number for number in range(start, start + BATCH_SIZE)]
+            self._put(keys, cpu_s)
+            self._get(keys, cpu_s)
+        return {name: seconds / KEYS * 1e6 for name, seconds in cpu_s.items()}
 
-    def _put(self, keys: list[bytes], spent: dict[str, float]) -> None:
+    def _put(self, keys: list[bytes], cpu_s: dict[str, float]) -> None:
         puts: list[ClientRequest] = [Put(self._next(), "", 5000, "default", key, bytes(100), "x") for key in keys]
-        self._round("put", puts, StoreReplicas, spent)
+        self._run_batch("put", puts, StoreReplicas, cpu_s)
 
-    def _get(self, keys: list[bytes], spent: dict[str, float]) -> None:
+    def _get(self, keys: list[bytes], cpu_s: dict[str, float]) -> None:
         gets: list[ClientRequest] = [Get(self._next(), "", 5000, "default", key) for key in keys]
-        self._round("get", gets, FetchReplicas, spent)
+        self._run_batch("get", gets, FetchReplicas, cpu_s)
 
-    def _round(self, op: str, requests: list[ClientRequest], asks: type[PeerMessage], spent: dict[str, float]) -> None:
-        """Pass one batch of requests through the coordinator and the replica, and add the CPU time to `spent`."""
-        begun, coordinator_s = self._stepped(self._coordinator, FromClients([(b"client", requests)]))
-        agreed, replica_s = self._stepped(self._replica, _frame("a", "b", _said(begun, "b", asks)))
-        answers = _said(agreed, "a", ReplicasAgreed)
+    def _run_batch(
+        self, op: str, requests: list[ClientRequest], kind: type[PeerMessage], cpu_s: dict[str, float]
+    ) -> None:
+        """Pass one batch of requests through the coordinator and the replica, and add the CPU time to `cpu_s`."""
+        effects, coordinator_s = self._step(self._coordinator, FromClients([(b"client", requests)]))
+        agreed, replica_s = self._step(self._replica, _frame("a", "b", _messages_to(effects, "b", kind)))
+        responses = _messages_to(agreed, "a", ReplicasAgreed)
         for peer in "bc":
-            done, seconds = self._stepped(self._coordinator, _frame(peer, "a", answers))
+            done, seconds = self._step(self._coordinator, _frame(peer, "a", responses))
             assert len(done) == (len(requests) if peer == "b" else 0)
             coordinator_s += seconds
-        spent[f"{op}: at the coordinator"] += coordinator_s
-        spent[f"{op}: at a replica"] += replica_s
+        cpu_s[f"{op}: at the coordinator"] += coordinator_s
+        cpu_s[f"{op}: at a replica"] += replica_s
 
     def _next(self) -> bytes:
         self._number += 1
         return _request(self._number)
 
-    def _stepped(self, node: Node, event: Event) -> tuple[list[Effect], float]:
+    def _step(self, node: Node, event: Event) -> tuple[list[Effect], float]:
         """Handle one event and return its effects and the CPU seconds used."""
         start = process_time()
         effects = node.step(event, self._now)
@@ -237,7 +239,7 @@ def _frame(sender: str, to: str, messages: Sequence[PeerMessage]) -> FromPeer:
     return FromPeer(Frame(CLUSTER, sender, 1, to, 1, tuple(messages)))
 
 
-def _said(effects: list[Effect], to: str, kind: type[Said]) -> list[Said]:
+def _messages_to(effects: list[Effect], to: str, kind: type[MessageT]) -> list[MessageT]:
     return [
         effect.message
         for effect in effects

@@ -61,29 +61,29 @@ class CallCounter:
 
     @contextmanager
     def counting(self) -> Iterator[None]:
-        threading.setprofile(self._take)
-        sys.setprofile(self._take)
+        threading.setprofile(self._on_call)
+        sys.setprofile(self._on_call)
         try:
             yield
         finally:
             sys.setprofile(None)
             threading.setprofile(None)
 
-    def during(self, action: Callable[[], object], times: int = 1) -> tuple[Counter[Function], float]:
+    def count_during(self, action: Callable[[], object], times: int = 1) -> tuple[Counter[Function], float]:
         """Repeat the action and return the calls of functions in `zdynamo/` and the elapsed seconds."""
-        before, began = self._counts.copy(), time.monotonic()
+        before, started = self._counts.copy(), time.monotonic()
         for _ in range(times):
             action()
-        after, spent_s = self._counts.copy(), time.monotonic() - began
+        after, elapsed_s = self._counts.copy(), time.monotonic() - started
         threads = {thread.ident: thread.name for thread in threading.enumerate()}
         calls: Counter[Function] = Counter()
         for (thread, path, name), count in after.items():
             if path.startswith(PACKAGE) and not path.startswith(f"{PACKAGE}testkit/"):
                 function = Function(threads.get(thread, "ended"), path.removeprefix(PACKAGE), name)
                 calls[function] += count - before.get((thread, path, name), 0)
-        return calls, spent_s
+        return calls, elapsed_s
 
-    def _take(self, frame: FrameType, event: str, _: object) -> None:
+    def _on_call(self, frame: FrameType, event: str, _: object) -> None:
         if event == "call":
             function = threading.get_ident(), frame.f_code.co_filename, frame.f_code.co_qualname
             self._counts[function] = self._counts.get(function, 0) + 1
@@ -96,53 +96,53 @@ def measure(operations: int, idle_s: float = IDLE_S) -> dict[str, Calls]:
     try:
         with counter.counting(), InProcessCluster() as cluster:
             cluster.wait_until_ready()
-            return _measured(counter, cluster.client(), operations, idle_s)
+            return _count_calls(counter, cluster.client(), operations, idle_s)
     finally:
         sys.setswitchinterval(switch_s)
 
 
-def _measured(counter: CallCounter, client: Client, operations: int, idle_s: float) -> dict[str, Calls]:
+def _count_calls(counter: CallCounter, client: Client, operations: int, idle_s: float) -> dict[str, Calls]:
     kinds = {"put": lambda: client.put(KEY, VALUE), "get": lambda: client.get(KEY)}
-    counter.during(lambda: client.put("warm-up", VALUE), WARM_UP)
-    idle, idle_s = counter.during(lambda: time.sleep(idle_s))
+    counter.count_during(lambda: client.put("warm-up", VALUE), WARM_UP)
+    idle, idle_s = counter.count_during(lambda: time.sleep(idle_s))
     roles = _roles(client)
-    each = -(-operations // BATCHES)
-    found: dict[str, Calls] = {kind: defaultdict(float) for kind in kinds}
+    batch_size = -(-operations // BATCHES)
+    averages: dict[str, Calls] = {kind: defaultdict(float) for kind in kinds}
     for _ in range(BATCHES):
         for kind, operation in kinds.items():
-            calls, spent_s = counter.during(operation, each)
+            calls, elapsed_s = counter.count_during(operation, batch_size)
             for function, count in calls.items():
-                at = function._replace(thread=roles.get(function.thread, function.thread))
-                found[kind][at] += (count - idle[function] * spent_s / idle_s) / (each * BATCHES)
-    return found
+                key = function._replace(thread=roles.get(function.thread, function.thread))
+                averages[kind][key] += (count - idle[function] * elapsed_s / idle_s) / (batch_size * BATCHES)
+    return averages
 
 
 def _roles(client: Client) -> dict[str, str]:
     """Map thread names to their roles for KEY. An otherwise idle client sends to the key's first owner."""
     names = {member.record.id: member.record.name for member in client.members()}
     roles = {threading.current_thread().name: "client: caller", "zdynamo-client": "client: I/O"}
-    for place, owner in enumerate(client.explain(KEY).owners):
-        role = f"replica {place}" if place else "coordinator"
+    for index, owner in enumerate(client.explain(KEY).owners):
+        role = f"replica {index}" if index else "coordinator"
         roles |= {f"{names[owner]}/{thread}": f"{role}: {thread}" for thread in ("process", "send")}
         roles |= {f"{names[owner]}/{thread}": f"all nodes: {thread}" for thread in ("receive", "router")}
     return roles
 
 
-def summed(calls: dict[str, Calls], by: str) -> dict[str, dict[str, float]]:
+def group_calls(calls: dict[str, Calls], by: str) -> dict[str, dict[str, float]]:
     """Sum each operation's calls by thread, file or function, in descending order."""
     sums: defaultdict[str, dict[str, float]] = defaultdict(lambda: dict.fromkeys(calls, 0.0))
-    for kind, of_kind in calls.items():
-        for function, count in of_kind.items():
+    for kind, counts in calls.items():
+        for function, count in counts.items():
             name = f"{function.file} {function.function}" if by == "function" else getattr(function, by)
             sums[name][kind] += count
-    most_first = sorted(sums.items(), key=lambda item: -sum(item[1].values()))
-    return {name: counts for name, counts in most_first if max(counts.values()) >= 0.05}
+    descending = sorted(sums.items(), key=lambda item: -sum(item[1].values()))
+    return {name: counts for name, counts in descending if max(counts.values()) >= 0.05}
 
 
 def run(options: Options) -> dict[str, Any]:
     calls = measure(options.operations)
     totals = {op: sum(counts.values()) for op, counts in calls.items()}
-    return {"total": totals, options.by: dict(list(summed(calls, options.by).items())[: options.most])}
+    return {"total": totals, options.by: dict(list(group_calls(calls, options.by).items())[: options.most])}
 
 
 def show(result: dict[str, Any]) -> None:

@@ -45,15 +45,15 @@ class Row(Struct):
 def watch(port: int) -> None:
     """Scrape metrics and read dashboard events until the process is killed or the event stream closes."""
     Thread(target=_scrape, args=[port], daemon=True).start()
-    with urllib.request.urlopen(f"http://{HOST}:{port}/v1/events", timeout=60) as answer:
-        for _ in answer:
+    with urllib.request.urlopen(f"http://{HOST}:{port}/v1/events", timeout=60) as response:
+        for _ in response:
             pass
 
 
 def _scrape(port: int) -> None:
     while True:
-        with urllib.request.urlopen(f"http://{HOST}:{port}/metrics", timeout=5) as answer:
-            answer.read()
+        with urllib.request.urlopen(f"http://{HOST}:{port}/metrics", timeout=5) as response:
+            response.read()
         time.sleep(1)
 
 

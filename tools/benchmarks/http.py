@@ -26,7 +26,7 @@ from zdynamo.devtools.local_cluster import HOST, LocalCluster
 
 IDLE_SECONDS = 10.0
 KEYS = 10_000
-WARM_SECONDS = 0.5  # Warm-up before each measurement.
+WARM_UP_SECONDS = 0.5  # Warm-up before each measurement.
 LENGTH = b"content-length: "
 
 
@@ -61,8 +61,8 @@ class Idle(Struct):
 class Connection(asyncio.Protocol):
     """Sends the next request when a response is complete."""
 
-    def __init__(self, bench: "Bench", request: Callable[[int], bytes]) -> None:
-        self._bench = bench
+    def __init__(self, load: "HttpLoad", request: Callable[[int], bytes]) -> None:
+        self._load = load
         self._request = request
         self._received = b""
         self._sent_s = 0.0
@@ -80,15 +80,15 @@ class Connection(asyncio.Protocol):
         if len(received) < head + 4 + int(received[at : received.find(b"\r\n", at)]):
             return
         self._received = b""
-        self._bench.record(time.perf_counter() - self._sent_s, received.startswith(b"HTTP/1.1 2"))
+        self._load.record(time.perf_counter() - self._sent_s, received.startswith(b"HTTP/1.1 2"))
         self._send()
 
     def _send(self) -> None:
         self._sent_s = time.perf_counter()
-        self._transport.write(self._request(next(self._bench.numbers)))  # type: ignore[attr-defined]
+        self._transport.write(self._request(next(self._load.numbers)))  # type: ignore[attr-defined]
 
 
-class Bench:
+class HttpLoad:
     """One run against one node."""
 
     def __init__(self, port: int, connections: int, seconds: float) -> None:
@@ -96,12 +96,12 @@ class Bench:
         self._port = port
         self._connections = connections
         self._seconds = seconds
-        self._took_s: list[float] = []
+        self._latencies_s: list[float] = []
         self._errors = 0
 
-    def record(self, seconds: float, fine: bool) -> None:
-        self._took_s.append(seconds)
-        self._errors += not fine
+    def record(self, seconds: float, succeeded: bool) -> None:
+        self._latencies_s.append(seconds)
+        self._errors += not succeeded
 
     async def run(self, name: str, request: Callable[[int], bytes], cpu: Callable[[], tuple[float, float]]) -> Row:
         loop = asyncio.get_running_loop()
@@ -109,18 +109,20 @@ class Bench:
             (await loop.create_connection(lambda: Connection(self, request), HOST, self._port))[0]
             for _ in range(self._connections)
         ]
-        await asyncio.sleep(WARM_SECONDS)
-        self._took_s.clear()
-        self._errors, before, mine, began = 0, cpu(), time.process_time(), time.monotonic()
+        await asyncio.sleep(WARM_UP_SECONDS)
+        self._latencies_s.clear()
+        self._errors, before, own_cpu_before, started = 0, cpu(), time.process_time(), time.monotonic()
         await asyncio.sleep(self._seconds)
-        lasted, after, spent = time.monotonic() - began, cpu(), time.process_time() - mine
-        took, errors = sorted(self._took_s), self._errors
+        elapsed, after, own_cpu = time.monotonic() - started, cpu(), time.process_time() - own_cpu_before
+        latencies, errors = sorted(self._latencies_s), self._errors
         for transport in transports:
             transport.abort()
-        asked = max(1, len(took))
-        cpu_us = (1e6 * (now - then) / asked for then, now in zip(before, after, strict=True))
-        centiles = (1e3 * percentile(took, share) for share in (0.5, 0.99))
-        numbers = [round(number, 2) for number in (asked / lasted, *centiles, *cpu_us, 1e6 * spent / asked)]
+        completed = max(1, len(latencies))
+        cpu_us = (1e6 * (now - then) / completed for then, now in zip(before, after, strict=True))
+        percentiles = (1e3 * percentile(latencies, share) for share in (0.5, 0.99))
+        numbers = [
+            round(number, 2) for number in (completed / elapsed, *percentiles, *cpu_us, 1e6 * own_cpu / completed)
+        ]
         return Row(name, errors, *numbers)
 
 
@@ -152,12 +154,12 @@ def measure(cluster: LocalCluster, options: Options) -> dict[str, Any]:
     (http,) = nodes[0].children()
 
     def measure_request(name: str, request: Callable[[int], bytes]) -> Row:
-        bench = Bench(cluster.children[0].port + 3, options.connections, options.seconds)
-        return runner.run(bench.run(name, request, lambda: (used(http), sum(map(used, nodes)))))
+        load = HttpLoad(cluster.children[0].port + 3, options.connections, options.seconds)
+        return runner.run(load.run(name, request, lambda: (cpu_seconds(http), sum(map(cpu_seconds, nodes)))))
 
-    before = used(http) + used(nodes[0])
+    before = cpu_seconds(http) + cpu_seconds(nodes[0])
     time.sleep(IDLE_SECONDS)
-    percent = 100 * (used(http) + used(nodes[0]) - before) / IDLE_SECONDS
+    percent = 100 * (cpu_seconds(http) + cpu_seconds(nodes[0]) - before) / IDLE_SECONDS
     builders = requests(options.value_bytes)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         results = alternate(options.rounds, {name: partial(measure_request, name, builders[name]) for name in builders})
@@ -166,7 +168,7 @@ def measure(cluster: LocalCluster, options: Options) -> dict[str, Any]:
     return {"rows": rows, "idle": Idle(round(percent, 2), node_mib, http_mib)}
 
 
-def used(process: psutil.Process) -> float:
+def cpu_seconds(process: psutil.Process) -> float:
     """Return the process's CPU time in seconds."""
     times = process.cpu_times()
     return float(times.user + times.system)

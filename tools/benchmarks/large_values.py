@@ -32,7 +32,7 @@ def measure_memory(cluster: KillableCluster, db: Client) -> dict[str, object]:
     value, keys = os.urandom(2 * MIB), [f"key{number}" for number in range(200)]
     for key in keys:
         db.put(key, value, w=len(cluster.children))
-    before = {node: node.forget_peak() for node in processes_of(cluster)}
+    before = {node: node.reset_peak() for node in processes_of(cluster)}
     correct = sum(isinstance(found, Value) and found.value == value for found in db.get_many(keys).values())
     return {"values_read": correct, "added_mib": [(node.peak_bytes - size) // MIB for node, size in before.items()]}
 

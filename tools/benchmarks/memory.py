@@ -25,9 +25,9 @@ from zdynamo.client import Client
 from zdynamo.console import WrongUsage, progress_bar
 from zdynamo.errors import ZdynamoError
 
-A_CALL = 1_000  # Keys per call.
+BATCH_SIZE = 1_000  # Keys per call.
 CALLS = 4  # Concurrent calls while filling the node.
-LOOKS = 200  # Memory samples under load.
+SAMPLES = 200  # Memory samples under load.
 SETTLE_SECONDS = 3.0  # Wait for background work after the last write.
 
 
@@ -55,7 +55,7 @@ def measure(engine: str, options: Options) -> Row:
         [node], [child] = processes_of(cluster), cluster.children
         with Client(child.address, deadline_ms=60_000) as client, ThreadPoolExecutor(CALLS) as threads:
             idle = node.sample().rss_bytes
-            starts = range(0, options.keys, A_CALL)
+            starts = range(0, options.keys, BATCH_SIZE)
             with progress_bar(f"filling {engine}", len(starts)) as progress:
                 for _ in threads.map(partial(put, client, options), starts):
                     progress(advance=1)
@@ -67,27 +67,27 @@ def measure(engine: str, options: Options) -> Row:
 
 
 def put(client: Client, options: Options, start: int) -> None:
-    """Put A_CALL keys numbered from `start`. Raises: ZdynamoError if any put fails."""
+    """Put BATCH_SIZE keys numbered from `start`. Raises: ZdynamoError if any put fails."""
     value = os.urandom(options.value_bytes)
-    answers = client.put_many({f"key-{number:012d}": value for number in range(start, start + A_CALL)}, w=1)
-    for answer in answers.values():
-        if isinstance(answer, ZdynamoError):
-            raise answer
+    responses = client.put_many({f"key-{number:012d}": value for number in range(start, start + BATCH_SIZE)}, w=1)
+    for response in responses.values():
+        if isinstance(response, ZdynamoError):
+            raise response
 
 
 def growth_percent(client: Client, node: NodeProcess, options: Options) -> float:
     """Apply load and return the percent growth of the median RSS from the second tenth of the run to the last."""
-    began = look_at = time.monotonic()
+    started = next_sample = time.monotonic()
     seconds = options.minutes * 60
     samples: list[int] = []
     start = 0
-    while (now := time.monotonic()) < began + seconds:
+    while (now := time.monotonic()) < started + seconds:
         put(client, options, start)
-        client.get_many([f"key-{number:012d}" for number in range(start, start + A_CALL)], r=1)
-        start = (start + A_CALL) % options.keys
-        if now >= look_at:
+        client.get_many([f"key-{number:012d}" for number in range(start, start + BATCH_SIZE)], r=1)
+        start = (start + BATCH_SIZE) % options.keys
+        if now >= next_sample:
             samples.append(node.sample().rss_bytes)
-            look_at = now + seconds / LOOKS
+            next_sample = now + seconds / SAMPLES
     tenth = len(samples) // 10
     first, last = statistics.median(samples[tenth : 2 * tenth + 1]), statistics.median(samples[-tenth - 1 :])
     return (last / first - 1) * 100

@@ -32,7 +32,7 @@ from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.simulator import Simulation
 
 PARTITIONS = 256
-REST_MS = 2_000
+SETTLE_MS = 2_000
 SETTLE_S = 3.0
 KINDS = {Ping: "pings", Pong: "pings", Table: "tables", CompareHashes: "comparisons", Hashes: "comparisons"}
 COLUMNS = (
@@ -82,8 +82,8 @@ class CountingSimulation(Simulation):
 
 def timing_of(rarer: int) -> MembershipTiming:
     """Return the default timing with the heartbeat and ping intervals multiplied by `rarer`."""
-    usual = MembershipTiming()
-    return replace(usual, heartbeat_ms=usual.heartbeat_ms * rarer, ping_ms=usual.ping_ms * rarer)
+    defaults = MembershipTiming()
+    return replace(defaults, heartbeat_ms=defaults.heartbeat_ms * rarer, ping_ms=defaults.ping_ms * rarer)
 
 
 def simulate(row: Row, timing: MembershipTiming) -> None:
@@ -93,23 +93,23 @@ def simulate(row: Row, timing: MembershipTiming) -> None:
     names = [f"node{number}" for number in range(row.members)]
     for name in names:
         simulation.start(name, *([] if name == names[0] else names[:1]))
-    simulation.run_until(lambda: _rests(simulation))
-    simulation.run(REST_MS)
+    simulation.run_until(lambda: _is_stable(simulation))
+    simulation.run(SETTLE_MS)
 
-    before, for_ms = simulation.sent.copy(), timing.exchange_ms  # Long enough for every periodic task to run.
-    simulation.run(for_ms)
-    usually = simulation.sent - before
+    before, duration_ms = simulation.sent.copy(), timing.exchange_ms  # Long enough for every periodic task to run.
+    simulation.run(duration_ms)
+    idle_traffic = simulation.sent - before
     for kind in ("heartbeats", "others", *set(KINDS.values())):
-        setattr(row, f"{kind}_bytes_s", round(usually[kind] / row.members / for_ms * 1_000, 1))
+        setattr(row, f"{kind}_bytes_s", round(idle_traffic[kind] / row.members / duration_ms * 1_000, 1))
 
     before, began_ms = simulation.sent.copy(), simulation.time_ms
     simulation.start("new", names[0])
     simulation.run_until(lambda: all("new" in node.members.values() for node in simulation.nodes.values()))
     row.join_known_ms = simulation.time_ms - began_ms
-    simulation.run(REST_MS)
-    simulation.run_until(lambda: _rests(simulation))
-    in_any_case = usually.total() * (simulation.time_ms - began_ms) // for_ms
-    row.join_bytes = (simulation.sent - before).total() - in_any_case
+    simulation.run(SETTLE_MS)
+    simulation.run_until(lambda: _is_stable(simulation))
+    background_bytes = idle_traffic.total() * (simulation.time_ms - began_ms) // duration_ms
+    row.join_bytes = (simulation.sent - before).total() - background_bytes
 
     began_ms = simulation.time_ms
     simulation.cut_power("new")
@@ -117,9 +117,9 @@ def simulate(row: Row, timing: MembershipTiming) -> None:
     row.loss_known_ms = simulation.time_ms - began_ms
 
 
-def _rests(simulation: Simulation) -> bool:
-    wanted = (cluster_invariants.one_view, cluster_invariants.all_own, cluster_invariants.settled)
-    return not any(next(audit(simulation), None) for audit in wanted)
+def _is_stable(simulation: Simulation) -> bool:
+    invariants = (cluster_invariants.one_view, cluster_invariants.all_own, cluster_invariants.settled)
+    return not any(next(invariant(simulation), None) for invariant in invariants)
 
 
 def run_real(row: Row, timing: MembershipTiming, seconds: float) -> None:
@@ -141,7 +141,7 @@ def run_real(row: Row, timing: MembershipTiming, seconds: float) -> None:
         row.descriptors = node.descriptors
 
 
-def calculated(rows: list[Row], members: int) -> Row:
+def extrapolate(rows: list[Row], members: int) -> Row:
     """Extrapolate linearly from the two largest measured clusters to `members` nodes.
 
     Times and joins are omitted, as is anti-entropy traffic, which falls again when each node owns few partitions.
@@ -171,4 +171,4 @@ def run(options: Options) -> dict[str, Any]:
         run_real(row, timing, options.seconds)
         if not options.no_simulation:
             simulate(row, timing)
-    return {"measured": rows, "calculated": calculated(rows, options.to) if len(rows) > 1 else None}
+    return {"measured": rows, "calculated": extrapolate(rows, options.to) if len(rows) > 1 else None}

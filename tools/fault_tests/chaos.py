@@ -32,11 +32,11 @@ from harness.runner import Seed, random_seed, replay_command
 from msgspec import Struct, field
 
 from fault_tests.experiment import plan as plans
-from fault_tests.experiment.history import Line, Recorder, check_whole, read
+from fault_tests.experiment.history import Line, Recorder, check_complete, read
 from fault_tests.experiment.plan import Plan, PlanError
 from fault_tests.experiment.run import run_plan
 from fault_tests.experiment.verdict import Verdict, judge, show
-from fault_tests.faults.tmpfs import may_mount, start_again_to_mount
+from fault_tests.faults.tmpfs import may_mount, reexec_in_mount_namespace
 from zdynamo.console import note, progress_bar, show_table
 
 __all__ = ["Options", "run", "show"]
@@ -68,7 +68,7 @@ def load_plan(options: Options) -> tuple[str, Plan]:
     plan.load.rate = options.rate or plan.load.rate
     if options.storage:
         plan.memory = options.storage == "memory"
-    return path.stem, plans.checked(plan)
+    return path.stem, plans.validated_copy(plan)
 
 
 def run(options: Options) -> Verdict:
@@ -76,7 +76,7 @@ def run(options: Options) -> Verdict:
         show_table(["PLAN", "DESCRIPTION"], [(path.stem, plans.load(path).about) for path in plans.all_files()])
         sys.exit()
     lines = read(options.check) if options.check else record_history(options)
-    check_whole(lines)
+    check_complete(lines)
     return judge(lines)
 
 
@@ -84,16 +84,16 @@ def record_history(options: Options) -> list[Line]:
     """Run the plan and return its history."""
     name, plan = load_plan(options)
     if any(kind.needs == "mounts" for kind in plan.kinds()) and not may_mount():
-        start_again_to_mount()
+        reexec_in_mount_namespace()
         note("full-disk faults will be SKIPPED: mounting requires root or unprivileged user namespaces")
     note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'keep'))}")
     with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
-        recorder = Recorder(stack.enter_context(_opened(options.history)) if options.history else None)
+        recorder = Recorder(stack.enter_context(_open_history(options.history)) if options.history else None)
         run_plan(plan, name, options.seed, folder, recorder, progress)
     return recorder.lines
 
 
-def _opened(path: Path) -> IO[bytes]:
+def _open_history(path: Path) -> IO[bytes]:
     """Open the file for the history. Raises: PlanError."""
     try:
         return path.open("wb")

@@ -39,9 +39,9 @@ from zdynamo.errors import RequestError
 
 DETECTED_P99_S = 1.5
 PAUSE_S = 0.5
-CALM_S = 1.0  # Mean delay before each kill.
+QUIET_S = 1.0  # Mean delay before each kill.
 CLIENTS, KEYS, LOAD_DEADLINE_MS = 8, 1_000, 2_000
-ACCUSATIONS = ("member.down", "member.unreachable")
+FAILURE_EVENTS = ("member.down", "member.unreachable")
 
 
 class Options(Struct):
@@ -80,7 +80,7 @@ class Verdict(Struct):
         return not self.accusations and (not self.detected_s or self.p99_s < DETECTED_P99_S)
 
 
-class Deaths:
+class Outages:
     """The intervals in which each node was dead, so that marking it down was correct."""
 
     def __init__(self) -> None:
@@ -93,13 +93,13 @@ class Deaths:
 def run(options: Options) -> Verdict:
     if bool(options.kills) == bool(options.minutes):
         raise WrongUsage("pass either --kills or --minutes")
-    rng, deaths, fault_lock = random.Random(options.seed), Deaths(), threading.Lock()
+    rng, outages, fault_lock = random.Random(options.seed), Outages(), threading.Lock()
     verdict = Verdict(seed=options.seed, nodes=options.nodes, busy=options.busy)
     with (
         running_cluster("detection", nodes=options.nodes, memory=False, keep=options.keep) as cluster,
         ExitStack() as stack,
     ):
-        time.sleep(CALM_S)
+        time.sleep(QUIET_S)
         began_s = time.time()
         for _ in range((os.cpu_count() or 1) if options.busy else 0):
             stack.enter_context(background_process(_spin))
@@ -109,17 +109,17 @@ def run(options: Options) -> Verdict:
             stack.enter_context(background_thread(pause_nodes, cluster, fault_lock, options.pause_every_s, verdict))
         for victim in track(list(victims(cluster.children, options.kills, rng)), "killing nodes"):
             with fault_lock:
-                time.sleep(CALM_S * rng.uniform(0.5, 1.5))
+                time.sleep(QUIET_S * rng.uniform(0.5, 1.5))
                 died_s = time.time()
                 verdict.detected_s.append(round(cluster.crash_and_restart(victim), 3))
-                deaths.spans.append((victim.name, died_s, time.time()))
+                outages.spans.append((victim.name, died_s, time.time()))
         if options.minutes:
             verdict.cores = observe(cluster, round(options.minutes * 60))
         ended_s = time.time()
         stack.close()
         cluster.stop()  # Flushes the logs.
         for child in cluster.children:
-            read_log(child, began_s, ended_s, deaths, verdict)
+            read_log(child, began_s, ended_s, outages, verdict)
     verdict.seconds = round(ended_s - began_s, 1)
     return verdict
 
@@ -132,11 +132,11 @@ def observe(cluster: KillableCluster, seconds: int) -> dict[str, float]:
     return {node.name: round(cores_used(sample, node.sample()), 3) for node, sample in before.items()}
 
 
-def victims(nodes: list[Child], kills: int, chance: random.Random) -> Iterator[Child]:
+def victims(nodes: list[Child], kills: int, rng: random.Random) -> Iterator[Child]:
     """Yield `kills` nodes, in shuffled rounds that include each node once."""
     for done in range(kills):
         if done % len(nodes) == 0:
-            order = chance.sample(nodes, len(nodes))
+            order = rng.sample(nodes, len(nodes))
         yield order[done % len(nodes)]
 
 
@@ -172,7 +172,7 @@ def pause_nodes(
                 verdict.pauses += 1
 
 
-def read_log(child: Child, began_s: float, ended_s: float, deaths: Deaths, verdict: Verdict) -> None:
+def read_log(child: Child, began_s: float, ended_s: float, outages: Outages, verdict: Verdict) -> None:
     """Add the stalls, false suspicions and false positives in a node's log to the verdict."""
     for line in child.log.read_text(errors="replace").splitlines():
         try:
@@ -184,9 +184,9 @@ def read_log(child: Child, began_s: float, ended_s: float, deaths: Deaths, verdi
             continue
         event = entry.get("event")
         verdict.stalls += event == "node.paused"
-        lived = not deaths.was_dead(entry.get("member", ""), at_s) and not deaths.was_dead(child.name, at_s)
-        verdict.suspicions += event == "member.suspected" and lived
-        if event in ACCUSATIONS and lived:
+        was_alive = not outages.was_dead(entry.get("member", ""), at_s) and not outages.was_dead(child.name, at_s)
+        verdict.suspicions += event == "member.suspected" and was_alive
+        if event in FAILURE_EVENTS and was_alive:
             verdict.accusations.append(f"{entry['timestamp']} {child.name}: {event} {entry['member']}")
 
 

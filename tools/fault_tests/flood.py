@@ -44,7 +44,7 @@ def show_overload(verdict: OverloadVerdict) -> None:
     rows = []
     for node in verdict.nodes:
         memory = (rss / MIB for rss in (node.rss_before, node.rss_early, node.rss_peak, node.rss_after))
-        rows.append((node.name, *memory, node.cores, node.pump_cores, node.cores_after))
+        rows.append((node.name, *memory, node.cores, node.receive_cores, node.cores_after))
     show_rows(("NODE", "MIB BEFORE", "EARLY", "PEAK", "AFTER", "CORES", "RECEIVE THREAD", "CORES AFTER"), rows)
     print(f"capacity: {verdict.capacity_ops_s:,.0f} puts/s")
     print(f"overload: {verdict.offered_ops_s:,.0f} puts/s sent, {verdict.done_ops_s:,.0f} completed")

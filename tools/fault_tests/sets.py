@@ -26,8 +26,8 @@ from zdynamo.console import note
 from zdynamo.errors import RequestError
 
 DEADLINE_MS = 5_000
-CALM_SECONDS = 0.5  # Delay between a restart and the next kill.
-COPIES = 3
+QUIET_SECONDS = 0.5  # Delay between a restart and the next kill.
+REPLICAS = 3
 
 
 class Options(Struct):
@@ -63,19 +63,19 @@ class Adder(threading.Thread):
         super().__init__(name=f"adder-{number}", daemon=True)
         self.acknowledged: list[tuple[str, str]] = []  # set and element
         self.failed: Counter[str] = Counter()
-        self.tried: set[tuple[str, str]] = set()
+        self.attempted: set[tuple[str, str]] = set()
         self.most_siblings = 0
         self._addresses = addresses
-        chance = random.Random(options.seed * 1_000 + number)
+        rng = random.Random(options.seed * 1_000 + number)
         share = range(number, options.elements, options.clients)
-        self._work = [(f"set-{chance.randrange(options.sets)}", f"{number}.{element}") for element in share]
+        self._work = [(f"set-{rng.randrange(options.sets)}", f"{number}.{element}") for element in share]
 
     def run(self) -> None:
         with Client(*self._addresses, deadline_ms=DEADLINE_MS) as client:
             for key, element in self._work:
-                self.tried.add((key, element))
+                self.attempted.add((key, element))
                 try:
-                    client.update(key, partial(added, element), resolver=self._merge)
+                    client.update(key, partial(add_element, element), resolver=self._merge)
                     self.acknowledged.append((key, element))
                 except RequestError as error:
                     self.failed[type(error).__name__] += 1
@@ -85,7 +85,7 @@ class Adder(threading.Thread):
         return union(siblings)
 
 
-def added(element: str, items: list[str] | None) -> list[str]:
+def add_element(element: str, items: list[str] | None) -> list[str]:
     return union([items or [], [element]])
 
 
@@ -99,33 +99,33 @@ def run(options: Options) -> Verdict:
     verdict, rng = Verdict(seed=options.seed), random.Random(options.seed)
     with running_cluster("sets", nodes=options.nodes, memory=False) as cluster:
         adders = [Adder(number, options, cluster.addresses) for number in range(options.clients)]
-        began = time.monotonic()
+        started = time.monotonic()
         for adder in adders:
             adder.start()
         while any(adder.is_alive() for adder in adders):
             cluster.crash_and_restart(rng.choice(cluster.children))
             verdict.kills += 1
-            time.sleep(CALM_SECONDS)
-        verdict.seconds = time.monotonic() - began
+            time.sleep(QUIET_SECONDS)
+        verdict.seconds = time.monotonic() - started
         with Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client:
-            judge(client, options, adders, verdict)
+            check_sets(client, options, adders, verdict)
     return verdict
 
 
-def judge(client: Client, options: Options, adders: list[Adder], verdict: Verdict) -> None:
+def check_sets(client: Client, options: Options, adders: list[Adder], verdict: Verdict) -> None:
     """Read every set from all its replicas, and compare."""
     found: set[tuple[str, str]] = set()
     for number in range(options.sets):
         key = f"set-{number}"
-        siblings = client.get(key, r=min(COPIES, options.nodes)).siblings
+        siblings = client.get(key, r=min(REPLICAS, options.nodes)).siblings
         verdict.most_siblings = max(verdict.most_siblings, len(siblings))
         found |= {(key, element) for element in union(siblings)}
     acknowledged = {each for adder in adders for each in adder.acknowledged}
     verdict.acknowledged = len(acknowledged)
     verdict.found = len(acknowledged & found)
     verdict.missing = sorted(f"{key}: {element}" for key, element in acknowledged - found)[:100]
-    tried = {each for adder in adders for each in adder.tried}
-    verdict.unasked = sorted(f"{key}: {element}" for key, element in found - tried)[:100]
+    attempted = {each for adder in adders for each in adder.attempted}
+    verdict.unasked = sorted(f"{key}: {element}" for key, element in found - attempted)[:100]
     verdict.most_siblings = max(verdict.most_siblings, *(adder.most_siblings for adder in adders))
     verdict.failed = dict(sum((adder.failed for adder in adders), Counter[str]()))
 

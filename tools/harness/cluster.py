@@ -18,7 +18,7 @@ from zdynamo.system.processes import command
 POLL_SECONDS = 0.02
 READY_SECONDS = 30.0
 DOWN_SECONDS = 15.0
-ASK_MS = 5_000
+REQUEST_MS = 5_000
 
 
 class KillableCluster(LocalCluster):
@@ -31,7 +31,7 @@ class KillableCluster(LocalCluster):
 
     def topology(self) -> Topology:
         """Return the topology that the first node reports. Raises: RequestError."""
-        return topology_of(self.addresses[0], ASK_MS)
+        return topology_of(self.addresses[0], REQUEST_MS)
 
     def start_and_open(self) -> None:
         """Start the nodes and wait until they see each other and accept requests."""
@@ -97,8 +97,8 @@ def kill(child: Child) -> None:
 
 def leave(child: Child) -> None:
     """Ask a node to transfer its data and exit. Raises: Refused, Unreachable."""
-    me = topology_of(child.address, ASK_MS).answered_by
-    ask(child.address, lambda request: ChangeMember(request, "", me, "leave"), MemberChanged, ASK_MS)
+    me = topology_of(child.address, REQUEST_MS).answered_by
+    ask(child.address, lambda request: ChangeMember(request, "", me, "leave"), MemberChanged, REQUEST_MS)
 
 
 def members_of(child: Child) -> tuple[MemberView, ...]:
@@ -136,7 +136,7 @@ def owners_in(topology: Topology) -> set[str]:
     return {member.record.name for member in topology.members if member.record.id in owning}
 
 
-def node_status(child: Child, deadline_ms: int = ASK_MS) -> NodeDescription:
+def node_status(child: Child, deadline_ms: int = REQUEST_MS) -> NodeDescription:
     """Return the node's status. Raises: RequestError."""
     return ask(child.address, lambda request: DescribeNode(request, ""), NodeDescription, deadline_ms)
 
@@ -151,18 +151,18 @@ def description_of(child: Child) -> NodeDescription | None:
 
 def has_recovered(child: Child, *, after_loss: bool = False) -> bool:
     """Return True if no partition of the node is recovering. With `after_loss`, a recovery must have occurred."""
-    described = description_of(child)
-    return described is not None and described.counters.get("partitions.recovering", None if after_loss else 0) == 0
+    status = description_of(child)
+    return status is not None and status.counters.get("partitions.recovering", None if after_loss else 0) == 0
 
 
-def wait_until(holds: Callable[[], bool], within_seconds: float = READY_SECONDS) -> float:
-    """Poll until `holds` returns True, and return the elapsed seconds. Raises: ClusterFailed on timeout."""
-    began = time.monotonic()
-    while not holds():
-        if time.monotonic() > began + within_seconds:
+def wait_until(condition: Callable[[], bool], within_seconds: float = READY_SECONDS) -> float:
+    """Poll until `condition` returns True, and return the elapsed seconds. Raises: ClusterFailed on timeout."""
+    started = time.monotonic()
+    while not condition():
+        if time.monotonic() > started + within_seconds:
             raise ClusterFailed(f"the cluster did not reach the expected state within {within_seconds:.0f} s")
         time.sleep(POLL_SECONDS)
-    return time.monotonic() - began
+    return time.monotonic() - started
 
 
 @contextmanager

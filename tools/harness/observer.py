@@ -20,8 +20,8 @@ from zdynamo.protocol.codec import decode_answers, encode
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import own_credentials
 
-ANSWER_SECONDS = 0.5
-Answer = TypeVar("Answer", bound=ClientAnswer)
+RESPONSE_SECONDS = 0.5
+Response = TypeVar("Response", bound=ClientAnswer)
 
 
 class Observer:
@@ -52,7 +52,7 @@ class Observer:
 
     def topologies(self, nodes: list[str]) -> dict[str, Topology]:
         """Return the topology reported by each responding node."""
-        return self._ask(nodes, lambda request: DescribeCluster(request, ""), Topology)
+        return self._query(nodes, lambda request: DescribeCluster(request, ""), Topology)
 
     def states(self, nodes: list[str]) -> dict[str, dict[str, str]]:
         """Return the member states reported by each responding node, by member name."""
@@ -63,27 +63,27 @@ class Observer:
 
     def descriptions(self, nodes: list[str]) -> dict[str, NodeDescription]:
         """Return the status of each responding node."""
-        return self._ask(nodes, lambda request: DescribeNode(request, ""), NodeDescription)
+        return self._query(nodes, lambda request: DescribeNode(request, ""), NodeDescription)
 
-    def _ask(
-        self, nodes: list[str], question: Callable[[bytes], ClientRequest], kind: type[Answer]
-    ) -> dict[str, Answer]:
+    def _query(
+        self, nodes: list[str], build_request: Callable[[bytes], ClientRequest], kind: type[Response]
+    ) -> dict[str, Response]:
         request = os.urandom(16)
         poller, waiting = zmq.Poller(), {}
         for name in nodes:
             dealer = self._dealers[name]
             try:
-                dealer.send(encode([replace(question(request), token=self._credential.token)]), zmq.NOBLOCK)
+                dealer.send(encode([replace(build_request(request), token=self._credential.token)]), zmq.NOBLOCK)
             except zmq.Again:
                 continue
             waiting[dealer] = name
             poller.register(dealer, zmq.POLLIN)
-        found: dict[str, Answer] = {}
-        give_up = time.monotonic() + ANSWER_SECONDS
-        while waiting and (left_s := give_up - time.monotonic()) > 0:
-            for dealer, _ in poller.poll(int(left_s * 1000) + 1):
-                for answer in decode_answers(dealer.recv()):
-                    if answer.request == request and isinstance(answer, kind):
-                        found[waiting.pop(dealer)] = answer
+        responses: dict[str, Response] = {}
+        deadline = time.monotonic() + RESPONSE_SECONDS
+        while waiting and (remaining_s := deadline - time.monotonic()) > 0:
+            for dealer, _ in poller.poll(int(remaining_s * 1000) + 1):
+                for response in decode_answers(dealer.recv()):
+                    if response.request == request and isinstance(response, kind):
+                        responses[waiting.pop(dealer)] = response
                         poller.unregister(dealer)
-        return found
+        return responses

@@ -35,18 +35,18 @@ class NodeProcess:
 
     def sample(self) -> Sample:
         cpu = self._process.cpu_times()
-        taken = Sample(time.monotonic(), self._process.memory_info().rss, cpu.user + cpu.system, self._threads())
-        self.samples.append(taken)
-        return taken
+        sample = Sample(time.monotonic(), self._process.memory_info().rss, cpu.user + cpu.system, self._threads())
+        self.samples.append(sample)
+        return sample
 
-    def forget_peak(self) -> int:
+    def reset_peak(self) -> int:
         """Reset the peak RSS and return the current RSS in bytes."""
         Path(f"/proc/{self._process.pid}/clear_refs").write_text("5")
         return self.peak_bytes
 
     @property
     def peak_bytes(self) -> int:
-        """The peak RSS since the last `forget_peak`."""
+        """The peak RSS since the last `reset_peak`."""
         status = Path(f"/proc/{self._process.pid}/status").read_text()
         return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 

@@ -95,7 +95,7 @@ def to_document(result: object) -> Any:
     if not isinstance(result, Struct):
         return to_builtins(result)
     properties = inspect.getmembers(type(result), lambda member: isinstance(member, property))
-    legacy = getattr(result, "legacy_fields", dict)()
+    legacy: dict[str, object] = getattr(result, "legacy_fields", dict)()
     return to_builtins(result) | legacy | {name: getattr(result, name) for name, _ in properties}
 
 

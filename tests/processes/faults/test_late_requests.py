@@ -76,7 +76,7 @@ def test_a_delayed_forwarded_put_does_not_resurrect_a_key(cluster: ChaosCluster)
         one.client.delete(key, context=one.client.get(key).context)
     wait_until(lambda: time.monotonic() - began > HELD_SECONDS and not any(is_remembered(other, key) for key in slow))
     cluster.impair([])
-    wait_until(lambda: time.monotonic() - began > HELD_SECONDS + 3 and cluster.is_whole())
+    wait_until(lambda: time.monotonic() - began > HELD_SECONDS + 3 and cluster.all_alive())
     found = [one.client.get(key, r=3).siblings for key in slow]
     one.close()
     other.close()

@@ -23,9 +23,9 @@ from msgspec import field
 from benchmarks.rebalance.impact import ImpactResult, Options, Service, measure_service, show_impact
 from zdynamo.client import Client
 
-KEPT_MIN = 0.8
-CHANGED = 100  # One key in this many is rewritten before the incremental backup.
-READ = 2_000  # Keys read from the restored cluster.
+THROUGHPUT_SHARE_MIN = 0.8
+REWRITE_EVERY = 100  # One key in this many is rewritten before the incremental backup.
+SAMPLED_KEYS = 2_000  # Keys read from the restored cluster.
 
 
 class Result(ImpactResult):
@@ -46,8 +46,8 @@ def run(options: Options) -> Result:
         run_zdynamo("restore", min(path for path in backups.iterdir() if path.is_dir()), "--data", restored / "data")
         with KillableCluster(nodes=3, folder=restored / "data", memory=False) as cluster:
             cluster.start_and_open()
-            result.missing = _missing(cluster, options.keys)
-    result.check_throughput(result.at_rest, KEPT_MIN)
+            result.missing = _count_missing(cluster, options.keys)
+    result.check_throughput(result.at_rest, THROUGHPUT_SHARE_MIN)
     if result.copied_again > result.copied / 2:
         result.problems.append("the incremental backup copied more than half as much as the full backup")
     if result.missing:
@@ -64,7 +64,7 @@ def measure_backups(cluster: KillableCluster, backups: Path, options: Options, r
         result.seconds, result.copied = time.monotonic() - started, backup.result()
         result.at_rest = before.mean_with(measure_service(load, options, result))
         back_up(cluster, backups)  # The base of the incremental backup.
-        load.measure("put", options.in_flight, requests=max(1, options.keys // CHANGED))
+        load.measure("put", options.in_flight, requests=max(1, options.keys // REWRITE_EVERY))
         result.copied_again = back_up(cluster, backups)
 
 
@@ -73,8 +73,8 @@ def back_up(cluster: KillableCluster, backups: Path) -> int:
     return int(json.loads(run_zdynamo("backup", backups, "--node", cluster.addresses[0], "--json"))["copied"])
 
 
-def _missing(cluster: KillableCluster, keys: int) -> int:
-    names = [f"key-{number:07}" for number in range(0, keys, max(1, keys // READ))]
+def _count_missing(cluster: KillableCluster, keys: int) -> int:
+    names = [f"key-{number:07}" for number in range(0, keys, max(1, keys // SAMPLED_KEYS))]
     with Client(*cluster.addresses) as client:
         found = client.get_many(names, bucket="bench", deadline_ms=60_000)
     return sum(not getattr(each, "exists", False) for each in found.values())

@@ -29,7 +29,7 @@ from zdynamo.devtools.local_cluster import Child
 DRAIN_SECONDS = 600.0
 MEMORY_MIB = 64  # Allowed memory growth per node. Hints are stored on disk.
 IN_FLIGHT = 32
-CHECKED = 500  # Hinted keys verified after the handoff.
+SAMPLED_KEYS = 500  # Hinted keys verified after the handoff.
 
 
 class Options(Struct):
@@ -58,8 +58,8 @@ class Result(Struct):
     @property
     def share(self) -> float:
         """Client throughput during the handoff as a fraction of normal throughput."""
-        usual = (self.before + self.after) / 2
-        return statistics.mean(self.during) / usual if self.during and usual else 0.0
+        baseline = (self.before + self.after) / 2
+        return statistics.mean(self.during) / baseline if self.during and baseline else 0.0
 
     @property
     def holds(self) -> bool:
@@ -70,56 +70,56 @@ class Result(Struct):
 def run(options: Options) -> Result:
     result = Result(options.nodes, options.keys, share_wanted=options.share)
     with running_cluster("drain", nodes=options.nodes, memory=False) as cluster:
-        away = cluster.children[-1]
+        victim = cluster.children[-1]
         with load_generator(cluster) as load:
             load.fill()
             result.before = throughput(load, options.seconds, result)
         result.memory_before_mib = memory_mib(cluster)
-        kill(away)
-        cluster.wait_down(away)
-        note(f"writing {options.keys:,} keys while {away.name} is down")
+        kill(victim)
+        cluster.wait_down(victim)
+        note(f"writing {options.keys:,} keys while {victim.name} is down")
         with LoadGenerator(cluster.topology(), keys=options.keys, value_bytes=100, named="held") as writer:
-            counted(writer.measure("put", IN_FLIGHT, requests=options.keys), result)
-        result.held_most = held_for(cluster, away)
+            record_errors(writer.measure("put", IN_FLIGHT, requests=options.keys), result)
+        result.held_most = count_hints(cluster, victim)
         result.memory_most_mib = memory_mib(cluster)
         with load_generator(cluster) as load:
-            cluster.restart(away)  # Handoff starts as soon as the peers see the node.
-            drain(cluster, away, load, result)
+            cluster.restart(victim)  # Handoff starts as soon as the peers see the node.
+            drain(cluster, victim, load, result)
             cluster.wait_ready(READY_SECONDS)
             result.after = throughput(load, options.seconds, result)
-        result.missing = count_missing(away, options.keys)
+        result.missing = count_missing(victim, options.keys)
     return result
 
 
 def throughput(load: LoadGenerator, seconds: float, result: Result) -> float:
     """Measure operations per second, spending half of the time on puts and half on gets."""
     return statistics.mean(
-        counted(load.measure(op, IN_FLIGHT, seconds=seconds / 2), result).ops_s for op in ("put", "get")
+        record_errors(load.measure(op, IN_FLIGHT, seconds=seconds / 2), result).ops_s for op in ("put", "get")
     )
 
 
-def counted(measured: Measurement, result: Result) -> Measurement:
+def record_errors(measured: Measurement, result: Result) -> Measurement:
     """Add the errors of a measurement to the verdict."""
     for kind, errors in measured.errors.items():
         result.errors[kind] = result.errors.get(kind, 0) + errors
     return measured
 
 
-def drain(cluster: KillableCluster, away: Child, load: LoadGenerator, result: Result) -> None:
-    began = time.monotonic()
-    while held_for(cluster, away):
-        if time.monotonic() - began > DRAIN_SECONDS:
+def drain(cluster: KillableCluster, victim: Child, load: LoadGenerator, result: Result) -> None:
+    started = time.monotonic()
+    while count_hints(cluster, victim):
+        if time.monotonic() - started > DRAIN_SECONDS:
             result.errors["not drained in time"] = 1
             break
         result.during.append(throughput(load, 1.0, result))
         result.memory_most_mib = max(result.memory_most_mib, memory_mib(cluster))
-    result.seconds = time.monotonic() - began
+    result.seconds = time.monotonic() - started
 
 
-def held_for(cluster: KillableCluster, away: Child) -> int:
-    """Count the hints that other nodes store for `away`."""
-    target = next(member.record.id for member in cluster.topology().members if member.record.name == away.name)
-    statuses = [node_status(child) for child in cluster.children if child is not away]
+def count_hints(cluster: KillableCluster, victim: Child) -> int:
+    """Count the hints that other nodes store for `victim`."""
+    target = next(member.record.id for member in cluster.topology().members if member.record.name == victim.name)
+    statuses = [node_status(child) for child in cluster.children if child is not victim]
     return sum(hints.count for status in statuses for hints in status.hints if hints.target == target)
 
 
@@ -128,17 +128,17 @@ def memory_mib(cluster: KillableCluster) -> float:
     return float(max(psutil.Process(pid).memory_info().rss for pid in running)) / MIB
 
 
-def count_missing(away: Child, keys: int) -> int:
+def count_missing(victim: Child, keys: int) -> int:
     """Count the sampled keys that are absent from a replica or differ between replicas."""
-    lacking = 0
-    with Client(away.address) as client:
+    missing = 0
+    with Client(victim.address) as client:
         wait_until(lambda: all(member.state == "alive" for member in client.topology().members), READY_SECONDS)
-        step = max(1, keys // CHECKED)
+        step = max(1, keys // SAMPLED_KEYS)
         for number in range(0, keys, step):
             explained = client.explain(f"held-{number:07}", bucket="bench")
             digests = {replica.digest for replica in explained.replicas}
-            lacking += len(digests) != 1 or 0 in digests
-    return lacking
+            missing += len(digests) != 1 or 0 in digests
+    return missing
 
 
 def show(result: Result) -> None:

@@ -34,7 +34,7 @@ from benchmarks.rebalance.impact import TIMEOUT_SECONDS, ImpactResult, Service, 
 from zdynamo.devtools.local_cluster import Child
 
 RECORDS_S_MIN = 40_000
-MORE_BYTES_MAX = 100_000_000
+MEMORY_GROWTH_MAX = 100_000_000
 
 
 class Options(impact.Options):
@@ -60,42 +60,42 @@ def run(options: Options) -> Result:
         with load_generator(cluster, options.keys, options.value_bytes) as load:
             load.measure("put", options.in_flight, requests=options.keys)
         old = processes_of(cluster)
-        with _memory_watched(old, result):
-            first = _joined(cluster, "d")
-            began = time.monotonic()
+        with _track_memory(old, result):
+            first = _join(cluster, "d")
+            started = time.monotonic()
             wait_until(lambda: getattr(layout_at(first), "step", "taking") != "taking", TIMEOUT_SECONDS)
-            result.taken_s = time.monotonic() - began
+            result.taken_s = time.monotonic() - started
             wait_until(lambda: _is_done(cluster), TIMEOUT_SECONDS)
-            result.idle_s = time.monotonic() - began
+            result.idle_s = time.monotonic() - started
         result.records = node_status(first).counters["transfers.records"]
         with load_generator(cluster, options.keys, options.value_bytes) as load:
             result.at_rest = measure_service(load, options, result)
-        began = time.monotonic()
+        started = time.monotonic()
         leave(first)
         wait_until(lambda: first.ended is not None, TIMEOUT_SECONDS)
-        result.left_s = time.monotonic() - began
+        result.left_s = time.monotonic() - started
         with load_generator(cluster, options.keys, options.value_bytes) as load:
-            with _memory_watched(old, result):
-                _joined(cluster, "e")
-                began = time.monotonic()
+            with _track_memory(old, result):
+                _join(cluster, "e")
+                started = time.monotonic()
                 result.during = measure_service(load, options, result, until=lambda: _is_done(cluster))
-                result.loaded_s = time.monotonic() - began
+                result.loaded_s = time.monotonic() - started
             after = measure_service(load, options, result)
         result.at_rest = result.at_rest.mean_with(after)  # Averaging compensates for drift in machine speed.
-    _judge(result)
+    _check(result)
     return result
 
 
 @contextmanager
-def _memory_watched(nodes: list[NodeProcess], result: Result) -> Iterator[None]:
-    before = {node.name: node.forget_peak() for node in nodes}
+def _track_memory(nodes: list[NodeProcess], result: Result) -> Iterator[None]:
+    before = {node.name: node.reset_peak() for node in nodes}
     yield
     for node in nodes:
-        more = node.peak_bytes - before[node.name]
-        result.more_bytes[node.name] = max(more, result.more_bytes.get(node.name, 0))
+        growth = node.peak_bytes - before[node.name]
+        result.more_bytes[node.name] = max(growth, result.more_bytes.get(node.name, 0))
 
 
-def _joined(cluster: KillableCluster, name: str) -> Child:
+def _join(cluster: KillableCluster, name: str) -> Child:
     """Start a node and wait until rebalancing begins."""
     before = layout_at(cluster.children[0])
     assert before
@@ -107,18 +107,18 @@ def _joined(cluster: KillableCluster, name: str) -> Child:
 def _is_done(cluster: KillableCluster) -> bool:
     """Return True if every running node owns its share and stores no other partitions."""
     running = [child for child in cluster.children if child.ended is None]
-    described = [description_of(child) for child in running]
-    if any(each is None or each.counters.get("partitions.left_over") for each in described):
+    statuses = [description_of(child) for child in running]
+    if any(each is None or each.counters.get("partitions.left_over") for each in statuses):
         return False
     return all(owners_at(child) == {each.name for each in running} for child in running)
 
 
-def _judge(result: Result) -> None:
+def _check(result: Result) -> None:
     if (records_s := result.records / result.taken_s) < RECORDS_S_MIN:
         result.problems.append(f"transfer throughput was only {records_s:,.0f} records per second")
     result.check_throughput(result.at_rest)
     for name, growth in result.more_bytes.items():
-        if growth > MORE_BYTES_MAX:
+        if growth > MEMORY_GROWTH_MAX:
             result.problems.append(f"the memory use of {name} grew by {growth / 1e6:.0f} MB")
 
 

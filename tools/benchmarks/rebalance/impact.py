@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from zdynamo.console import note
 from zdynamo.devtools.load import LoadGenerator
 
-KEPT_MIN = 0.7  # Required fraction of the baseline throughput during background work.
+THROUGHPUT_SHARE_MIN = 0.7  # Required fraction of the baseline throughput during background work.
 TIMEOUT_SECONDS = 600.0  # For one background transfer.
 
 
@@ -47,7 +47,7 @@ class ImpactResult(CheckedResult, kw_only=True):
     during: Service = field(default_factory=Service)
     kept: dict[str, float] = {}  # Fraction of the baseline throughput, by operation.
 
-    def check_throughput(self, baseline: Service, minimum: float = KEPT_MIN) -> None:
+    def check_throughput(self, baseline: Service, minimum: float = THROUGHPUT_SHARE_MIN) -> None:
         """Set `kept`, and report a problem for each operation whose fraction is below `minimum`."""
         for op, ops_s in self.during.ops_s.items():
             self.kept[op] = ops_s / (baseline.ops_s[op] or 1.0)

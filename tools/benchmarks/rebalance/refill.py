@@ -17,7 +17,7 @@ import time
 from multiprocessing import get_context
 
 from harness.background import background_process
-from harness.cluster import ASK_MS, READY_SECONDS, KillableCluster, has_recovered, kill, running_cluster, wait_until
+from harness.cluster import READY_SECONDS, REQUEST_MS, KillableCluster, has_recovered, kill, running_cluster, wait_until
 from harness.disks import records_on
 from harness.measurement import load_generator
 from msgspec import field
@@ -50,9 +50,9 @@ def run(options: Options) -> Result:
     result = Result(keys=options.keys)
     with running_cluster("refill", memory=False) as cluster:
         measure_recovery(cluster, options, result)
-        result.equal_s = wait_until(lambda: all(map(_is_like_the_others, cluster.children)), TIMEOUT_SECONDS)
+        result.equal_s = wait_until(lambda: all(map(_is_in_sync, cluster.children)), TIMEOUT_SECONDS)
         cluster.stop()
-        _judge(result, cluster.children)
+        _check(result, cluster.children)
     return result
 
 
@@ -76,17 +76,17 @@ def measure_recovery(cluster: KillableCluster, options: Options, result: Result)
     result.long_turns, result.bare_pauses = map(list, zip(*stalls, strict=True))
 
 
-def _is_like_the_others(child: Child) -> bool:
+def _is_in_sync(child: Child) -> bool:
     """Run a repair on the node and return True if it finds no differences."""
-    progress = ask(child.address, lambda request: Repair(request, ""), RepairProgress, ASK_MS)
+    progress = ask(child.address, lambda request: Repair(request, ""), RepairProgress, REQUEST_MS)
     while not progress.done:
         time.sleep(0.05)
         number = progress.run
-        progress = ask(child.address, lambda request: Repair(request, "", run=number), RepairProgress, ASK_MS)  # noqa: B023
+        progress = ask(child.address, lambda request: Repair(request, "", run=number), RepairProgress, REQUEST_MS)  # noqa: B023
     return progress.differing == 0 and progress.compared == progress.total > 0
 
 
-def _judge(result: Result, children: list[Child]) -> None:
+def _check(result: Result, children: list[Child]) -> None:
     stores = {child.name: records_on(child.data) for child in children}
     result.records = {name: len(records) for name, records in stores.items()}
     first, *others = stores

@@ -53,10 +53,10 @@ class RetryTracker(zmq.Context[Any]):
         self._source = source
 
     def socket(self, socket_type: int, socket_class: Any = None, **options: Any) -> Any:
-        made = super().socket(socket_type, socket_class or _TrackedSocket, **options)
-        if isinstance(made, _TrackedSocket):
-            made.retried, made.source = self.retried, self._source
-        return made
+        socket = super().socket(socket_type, socket_class or _TrackedSocket, **options)
+        if isinstance(socket, _TrackedSocket):
+            socket.retried, socket.source = self.retried, self._source
+        return socket
 
 
 class _TrackedSocket(zmq.Socket[bytes]):
@@ -64,8 +64,8 @@ class _TrackedSocket(zmq.Socket[bytes]):
     source = ""
 
     def connect(self, addr: str) -> Any:
-        scheme, _, place = addr.partition("://")
-        return super().connect(f"tcp://{self.source}:0;{place}" if scheme == "tcp" and self.source else addr)
+        scheme, _, address = addr.partition("://")
+        return super().connect(f"tcp://{self.source}:0;{address}" if scheme == "tcp" and self.source else addr)
 
     def send(self, data: Any, flags: int = 0, *arguments: Any, **options: Any) -> Any:
         try:

@@ -16,11 +16,11 @@ from zdynamo.errors import RequestError
 THREADS = 8
 DEADLINE_MS = 5_000
 PAUSE_SECONDS = 0.2  # Polling interval.
-READS_AGAIN = 20  # Read attempts per key.
-AGAIN_SECONDS = 0.5
+READ_ATTEMPTS = 20  # Read attempts per key.
+RETRY_SECONDS = 0.5
 AFTER_READING_SECONDS = 10.0  # Time allowed for repair after all keys have been read.
 EXAMPLES = 10
-COPIES = 3  # Replication factor, if the cluster has enough nodes.
+REPLICAS = 3  # Replication factor, if the cluster has enough nodes.
 
 Key = tuple[str, str]  # bucket and key
 T = TypeVar("T")
@@ -34,15 +34,15 @@ class ReplicaComparison:
         self.differed_until_s = 0.0  # when a difference was seen last
         self._client = client
         self._pool = pool
-        self._began = time.monotonic()
+        self._started = time.monotonic()
 
     @property
-    def spent_s(self) -> float:
-        return time.monotonic() - self._began
+    def elapsed_s(self) -> float:
+        return time.monotonic() - self._started
 
-    def wait(self, lacking: Callable[[], T], until_s: float) -> T:
-        """Poll `lacking` until its result is zero or empty, but not None, or until `until_s`. Return that result."""
-        while ((left := lacking()) or left is None) and self.spent_s < until_s:
+    def wait(self, pending: Callable[[], T], until_s: float) -> T:
+        """Poll `pending` until its result is zero or empty, but not None, or until `until_s`. Return that result."""
+        while ((left := pending()) or left is None) and self.elapsed_s < until_s:
             time.sleep(PAUSE_SECONDS)
         return left
 
@@ -53,9 +53,9 @@ class ReplicaComparison:
         return self.differ
 
     def _is_equal(self, key: Key) -> bool:
-        if not why_different(self._client, key):
+        if not describe_difference(self._client, key):
             return True
-        self.differed_until_s = self.spent_s
+        self.differed_until_s = self.elapsed_s
         return False
 
 
@@ -71,36 +71,38 @@ def converge(
     with ThreadPoolExecutor(THREADS) as pool:
         replicas = ReplicaComparison(client, pool, keys)
 
-        def hints_held() -> int | None:
-            return cluster.hints_held() if cluster else 0
+        def count_hints() -> int | None:
+            return cluster.count_hints() if cluster else 0
 
         def trees_differ() -> bool:
-            alike_s = cluster.alike_s() if cluster else 0.0
-            return alike_s is None or alike_s > replicas.spent_s
+            in_sync_age_s = cluster.in_sync_age_s() if cluster else 0.0
+            return in_sync_age_s is None or in_sync_age_s > replicas.elapsed_s
 
-        progress(description="waiting until no hints are held")
-        line.hints = replicas.wait(hints_held, within_s)
-        line.hints_s = replicas.spent_s if line.hints == 0 else None
-        progress(description="waiting until the hash trees are alike")
-        line.trees_s = None if replicas.wait(trees_differ, within_s) else replicas.spent_s
-        progress(description="waiting until the replicas are equal")
+        progress(description="waiting for hinted handoff")
+        line.hints = replicas.wait(count_hints, within_s)
+        line.hints_s = replicas.elapsed_s if line.hints == 0 else None
+        progress(description="waiting for identical Merkle trees")
+        line.trees_s = None if replicas.wait(trees_differ, within_s) else replicas.elapsed_s
+        progress(description="waiting for the replicas to converge")
         line.differed = len(replicas.wait(replicas.differing, within_s))
-        line.by_itself_s = None if line.differed else replicas.spent_s
+        line.by_itself_s = None if line.differed else replicas.elapsed_s
         line.differed_until_s = replicas.differed_until_s
         progress(description=f"reading {len(keys):,} keys")
-        copies = min(COPIES, len(client.members()))
-        for found in pool.map(lambda key: read_everywhere(client, key, copies), keys):
+        quorum = min(REPLICAS, len(client.members()))
+        for found in pool.map(lambda key: read_all_replicas(client, key, quorum), keys):
             recorder.add(found)
-        left = replicas.wait(replicas.differing, replicas.spent_s + AFTER_READING_SECONDS)
-        line.after_reading_s = replicas.spent_s if line.differed and not left else None
+        left = replicas.wait(replicas.differing, replicas.elapsed_s + AFTER_READING_SECONDS)
+        line.after_reading_s = replicas.elapsed_s if line.differed and not left else None
         line.left = len(left)
-        line.examples = [f"{bucket}/{key}: {why_different(client, (bucket, key))}" for bucket, key in left[:EXAMPLES]]
+        line.examples = [
+            f"{bucket}/{key}: {describe_difference(client, (bucket, key))}" for bucket, key in left[:EXAMPLES]
+        ]
         if line.hints != 0:
-            line.hints_left = replicas.wait(hints_held, replicas.spent_s + AFTER_READING_SECONDS)
+            line.hints_left = replicas.wait(count_hints, replicas.elapsed_s + AFTER_READING_SECONDS)
     recorder.add(line)
 
 
-def why_different(client: Client, key: Key) -> str:
+def describe_difference(client: Client, key: Key) -> str:
     """Describe how the key's replicas differ, or return "" if they are in sync.
 
     Replicas that store only tombstones count as in sync, because they reap at different times.
@@ -111,25 +113,25 @@ def why_different(client: Client, key: Key) -> str:
         return str(error)
     hints = [replica.hint for replica in explained.replicas if replica.hint]
     if hints:
-        return f"held for {', '.join(hints)}"
+        return f"hints remain for {', '.join(hints)}"
     owners = [replica for replica in explained.replicas if replica.node in explained.owners]
-    silent = sum(not replica.reachable for replica in owners)
-    if silent:
-        return f"{silent} of {len(owners)} owners are not reachable"
+    unreachable = sum(not replica.reachable for replica in owners)
+    if unreachable:
+        return f"{unreachable} of {len(owners)} owners are not reachable"
     digests = {replica.digest for replica in owners}
     if len(digests) == 1 or all(sibling.tombstone for replica in owners for sibling in replica.siblings):
         return ""
     return f"{len(digests)} different records"
 
 
-def read_everywhere(client: Client, key: Key, copies: int) -> FinalValues | UnreadableKey:
+def read_all_replicas(client: Client, key: Key, quorum: int) -> FinalValues | UnreadableKey:
     """Read a key from all its owners."""
-    for left in reversed(range(READS_AGAIN)):
+    for left in reversed(range(READ_ATTEMPTS)):
         try:
-            found = client.get(key[1], bucket=key[0], r=copies, deadline_ms=DEADLINE_MS)
+            found = client.get(key[1], bucket=key[0], r=quorum, deadline_ms=DEADLINE_MS)
             return FinalValues(*key, text_of(found))
         except RequestError as error:
             if not left:
                 return UnreadableKey(*key, str(error))
-            time.sleep(AGAIN_SECONDS)
-    raise AssertionError("the last try answers or says why not")
+            time.sleep(RETRY_SECONDS)
+    raise AssertionError("the last attempt always returns")

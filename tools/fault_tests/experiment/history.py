@@ -81,7 +81,7 @@ class NodeExit(Struct, tag="exit"):
     expected: bool = False  # An injected fault explains the exit.
 
 
-class OwnerChange(Struct, tag="change", kw_only=True):
+class RebalanceSpan(Struct, tag="change", kw_only=True):
     """A join or leave, from the first node start or leave request until rebalancing and cleanup are complete."""
 
     what: str  # Human-readable description.
@@ -89,14 +89,14 @@ class OwnerChange(Struct, tag="change", kw_only=True):
     ended_ms: int
 
 
-class CalmSpan(Struct, tag="calm"):
+class QuietSpan(Struct, tag="calm"):
     """An interval without faults or membership changes, after the new nodes have joined."""
 
     at_ms: int
     ended_ms: int
 
 
-class LeftOver(Struct, tag="left-over", kw_only=True):
+class UnownedData(Struct, tag="left-over", kw_only=True):
     """Data that remains on non-owners at the end of a run."""
 
     partitions: int | None  # Reported by the running nodes. None if a node did not respond.
@@ -110,7 +110,7 @@ class LoadSpan(Struct, tag="load"):
     until_ms: int
 
 
-class BackupMade(Struct, tag="backup"):
+class BackupSpan(Struct, tag="backup"):
     """The interval in which all nodes created their checkpoints."""
 
     from_ms: float
@@ -158,17 +158,17 @@ class UnreadableKey(Struct, tag="unreadable"):
     why: str
 
 
-NEEDED = {Header: "what was run", LoadSpan: "the end of the load", Convergence: "whether replicas became equal"}
+REQUIRED_LINES = {Header: "the header", LoadSpan: "the end of the load", Convergence: "the convergence result"}
 Line = (
     Header
     | Call
     | FaultRecord
     | NodeExit
-    | OwnerChange
-    | CalmSpan
-    | LeftOver
+    | RebalanceSpan
+    | QuietSpan
+    | UnownedData
     | LoadSpan
-    | BackupMade
+    | BackupSpan
     | RestoredValues
     | Convergence
     | FinalValues
@@ -183,11 +183,11 @@ class Recorder:
         self.lines: list[Line] = []
         self._file = file
         self._lock = threading.Lock()
-        self._began = time.monotonic()
+        self._started = time.monotonic()
         self._encoder = msgspec.json.Encoder()
 
     def now_ms(self) -> float:
-        return (time.monotonic() - self._began) * 1000
+        return (time.monotonic() - self._started) * 1000
 
     def add(self, line: Line) -> None:
         with self._lock:
@@ -211,7 +211,7 @@ def read(path: Path) -> list[Line]:
                 try:
                     lines.append(decoder.decode(text))
                 except msgspec.DecodeError as error:
-                    raise HistoryDamaged(f"{path}, line {number} is none of a history: {error}") from None
+                    raise HistoryDamaged(f"{path}, line {number} is not a valid history entry: {error}") from None
     except OSError as error:
         raise HistoryDamaged(f"{path} cannot be read: {error.strerror}") from None
     return lines
@@ -222,18 +222,18 @@ def written_keys(lines: Iterable[Line]) -> list[tuple[str, str]]:
     return sorted({(line.bucket, line.key) for line in lines if isinstance(line, Call) and line.kind != "get"})
 
 
-def check_whole(lines: Sequence[Line]) -> None:
+def check_complete(lines: Sequence[Line]) -> None:
     """Raise HistoryDamaged if the history lacks a line that the verdict requires."""
     kinds = {type(line) for line in lines}
-    missing = [name for kind, name in NEEDED.items() if kind not in kinds]
-    if OwnerChange in kinds and LeftOver not in kinds:
-        missing.append("what is left over")
+    missing = [name for kind, name in REQUIRED_LINES.items() if kind not in kinds]
+    if RebalanceSpan in kinds and UnownedData not in kinds:
+        missing.append("the count of unowned data")
     seen = {(line.bucket, line.key) for line in lines if isinstance(line, FinalValues | UnreadableKey)}
     left = [each for each in written_keys(lines) if each not in seen]
     if left:
-        missing.append(f"what {len(left):,} keys hold in the end, such as {'/'.join(left[0])}")
+        missing.append(f"the final values of {len(left):,} keys, such as {'/'.join(left[0])}")
     if missing:
-        raise HistoryDamaged(f"the history proves nothing, it is not whole: {', '.join(missing)} is missing")
+        raise HistoryDamaged(f"the history is incomplete: it lacks {', '.join(missing)}")
 
 
 def history_of(lines: Iterable[Line]) -> History:
@@ -255,11 +255,11 @@ def history_of(lines: Iterable[Line]) -> History:
 
 def restored_history_of(lines: Sequence[Line]) -> History | None:
     """Build the History of the cluster restored from the last backup. Return None if there was no backup."""
-    made = [line for line in lines if isinstance(line, BackupMade)]
-    if not made:
+    backups = [line for line in lines if isinstance(line, BackupSpan)]
+    if not backups:
         return None
     history = history_of(lines)
-    history.operations = history.as_of_backup(made[-1].from_ms, made[-1].until_ms)
+    history.operations = history.as_of_backup(backups[-1].from_ms, backups[-1].until_ms)
     restored = (line for line in lines if isinstance(line, RestoredValues))
     history.final = {(line.bucket, line.key.encode()): {RESTORED: _bytes(line.values)} for line in restored}
     return history

@@ -18,12 +18,12 @@ KINDS: dict[str, type[Fault]] = {
     "kill": processes.Kill,
     "restart": processes.Restart,
     "pause": processes.Pause,
-    "blink": processes.Blink,
+    "blink": processes.RepeatedPause,
     "clock": processes.ClockShift,
     "cut": links.Cut,
     "one-way": links.OneWayCut,
     "isolate": links.Isolation,
-    "deaf": links.DeafNode,
+    "deaf": links.BlockedRequests,
     "halves": links.Halves,
     "bridge": links.Bridge,
     "slow": links.SlowLinks,
@@ -99,13 +99,13 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
 
     def kinds(self) -> list[Fault]:
         """Return the plan's faults with their settings. Raises: PlanError."""
-        return [_converted(table, _kind(name), f"faults.{name}") for name, table in self.faults.items()]
+        return [_convert(table, _kind(name), f"faults.{name}") for name, table in self.faults.items()]
 
 
 def load(path: Path) -> Plan:
     """Read a plan from a file. Raises: PlanError."""
     try:
-        plan = _converted(tomllib.loads(path.read_text(encoding="utf-8")), Plan, "")
+        plan = _convert(tomllib.loads(path.read_text(encoding="utf-8")), Plan, "")
         check(plan)
     except OSError as error:
         raise PlanError(f"{path} cannot be read: {error.strerror}") from None
@@ -133,36 +133,36 @@ def check(plan: Plan) -> None:
     """Reject inconsistent settings. Raises: PlanError."""
     kinds = plan.kinds()
     if plan.steps and not kinds:
-        raise PlanError(f"there are no faults: add a table such as [faults.kill]; known: {', '.join(sorted(KINDS))}")
+        raise PlanError(f"the plan has no faults: add a table such as [faults.kill]; known: {', '.join(sorted(KINDS))}")
     for name in ("calm_s", "middle_s", "fault_s"):
-        least, most = getattr(plan, name)
-        if least > most:
-            raise PlanError(f"{name} is [{least:g}, {most:g}]: write the lower one first")
+        low, high = getattr(plan, name)
+        if low > high:
+            raise PlanError(f"{name} is [{low:g}, {high:g}]: put the lower bound first")
     if not any(msgspec.structs.astuple(plan.load.mix)):
-        raise PlanError("load.mix has nothing to do: give one of its weights a number above 0")
+        raise PlanError("load.mix has only zero weights: set at least one above 0")
     if plan.nodes + plan.joining * plan.steps > NODES_MAX:
-        raise PlanError(f"joining is {plan.joining}, {plan.steps} times: at most {NODES_MAX} nodes in a run, all told")
+        raise PlanError(f"joining = {plan.joining} for {plan.steps} steps exceeds the limit of {NODES_MAX} nodes")
     if plan.backs_up and plan.memory:
-        raise PlanError("backs_up needs nodes that keep their records on disk: leave out memory")
+        raise PlanError("backs_up requires RocksDB: set memory = false")
     for fault, name in zip(kinds, plan.faults, strict=True):
         if plan.nodes < fault.nodes_min:
-            raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, and nodes is {plan.nodes}")
+            raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, but the plan has {plan.nodes}")
 
 
-def checked(plan: Plan) -> Plan:
+def validated_copy(plan: Plan) -> Plan:
     """Return a validated copy of a modified plan. Raises: PlanError."""
-    plan = _converted(msgspec.to_builtins(plan), Plan, "")
+    plan = _convert(msgspec.to_builtins(plan), Plan, "")
     check(plan)
     return plan
 
 
 def _kind(name: str) -> type[Fault]:
     if name not in KINDS:
-        raise PlanError(f"faults.{name} is not known; there are: {', '.join(sorted(KINDS))}")
+        raise PlanError(f"faults.{name} is unknown; use one of: {', '.join(sorted(KINDS))}")
     return KINDS[name]
 
 
-def _converted(raw: object, kind: type[T], where: str) -> T:
+def _convert(raw: object, kind: type[T], where: str) -> T:
     try:
         return msgspec.convert(raw, kind)
     except msgspec.ValidationError as error:
@@ -172,7 +172,7 @@ def _converted(raw: object, kind: type[T], where: str) -> T:
             raise PlanError(f"{place}: {text[0].lower()}{text[1:]}") from None
         unknown = text.removeprefix(UNKNOWN).removesuffix("`")
         known = ", ".join(sorted(_fields(kind, path.removesuffix("`"))))
-        raise PlanError(f"{place + '.' if place else ''}{unknown} is not known; there are: {known}") from None
+        raise PlanError(f"{place + '.' if place else ''}{unknown} is unknown; use one of: {known}") from None
 
 
 def _fields(kind: Any, path: str) -> tuple[str, ...]:

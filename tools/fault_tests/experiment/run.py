@@ -9,19 +9,19 @@ from pathlib import Path
 from harness.cluster import wait_until
 from harness.output import Progress
 
-from fault_tests.experiment.backups import back_up, begin_anew
+from fault_tests.experiment.backups import back_up, verify_restore
 from fault_tests.experiment.clients import clients_of
 from fault_tests.experiment.convergence import converge
 from fault_tests.experiment.history import (
     STRICT,
-    CalmSpan,
     FaultRecord,
     Header,
-    LeftOver,
     LoadSpan,
     NodeExit,
-    OwnerChange,
+    QuietSpan,
+    RebalanceSpan,
     Recorder,
+    UnownedData,
     written_keys,
 )
 from fault_tests.experiment.plan import KINDS, Plan
@@ -32,14 +32,14 @@ from fault_tests.faults.tmpfs import may_mount
 from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed
 
-WHOLE_SECONDS = 60.0  # Timeout for all nodes to see each other alive after the faults.
+REJOIN_SECONDS = 60.0  # Timeout for all nodes to see each other alive after the faults.
 RECOVERED_SECONDS = 120.0  # Timeout for refilling a lost disk.
 CHANGE_SECONDS = 180.0  # Timeout for rebalancing after a join or leave.
-LOOK_SECONDS = 0.1  # Polling interval during rebalancing.
-APART_SECONDS = 0.3  # Longest delay between the faults of a step.
+POLL_SECONDS = 0.1  # Polling interval during rebalancing.
+FAULT_GAP_SECONDS = 0.3  # Longest delay between the faults of a step.
 STATUS_ATTEMPTS = 10
 FINAL_DEADLINE_MS = 5_000
-STRICT_RULES = {"pr": 2, "pw": 2}
+STRICT_SETTINGS = {"pr": 2, "pw": 2}
 
 
 class Experiment:
@@ -50,7 +50,7 @@ class Experiment:
     ) -> None:
         self._plan = plan
         self._folder = folder
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         self._cluster = cluster
         self._recorder = recorder
         self._progress = progress
@@ -60,32 +60,32 @@ class Experiment:
 
     def steps(self) -> None:
         """Run the plan's steps. Raises: ClusterFailed."""
-        began = time.monotonic()
+        started = time.monotonic()
         for _ in range(self._plan.steps):
-            self._wait(self._plan.calm_s, "calm")
-            if self._plan.seconds and time.monotonic() - began > self._plan.seconds:
+            self._wait(self._plan.calm_s, "no faults")
+            if self._plan.seconds and time.monotonic() - started > self._plan.seconds:
                 break
-            self._revive()
+            self._restart_exited()
             if self._plan.backs_up:
                 self._progress(description="backing up")
                 back_up(self._cluster, self._folder, self._recorder)
             if self._plan.joining:
                 self._join_and_leave()
             else:
-                self._strike_and_recover()
+                self._inject_and_recover()
             self._progress(advance=1)
-        self._wait(self._plan.calm_s, "calm")
-        self._revive()
+        self._wait(self._plan.calm_s, "no faults")
+        self._restart_exited()
 
     def finish(self) -> None:
         """Stop all nodes. Record early exits, unclean shutdowns and data left on non-owners."""
-        counts = (self._cluster.left_over() for _ in range(STATUS_ATTEMPTS))
+        counts = (self._cluster.count_unowned_partitions() for _ in range(STATUS_ATTEMPTS))
         partitions = next((count for count in counts if count is not None), None)
         owned = self._cluster.partitions_owned()
         self._cluster.terminate(*self._cluster.names)
         if self._plan.joining:
-            records = 0 if self._plan.memory else self._cluster.records_elsewhere(owned)
-            self._recorder.add(LeftOver(partitions=partitions, records=records))
+            records = 0 if self._plan.memory else self._cluster.count_unowned_records(owned)
+            self._recorder.add(UnownedData(partitions=partitions, records=records))
         self._record(self._cluster.exits(), self._before)
 
     def _join_and_leave(self) -> None:
@@ -94,66 +94,69 @@ class Experiment:
         began_ms = self._recorder.now_ms()
         self._change("join", [cluster.join_next() for _ in range(count)], began_ms)
         began_ms = self._recorder.now_ms()
-        self._wait(self._plan.calm_s, "calm")
-        self._recorder.add(CalmSpan(int(began_ms), int(self._recorder.now_ms())))
-        self._revive()
-        leavers, began_ms = self._chance.sample(cluster.names, count), self._recorder.now_ms()
-        for name in leavers:
+        self._wait(self._plan.calm_s, "no faults")
+        self._recorder.add(QuietSpan(int(began_ms), int(self._recorder.now_ms())))
+        self._restart_exited()
+        leaving, began_ms = self._rng.sample(cluster.names, count), self._recorder.now_ms()
+        for name in leaving:
             cluster.leave(name)
-        self._change("leave", leavers, began_ms)
-        for name in leavers:
-            cluster.let_go(name)
+        self._change("leave", leaving, began_ms)
+        for name in leaving:
+            cluster.remove_node(name)
 
-    def _change(self, verb: str, names: Sequence[str], began_ms: float) -> None:
+    def _change(self, action: str, names: Sequence[str], began_ms: float) -> None:
         """Inject faults during a rebalance and wait for the rebalance to complete."""
-        cluster, what = self._cluster, f"{' '.join(names)} {verb}"
+        cluster, what = self._cluster, f"{' '.join(names)} {action}"
         self._progress(description=what)
-        self._wait_until(cluster.changes_owners, f"{what}: no partition changes hands")
+        self._wait_until(cluster.is_rebalancing, f"{what}: rebalancing has not started")
         self._wait(self._plan.middle_s, what)
-        self._strike_and_recover()
+        self._inject_and_recover()
         self._progress(description=what)
-        unfinished = f"{what}: not all own what they should"
+        unfinished = f"{what}: rebalancing is incomplete"
         self._wait_until(
-            lambda: not cluster.has_leavers() and cluster.owned_by_all() and cluster.left_over() == 0, unfinished
+            lambda: (
+                not cluster.has_leaving_nodes() and cluster.is_balanced() and cluster.count_unowned_partitions() == 0
+            ),
+            unfinished,
         )
-        self._recorder.add(OwnerChange(what=what, at_ms=int(began_ms), ended_ms=int(self._recorder.now_ms())))
+        self._recorder.add(RebalanceSpan(what=what, at_ms=int(began_ms), ended_ms=int(self._recorder.now_ms())))
 
-    def _wait_until(self, holds: Callable[[], bool], problem: str) -> None:
-        """Wait until `holds` returns True, restarting nodes that exit. Raises: ClusterFailed on timeout."""
-        give_up = time.monotonic() + CHANGE_SECONDS
-        while not holds():
-            self._revive()
-            if time.monotonic() > give_up:
+    def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
+        """Wait until `condition` returns True, restarting nodes that exit. Raises: ClusterFailed on timeout."""
+        deadline = time.monotonic() + CHANGE_SECONDS
+        while not condition():
+            self._restart_exited()
+            if time.monotonic() > deadline:
                 raise ClusterFailed(f"{problem} after {CHANGE_SECONDS:.0f} s")
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
 
-    def _strike_and_recover(self) -> None:
+    def _inject_and_recover(self) -> None:
         """Inject and clear one step's faults, then wait until all nodes see each other alive."""
         try:
-            self._strike_all()
+            self._inject_all()
             self._detect()
             self._wait(self._plan.fault_s, "; ".join(active.what for active, _ in self._active))
         finally:
             ended = self._end_all()
         self._recover(ended)
 
-    def _strike_all(self) -> None:
-        targets = Targets(self._cluster, self._chance, set())
-        wanted = min(self._plan.at_once, len(self._faults))
+    def _inject_all(self) -> None:
+        targets = Targets(self._cluster, self._rng, set())
+        count = min(self._plan.at_once, len(self._faults))
         kinds: list[Fault] = []
-        while len(kinds) < wanted:
+        while len(kinds) < count:
             free = [fault for fault in self._faults if fault not in kinds]
-            kinds += self._chance.choices(free, [fault.weight for fault in free])
-        for place, fault in enumerate(kinds):
-            if place:
-                time.sleep(self._chance.uniform(0, APART_SECONDS))
-            self._strike(fault, targets)
+            kinds += self._rng.choices(free, [fault.weight for fault in free])
+        for index, fault in enumerate(kinds):
+            if index:
+                time.sleep(self._rng.uniform(0, FAULT_GAP_SECONDS))
+            self._inject(fault, targets)
 
-    def _strike(self, fault: Fault, targets: Targets) -> None:
+    def _inject(self, fault: Fault, targets: Targets) -> None:
         kind = next(name for name, each in KINDS.items() if type(fault) is each)
         at_ms = int(self._recorder.now_ms())
         try:
-            active = fault.strike(targets)
+            active = fault.inject(targets)
         except FaultSkipped as skipped:
             self._recorder.add(FaultRecord(kind=kind, what=kind, at_ms=at_ms, ended_ms=at_ms, skipped=str(skipped)))
             return
@@ -164,18 +167,18 @@ class Experiment:
     def _detect(self) -> None:
         """Wait until the victims are marked down, and record the detection times."""
         waiting = [(active, record) for active, record in self._active if active.down]
-        give_up = time.monotonic() + self._plan.detect_s
-        while waiting and time.monotonic() < give_up:
-            self._progress(description=f"{waiting[0][0].what}, until it is noticed")
+        deadline = time.monotonic() + self._plan.detect_s
+        while waiting and time.monotonic() < deadline:
+            self._progress(description=f"{waiting[0][0].what}: waiting for detection")
             for active, record in list(waiting):
-                if self._cluster.call_down(active.down):
+                if self._cluster.is_marked_down(active.down):
                     record.detected_s = round((self._recorder.now_ms() - record.at_ms) / 1000, 3)
                     waiting.remove((active, record))
             time.sleep(0.02)
 
     def _end_all(self) -> list[FaultRecord]:
         ended = [record for _, record in self._active]
-        self._chance.shuffle(self._active)
+        self._rng.shuffle(self._active)
         while self._active:
             active, record = self._active.pop()
             active.end()
@@ -187,39 +190,43 @@ class Experiment:
         self._cluster.impair(link for active, _ in self._active for link in active.links)
 
     def _recover(self, ended: list[FaultRecord]) -> None:
-        self._progress(description="until all see each other")
-        began = time.monotonic()
-        self._revive(*ended)
-        give_up = began + WHOLE_SECONDS
-        while not self._cluster.is_whole():
-            self._revive(*ended)
-            if time.monotonic() > give_up:
-                raise ClusterFailed(f"not all nodes see each other {WHOLE_SECONDS:.0f} s after the faults have ended")
+        self._progress(description="waiting for all nodes to rejoin")
+        started = time.monotonic()
+        self._restart_exited(*ended)
+        deadline = started + REJOIN_SECONDS
+        while not self._cluster.all_alive():
+            self._restart_exited(*ended)
+            if time.monotonic() > deadline:
+                raise ClusterFailed(
+                    f"some nodes have not rejoined {REJOIN_SECONDS:.0f} s after the faults were cleared"
+                )
             time.sleep(0.05)
         for record in ended:
-            record.rejoined_s = round(time.monotonic() - began, 3)
+            record.rejoined_s = round(time.monotonic() - started, 3)
             self._recorder.add(record)
         if self._cluster.lost_disk:
-            self._progress(description="until the lost disk is refilled")
+            self._progress(description="waiting for the lost disk's data to be recovered")
             wait_until(self._cluster.has_recovered, RECOVERED_SECONDS)
             self._cluster.lost_disk = False
         self._before = ended
 
-    def _revive(self, *faults: FaultRecord) -> None:
-        self._record(self._cluster.revive(), (*self._before, *faults))  # A fault may cause a delayed exit.
+    def _restart_exited(self, *faults: FaultRecord) -> None:
+        self._record(self._cluster.restart_exited(), (*self._before, *faults))  # A fault may cause a delayed exit.
 
     def _record(self, exits: list[str], faults: Sequence[FaultRecord]) -> None:
-        for words in exits:
-            self._recorder.add(NodeExit(words, int(self._recorder.now_ms()), may_end(words.split()[0], faults)))
+        for message in exits:
+            self._recorder.add(
+                NodeExit(message, int(self._recorder.now_ms()), is_exit_expected(message.split()[0], faults))
+            )
 
     def _wait(self, span: tuple[float, float], what: str) -> None:
         self._progress(description=what)
-        time.sleep(self._chance.uniform(*span))
+        time.sleep(self._rng.uniform(*span))
 
 
-def may_end(name: str, faults: Sequence[FaultRecord]) -> bool:
+def is_exit_expected(name: str, faults: Sequence[FaultRecord]) -> bool:
     """Return True if a disk fault in `faults` explains an exit of the node."""
-    return any(KINDS[fault.kind].ends_nodes and name in fault.what.split() for fault in faults)
+    return any(KINDS[fault.kind].may_crash_node and name in fault.what.split() for fault in faults)
 
 
 def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder, progress: Progress) -> None:
@@ -242,8 +249,8 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
             converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, progress)
         experiment.finish()
     if plan.backs_up:
-        progress(description="beginning anew from the last backup")
-        begin_anew(folder, plan, written_keys(recorder.lines), recorder)
+        progress(description="restoring the last backup")
+        verify_restore(folder, plan, written_keys(recorder.lines), recorder)
 
 
 def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
@@ -255,7 +262,7 @@ def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
         folder=folder,
         seed=seed,
         memory=plan.memory,
-        settings=plan.node | {f"buckets.{STRICT}": STRICT_RULES},
+        settings=plan.node | {f"buckets.{STRICT}": STRICT_SETTINGS},
         needs=needs if may_mount() else needs - {"mounts"},
         joining=plan.joining * plan.steps,
     )

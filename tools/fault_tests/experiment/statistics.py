@@ -8,7 +8,7 @@ from itertools import compress, pairwise
 from harness.measurement import percentile
 from msgspec import Struct
 
-from fault_tests.experiment.history import Call, CalmSpan, FaultRecord, LoadSpan, OwnerChange
+from fault_tests.experiment.history import Call, FaultRecord, LoadSpan, QuietSpan, RebalanceSpan
 
 AROUND_MS = 500  # before and after the beginning of a fault
 
@@ -36,9 +36,9 @@ class Spread(Struct):
 def latency_of(calls: Sequence[Call]) -> Latency:
     if not calls:
         return Latency()
-    took = sorted(call.took_ms for call in calls)
-    p50_ms, p99_ms, p999_ms = (percentile(took, share) for share in (0.5, 0.99, 0.999))
-    return Latency(len(took), sum(call.outcome != "ok" for call in calls), p50_ms, p99_ms, p999_ms, took[-1])
+    latencies = sorted(call.took_ms for call in calls)
+    p50_ms, p99_ms, p999_ms = (percentile(latencies, share) for share in (0.5, 0.99, 0.999))
+    return Latency(len(latencies), sum(call.outcome != "ok" for call in calls), p50_ms, p99_ms, p999_ms, latencies[-1])
 
 
 def latency_around(calls: Sequence[Call], faults: Iterable[FaultRecord]) -> dict[str, Latency]:
@@ -58,7 +58,7 @@ def latency_around(calls: Sequence[Call], faults: Iterable[FaultRecord]) -> dict
     }
 
 
-def latency_within(calls: Sequence[Call], spans: Sequence[OwnerChange | CalmSpan]) -> Latency:
+def latency_within(calls: Sequence[Call], spans: Sequence[RebalanceSpan | QuietSpan]) -> Latency:
     """Return the latency of calls that overlap any of the spans."""
     within = (any(call.begin_ms <= span.ended_ms and call.end_ms >= span.at_ms for span in spans) for call in calls)
     return latency_of(list(compress(calls, within)))
@@ -71,7 +71,7 @@ def longest_gap_ms(calls: Iterable[Call], load: LoadSpan) -> float:
     return max(later - earlier for earlier, later in pairwise(moments))
 
 
-def longest_gap_of_one_ms(calls: Iterable[Call], load: LoadSpan) -> float:
+def longest_worker_gap_ms(calls: Iterable[Call], load: LoadSpan) -> float:
     """Return the longest time from the start of a worker's call to that worker's next success."""
     longest, since_ms = 0.0, dict[int, float]()
     for call in calls:

@@ -9,15 +9,15 @@ from msgspec.structs import astuple
 
 from fault_tests.experiment.history import (
     Call,
-    CalmSpan,
     Convergence,
     FaultRecord,
     Header,
-    LeftOver,
     Line,
     LoadSpan,
     NodeExit,
-    OwnerChange,
+    QuietSpan,
+    RebalanceSpan,
+    UnownedData,
     UnreadableKey,
     history_of,
     restored_history_of,
@@ -30,13 +30,13 @@ from fault_tests.experiment.statistics import (
     latency_of,
     latency_within,
     longest_gap_ms,
-    longest_gap_of_one_ms,
+    longest_worker_gap_ms,
     spread,
 )
 from zdynamo.console import note
 from zdynamo.simulation.checks.client_invariants import Violation, check
 
-PROMISES = (
+GUARANTEES = (
     "no-lost-write",
     "no-resurrection",
     "regular-reads",
@@ -50,7 +50,7 @@ PROMISES = (
 )
 SHOWN = 10  # Violations in the human-readable output. --json lists up to VIOLATIONS_MAX.
 VIOLATIONS_MAX = 100
-NOT_LOOKED_AT = Convergence(keys=0, hints_s=0.0, trees_s=0.0, by_itself_s=0.0)
+NOT_CHECKED = Convergence(keys=0, hints_s=0.0, trees_s=0.0, by_itself_s=0.0)
 
 
 class Verdict(Struct, kw_only=True):
@@ -73,7 +73,7 @@ class Verdict(Struct, kw_only=True):
     longest_without_service_of_one_worker_s: float
     latency: Latency
     around: dict[str, Latency] = field(default_factory=dict)
-    changes: list[OwnerChange] = field(default_factory=list)
+    changes: list[RebalanceSpan] = field(default_factory=list)
     changing: Latency | None = None  # while nodes joined or left
     calm: Latency | None = None  # Between the joins and the leaves.
     detected: Spread | None = None
@@ -102,19 +102,19 @@ def judge(lines: Sequence[Line]) -> Verdict:
     header = next((line for line in lines if isinstance(line, Header)), Header("?", 0, 0))
     calls = [line for line in lines if isinstance(line, Call)]
     faults = [line for line in lines if isinstance(line, FaultRecord)]
-    struck = [fault for fault in faults if not fault.skipped]
+    injected = [fault for fault in faults if not fault.skipped]
     load = next((line for line in lines if isinstance(line, LoadSpan)), None) or _span_of(calls)
-    convergence = next((line for line in lines if isinstance(line, Convergence)), NOT_LOOKED_AT)
+    convergence = next((line for line in lines if isinstance(line, Convergence)), NOT_CHECKED)
     exits = [line for line in lines if isinstance(line, NodeExit)]
     unreadable = [line for line in lines if isinstance(line, UnreadableKey)]
-    around = latency_around(calls, struck)
-    changes = [line for line in lines if isinstance(line, OwnerChange)]
+    around = latency_around(calls, injected)
+    changes = [line for line in lines if isinstance(line, RebalanceSpan)]
     changing = latency_within(calls, changes) if changes else None
-    calm = latency_within(calls, [line for line in lines if isinstance(line, CalmSpan)]) if changes else None
+    calm = latency_within(calls, [line for line in lines if isinstance(line, QuietSpan)]) if changes else None
     restored = restored_history_of(lines)
     violations = [
         *check(history_of(lines)), *(check(restored) if restored else ()),
-        *_convergence(convergence, header, struck), *_unreadable(unreadable),
+        *_convergence(convergence, header, injected), *_unreadable(unreadable),
         *_hints_drain(convergence), *_no_crash(exits), *_service(header, around),
         *_left_over(lines), *_service_in_changes(header, changing, calm),
     ]  # fmt: skip
@@ -123,9 +123,9 @@ def judge(lines: Sequence[Line]) -> Verdict:
     return Verdict(
         plan=header.plan,
         seed=header.seed,
-        promises={promise: count[promise] for promise in PROMISES},
-        violations=[_told(each) for each in violations[:VIOLATIONS_MAX]],
-        faults=dict(sorted(Counter(fault.kind for fault in struck).items())),
+        promises={promise: count[promise] for promise in GUARANTEES},
+        violations=[_describe(each) for each in violations[:VIOLATIONS_MAX]],
+        faults=dict(sorted(Counter(fault.kind for fault in injected).items())),
         skipped=dict(Counter(fault.skipped for fault in faults if fault.skipped)),
         ended=[line.what for line in exits],
         operations=len(calls),
@@ -135,15 +135,15 @@ def judge(lines: Sequence[Line]) -> Verdict:
         failed=failures(calls),
         unreadable=[f"{line.bucket}/{line.key}: {line.why}" for line in unreadable],
         longest_without_service_s=round(longest_gap_ms(calls, load) / 1000, 3),
-        longest_without_service_of_one_worker_s=round(longest_gap_of_one_ms(calls, load) / 1000, 3),
+        longest_without_service_of_one_worker_s=round(longest_worker_gap_ms(calls, load) / 1000, 3),
         latency=latency_of(calls),
         around=around,
         changes=changes,
         changing=changing,
         calm=calm,
-        detected=spread(fault.detected_s for fault in struck),
-        not_detected=sum(fault.detected_s is None and fault.waited for fault in struck),
-        rejoined=spread(fault.rejoined_s for fault in struck),
+        detected=spread(fault.detected_s for fault in injected),
+        not_detected=sum(fault.detected_s is None and fault.waited for fault in injected),
+        rejoined=spread(fault.rejoined_s for fault in injected),
         convergence=convergence,
         seconds=(load.until_ms - load.from_ms) / 1000,
     )
@@ -191,10 +191,10 @@ def _summary(verdict: Verdict) -> dict[str, object]:
 
 def _equal(convergence: Convergence) -> str:
     if convergence.by_itself_s is not None:
-        return f"by itself after {convergence.differed_until_s:.1f} to {convergence.by_itself_s:.1f} s"
+        return f"after {convergence.differed_until_s:.1f} to {convergence.by_itself_s:.1f} s"
     if convergence.after_reading_s is not None:
-        return f"{convergence.differed:,} of {convergence.keys:,} keys only when they were read"
-    return f"{convergence.left:,} of {convergence.keys:,} keys never"
+        return f"{convergence.differed:,} of {convergence.keys:,} keys needed read repair"
+    return f"{convergence.left:,} of {convergence.keys:,} keys did not converge"
 
 
 def _hints(convergence: Convergence) -> str:
@@ -202,23 +202,23 @@ def _hints(convergence: Convergence) -> str:
 
 
 def _trees(convergence: Convergence) -> str:
-    return "not in time" if convergence.trees_s is None else f"by itself after {convergence.trees_s:.1f} s"
+    return "not in time" if convergence.trees_s is None else f"after {convergence.trees_s:.1f} s"
 
 
-def _convergence(convergence: Convergence, header: Header, struck: Iterable[FaultRecord]) -> Iterator[Violation]:
+def _convergence(convergence: Convergence, header: Header, injected: Iterable[FaultRecord]) -> Iterator[Violation]:
     """Yield violations if replicas never converged, or converged too long after the last fault ended."""
-    wanted_s = header.must_converge_s
-    healed_ms = max((fault.ended_ms for fault in struck), default=int(convergence.began_ms))
-    most_s = wanted_s - (convergence.began_ms - healed_ms) / 1000  # Time remaining when the comparison started.
+    limit_s = header.must_converge_s
+    healed_ms = max((fault.ended_ms for fault in injected), default=int(convergence.began_ms))
+    remaining_s = limit_s - (convergence.began_ms - healed_ms) / 1000  # Time remaining when the comparison started.
     if convergence.left:
         examples = "; ".join(convergence.examples)
-        yield Violation("convergence", f"{convergence.left} keys differ for good, such as {examples}")
-    elif wanted_s:
-        if convergence.trees_s is None or convergence.trees_s > most_s:
-            what = f"hash trees not alike {wanted_s:g} s after the faults: {_trees(convergence)}"
+        yield Violation("convergence", f"{convergence.left} keys never converged, such as {examples}")
+    elif limit_s:
+        if convergence.trees_s is None or convergence.trees_s > remaining_s:
+            what = f"Merkle trees not identical within {limit_s:g} s of the faults: {_trees(convergence)}"
             yield Violation("convergence", what)
-        if convergence.by_itself_s is None or convergence.differed_until_s > most_s:
-            yield Violation("convergence", f"not equal {wanted_s:g} s after the faults: {_equal(convergence)}")
+        if convergence.by_itself_s is None or convergence.differed_until_s > remaining_s:
+            yield Violation("convergence", f"not converged within {limit_s:g} s of the faults: {_equal(convergence)}")
 
 
 def _hints_drain(convergence: Convergence) -> Iterator[Violation]:
@@ -230,7 +230,7 @@ def _hints_drain(convergence: Convergence) -> Iterator[Violation]:
 
 def _left_over(lines: Iterable[Line]) -> Iterator[Violation]:
     for line in lines:
-        if isinstance(line, LeftOver) and (line.partitions != 0 or line.records):
+        if isinstance(line, UnownedData) and (line.partitions != 0 or line.records):
             partitions = "an unreported number of" if line.partitions is None else line.partitions
             yield Violation("nothing-left-over", f"non-owners store {partitions} partitions and {line.records} records")
 
@@ -255,19 +255,19 @@ def _service_in_changes(header: Header, changing: Latency | None, calm: Latency 
     if not header.must_p99_times or changing is None or calm is None:
         return
     if changing.p99_ms > header.must_p99_times * calm.p99_ms:
-        what = f"p99 in changes is {changing.p99_ms:.1f} ms, more than {header.must_p99_times:g} x {calm.p99_ms:.1f} ms"
+        what = f"rebalancing p99 is {changing.p99_ms:.1f} ms, above {header.must_p99_times:g} x {calm.p99_ms:.1f} ms"
         yield Violation("service", what)
     if changing.failed:
-        yield Violation("service", f"{changing.failed} requests in changes failed")
+        yield Violation("service", f"{changing.failed} requests failed during rebalancing")
 
 
 def _no_crash(exits: Iterable[NodeExit]) -> Iterator[Violation]:
     for line in exits:
         if not line.expected:
-            yield Violation("no-crash", f"a node ended by itself: {line.what}")
+            yield Violation("no-crash", f"unrequested node exit: {line.what}")
 
 
-def _told(violation: Violation) -> str:
+def _describe(violation: Violation) -> str:
     return f"{violation} (key {violation.key[0]}/{violation.key[1].decode()})" if violation.key else str(violation)
 
 

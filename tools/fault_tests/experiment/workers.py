@@ -22,14 +22,14 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import DeadlineExceeded, OutcomeUnknown, RequestError
 from zdynamo.simulation.checks.history import OperationKind, OperationOutcome
 
-UNSURE = (OutcomeUnknown, DeadlineExceeded)  # The write may or may not have been stored.
-DELETED_OF = 200  # Deletes choose among this many recent private keys, so the delay after the put varies.
+UNKNOWN_OUTCOMES = (OutcomeUnknown, DeadlineExceeded)  # The write may or may not have been stored.
+DELETE_CANDIDATES = 200  # Deletes choose among this many recent private keys, so the delay after the put varies.
 ELEMENTS_MAX = 10  # Set size. The oldest elements are evicted.
-DOUBLED_MS = 50  # A write slower than this may have been forwarded to a second node.
+FORWARDED_MS = 50  # A write slower than this may have been forwarded to a second node.
 LATE_S = 5.0  # Grace period for a call to return after its deadline.
 BEHIND_S = 1.0  # A worker drops any backlog beyond this.
 NEW = "new"  # Prefix of keys with one writer.
-FILLING = b"."  # Pads values to their size. Omitted from the history.
+PADDING = b"."  # Pads values to their size. Omitted from the history.
 
 
 class Observation(NamedTuple):
@@ -59,7 +59,7 @@ class Worker(threading.Thread):
         self._own: list[str] = []
         self._to_preload = len(range(number, load.preload, load.workers))
         self.preloaded = threading.Event()
-        self.patience_s = load.deadline_ms / 1_000 + LATE_S  # Timeout for the last call.
+        self.timeout_s = load.deadline_ms / 1_000 + LATE_S  # Timeout for the last call.
         self.problem: Exception | None = None  # An exception other than RequestError.
 
     def run(self) -> None:
@@ -93,51 +93,53 @@ class Worker(threading.Thread):
 
     def _register(self) -> None:
         key = self._shared("register", self._load.keys)
-        if over := self._observed.get(key) or self._get(key):
-            self._put(key, over)
+        if observed := self._observed.get(key) or self._get(key):
+            self._put(key, observed)
 
     def _blind(self) -> None:
         self._put(self._shared("register", self._load.keys), None)
 
     def _set(self) -> None:
         key = self._shared("set", self._load.sets)
-        if over := self._get(key):
-            elements = {element for value in over.values for element in value.partition("|")[2].split(",") if element}
+        if observed := self._get(key):
+            elements = {
+                element for value in observed.values for element in value.partition("|")[2].split(",") if element
+            }
             recent = sorted(elements, key=lambda element: int(element.partition(".")[2]))[1 - ELEMENTS_MAX :]
-            self._put(key, over, "|" + ",".join([*recent, f"{self._number}.{self._sequence}"]))
+            self._put(key, observed, "|" + ",".join([*recent, f"{self._number}.{self._sequence}"]))
 
     def _get_any(self) -> None:
-        chance = self._random.random()
-        if chance < 0.4 and self._own:
-            self._get(self._random.choice(self._own[-200:] if chance < 0.2 else self._own))
-        elif chance < 0.5:
+        roll = self._random.random()
+        if roll < 0.4 and self._own:
+            self._get(self._random.choice(self._own[-200:] if roll < 0.2 else self._own))
+        elif roll < 0.5:
             self._get(self._shared("set", self._load.sets))
         else:
             self._get(self._shared("register", self._load.keys))
 
     def _delete(self) -> None:
-        chance = self._random.random()
-        if chance < 0.2:
+        roll = self._random.random()
+        if roll < 0.2:
             self._erase(self._shared("register", self._load.keys), None)
-        elif chance < 0.5 or not self._own:
+        elif roll < 0.5 or not self._own:
             key = self._shared("register", self._load.keys)
             self._erase(key, self._observed.get(key))
         else:
-            key = self._random.choice(self._own[-DELETED_OF:])
-            over = self._get(key)
-            if over and over.values:
-                self._erase(key, over)
+            key = self._random.choice(self._own[-DELETE_CANDIDATES:])
+            observed = self._get(key)
+            if observed and observed.values:
+                self._erase(key, observed)
 
     def _shared(self, kind: str, count: int) -> str:
         return f"{kind}-{self._random.randrange(count)}"
 
-    def _put(self, key: str, over: Observation | None, data: str = "") -> None:
+    def _put(self, key: str, observed: Observation | None, data: str = "") -> None:
         self._sequence += 1
         value = f"{self._number}.{self._sequence}{data}"
-        filled, context = self._filled(value), over.context if over else None
+        padded, context = self._pad(value), observed.context if observed else None
         ttl_ms = self._load.ttl_ms or None
-        put = partial(self._client.client.put, key, filled, bucket=self.bucket, context=context, ttl_ms=ttl_ms)
-        written, call = self._call("put", key, put, value, over)
+        put = partial(self._client.client.put, key, padded, bucket=self.bucket, context=context, ttl_ms=ttl_ms)
+        written, call = self._call("put", key, put, value, observed)
         if written is not None:
             self._observe(key, Observation(written, (value,), math.ceil(call.end_ms)))
 
@@ -147,10 +149,10 @@ class Worker(threading.Thread):
             return None
         return self._observe(key, Observation(found.context, call.siblings, math.floor(call.begin_ms)))
 
-    def _erase(self, key: str, over: Observation | None) -> None:
-        context = over.context if over else None
+    def _erase(self, key: str, observed: Observation | None) -> None:
+        context = observed.context if observed else None
         delete = partial(self._client.client.delete, key, bucket=self.bucket, context=context)
-        self._call("delete", key, delete, "", over)
+        self._call("delete", key, delete, "", observed)
         self._observed.pop(key, None)
 
     def _observe(self, key: str, observation: Observation) -> Observation:
@@ -159,17 +161,22 @@ class Worker(threading.Thread):
         return observation
 
     def _call(
-        self, kind: OperationKind, key: str, ask: Callable[[], Any], value: str = "", over: Observation | None = None
+        self,
+        kind: OperationKind,
+        key: str,
+        send: Callable[[], Any],
+        value: str = "",
+        observed: Observation | None = None,
     ) -> tuple[Any | None, Call]:
         """Run and record a call. Return its result, or None on error, and its history line."""
         began_ms = self._recorder.now_ms()
         answer, error = None, None
         try:
-            answer = ask()
+            answer = send()
         except RequestError as raised:
             error = raised
         took_ms = self._recorder.now_ms() - began_ms
-        retried = kind != "get" and self._client.retried(key, self._filled(value) if value else b"")
+        retried = kind != "get" and self._client.retried(key, self._pad(value) if value else b"")
         call = Call(
             worker=self._number,
             client=self._client.name,
@@ -177,12 +184,12 @@ class Worker(threading.Thread):
             bucket=self.bucket,
             key=key,
             value=value,
-            context_values=over.values if over else None,
-            context_ms=over.since_ms if over else -1,
+            context_values=observed.values if observed else None,
+            context_ms=observed.since_ms if observed else -1,
             begin_ms=round(began_ms, 3),
             took_ms=round(took_ms, 3),
             deadline_ms=self._load.deadline_ms,
-            doubled=retried or (kind != "get" and took_ms > DOUBLED_MS),
+            doubled=retried or (kind != "get" and took_ms > FORWARDED_MS),
             outcome=outcome_of(kind, error),
             answer=type(error).__name__ if error else "",
             siblings=text_of(answer) if kind == "get" and error is None else (),
@@ -190,20 +197,20 @@ class Worker(threading.Thread):
         self._recorder.add(call)
         return answer, call
 
-    def _filled(self, value: str) -> bytes:
+    def _pad(self, value: str) -> bytes:
         """Pad a value to the configured size."""
-        return value.encode().ljust(self._load.value_bytes, FILLING)
+        return value.encode().ljust(self._load.value_bytes, PADDING)
 
 
 def outcome_of(kind: OperationKind, error: RequestError | None) -> OperationOutcome:
     if error is None:
         return "ok"
-    return "unknown" if kind != "get" and isinstance(error, UNSURE) else "nothing"
+    return "unknown" if kind != "get" and isinstance(error, UNKNOWN_OUTCOMES) else "nothing"
 
 
 def text_of(found: Any) -> tuple[str, ...]:
     """Return a get's values as text without padding."""
-    return tuple(value.rstrip(FILLING).decode() for value in found.siblings)
+    return tuple(value.rstrip(PADDING).decode() for value in found.siblings)
 
 
 @contextmanager
@@ -224,9 +231,9 @@ def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed:
         for worker in workers:
             worker.stop()
         for worker in workers:
-            worker.join(worker.patience_s)
+            worker.join(worker.timeout_s)
     for worker in workers:
         if worker.is_alive():
-            raise ClusterFailed(f"a call of {worker.name} has not ended within {worker.patience_s:.0f} s")
+            raise ClusterFailed(f"a call of {worker.name} did not return within {worker.timeout_s:.0f} s")
         if worker.problem:
             raise worker.problem

@@ -30,7 +30,7 @@ from zdynamo.server.clock import SHIFT, TEST_CLOCK
 TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
 HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
 
-Need = Literal["relay", "clocks", "mounts"]  # Facilities that a fault can require.
+Facility = Literal["relay", "clocks", "mounts"]  # Facilities that a fault can require.
 
 
 class ChaosCluster(KillableCluster):
@@ -38,7 +38,7 @@ class ChaosCluster(KillableCluster):
 
     def __init__(
         self, *, nodes: int, clients: int, folder: Path, seed: int, memory: bool = False,
-        settings: dict[str, dict[str, Any]] | None = None, needs: Set[Need] = frozenset(), joining: int = 0,
+        settings: dict[str, dict[str, Any]] | None = None, needs: Set[Facility] = frozenset(), joining: int = 0,
     ) -> None:  # fmt: skip
         """Configure the nodes without starting them.
 
@@ -51,9 +51,9 @@ class ChaosCluster(KillableCluster):
         self._needs = needs
         self._settings = settings or {}
         self._leaving: set[str] = set()  # Nodes that were asked to leave.
-        everybody = node_names(nodes + joining)
-        self._to_join = iter(everybody[nodes:])
-        self.network = LoopbackNetwork(everybody, clients)
+        all_names = node_names(nodes + joining)
+        self._to_join = iter(all_names[nodes:])
+        self.network = LoopbackNetwork(all_names, clients)
         self.disks = SmallDisks()
         self.lost_disk = False  # in this step
         self.lost_disks = 0
@@ -112,18 +112,18 @@ class ChaosCluster(KillableCluster):
         """Return True if the node was asked to leave, has left and has exited cleanly."""
         return name in self._leaving and self.child(name).ended == 0 and HAS_LEFT in self.child(name).last_words()
 
-    def has_leavers(self) -> bool:
+    def has_leaving_nodes(self) -> bool:
         """Return True if a requested leave is incomplete."""
         return not self._leaving.isdisjoint(self.names)
 
-    def let_go(self, name: str) -> None:
+    def remove_node(self, name: str) -> None:
         """Forget a node that has left."""
-        assert self._has_ended(name)
+        assert self._check_exit(name)
         self._observer.forget(name)
         self.children.remove(self.child(name))
 
     def kill_node(self, name: str) -> None:
-        if not self._has_ended(name):
+        if not self._check_exit(name):
             kill(self.child(name))
 
     def restart_node(self, name: str) -> None:
@@ -132,31 +132,31 @@ class ChaosCluster(KillableCluster):
 
     def terminate(self, *names: str) -> None:
         """Send SIGTERM to the named nodes and wait for them to stop. Kill nodes that time out."""
-        children = [self.child(name) for name in names if not self._has_ended(name)]
+        children = [self.child(name) for name in names if not self._check_exit(name)]
         for child in children:
             self._signal(child.name, signal.SIGTERM)
-        give_up = time.monotonic() + TERMINATE_SECONDS
+        deadline = time.monotonic() + TERMINATE_SECONDS
         for child in children:
             assert child.process and child.process.stdin
             try:
-                if child.process.wait(max(0.0, give_up - time.monotonic())):
-                    self._has_ended(child.name)
+                if child.process.wait(max(0.0, deadline - time.monotonic())):
+                    self._check_exit(child.name)
             except subprocess.TimeoutExpired:
                 self._exits.append(f"{child.name} did not stop within {TERMINATE_SECONDS:.0f} s of SIGTERM")
                 kill(child)
             child.process.stdin.close()
 
-    def revive(self) -> list[str]:
+    def restart_exited(self) -> list[str]:
         """Restart nodes that have exited, and return `exits()`."""
         for name in self.names:
-            if self._has_ended(name):
+            if self._check_exit(name):
                 self.restart_node(name)
         return self.exits()
 
     def exits(self) -> list[str]:
         """Return and clear the descriptions of unrequested exits and unclean shutdowns."""
-        told, self._exits = self._exits, []
-        return told
+        exits, self._exits = self._exits, []
+        return exits
 
     def pause(self, name: str) -> None:
         self._signal(name, signal.SIGSTOP)
@@ -164,18 +164,18 @@ class ChaosCluster(KillableCluster):
     def resume(self, name: str) -> None:
         self._signal(name, signal.SIGCONT)
 
-    def blink(self, name: str, stopped_s: float, every_s: float) -> Callable[[], None]:
+    def pause_repeatedly(self, name: str, stopped_s: float, every_s: float) -> Callable[[], None]:
         """Pause the node repeatedly. Return a function that stops the pauses."""
 
-        def blink(ending: threading.Event) -> None:
-            while not ending.is_set():
+        def pause_repeatedly(stop: threading.Event) -> None:
+            while not stop.is_set():
                 self.pause(name)
-                ending.wait(stopped_s)
+                stop.wait(stopped_s)
                 self.resume(name)
-                ending.wait(max(0.0, every_s - stopped_s))
+                stop.wait(max(0.0, every_s - stopped_s))
 
         stack = ExitStack()
-        stack.enter_context(background_thread(blink))
+        stack.enter_context(background_thread(pause_repeatedly))
         return stack.close
 
     def shift_clock(self, name: str, ms: int) -> None:
@@ -195,30 +195,30 @@ class ChaosCluster(KillableCluster):
         if process is None or process.poll() is not None:
             return
         logs = [path.stat().st_size for path in self.child(name).data.rglob("*.log")]
-        most = max(logs, default=0) if limited else resource.RLIM_INFINITY
-        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (most, resource.RLIM_INFINITY))
+        limit = max(logs, default=0) if limited else resource.RLIM_INFINITY
+        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
 
     def has_recovered(self) -> bool:
         """Return True if every node responds and no partition is recovering."""
         return self._total(lambda status: status.counters.get("partitions.recovering", 0)) == 0
 
-    def hints_held(self) -> int | None:
+    def count_hints(self) -> int | None:
         """Count the hints on all nodes. Return None if a node does not respond."""
         return self._total(lambda status: sum(hints.count for hints in status.hints))
 
-    def alike_s(self) -> float | None:
+    def in_sync_age_s(self) -> float | None:
         """Return the longest time since a node found its Merkle trees in sync, or None if any node has not."""
-        described = self._observer.descriptions(self.names)
-        if len(described) < len(self.names):
+        statuses = self._observer.descriptions(self.names)
+        if len(statuses) < len(self.names):
             return None
-        ages = [each.counters["compare.alike_ms"] for each in described.values() if "compare.alike_ms" in each.counters]
+        ages = [each.counters["compare.alike_ms"] for each in statuses.values() if "compare.alike_ms" in each.counters]
         return None if -1 in ages else max(ages, default=0) / 1_000
 
-    def changes_owners(self) -> bool:
+    def is_rebalancing(self) -> bool:
         """Return True if any node reports a rebalance in progress."""
         return any(seen.layout.step != "rest" for seen in self._observer.topologies(self.names).values())
 
-    def owned_by_all(self) -> bool:
+    def is_balanced(self) -> bool:
         """Return True if all nodes report that exactly the current nodes own data and rebalancing is complete."""
         names, seen = self.names, self._observer.topologies(self.names)
         return len(seen) == len(names) and all(owners_in(each) == set(names) for each in seen.values())
@@ -231,22 +231,22 @@ class ChaosCluster(KillableCluster):
             for member in topology.members
         }
 
-    def records_elsewhere(self, owned: dict[str, set[int]]) -> int:
+    def count_unowned_records(self, owned: dict[str, set[int]]) -> int:
         """Count the records that nodes store outside their own partitions. The nodes must be stopped."""
         found = ((owned[name], records_on(self.child(name).data)) for name in self.names)
         return sum(partition_of_storage_key(key) not in partitions for partitions, records in found for key in records)
 
-    def left_over(self) -> int | None:
+    def count_unowned_partitions(self) -> int | None:
         """Count the partitions that nodes store data for but do not own. Return None if a node does not respond."""
         return self._total(lambda status: status.counters.get("partitions.left_over", 0))
 
-    def call_down(self, victim: str) -> bool:
+    def is_marked_down(self, victim: str) -> bool:
         """Return True if all other running nodes mark `victim` down or unreachable."""
         others = [child.name for child in self.children if child.ended is None and child.name != victim]
         seen = self._observer.states(others)
         return all(seen.get(other, {}).get(victim) in ("down", "unreachable") for other in others)
 
-    def is_whole(self) -> bool:
+    def all_alive(self) -> bool:
         """Return True if all nodes see each other alive."""
         seen = self._observer.states(self.names)
         return all(seen.get(at, {}).get(name) == "alive" for at in self.names for name in self.names)
@@ -256,7 +256,7 @@ class ChaosCluster(KillableCluster):
         statuses = self._observer.descriptions(names)
         return sum(map(count, statuses.values())) if len(statuses) == len(names) else None
 
-    def _has_ended(self, name: str) -> bool:
+    def _check_exit(self, name: str) -> bool:
         """Return True if the node has exited. Record the exit unless the node has left the cluster."""
         child = self.child(name)
         if child.ended is None:
@@ -264,7 +264,7 @@ class ChaosCluster(KillableCluster):
         assert child.process and child.process.stdin
         child.process.stdin.close()
         if not self.has_left(name):
-            self._exits.append(f"{name} ended with {child.ended}: {child.last_words()}")
+            self._exits.append(f"{name} exited with status {child.ended}: {child.last_words()}")
         return True
 
     def _signal(self, name: str, number: signal.Signals) -> None:

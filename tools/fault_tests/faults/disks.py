@@ -4,7 +4,7 @@ from typing import Annotated, ClassVar
 
 from msgspec import Meta, field
 
-from fault_tests.faults.cluster import Need
+from fault_tests.faults.cluster import Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.tmpfs import may_mount
 
@@ -14,31 +14,29 @@ Amounts = Annotated[list[Annotated[int, Meta(ge=0)]], Meta(min_length=1)]
 class FullDisk(Fault):
     """The disk of a node is full, or nearly."""
 
-    needs: ClassVar[Need | None] = "mounts"
-    ends_nodes: ClassVar[bool] = True
+    needs: ClassVar[Facility | None] = "mounts"
+    may_crash_node: ClassVar[bool] = True
 
     left_mib: Amounts = field(default_factory=lambda: [0, 40, 72])  # Free space, chosen at random from this list.
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         if not may_mount():
-            raise FaultSkipped(
-                "full-disk needs mounts: run it as root, or where unprivileged user namespaces are allowed"
-            )
-        victim, left_mib = targets.victim(), targets.chance.choice(self.left_mib)
+            raise FaultSkipped("full-disk requires root or unprivileged user namespaces")
+        victim, left_mib = targets.victim(), targets.rng.choice(self.left_mib)
         disks = targets.cluster.disks
         disks.fill(victim, left_mib)
-        return ActiveFault(f"disk of {victim} full but for {left_mib} MiB", lambda: disks.free(victim))
+        return ActiveFault(f"disk of {victim} limited to {left_mib} MiB free", lambda: disks.free(victim))
 
 
 class StuckDisk(Fault):
     """Limits file growth (RLIMIT_FSIZE) to imitate a failing disk. The node is restarted if it exits."""
 
-    ends_nodes: ClassVar[bool] = True
+    may_crash_node: ClassVar[bool] = True
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         victim, cluster = targets.victim(), targets.cluster
         cluster.limit_files(victim, limited=True)
-        return ActiveFault(f"no file of {victim} grows", lambda: cluster.limit_files(victim, limited=False))
+        return ActiveFault(f"files of {victim} cannot grow", lambda: cluster.limit_files(victim, limited=False))
 
 
 class LostDisk(Fault):
@@ -53,14 +51,14 @@ class LostDisk(Fault):
 
     most: Annotated[int, Meta(ge=1)] = 1  # Maximum number of lost disks per run.
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         cluster = targets.cluster
         if not cluster.has_recovered():
-            raise FaultSkipped("lost-disk: a node has not got all back yet")
+            raise FaultSkipped("lost-disk: a node is still recovering")
         if cluster.lost_disk:
-            raise FaultSkipped("lost-disk: another one is lost")
+            raise FaultSkipped("lost-disk: a disk was already lost in this step")
         if cluster.lost_disks >= self.most:
-            raise FaultSkipped(f"lost-disk: there were {self.most} already")
+            raise FaultSkipped(f"lost-disk: the plan's limit of {self.most} was reached")
         victim = targets.victim()
         cluster.kill_node(victim)
         cluster.lose_disk(victim)

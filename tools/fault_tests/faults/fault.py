@@ -6,11 +6,11 @@ from typing import Annotated, ClassVar
 
 from msgspec import Meta, Struct
 
-from fault_tests.faults.cluster import ChaosCluster, Need
+from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.relay.links import ImpairedLink
 
 Positive = Annotated[float, Meta(gt=0, le=1e6)]
-NotNegative = Annotated[float, Meta(ge=0, le=1e12)]
+NonNegative = Annotated[float, Meta(ge=0, le=1e12)]
 Share = Annotated[float, Meta(ge=0, le=1)]
 
 
@@ -31,15 +31,15 @@ class Targets(Struct):
     """Victim selection for the faults of one step."""
 
     cluster: ChaosCluster
-    chance: random.Random
+    rng: random.Random
     taken: set[str]  # Nodes already chosen in this step.
 
     def victim(self) -> str:
         """Choose an unaffected node, always sparing at least one. Raises: FaultSkipped."""
         free = [name for name in self.cluster.names if name not in self.taken]
         if len(free) < 2:
-            raise FaultSkipped("no node is left to strike")
-        victim = self.chance.choice(free)
+            raise FaultSkipped("too few unaffected nodes remain")
+        victim = self.rng.choice(free)
         self.taken.add(victim)
         return victim
 
@@ -48,11 +48,11 @@ class Fault(Struct, forbid_unknown_fields=True, kw_only=True):
     """A kind of fault, with its settings."""
 
     nodes_min: ClassVar[int] = 2
-    needs: ClassVar[Need | None] = None
-    ends_nodes: ClassVar[bool] = False  # Whether the fault may cause a node to exit.
+    needs: ClassVar[Facility | None] = None
+    may_crash_node: ClassVar[bool] = False  # Whether the fault may cause a node to exit.
 
     weight: Positive = 1.0
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         """Inject the fault. Raises: FaultSkipped."""
         raise NotImplementedError

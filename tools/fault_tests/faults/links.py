@@ -2,15 +2,15 @@
 
 from typing import ClassVar, Literal
 
-from fault_tests.faults.cluster import Need
-from fault_tests.faults.fault import ActiveFault, Fault, NotNegative, Positive, Share, Targets
+from fault_tests.faults.cluster import Facility
+from fault_tests.faults.fault import ActiveFault, Fault, NonNegative, Positive, Share, Targets
 from fault_tests.relay.links import ImpairedLink, Impairment, both_ways
 
 
 class LinkFault(Fault):
     """A network fault, which requires all links to pass through the relay."""
 
-    needs: ClassVar[Need | None] = "relay"
+    needs: ClassVar[Facility | None] = "relay"
 
 
 class CutFault(LinkFault):
@@ -19,7 +19,7 @@ class CutFault(LinkFault):
     how: Literal["silent", "refused", "either"] = "silent"
 
     def cut(self, targets: Targets) -> Impairment:
-        return Impairment(cut=targets.chance.choice(("silent", "refused")) if self.how == "either" else self.how)
+        return Impairment(cut=targets.rng.choice(("silent", "refused")) if self.how == "either" else self.how)
 
 
 class Cut(CutFault):
@@ -27,23 +27,23 @@ class Cut(CutFault):
 
     clients: Share = 0.3  # Probability of choosing a client's link.
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         one, other = self.pair(targets)
         cut = self.cut(targets)
         return ActiveFault(f"{one} and {other} cut ({cut.cut})", links=both_ways([one], [other], cut))
 
     def pair(self, targets: Targets) -> list[str]:
-        chance, cluster = targets.chance, targets.cluster
-        if chance.random() < self.clients:
-            return [chance.choice(cluster.network.clients), chance.choice(cluster.names)]
-        return chance.sample(cluster.names, 2)
+        rng, cluster = targets.rng, targets.cluster
+        if rng.random() < self.clients:
+            return [rng.choice(cluster.network.clients), rng.choice(cluster.names)]
+        return rng.sample(cluster.names, 2)
 
 
 class OneWayCut(Cut):
     """Cuts a link in one direction."""
 
-    def strike(self, targets: Targets) -> ActiveFault:
-        one, other = targets.chance.sample(self.pair(targets), 2)
+    def inject(self, targets: Targets) -> ActiveFault:
+        one, other = targets.rng.sample(self.pair(targets), 2)
         cut = self.cut(targets)
         return ActiveFault(f"{one} to {other} cut ({cut.cut})", links=[ImpairedLink(one, other, cut)])
 
@@ -51,20 +51,20 @@ class OneWayCut(Cut):
 class Isolation(CutFault):
     """Isolates a node from its peers. Clients can still reach the node."""
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         victim, cut = targets.victim(), self.cut(targets)
         others = [name for name in targets.cluster.names if name != victim]
-        what = f"{victim} cut from all others ({cut.cut})"
+        what = f"{victim} isolated ({cut.cut})"
         return ActiveFault(what, down=victim, links=both_ways([victim], others, cut))
 
 
-class DeafNode(CutFault):
+class BlockedRequests(CutFault):
     """Blocks client requests to a node until the fault ends, long after the clients have retried elsewhere."""
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         victim, cut = targets.victim(), self.cut(targets)
         links = [ImpairedLink(client, victim, cut) for client in targets.cluster.network.clients]
-        return ActiveFault(f"{victim} deaf to clients ({cut.cut})", links=links)
+        return ActiveFault(f"client requests to {victim} blocked ({cut.cut})", links=links)
 
 
 class Halves(CutFault):
@@ -72,7 +72,7 @@ class Halves(CutFault):
 
     bridges: ClassVar[int] = 0  # nodes that both halves see
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         names, cut = _shuffled(targets, targets.cluster.names), self.cut(targets)
         bridge, names = names[: self.bridges], names[self.bridges :]
         middle = (len(names) + 1) // 2
@@ -94,24 +94,24 @@ class Bridge(Halves):
 class SlowLinks(LinkFault):
     """All links of a node are slow, both ways."""
 
-    latency_ms: tuple[NotNegative, NotNegative] = (20.0, 200.0)
-    jitter_ms: NotNegative = 20.0
-    bytes_per_s: NotNegative = 0.0  # Limit per connection. If zero, bandwidth is unlimited.
+    latency_ms: tuple[NonNegative, NonNegative] = (20.0, 200.0)
+    jitter_ms: NonNegative = 20.0
+    bytes_per_s: NonNegative = 0.0  # Limit per connection. If zero, bandwidth is unlimited.
 
-    def strike(self, targets: Targets) -> ActiveFault:
-        victim, latency_ms = targets.victim(), round(targets.chance.uniform(*self.latency_ms), 1)
+    def inject(self, targets: Targets) -> ActiveFault:
+        victim, latency_ms = targets.victim(), round(targets.rng.uniform(*self.latency_ms), 1)
         slow = Impairment(latency_ms=latency_ms, jitter_ms=self.jitter_ms, bytes_per_s=self.bytes_per_s)
-        return ActiveFault(f"links of {victim} slow by {latency_ms:g} ms", links=_all_links(victim, targets, slow))
+        return ActiveFault(f"links of {victim} delayed by {latency_ms:g} ms", links=_all_links(victim, targets, slow))
 
 
 class LossyLinks(LinkFault):
     """Resets and stalls a node's links at random, which is how packet loss appears over TCP."""
 
-    resets_per_s: NotNegative = 0.2  # Per connection.
-    stalls_per_s: NotNegative = 1.0
+    resets_per_s: NonNegative = 0.2  # Per connection.
+    stalls_per_s: NonNegative = 1.0
     stall_ms: Positive = 200.0
 
-    def strike(self, targets: Targets) -> ActiveFault:
+    def inject(self, targets: Targets) -> ActiveFault:
         victim = targets.victim()
         lossy = Impairment(resets_per_s=self.resets_per_s, stalls_per_s=self.stalls_per_s, stall_ms=self.stall_ms)
         return ActiveFault(f"links of {victim} lossy", links=_all_links(victim, targets, lossy))
@@ -119,12 +119,12 @@ class LossyLinks(LinkFault):
 
 def _all_links(victim: str, targets: Targets, impairment: Impairment) -> list[ImpairedLink]:
     """Return the impaired links between `victim` and all other nodes and clients."""
-    everybody = [*targets.cluster.names, *targets.cluster.network.clients]
-    return both_ways([victim], [name for name in everybody if name != victim], impairment)
+    all_names = [*targets.cluster.names, *targets.cluster.network.clients]
+    return both_ways([victim], [name for name in all_names if name != victim], impairment)
 
 
 def _shuffled(targets: Targets, names: list[str]) -> list[str]:
-    return targets.chance.sample(names, len(names))
+    return targets.rng.sample(names, len(names))
 
 
 def _listed(names: list[str]) -> str:

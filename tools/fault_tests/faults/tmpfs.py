@@ -14,7 +14,7 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 
 SIZE_MIB = 512  # Capacity of each tmpfs.
 FREE_MIN_MIB = 128  # storage.disk_free_min. With less free space, nodes reject client puts.
-MARK = "CHAOS_MAY_MOUNT"  # Environment variable set inside the private mount namespace.
+NAMESPACE_VARIABLE = "CHAOS_MAY_MOUNT"  # Environment variable set inside the private mount namespace.
 UNSHARE_SECONDS = 5.0
 
 
@@ -53,10 +53,10 @@ def _mount(*arguments: str) -> None:
 
 
 def may_mount() -> bool:
-    return MARK in os.environ
+    return NAMESPACE_VARIABLE in os.environ
 
 
-def start_again_to_mount() -> None:
+def reexec_in_mount_namespace() -> None:
     """Re-execute the tool in a private mount namespace. Return only if no namespace can be created."""
     for flags in (["--mount"], ["--user", "--map-root-user", "--mount"]):
         command = ["unshare", *flags, "--propagation", "private"]
@@ -65,5 +65,5 @@ def start_again_to_mount() -> None:
         except (OSError, subprocess.TimeoutExpired):
             continue
         if allowed.returncode == 0:
-            os.environ[MARK] = "1"
+            os.environ[NAMESPACE_VARIABLE] = "1"
             os.execvp("unshare", [*command, sys.executable, *sys.orig_argv[1:]])

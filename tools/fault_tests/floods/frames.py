@@ -52,65 +52,65 @@ OPENINGS = (b"", b"GET / HTTP/1.1\r\n\r\n", GREETING[:11], GREETING, GREETING + 
 Decode = Callable[[bytes], object]
 
 
-def client_frames(topology: Topology, chance: random.Random) -> Iterator[bytes]:
-    request, cluster = chance.randbytes(16), topology.cluster
+def client_frames(topology: Topology, rng: random.Random) -> Iterator[bytes]:
+    request, cluster = rng.randbytes(16), topology.cluster
     messages = [
         Get(request, cluster, DEADLINE_MS, BUCKET, b"key"),
         Put(request, cluster, DEADLINE_MS, BUCKET, b"key", b"value", "", context=b"\x01\x02\x03\x04\x05\x06"),
         Put(request, cluster, DEADLINE_MS, BUCKET, b"k" * 9000, b"value", "text/plain", attempt=0, w=200),
-        Delete(request, cluster, -5, "", b"", context=chance.randbytes(30)),
+        Delete(request, cluster, -5, "", b"", context=rng.randbytes(30)),
         DescribeCluster(request, "another cluster"),
         DescribeNode(request, cluster),
-        Done(request, b"an answer is no request"),
+        Done(request, b"a response instead of a request"),
     ]
-    whole = [codec.encode([message]) for message in messages] + [codec.encode(messages)]
-    yield from _broken(whole, chance)
+    valid = [codec.encode([message]) for message in messages] + [codec.encode(messages)]
+    yield from _corrupt(valid, rng)
 
 
-def peer_frames(topology: Topology, chance: random.Random) -> Iterator[bytes]:
+def peer_frames(topology: Topology, rng: random.Random) -> Iterator[bytes]:
     """Yield garbage for peer ports from an unknown node, a member and another cluster, with and without a recipient."""
     member, to = (view.record for view in topology.members[:2])
-    stranger = chance.randbytes(8).hex()
-    get = Get(chance.randbytes(16), topology.cluster, DEADLINE_MS, BUCKET, b"key")
+    unknown_id = rng.randbytes(8).hex()
+    get = Get(rng.randbytes(16), topology.cluster, DEADLINE_MS, BUCKET, b"key")
     layout = topology.layout.number
     messages: list[PeerMessage] = [
         Ping(1), Pong(1), Refusal("because"),
         Forward(7, DEADLINE_MS, 1, get), Forwarded(7, Done(get.request, b"")),
-        StoreReplica(7, DEADLINE_MS, layout, 0, b"key", chance.randbytes(40)), ReplicaStored(7, ((1, 2, 3),)),
-        FetchReplica(7, DEADLINE_MS, layout, b"key"), ReplicaFetched(7, True, 0, chance.randbytes(40)),
+        StoreReplica(7, DEADLINE_MS, layout, 0, b"key", rng.randbytes(40)), ReplicaStored(7, ((1, 2, 3),)),
+        FetchReplica(7, DEADLINE_MS, layout, b"key"), ReplicaFetched(7, True, 0, rng.randbytes(40)),
         ReplicaRefused(7, "malformed"),
     ]  # fmt: skip
-    hello = Hello(1, topology.level.active, _ghost(stranger), topology.constants, 0, "nowhere")
-    table = Table((_ghost(stranger), member), topology.layout, True)
-    whole = []
-    for sender in (stranger, member.id):
+    hello = Hello(1, topology.level.active, _unknown_member(unknown_id), topology.constants, 0, "nowhere")
+    table = Table((_unknown_member(unknown_id), member), topology.layout, True)
+    valid = []
+    for sender in (unknown_id, member.id):
         for message in messages:
-            whole.append(Frame(topology.cluster, sender, member.generation, to.id, to.generation, (message,)))
-        whole.append(
+            valid.append(Frame(topology.cluster, sender, member.generation, to.id, to.generation, (message,)))
+        valid.append(
             Frame("another cluster", sender, member.generation, to.id, to.generation, (hello, table, *messages))
         )
-        whole.append(Frame(topology.cluster, sender, 2**62, "", 0, tuple(messages)))
-        whole.append(Frame(topology.cluster, stranger, 1, to.id, to.generation, (table,)))
-    frames = [codec.encode(frame) for frame in whole]
-    yield from (frame for frame in _broken(frames, chance) if not _forged(codec.decode_frame, frame, topology))
+        valid.append(Frame(topology.cluster, sender, 2**62, "", 0, tuple(messages)))
+        valid.append(Frame(topology.cluster, unknown_id, 1, to.id, to.generation, (table,)))
+    frames = [codec.encode(frame) for frame in valid]
+    yield from (frame for frame in _corrupt(frames, rng) if not _is_forgery(codec.decode_frame, frame, topology))
 
 
-def gossip_frames(topology: Topology, chance: random.Random) -> Iterator[bytes]:
+def gossip_frames(topology: Topology, rng: random.Random) -> Iterator[bytes]:
     member = topology.members[0].record
-    ghost = _ghost(chance.randbytes(8).hex())
-    whole: list[Any] = [
+    unknown = _unknown_member(rng.randbytes(8).hex())
+    valid: list[Any] = [
         Heartbeat("another cluster", member.id, member.process_id, 2, 3),
-        Heartbeat(topology.cluster, ghost.id, ghost.process_id, 2, 3),
-        Rumor("another cluster", ghost.id, (ghost, member), topology.layout),
+        Heartbeat(topology.cluster, unknown.id, unknown.process_id, 2, 3),
+        Rumor("another cluster", unknown.id, (unknown, member), topology.layout),
         Rumor(topology.cluster, member.id, (), None),
     ]
-    frames = [codec.encode(message) for message in whole]
-    yield from (frame for frame in _broken(frames, chance) if not _forged(codec.decode_gossip, frame, topology))
+    frames = [codec.encode(message) for message in valid]
+    yield from (frame for frame in _corrupt(frames, rng) if not _is_forgery(codec.decode_gossip, frame, topology))
 
 
-def tcp_opening(chance: random.Random) -> bytes:
+def tcp_opening(rng: random.Random) -> bytes:
     """Return the first bytes of a TCP connection: noise, a partial greeting, or a greeting and invalid data."""
-    return chance.choice(OPENINGS) + chance.randbytes(chance.randrange(500))
+    return rng.choice(OPENINGS) + rng.randbytes(rng.randrange(500))
 
 
 def is_malformed(decode: Decode, frame: bytes) -> bool:
@@ -122,62 +122,62 @@ def is_malformed(decode: Decode, frame: bytes) -> bool:
     return False
 
 
-def _broken(whole: list[bytes], chance: random.Random) -> Iterator[bytes]:
-    ways = (_random, _same, _bit_flips, _truncated, _extended, _huge, _wrong_types, _spliced)
+def _corrupt(valid: list[bytes], rng: random.Random) -> Iterator[bytes]:
+    mutations = (_random, _same, _bit_flips, _truncated, _extended, _huge, _wrong_types, _spliced)
     weights = (15, 5, 30, 15, 5, 5, 20, 5)
     yield from (b"", b"\x91" * NESTED, b"\x81" * NESTED, b"\xc1", *HUGE)
-    for way in (chance.choices(ways, weights)[0] for _ in itertools.repeat(None)):
-        yield way(chance.choice(whole), chance)
+    for mutate in (rng.choices(mutations, weights)[0] for _ in itertools.repeat(None)):
+        yield mutate(rng.choice(valid), rng)
 
 
-def _random(_: bytes, chance: random.Random) -> bytes:
-    return chance.randbytes(chance.randrange(RANDOM_BYTES_MAX))
+def _random(_: bytes, rng: random.Random) -> bytes:
+    return rng.randbytes(rng.randrange(RANDOM_BYTES_MAX))
 
 
 def _same(frame: bytes, _: random.Random) -> bytes:
     return frame
 
 
-def _bit_flips(frame: bytes, chance: random.Random) -> bytes:
+def _bit_flips(frame: bytes, rng: random.Random) -> bytes:
     flipped = bytearray(frame)
-    for _ in range(chance.choice((1, 1, 2, 8))):
-        flipped[chance.randrange(len(flipped))] ^= 1 << chance.randrange(8)
+    for _ in range(rng.choice((1, 1, 2, 8))):
+        flipped[rng.randrange(len(flipped))] ^= 1 << rng.randrange(8)
     return bytes(flipped)
 
 
-def _truncated(frame: bytes, chance: random.Random) -> bytes:
-    return frame[: chance.randrange(len(frame))]
+def _truncated(frame: bytes, rng: random.Random) -> bytes:
+    return frame[: rng.randrange(len(frame))]
 
 
-def _extended(frame: bytes, chance: random.Random) -> bytes:
-    return frame + chance.randbytes(chance.randrange(1, 50))
+def _extended(frame: bytes, rng: random.Random) -> bytes:
+    return frame + rng.randbytes(rng.randrange(1, 50))
 
 
-def _huge(frame: bytes, chance: random.Random) -> bytes:
+def _huge(frame: bytes, rng: random.Random) -> bytes:
     """Insert a huge length prefix without its payload."""
-    at = chance.randrange(len(frame))
-    return frame[:at] + chance.choice(HUGE) + frame[at:]
+    at = rng.randrange(len(frame))
+    return frame[:at] + rng.choice(HUGE) + frame[at:]
 
 
-def _wrong_types(frame: bytes, chance: random.Random) -> bytes:
+def _wrong_types(frame: bytes, rng: random.Random) -> bytes:
     """Put a value of another type into one of the fields."""
     plain = msgspec.msgpack.decode(frame)
     place = plain
     while isinstance(place, list) and place:
-        at = chance.randrange(len(place))
-        if not isinstance(place[at], list) or chance.random() < 0.3:
-            place[at] = chance.choice(WRONG)
+        at = rng.randrange(len(place))
+        if not isinstance(place[at], list) or rng.random() < 0.3:
+            place[at] = rng.choice(WRONG)
             break
         place = place[at]
     return codec.encode(plain)
 
 
-def _spliced(frame: bytes, chance: random.Random) -> bytes:
-    half = chance.randrange(len(frame))
+def _spliced(frame: bytes, rng: random.Random) -> bytes:
+    half = rng.randrange(len(frame))
     return frame[half:] + frame[:half]
 
 
-def _forged(decode: Decode, frame: bytes, topology: Topology) -> bool:
+def _is_forgery(decode: Decode, frame: bytes, topology: Topology) -> bool:
     try:
         message: Any = decode(frame)
     except Malformed:
@@ -190,7 +190,7 @@ def _forged(decode: Decode, frame: bytes, topology: Topology) -> bool:
     return message.id in known if isinstance(message, Heartbeat) else bool(message.members)
 
 
-def _ghost(id: str) -> MemberRecord:
+def _unknown_member(id: str) -> MemberRecord:
     nowhere = "127.0.0.1:1"
     return MemberRecord(
         id, 1, "ghost", 1, "process-of-a-ghost", 0, Addresses(nowhere, nowhere, nowhere, nowhere), "", 1

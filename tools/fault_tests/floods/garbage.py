@@ -26,10 +26,10 @@ LINGER_MS = 10_000  # A node that accepts no data for this long is dead or stuck
 RSS_GROWTH_MAX = 32 * MIB  # Over the whole flood, including buffers that are allocated once.
 RSS_GROWTH_LATE_MAX = 8 * MIB  # Over the second half, to detect continuing growth.
 LOG_LINES_MAX = 30  # Allowance per node, in addition to the rate below.
-LOG_LINES_A_SECOND = 6
+LOG_LINES_PER_SECOND = 6
 SHARE_GOSSIP, SHARE_CLIENTS = 0.15, 0.45  # Shares of all frames. Peer ports receive the remainder.
 SHARE_TCP = 0.02
-TCP_HELD_MAX = 50  # connections that stay half-open
+TCP_OPEN_MAX = 50  # connections that stay half-open
 COUNTERS = ("requests.malformed", "requests.refused", "requests.foreign", "frames.malformed", "frames.foreign",
             "frames.unexpected")  # fmt: skip
 
@@ -62,13 +62,13 @@ class GarbageFlood:
         self._cluster = cluster
         self._frames = frames
         self._seed = seed
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         self._malformed = 0
         self._sent: dict[str, int] = {}
         self._gossip_logged = 0
 
     def run(self) -> GarbageVerdict:
-        began = time.monotonic()
+        started = time.monotonic()
         lines = {node.name: node.log_lines for node in processes_of(self._cluster)}
         self._gossip(int(self._frames * SHARE_GOSSIP))
         topology, nodes, counters = self._cluster.topology(), processes_of(self._cluster), self._counters()
@@ -79,26 +79,26 @@ class GarbageFlood:
             self._flood(topology, half)
             for node in nodes:
                 node.sample()
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - started
         counted = self._wait_counted(counters)
         malformed = sum(each["requests.malformed"] + each["frames.malformed"] for each in counted.values())
         verdict = GarbageVerdict(
             seed=self._seed, frames=sum(self._sent.values()), seconds=seconds, sent=self._sent,
             malformed_sent=self._malformed, malformed_counted=malformed, gossip_logged=self._gossip_logged,
-            nodes=[_judged(node, counted[node.name], node.log_lines - lines[node.name]) for node in nodes],
+            nodes=[_summarize(node, counted[node.name], node.log_lines - lines[node.name]) for node in nodes],
         )  # fmt: skip
-        verdict.problems = _problems(verdict) + self._service()
+        verdict.problems = _problems(verdict) + self._check_service()
         return verdict
 
     def _flood(self, topology: Topology, frames: int) -> None:
         tcp, clients = int(frames * SHARE_TCP), int(frames * SHARE_CLIENTS)
         members = [view.record for view in topology.members]
-        requests = islice(client_frames(topology, self._chance), clients)
+        requests = islice(client_frames(topology, self._rng), clients)
         self._sent["client"] = self._sent.get("client", 0) + clients
         self._send(requests, [member.addresses.client for member in members], codec.decode_requests)
         peers = frames - tcp - clients
         self._sent["peer"] = self._sent.get("peer", 0) + peers
-        streams = islice(peer_frames(topology, self._chance), peers)
+        streams = islice(peer_frames(topology, self._rng), peers)
         self._send(streams, [member.addresses.peer for member in members], codec.decode_frame)
         self._sent["tcp"] = self._sent.get("tcp", 0) + tcp
         self._connect(members, tcp)
@@ -131,26 +131,28 @@ class GarbageFlood:
             dealer.send(frame)
         except zmq.Again:
             dealer.linger = 0
-            dead = [f"{child.name} ended with {code}: {child.last_words()}" for child, code in self._cluster.ended()]
-            raise ClusterFailed("; ".join(dead) or f"{dealer.get_string(zmq.LAST_ENDPOINT)} takes no more") from None
+            dead = [
+                f"{child.name} exited with status {code}: {child.last_words()}" for child, code in self._cluster.ended()
+            ]
+            raise ClusterFailed("; ".join(dead) or f"{dealer.get_string(zmq.LAST_ENDPOINT)} is blocked") from None
 
     def _connect(self, members: list[MemberRecord], connections: int) -> None:
         """Open raw TCP connections and send noise, a partial greeting, or a greeting and invalid data."""
-        held: list[socket.socket] = []
+        sockets: list[socket.socket] = []
         try:
             for _ in range(connections):
-                addresses = self._chance.choice(members).addresses
-                place = self._chance.choice((addresses.client, addresses.peer, addresses.gossip))
+                addresses = self._rng.choice(members).addresses
+                place = self._rng.choice((addresses.client, addresses.peer, addresses.gossip))
                 host, _, port = place.rpartition(":")
-                opened = socket.create_connection((host, int(port)), timeout=5)
-                held.append(opened)
+                connection = socket.create_connection((host, int(port)), timeout=5)
+                sockets.append(connection)
                 with suppress(OSError):  # The node has already closed the connection.
-                    opened.sendall(tcp_opening(self._chance))
-                if len(held) > TCP_HELD_MAX:
-                    held.pop(0).close()
+                    connection.sendall(tcp_opening(self._rng))
+                if len(sockets) > TCP_OPEN_MAX:
+                    sockets.pop(0).close()
         finally:
-            for opened in held:
-                opened.close()
+            for connection in sockets:
+                connection.close()
 
     def _gossip(self, frames: int) -> None:
         """Kill a node, publish garbage to its subscribers from its gossip address, then restart the node."""
@@ -168,7 +170,7 @@ class GarbageFlood:
                 if not pub.poll(int(READY_SECONDS * 1000)):
                     raise TimeoutError("a node does not subscribe to the address of a killed member")
                 pub.recv()
-            for frame in islice(gossip_frames(topology, self._chance), frames):
+            for frame in islice(gossip_frames(topology, self._rng), frames):
                 pub.send(frame)
         self._sent["gossip"] = frames
         wait_until(
@@ -185,34 +187,34 @@ class GarbageFlood:
 
     def _wait_counted(self, before: dict[str, dict[str, int]]) -> dict[str, dict[str, int]]:
         """Wait until the nodes have counted all malformed frames, or until a timeout. Return the counter increases."""
-        give_up = time.monotonic() + COUNTED_WITHIN_SECONDS
+        deadline = time.monotonic() + COUNTED_WITHIN_SECONDS
         while True:
             now = self._counters()
             since = {node: {name: now[node][name] - before[node][name] for name in COUNTERS} for node in now}
             malformed = sum(each["requests.malformed"] + each["frames.malformed"] for each in since.values())
-            if malformed >= self._malformed or time.monotonic() > give_up:
+            if malformed >= self._malformed or time.monotonic() > deadline:
                 return since
             time.sleep(0.1)
 
-    def _service(self) -> list[str]:
+    def _check_service(self) -> list[str]:
         """Check puts, gets and membership after the flood, and return the problems found."""
         problems = []
         for child in self._cluster.children:
             if child.ended is not None:
-                problems.append(f"{child.name} ended with {child.ended}: {child.last_words()}")
+                problems.append(f"{child.name} exited with status {child.ended}: {child.last_words()}")
                 continue
             with Client(child.address, deadline_ms=5000) as client:
                 client.put("after", child.name, bucket="tools")
                 found = client.get("after", bucket="tools", r=len(self._cluster.children))
                 if child.name not in found.siblings:
-                    problems.append(f"{child.name}: what was put after the garbage is not found")
+                    problems.append(f"{child.name}: a value written after the flood is missing")
         try:
             self._cluster.wait_ready(READY_SECONDS)
         except ClusterFailed as error:
             problems.append(str(error))
         members = len(self._cluster.topology().members)
         if members != len(self._cluster.children):
-            problems.append(f"{members} members are listed, there are {len(self._cluster.children)}")
+            problems.append(f"{members} members are listed instead of {len(self._cluster.children)}")
         return problems
 
 
@@ -220,7 +222,7 @@ def _gossip_lines(log: str) -> int:
     return log.count("gossip.malformed")
 
 
-def _judged(node: NodeProcess, counted: dict[str, int], log_lines: int) -> NodeUnderGarbage:
+def _summarize(node: NodeProcess, counted: dict[str, int], log_lines: int) -> NodeUnderGarbage:
     before, half, after = (sample.rss_bytes for sample in node.samples)
     return NodeUnderGarbage(node.name, node.alive, before, half, after, log_lines, counted)
 
@@ -229,13 +231,13 @@ def _problems(verdict: GarbageVerdict) -> list[str]:
     problems = []
     if verdict.malformed_counted < verdict.malformed_sent:  # noise on raw TCP may pass for frames of ZMTP 1
         problems.append(f"{verdict.malformed_sent} malformed frames were sent, {verdict.malformed_counted} counted")
-    lines_max = LOG_LINES_MAX + LOG_LINES_A_SECOND * verdict.seconds
+    lines_max = LOG_LINES_MAX + LOG_LINES_PER_SECOND * verdict.seconds
     for node in verdict.nodes:
         if not node.alive:
-            problems.append(f"{node.name} is dead")
+            problems.append(f"{node.name} has exited")
         if node.rss_after - node.rss_before > RSS_GROWTH_MAX or node.rss_after - node.rss_half > RSS_GROWTH_LATE_MAX:
             sizes = [f"{rss / MIB:.1f}" for rss in (node.rss_before, node.rss_half, node.rss_after)]
-            problems.append(f"{node.name} has grown: {' -> '.join(sizes)} MiB")
+            problems.append(f"the memory use of {node.name} grew: {' -> '.join(sizes)} MiB")
         if node.log_lines > lines_max:
             problems.append(f"{node.name} has logged {node.log_lines} lines, more than {lines_max:.0f}")
     return problems

@@ -24,7 +24,7 @@ class OfferedLoad(Struct):
     """One generator's request and response counts."""
 
     sent: int = 0
-    held_back: int = 0  # Requests not sent because of backpressure.
+    unsent: int = 0  # Requests not sent because of backpressure.
     answers: dict[str, int] = field(default_factory=dict)
     retry_after_ms: list[int] = field(default_factory=list)  # Lowest and highest values received.
 
@@ -41,15 +41,15 @@ def generate(topology: Topology, rate: float, seconds: float, batch: int, report
         for dealer in dealers.values():
             poller.register(dealer, zmq.POLLIN)
         plan = _plan(topology)
-        began = time.perf_counter()
+        started = time.perf_counter()
         due = 0
-        while (elapsed := time.perf_counter() - began) < seconds:
-            wanted = int(rate * elapsed) - due
-            _offer(_puts(topology.cluster, plan, due, wanted), batch, dealers, offered)
-            due += wanted
-            _listen(poller, began + elapsed + ROUND_SECONDS, answers, retries)
+        while (elapsed := time.perf_counter() - started) < seconds:
+            count = int(rate * elapsed) - due
+            _offer(_puts(topology.cluster, plan, due, count), batch, dealers, offered)
+            due += count
+            _receive_until(poller, started + elapsed + ROUND_SECONDS, answers, retries)
         report.send(None)
-        _listen(poller, time.perf_counter() + LATE_SECONDS, answers, retries)
+        _receive_until(poller, time.perf_counter() + LATE_SECONDS, answers, retries)
         for dealer in dealers.values():
             dealer.close(0)
     offered.answers = dict(answers) | {"no answer": offered.sent - answers.total()}
@@ -79,23 +79,23 @@ def _puts(cluster: str, plan: list[tuple[bytes, str]], first: int, count: int) -
 def _offer(
     puts: dict[str, list[Put]], batch: int, dealers: dict[str, "zmq.Socket[bytes]"], offered: OfferedLoad
 ) -> None:
-    for owner, all_of_it in puts.items():
-        for at in range(0, len(all_of_it), batch):
-            part = all_of_it[at : at + batch]
+    for owner, requests in puts.items():
+        for at in range(0, len(requests), batch):
+            part = requests[at : at + batch]
             try:
                 dealers[owner].send(encode(part), zmq.NOBLOCK)
                 offered.sent += len(part)
             except zmq.Again:
-                offered.held_back += len(part)
+                offered.unsent += len(part)
 
 
-def _listen(poller: zmq.Poller, until: float, answers: Counter[str], retries: set[int]) -> None:
+def _receive_until(poller: zmq.Poller, until: float, answers: Counter[str], retries: set[int]) -> None:
     while (left_ms := (until - time.perf_counter()) * 1000) > 0:
         for dealer, _ in poller.poll(int(left_ms) + 1):
-            _hear(dealer, answers, retries)
+            _count_responses(dealer, answers, retries)
 
 
-def _hear(dealer: "zmq.Socket[bytes]", answers: Counter[str], retries: set[int]) -> None:
+def _count_responses(dealer: "zmq.Socket[bytes]", answers: Counter[str], retries: set[int]) -> None:
     try:
         for _ in range(100):
             for answer in decode_answers(dealer.recv(zmq.NOBLOCK)):

@@ -25,7 +25,7 @@ CAPACITY_KEYS = 5_000
 SAMPLE_SECONDS = 1.0
 EARLY_SECONDS = 10.0  # Time for buffers to fill. Afterwards memory must be stable.
 RSS_GROWTH_MAX = 16 * MIB
-PUMP_CORES_MAX = 0.6
+RECEIVE_CORES_MAX = 0.6
 IDLE_CORES_MAX = 0.1  # Per node, after the flood.
 PROBES = 200  # Sequential put and get pairs that measure the baseline latency.
 PROBE_DEADLINE_MS = 1000
@@ -33,7 +33,7 @@ NORMAL_TIMES = 3.0  # A probe is normal up to this multiple of the baseline p99 
 NORMAL_MS_MIN = 20.0
 NORMAL_IN_A_ROW = 20
 RECOVERED_WITHIN_SECONDS = 2.0
-GIVE_UP_SECONDS = 30.0
+TIMEOUT_SECONDS = 30.0
 QUIET_SECONDS = 3.0  # Duration of the idle CPU measurement.
 
 
@@ -53,7 +53,7 @@ class NodeUnderLoad(Struct):
     rss_peak: int  # Peak after EARLY_SECONDS.
     rss_after: int
     cores: float
-    pump_cores: float  # Cores used by the receive thread.
+    receive_cores: float  # Cores used by the receive thread.
     cores_after: float
     threads: dict[str, float]  # Cores used by each thread during the flood.
     rss_mib: list[int]  # One sample per second of the flood.
@@ -63,7 +63,7 @@ class OverloadVerdict(CheckedResult):
     seconds: float
     capacity_ops_s: float
     offered_ops_s: float
-    held_back: int
+    unsent: int
     done_ops_s: float
     answers: dict[str, int]
     retry_after_ms: list[int]
@@ -90,12 +90,12 @@ def overload(cluster: KillableCluster, plan: OverloadPlan) -> OverloadVerdict:
         time.sleep(wait_s)
     answers = sum((Counter(each.answers) for each in offered), Counter[str]())
     sent = sum(each.sent for each in offered)
-    retries = [told for each in offered for told in each.retry_after_ms]
+    retries = [delay_ms for each in offered for delay_ms in each.retry_after_ms]
     verdict = OverloadVerdict(
         seconds=plan.seconds, capacity_ops_s=capacity, offered_ops_s=sent / plan.seconds,
-        held_back=sum(each.held_back for each in offered), done_ops_s=answers["Done"] / plan.seconds,
+        unsent=sum(each.unsent for each in offered), done_ops_s=answers["Done"] / plan.seconds,
         answers=dict(answers), retry_after_ms=[min(retries), max(retries)] if retries else [],
-        normal_p99_ms=normal_p99_ms, recovered_s=recovered_s, nodes=[_judged(node, flood_samples) for node in nodes],
+        normal_p99_ms=normal_p99_ms, recovered_s=recovered_s, nodes=[_summarize(node, flood_samples) for node in nodes],
     )  # fmt: skip
     verdict.problems = _problems(verdict)
     return verdict
@@ -111,11 +111,11 @@ def _start(stack: ExitStack, topology: Topology, rate: float, plan: OverloadPlan
 
 def _flood(pipes: list[Connection], plan: OverloadPlan, nodes: list[NodeProcess]) -> int:
     """Sample the nodes until the last request is sent. Return the number of samples per node."""
-    give_up = time.monotonic() + plan.seconds + GIVE_UP_SECONDS
+    deadline = time.monotonic() + plan.seconds + TIMEOUT_SECONDS
     for node in nodes:
         node.sample()
     due = time.monotonic()
-    while not all(pipe.poll(0) for pipe in pipes) and time.monotonic() < give_up:
+    while not all(pipe.poll(0) for pipe in pipes) and time.monotonic() < deadline:
         if time.monotonic() >= due:
             due += SAMPLE_SECONDS
             for node in nodes:
@@ -126,31 +126,31 @@ def _flood(pipes: list[Connection], plan: OverloadPlan, nodes: list[NodeProcess]
 
 def _probe(client: Client) -> float:
     """Time a put and a get in milliseconds. Return infinity if either fails."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     try:
         client.put("probe", b"x", bucket="tools")
         client.get("probe", bucket="tools")
     except RequestError:
         return float("inf")
-    return (time.perf_counter() - began) * 1000
+    return (time.perf_counter() - started) * 1000
 
 
 def _recover(client: Client, limit_ms: float) -> float:
     """Return the seconds until the first of NORMAL_IN_A_ROW consecutive normal probes, or infinity on timeout."""
-    began = time.monotonic()
+    started = time.monotonic()
     row: deque[float] = deque(maxlen=NORMAL_IN_A_ROW)
-    while time.monotonic() < began + GIVE_UP_SECONDS:
+    while time.monotonic() < started + TIMEOUT_SECONDS:
         at = time.monotonic()
         if _probe(client) > limit_ms:
             row.clear()
             continue
         row.append(at)
         if len(row) == NORMAL_IN_A_ROW:
-            return row[0] - began
+            return row[0] - started
     return float("inf")
 
 
-def _judged(node: NodeProcess, flood_samples: int) -> NodeUnderLoad:
+def _summarize(node: NodeProcess, flood_samples: int) -> NodeUnderLoad:
     flood, (quiet, end) = node.samples[:flood_samples], node.samples[-2:]
     early = [sample.rss_bytes for sample in flood if sample.at_s - flood[0].at_s <= EARLY_SECONDS]
     threads = {name: thread_cores(flood[0], flood[-1], name) for name in flood[-1].threads_cpu_s}
@@ -163,7 +163,7 @@ def _judged(node: NodeProcess, flood_samples: int) -> NodeUnderLoad:
         rss_peak=max(late, default=max(early)),
         rss_after=end.rss_bytes,
         cores=cores_used(flood[0], flood[-1]),
-        pump_cores=threads["receive"],
+        receive_cores=threads["receive"],
         cores_after=cores_used(quiet, end),
         threads={name: round(cores, 3) for name, cores in threads.items()},
         rss_mib=[sample.rss_bytes // MIB for sample in flood],
@@ -173,16 +173,16 @@ def _judged(node: NodeProcess, flood_samples: int) -> NodeUnderLoad:
 def _problems(verdict: OverloadVerdict) -> list[str]:
     problems = []
     if not verdict.answers.get("Overloaded"):
-        problems.append("nobody was told that the cluster is overloaded")
+        problems.append("no request received an `overloaded` response")
     if verdict.recovered_s > RECOVERED_WITHIN_SECONDS:
-        problems.append(f"normal latency was back after {verdict.recovered_s:.2f} s, not {RECOVERED_WITHIN_SECONDS} s")
+        problems.append(f"latency recovered after {verdict.recovered_s:.2f} s; limit: {RECOVERED_WITHIN_SECONDS} s")
     for node in verdict.nodes:
         if not node.alive:
-            problems.append(f"{node.name} is dead")
+            problems.append(f"{node.name} has exited")
         if node.rss_peak - node.rss_early > RSS_GROWTH_MAX:
             problems.append(f"{node.name} grew by {(node.rss_peak - node.rss_early) / MIB:.1f} MiB while flooded")
-        if node.pump_cores > PUMP_CORES_MAX:
-            problems.append(f"{node.name}: its pump takes {node.pump_cores:.0%} of a core")
+        if node.receive_cores > RECEIVE_CORES_MAX:
+            problems.append(f"{node.name}: the receive thread uses {node.receive_cores:.0%} of a core")
         if node.cores_after > IDLE_CORES_MAX:
-            problems.append(f"{node.name} still takes {node.cores_after:.0%} of a core when it is over")
+            problems.append(f"{node.name} still uses {node.cores_after:.0%} of a core after the overload")
     return problems

@@ -23,7 +23,7 @@ from itertools import count
 
 import msgspec
 
-from fault_tests.relay.connections import Connection, Endpoint, Flow, is_gone
+from fault_tests.relay.connections import Connection, Endpoint, Flow, is_closed_by_peer
 from fault_tests.relay.links import ForwardedPort, ImpairedLink, Impairment, Setup
 
 CHUNK_BYTES = 256 * 1024  # read at a time
@@ -41,7 +41,7 @@ class RelayServer:
     def __init__(self, setup: Setup) -> None:
         """Listen on all forwarded ports. Raises: OSError."""
         self._sources = setup.sources
-        self._chance = random.Random(setup.seed)
+        self._rng = random.Random(setup.seed)
         self._impairments: dict[tuple[str, str], Impairment] = {}
         self._connections: dict[Connection, tuple[str, ForwardedPort]] = {}  # Source name and destination.
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
@@ -51,43 +51,43 @@ class RelayServer:
         for port in setup.ports:
             self._listen(port)
 
-    def run(self, orders: int = STDIN) -> None:
-        """Forward traffic and apply updates from the file descriptor `orders` until end of file."""
-        self._selector.register(orders, READ, None)
+    def run(self, control: int = STDIN) -> None:
+        """Forward traffic and apply updates from the file descriptor `control` until end of file."""
+        self._selector.register(control, READ, None)
         unread = b""
         while True:
             timeout = max(0.0, self._timers[0][0] - time.monotonic()) if self._timers else None
             for key, mask in self._selector.select(timeout):
                 if key.data is None:
-                    got = os.read(orders, 2**20)
-                    if not got:
+                    data = os.read(control, 2**20)
+                    if not data:
                         return
-                    *lines, unread = (unread + got).split(b"\n")
+                    *lines, unread = (unread + data).split(b"\n")
                     for line in lines:
-                        self._obey(msgspec.json.decode(line, type=list[ImpairedLink]))
+                        self._set_impairments(msgspec.json.decode(line, type=list[ImpairedLink]))
                 elif isinstance(key.data, Endpoint):
-                    self._ready(key.data, mask)
+                    self._on_ready(key.data, mask)
                 else:
                     self._accept(key.data)
-            self._time_passes()
+            self._run_timers()
 
-    def _obey(self, links: list[ImpairedLink]) -> None:
+    def _set_impairments(self, links: list[ImpairedLink]) -> None:
         self._impairments = {(link.source, link.target): link.impairment for link in links}
         for connection, (source, port) in list(self._connections.items()):
             for flow, impairment in zip(connection.flows, self._between(source, port.node), strict=True):
                 if flow.impairment != impairment:
                     flow.impairment, flow.stalled_until = impairment, 0.0
-                    self._plan_losses(flow)
-            self._go_on(connection)
-        answer()
+                    self._schedule_losses(flow)
+            self._advance(connection)
+        reply()
 
     def _between(self, source: str, target: str) -> tuple[Impairment, Impairment]:
         """Return the impairments from `source` to `target` and in the reverse direction."""
-        there, back = (source, target), (target, source)
-        return self._impairments.get(there, HEALTHY), self._impairments.get(back, HEALTHY)
+        forward, back = (source, target), (target, source)
+        return self._impairments.get(forward, HEALTHY), self._impairments.get(back, HEALTHY)
 
     def _listen(self, port: ForwardedPort) -> None:
-        listener = socket.create_server(place_of(port.address), backlog=128)
+        listener = socket.create_server(split_address(port.address), backlog=128)
         listener.setblocking(False)
         self._listeners[port] = listener
         self._selector.register(listener, READ, port)
@@ -103,10 +103,10 @@ class RelayServer:
     def _probe(self, port: ForwardedPort) -> None:
         probe = socket.socket()
         probe.setblocking(False)
-        probe.connect_ex(place_of(port.target))
-        self._wake(time.monotonic() + RETRY_SECONDS, partial(self._probed, port, probe))
+        probe.connect_ex(split_address(port.target))
+        self._schedule(time.monotonic() + RETRY_SECONDS, partial(self._check_probe, port, probe))
 
-    def _probed(self, port: ForwardedPort, probe: socket.socket) -> None:
+    def _check_probe(self, port: ForwardedPort, probe: socket.socket) -> None:
         listens = is_connected(probe)
         probe.close()
         if listens:
@@ -119,53 +119,53 @@ class RelayServer:
         if listener is None:  # Closed earlier in this loop iteration.
             return
         try:
-            made, (host, _) = listener.accept()
+            sock, (host, _) = listener.accept()
         except OSError:  # The caller has already disconnected.
             return
-        if len(self._connections) >= CONNECTIONS_MAX and not self._made_room():
-            made.close()
+        if len(self._connections) >= CONNECTIONS_MAX and not self._evict_deferred():
+            sock.close()
             return
         source = self._sources.get(host, "")
-        connection = Connection(made, *self._between(source, port.node))
+        connection = Connection(sock, *self._between(source, port.node))
         self._connections[connection] = (source, port)
         for flow in connection.flows:
-            self._plan_losses(flow)
-        self._go_on(connection)
+            self._schedule_losses(flow)
+        self._advance(connection)
 
-    def _made_room(self) -> bool:
-        held = next((connection for connection in self._connections if connection.held), None)
-        if held:
-            self._close(held)
-        return held is not None
+    def _evict_deferred(self) -> bool:
+        deferred = next((connection for connection in self._connections if connection.deferred), None)
+        if deferred:
+            self._close(deferred)
+        return deferred is not None
 
-    def _go_on(self, connection: Connection) -> None:
+    def _advance(self, connection: Connection) -> None:
         """Close the connection, open it or forward its queued data, as its impairments require."""
         cuts = {flow.impairment.cut for flow in connection.flows}
         if "refused" in cuts:
             self._close(connection, reset=True)
             return
-        if connection.held:
+        if connection.deferred:
             if "silent" in cuts:
                 return
-            if is_gone(connection.near.socket):
+            if is_closed_by_peer(connection.near.socket):
                 self._close(connection)
                 return
-            connection.held = False
-            connection.far.socket.connect_ex(place_of(self._connections[connection][1].target))
-            connection.forth.blocked = True  # The socket becomes writable once connected.
+            connection.deferred = False
+            connection.far.socket.connect_ex(split_address(self._connections[connection][1].target))
+            connection.forward.blocked = True  # The socket becomes writable once connected.
         for flow in connection.flows:
-            self._carry(flow)
+            self._forward(flow)
 
-    def _ready(self, end: Endpoint, mask: int) -> None:
+    def _on_ready(self, end: Endpoint, mask: int) -> None:
         if mask & WRITE and not end.outgoing.connection.closed:
             end.outgoing.blocked = False
-            self._carry(end.outgoing)
+            self._forward(end.outgoing)
         if mask & READ and not end.incoming.connection.closed:
             self._read(end.incoming)
 
     def _read(self, flow: Flow) -> None:
         try:
-            got = flow.source.socket.recv(CHUNK_BYTES)
+            data = flow.source.socket.recv(CHUNK_BYTES)
         except BlockingIOError:
             return
         except ConnectionRefusedError:
@@ -174,51 +174,51 @@ class RelayServer:
             self._stop_listening(port)
             return
         except OSError:
-            got = b""
-        if got:
+            data = b""
+        if data:
             now = time.monotonic()
-            flow.queue.append((flow.arrival(len(got), now, self._chance), memoryview(got)))
-            flow.queued += len(got)
+            flow.queue.append((flow.schedule_delivery(len(data), now, self._rng), memoryview(data)))
+            flow.queued += len(data)
         else:
             flow.ended = True
-        self._carry(flow)
+        self._forward(flow)
 
-    def _carry(self, flow: Flow) -> None:
+    def _forward(self, flow: Flow) -> None:
         """Send the queued chunks that are due and schedule the next attempt."""
         if flow.connection.closed:
             return
         now = time.monotonic()
-        while flow.queue and flow.queue[0][0] <= now and not flow.blocked and flow.moves(now):
+        while flow.queue and flow.queue[0][0] <= now and not flow.blocked and flow.can_send(now):
             due_at, chunk = flow.queue.popleft()
             try:
                 sent = flow.sink.socket.send(chunk)
             except BlockingIOError:
                 sent = 0
             except OSError:
-                self._broken(flow)
+                self._on_send_error(flow)
                 return
             flow.queued -= sent
             if sent < len(chunk):
                 flow.queue.appendleft((due_at, chunk[sent:]))
                 flow.blocked = True
-        if flow.ended and not flow.queue and flow.moves(now):
+        if flow.ended and not flow.queue and flow.can_send(now):
             self._close(flow.connection)
             return
         at = max(flow.queue[0][0] if flow.queue and not flow.blocked else 0.0, flow.stalled_until)
         if at > now and not flow.impairment.cut and not now < flow.wakes_at <= at:
             flow.wakes_at = at
-            self._wake(at, partial(self._carry, flow))
+            self._schedule(at, partial(self._forward, flow))
         self._watch(flow.source)
         self._watch(flow.sink)
 
-    def _broken(self, flow: Flow) -> None:
+    def _on_send_error(self, flow: Flow) -> None:
         """Reset the connection after its sink fails, or close it later if the return path is cut or stalled."""
         back = flow.sink.incoming
         back.ended = True
         flow.queue.clear()
         flow.queued = 0
         flow.blocked = True
-        if back.moves(time.monotonic()):
+        if back.can_send(time.monotonic()):
             self._close(flow.connection, reset=True)
         else:
             self._watch(flow.source)
@@ -227,9 +227,9 @@ class RelayServer:
     def _watch(self, end: Endpoint) -> None:
         """Update the events that the selector monitors for this socket."""
         incoming, now = end.incoming, time.monotonic()
-        held = incoming.connection.held
-        reads = not held and not incoming.ended and incoming.queued < BUFFER_BYTES and incoming.moves(now)
-        writes = not held and end.outgoing.blocked and end.outgoing.moves(now) and not end.incoming.ended
+        deferred = incoming.connection.deferred
+        reads = not deferred and not incoming.ended and incoming.queued < BUFFER_BYTES and incoming.can_send(now)
+        writes = not deferred and end.outgoing.blocked and end.outgoing.can_send(now) and not end.incoming.ended
         mask = (READ if reads else 0) | (WRITE if writes else 0)
         if mask == end.mask:
             return
@@ -250,10 +250,10 @@ class RelayServer:
                 self._selector.unregister(end.socket)
         connection.end(reset=reset)
 
-    def _plan_losses(self, flow: Flow) -> None:
+    def _schedule_losses(self, flow: Flow) -> None:
         for per_s, loss in ((flow.impairment.resets_per_s, self._reset), (flow.impairment.stalls_per_s, self._stall)):
             if per_s:
-                self._wake(time.monotonic() + self._chance.expovariate(per_s), partial(loss, flow, flow.impairment))
+                self._schedule(time.monotonic() + self._rng.expovariate(per_s), partial(loss, flow, flow.impairment))
 
     def _reset(self, flow: Flow, impairment: Impairment) -> None:
         if flow.impairment is impairment:
@@ -263,19 +263,19 @@ class RelayServer:
         if flow.impairment is impairment and not flow.connection.closed:
             now = time.monotonic()
             flow.stalled_until = now + impairment.stall_ms / 1000
-            self._wake(now + self._chance.expovariate(impairment.stalls_per_s), partial(self._stall, flow, impairment))
-            self._carry(flow)
+            self._schedule(now + self._rng.expovariate(impairment.stalls_per_s), partial(self._stall, flow, impairment))
+            self._forward(flow)
 
-    def _wake(self, at: float, what: Callable[[], None]) -> None:
-        heapq.heappush(self._timers, (at, next(self._numbers), what))
+    def _schedule(self, at: float, callback: Callable[[], None]) -> None:
+        heapq.heappush(self._timers, (at, next(self._numbers), callback))
 
-    def _time_passes(self) -> None:
+    def _run_timers(self) -> None:
         now = time.monotonic()
         while self._timers and self._timers[0][0] <= now:
             heapq.heappop(self._timers)[2]()
 
 
-def place_of(address: str) -> tuple[str, int]:
+def split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     return host, int(port)
 
@@ -288,7 +288,7 @@ def is_connected(probe: socket.socket) -> bool:
     return True
 
 
-def answer(problem: str = "") -> None:
+def reply(problem: str = "") -> None:
     print(problem, flush=True)
 
 
@@ -296,9 +296,9 @@ def main() -> int:
     try:
         server = RelayServer(msgspec.json.decode(sys.argv[1], type=Setup))
     except OSError as error:
-        answer(f"cannot listen ({error}): links are relayed at 127.x.x.x, which only Linux has by itself")
+        reply(f"cannot listen ({error}): the relay requires 127.0.0.0/8, which only Linux configures by default")
         return 1
-    answer()
+    reply()
     server.run()
     return 0
 

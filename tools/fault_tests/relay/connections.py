@@ -28,16 +28,16 @@ class Flow:
         self.ended = False  # The source has closed.
         self.wakes_at = 0.0  # Time of the pending timer, if in the future.
 
-    def moves(self, now: float) -> bool:
+    def can_send(self, now: float) -> bool:
         return not self.impairment.cut and now >= self.stalled_until
 
-    def arrival(self, size: int, now: float, chance: random.Random) -> float:
+    def schedule_delivery(self, size: int, now: float, rng: random.Random) -> float:
         """Reserve bandwidth for a chunk of `size` bytes and return its delivery time."""
         impairment = self.impairment
         if impairment.bytes_per_s:
             self.free_at = max(now, self.free_at) + size / impairment.bytes_per_s
             now = self.free_at
-        jitter_ms = impairment.jitter_ms * chance.random() if impairment.jitter_ms else 0.0
+        jitter_ms = impairment.jitter_ms * rng.random() if impairment.jitter_ms else 0.0
         self.due_at = max(self.due_at, now + (impairment.latency_ms + jitter_ms) / 1000)
         return self.due_at
 
@@ -45,31 +45,31 @@ class Flow:
 class Endpoint:
     """One socket of a connection."""
 
-    def __init__(self, made: socket.socket) -> None:
-        made.setblocking(False)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket = made
+    def __init__(self, sock: socket.socket) -> None:
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket = sock
         self.mask = 0
         self.incoming: Flow  # from this socket
         self.outgoing: Flow  # to this socket
 
 
 class Connection:
-    """Two sockets and two flows. While `held` is set, a cut has delayed connecting the far socket."""
+    """Two sockets and two flows. While `deferred` is set, a cut has delayed connecting the far socket."""
 
-    def __init__(self, near: socket.socket, forth: Impairment, back: Impairment) -> None:
+    def __init__(self, near: socket.socket, forward: Impairment, back: Impairment) -> None:
         self.near = Endpoint(near)
         self.far = Endpoint(socket.socket())
-        self.forth = Flow(self, self.near, self.far, forth)
+        self.forward = Flow(self, self.near, self.far, forward)
         self.back = Flow(self, self.far, self.near, back)
-        self.near.incoming = self.far.outgoing = self.forth
+        self.near.incoming = self.far.outgoing = self.forward
         self.far.incoming = self.near.outgoing = self.back
-        self.held = True
+        self.deferred = True
         self.closed = False
 
     @property
     def flows(self) -> tuple[Flow, Flow]:
-        return self.forth, self.back
+        return self.forward, self.back
 
     def end(self, *, reset: bool) -> None:
         self.closed = True
@@ -80,7 +80,7 @@ class Connection:
             end.socket.close()
 
 
-def is_gone(connected: socket.socket) -> bool:
+def is_closed_by_peer(connected: socket.socket) -> bool:
     """Return True if the peer has closed the connection."""
     poller = select.poll()
     poller.register(connected, select.POLLRDHUP)

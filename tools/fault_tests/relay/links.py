@@ -62,7 +62,7 @@ def both_ways(some: Iterable[str], others: Iterable[str], impairment: Impairment
     return [ImpairedLink(*pair, impairment) for pair in [*pairs, *((other, one) for one, other in pairs)]]
 
 
-def merged(links: Iterable[ImpairedLink]) -> list[ImpairedLink]:
+def merge_links(links: Iterable[ImpairedLink]) -> list[ImpairedLink]:
     """Combine the impairments of duplicate links so that each link appears once."""
     found: dict[tuple[str, str], Impairment] = {}
     for link in links:

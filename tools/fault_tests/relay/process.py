@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from fault_tests.relay.links import ForwardedPort, ImpairedLink, Setup, merged
+from fault_tests.relay.links import ForwardedPort, ImpairedLink, Setup, merge_links
 from zdynamo.devtools.local_cluster import ClusterFailed
 
 PORT = 7400  # The same for all nodes, because their hosts differ.
@@ -66,7 +66,7 @@ class RelayProcess:
             process_group=0,  # Only the parent receives Ctrl-C.
         )
         try:
-            self._wait_answer()
+            self._wait_for_reply()
         except ClusterFailed:
             self.close()
             raise
@@ -75,11 +75,11 @@ class RelayProcess:
         """Impair the given links and restore all other links. Raises: ClusterFailed."""
         assert self.process.stdin
         try:
-            self.process.stdin.write(msgspec.json.encode(merged(links)) + b"\n")
+            self.process.stdin.write(msgspec.json.encode(merge_links(links)) + b"\n")
             self.process.stdin.flush()
         except BrokenPipeError:
-            raise ClusterFailed("the relay: it has ended") from None
-        self._wait_answer()
+            raise ClusterFailed("the relay has exited") from None
+        self._wait_for_reply()
 
     def close(self) -> None:
         assert self.process.stdin and self.process.stdout
@@ -91,9 +91,9 @@ class RelayProcess:
             self.process.wait()
         self.process.stdout.close()
 
-    def _wait_answer(self) -> None:
+    def _wait_for_reply(self) -> None:
         """Wait for the relay's acknowledgement. Raises: ClusterFailed."""
         assert self.process.stdout
-        answer = self.process.stdout.readline().decode()
-        if answer != "\n":
-            raise ClusterFailed(f"the relay: {answer.strip() or 'it has ended'}")
+        reply = self.process.stdout.readline().decode()
+        if reply != "\n":
+            raise ClusterFailed(f"the relay failed: {reply.strip() or 'no output'}")
