@@ -131,7 +131,7 @@ def test_the_cost_of_bookkeeping_is_measured() -> None:
 
 
 def test_the_calls_for_a_put_are_counted_on_every_thread_that_has_to_do_with_it() -> None:
-    by_thread = calls.group_calls(calls.measure(operations=10, idle_s=0.1), by="thread")
+    by_thread = calls.group_calls(calls.measure(operations=10, subtract_idle=False), by="thread")
 
     threads = "client: caller", "client: I/O", "coordinator: process", "replica 1: process", "replica 2: process"
     assert all(by_thread[thread]["put"] > 0 for thread in threads)

@@ -2,7 +2,7 @@
 
 Starts three in-memory nodes (N=3, W=2, R=2) and a blocking client in this process. The client has one operation in
 flight, always on the same key. The count covers Python functions in `zdynamo/`, including comprehensions and resumed
-generators. Calls made by idle nodes are measured first and subtracted.
+generators. Calls made by idle nodes are measured first and subtracted. That estimate is unreliable on a busy machine.
 
     tools/bench.py calls                             # by thread
     tools/bench.py calls --by file
@@ -89,22 +89,22 @@ class CallCounter:
             self._counts[function] = self._counts.get(function, 0) + 1
 
 
-def measure(operations: int, idle_s: float = IDLE_S) -> dict[str, Calls]:
+def measure(operations: int, *, subtract_idle: bool = True) -> dict[str, Calls]:
     """Count the calls per `put` and per `get`, each averaged over `operations` operations."""
     counter, switch_s = CallCounter(), sys.getswitchinterval()
     sys.setswitchinterval(SWITCH_S)
     try:
         with counter.counting(), InProcessCluster() as cluster:
             cluster.wait_until_ready()
-            return _count_calls(counter, cluster.client(), operations, idle_s)
+            return _count_calls(counter, cluster.client(), operations, subtract_idle)
     finally:
         sys.setswitchinterval(switch_s)
 
 
-def _count_calls(counter: CallCounter, client: Client, operations: int, idle_s: float) -> dict[str, Calls]:
+def _count_calls(counter: CallCounter, client: Client, operations: int, subtract_idle: bool) -> dict[str, Calls]:
     kinds = {"put": lambda: client.put(KEY, VALUE), "get": lambda: client.get(KEY)}
     counter.count_during(lambda: client.put("warm-up", VALUE), WARM_UP)
-    idle, idle_s = counter.count_during(lambda: time.sleep(idle_s))
+    idle, idle_s = counter.count_during(lambda: time.sleep(IDLE_S)) if subtract_idle else (Counter(), IDLE_S)
     roles = _roles(client)
     batch_size = -(-operations // BATCHES)
     averages: dict[str, Calls] = {kind: defaultdict(float) for kind in kinds}
