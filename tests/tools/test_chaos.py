@@ -1,4 +1,4 @@
-"""The chaos tool: its plans, its verdicts, and each kind of fault once on a small cluster."""
+"""Chaos plans, verdicts, and each kind of fault on a small cluster."""
 
 import json
 import signal
@@ -59,11 +59,11 @@ def call(kind: str, at_ms: float, *, bucket: str = STRICT, key: str = "k", **fie
 
 
 def violations(*lines: Line) -> dict[str, int]:
-    """The promises that are broken, with how often."""
+    """Count the violations by guarantee."""
     return {promise: count for promise, count in judge(lines).promises.items() if count}
 
 
-def test_a_history_in_which_all_is_well_breaks_nothing() -> None:
+def test_valid_history_has_no_violations() -> None:
     lines = (
         put("one", 0),
         put("two", 10, context_values=("one",)),
@@ -105,7 +105,7 @@ def test_a_history_in_which_all_is_well_breaks_nothing() -> None:
         ((UnownedData(partitions=0, records=1),), "nothing-left-over"),
     ],
 )
-def test_a_breach_ends_in_broken_and_has_the_name_of_its_promise(lines: tuple[Line, ...], broken: str) -> None:
+def test_violation_is_reported_under_its_guarantee(lines: tuple[Line, ...], broken: str) -> None:
     assert violations(*lines) == {broken: 1}
 
 
@@ -120,16 +120,14 @@ def test_a_breach_ends_in_broken_and_has_the_name_of_its_promise(lines: tuple[Li
         (Convergence(keys=5, began_ms=3_000, trees_s=3.1, by_itself_s=9.0), 1),
     ],
 )
-def test_replicas_that_have_to_be_equal_in_time_are_late_by_their_trees_or_by_their_records(
-    convergence: Convergence, broken: int
-) -> None:
+def test_convergence_deadline_applies_to_trees_and_records(convergence: Convergence, broken: int) -> None:
     healed = FaultRecord(kind="halves", what="halves", at_ms=0, ended_ms=min(1_000, int(convergence.began_ms)))
     verdict = judge([Header("plan", 1, 3, 5.0), healed, convergence])
 
     assert len(verdict.violations) == broken
 
 
-def test_service_is_broken_by_slow_and_by_failed_calls_around_a_fault() -> None:
+def test_slow_or_failed_calls_around_a_fault_violate_service() -> None:
     run, kill = (
         Header("one-kill", 1, 3, must_p999_ms=250),
         FaultRecord(kind="kill", what="kill -9 a", at_ms=100, ended_ms=200),
@@ -143,7 +141,7 @@ def test_service_is_broken_by_slow_and_by_failed_calls_around_a_fault() -> None:
     assert violations(Header("kills", 1, 3), kill, slow, failed) == {}
 
 
-def test_only_the_node_whose_disk_is_bad_may_end() -> None:
+def test_only_a_disk_fault_explains_a_node_exit() -> None:
     full = FaultRecord(kind="full-disk", what="disk of a limited to 0 MiB free", at_ms=1)
     stuck = FaultRecord(kind="stuck", what="files of b cannot grow", at_ms=1)
     killed = FaultRecord(kind="kill", what="kill -9 c", at_ms=1)
@@ -151,7 +149,7 @@ def test_only_the_node_whose_disk_is_bad_may_end() -> None:
     assert [is_exit_expected(name, [full, stuck, killed]) for name in "abc"] == [True, True, False]
 
 
-def test_a_node_may_end_by_itself_where_a_fault_makes_nodes_end() -> None:
+def test_expected_exit_is_listed_but_is_no_violation() -> None:
     ended = NodeExit("a exited with status 1: the disk is full", 9, expected=True)
 
     verdict = judge([ended])
@@ -159,14 +157,14 @@ def test_a_node_may_end_by_itself_where_a_fault_makes_nodes_end() -> None:
     assert (verdict.holds, verdict.ended) == (True, ["a exited with status 1: the disk is full"])
 
 
-def test_a_read_that_began_within_the_millisecond_in_which_a_write_ended_may_miss_it() -> None:
+def test_read_in_the_same_millisecond_as_a_write_may_miss_it() -> None:
     written = put("one", 0.9)  # ends at 2.9
 
     assert violations(written, call("get", 2.5)) == {}
     assert violations(written, call("get", 4.1)) == {"regular-reads": 1}
 
 
-def test_figures_are_of_the_second_around_each_fault_and_of_the_time_without_service() -> None:
+def test_statistics_cover_fault_windows_and_outages() -> None:
     calls = [call("get", at_ms, outcome="ok" if at_ms != 5_000 else "nothing") for at_ms in range(0, 10_000, 1_000)]
     fault = FaultRecord(kind="kill", what="kill -9 a", at_ms=4_600, detected_s=1.5, waited=True)
 
@@ -182,9 +180,7 @@ def test_figures_are_of_the_second_around_each_fault_and_of_the_time_without_ser
 @pytest.mark.parametrize(
     ("took_ms", "outcome", "broken"), [(30.0, "ok", 0), (31.0, "ok", 1), (1.0, "nothing", 1), (31.0, "nothing", 2)]
 )
-def test_calls_while_nodes_join_or_leave_are_to_be_about_as_quick_as_between(
-    took_ms: float, outcome: str, broken: int
-) -> None:
+def test_rebalancing_latency_is_limited_relative_to_steady_state(took_ms: float, outcome: str, broken: int) -> None:
     span = RebalanceSpan(what="d joins", at_ms=0, ended_ms=1_000), QuietSpan(2_000, 3_000)
     meanwhile = replace(call("get", 500, outcome=outcome), took_ms=took_ms)
     between = replace(call("get", 2_500), took_ms=10.0)
@@ -204,7 +200,7 @@ def test_calls_while_nodes_join_or_leave_are_to_be_about_as_quick_as_between(
         (("before", "after"), {"one-answer": 1}),
     ],
 )
-def test_a_cluster_that_began_from_a_backup_has_what_was_written_before_it_and_nothing_later(
+def test_restored_cluster_must_contain_earlier_writes_and_no_later_ones(
     held: tuple[str, ...], broken: dict[str, int]
 ) -> None:
     there = FinalValues(STRICT, "k", ("before", "during", "after"))
@@ -215,7 +211,7 @@ def test_a_cluster_that_began_from_a_backup_has_what_was_written_before_it_and_n
     assert {promise: count for promise, count in verdict.promises.items() if count} == broken
 
 
-def test_a_history_that_was_written_and_read_is_judged_alike(tmp_path: Path) -> None:
+def test_saved_history_yields_the_same_verdict(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     with file.open("wb") as opened:
         recorder = Recorder(opened)
@@ -230,7 +226,7 @@ def test_a_history_that_was_written_and_read_is_judged_alike(tmp_path: Path) -> 
     assert json.loads(done.stdout)["promises"]["no-lost-write"] == 1
 
 
-def test_a_history_that_is_not_whole_gives_no_verdict(tmp_path: Path) -> None:
+def test_incomplete_history_is_rejected(tmp_path: Path) -> None:
     end = (LoadSpan(0, 10), Convergence(keys=1, by_itself_s=0.5), FinalValues(STRICT, "k", ("one",)))
     whole = (Header("kills", 1, 3), put("one", 0), *end)
     check_complete(whole)
@@ -247,7 +243,7 @@ def test_a_history_that_is_not_whole_gives_no_verdict(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
 
 
-def test_a_damaged_history_is_refused_with_its_line(tmp_path: Path) -> None:
+def test_damaged_history_error_names_the_line(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     file.write_text('{"type":"load","from_ms":0,"until_ms":1}\n{"type":"nonsense"}\n')
 
@@ -256,7 +252,7 @@ def test_a_damaged_history_is_refused_with_its_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", plans.all_files(), ids=lambda path: path.stem)
-def test_each_plan_that_comes_with_the_tool_can_be_run_and_says_what_it_is_about(path: Path) -> None:
+def test_bundled_plan_is_valid_and_has_a_description(path: Path) -> None:
     plan = plans.load(path)
 
     assert plan.about
@@ -264,7 +260,7 @@ def test_each_plan_that_comes_with_the_tool_can_be_run_and_says_what_it_is_about
 
 
 @pytest.mark.parametrize("flag", ["--steps", "--seconds", "--nodes", "--workers", "--rate"])
-def test_a_run_of_nothing_is_refused(flag: str) -> None:
+def test_zero_sized_run_is_rejected(flag: str) -> None:
     done = subprocess.run([sys.executable, str(CHAOS), flag, "0"], capture_output=True, text=True, check=False)
 
     assert (done.returncode, done.stdout) == (2, "")
@@ -293,9 +289,7 @@ def test_a_run_of_nothing_is_refused(flag: str) -> None:
         ("joining = 20\n[faults.kill]", "joining = 20 for 10 steps exceeds the limit of 100 nodes"),
     ],
 )
-def test_a_plan_that_is_wrong_is_refused_with_a_line_that_says_what_is(
-    tmp_path: Path, text: str, complaint: str
-) -> None:
+def test_invalid_plan_error_names_the_problem(tmp_path: Path, text: str, complaint: str) -> None:
     file = tmp_path / "plan.toml"
     file.write_text(text)
 
@@ -306,7 +300,7 @@ def test_a_plan_that_is_wrong_is_refused_with_a_line_that_says_what_is(
     assert "\n" not in str(refused.value)
 
 
-def test_the_command_refuses_a_wrong_plan_in_one_line(tmp_path: Path) -> None:
+def test_command_rejects_an_invalid_plan_in_one_line(tmp_path: Path) -> None:
     file = tmp_path / "plan.toml"
     file.write_text("nodse = 3")
 
@@ -317,7 +311,7 @@ def test_the_command_refuses_a_wrong_plan_in_one_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_each_kind_of_fault_strikes_once_and_breaks_nothing(tmp_path: Path) -> None:
+def test_each_kind_of_fault_is_injected_without_violations(tmp_path: Path) -> None:
     kinds = sorted(set(KINDS) - {"kill", "full-disk", "lost-disk", "stuck"})
     plan = Plan(
         steps=1, calm_s=(0.2, 0.2), fault_s=(0.6, 0.6), detect_s=1.0, load=SMALL, faults={kind: {} for kind in kinds}
@@ -341,7 +335,7 @@ def test_each_kind_of_fault_strikes_once_and_breaks_nothing(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_a_cluster_begins_from_a_backup_that_was_made_under_load(tmp_path: Path) -> None:
+def test_backup_under_load_is_restored(tmp_path: Path) -> None:
     plan = Plan(
         steps=1, backs_up=True, calm_s=(0.2, 0.2), fault_s=(0.2, 0.2), detect_s=0, load=SMALL, faults={"kill": {}}
     )
@@ -354,7 +348,7 @@ def test_a_cluster_begins_from_a_backup_that_was_made_under_load(tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_nodes_join_and_leave_with_a_fault_in_each_change_and_nothing_is_lost_or_left_over(tmp_path: Path) -> None:
+def test_joins_and_leaves_with_faults_lose_no_data(tmp_path: Path) -> None:
     plan = Plan(
         nodes=3, joining=1, steps=1, calm_s=(0.2, 0.2), middle_s=(0, 0), fault_s=(0.2, 0.2), detect_s=0, load=SMALL,
         faults={"kill": {}},
@@ -372,7 +366,7 @@ def test_nodes_join_and_leave_with_a_fault_in_each_change_and_nothing_is_lost_or
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["kill", "restart"])
-def test_a_node_that_crashed_is_told_though_it_is_the_next_victim(tmp_path: Path, kind: str) -> None:
+def test_crash_is_reported_even_if_the_node_is_the_next_victim(tmp_path: Path, kind: str) -> None:
     plan = Plan(steps=1, calm_s=(0, 0), fault_s=(0, 0), detect_s=0, load=SMALL, faults={kind: {}})
     recorder = Recorder()
 
@@ -394,7 +388,7 @@ def test_a_node_that_crashed_is_told_though_it_is_the_next_victim(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_node_that_does_not_stop_in_order_is_told(tmp_path: Path) -> None:
+def test_node_that_ignores_sigterm_is_reported(tmp_path: Path) -> None:
     with cluster_of(Plan(load=SMALL), 1, tmp_path) as cluster:
         cluster.start_and_open()
         cluster.pause("b")
@@ -435,7 +429,7 @@ def crash(cluster: ChaosCluster, name: str) -> None:
         (["--rate", "nan"], "--rate: expected a positive number, got 'nan'"),
     ],
 )
-def test_flags_that_cannot_be_are_refused_in_one_line(tmp_path: Path, flags: list[str], complaint: str) -> None:
+def test_invalid_flags_are_rejected_in_one_line(tmp_path: Path, flags: list[str], complaint: str) -> None:
     (tmp_path / "file").touch()
     command = [sys.executable, str(CHAOS), "--steps", "1", *(flag.format(folder=tmp_path) for flag in flags)]
 
@@ -446,14 +440,14 @@ def test_flags_that_cannot_be_are_refused_in_one_line(tmp_path: Path, flags: lis
     assert "Traceback" not in done.stderr
 
 
-def test_settings_of_nodes_may_be_tables_in_tables() -> None:
+def test_node_settings_support_nested_tables() -> None:
     settings = {"node": {"zone": "r1"}, "buckets": {"carts": {"w": 3, "ends": "lww"}}}
 
     assert tomllib.loads(as_toml(settings)) == settings
 
 
 @pytest.mark.slow
-def test_kills_and_bad_disks_through_the_command_end_with_a_verdict(tmp_path: Path) -> None:
+def test_command_runs_kills_and_disk_faults(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     plan.write_text(
         "steps = 3\nat_once = 2\ncalm_s = [0.3, 0.3]\nfault_s = [0.5, 0.5]\nconverge_s = 1\n"

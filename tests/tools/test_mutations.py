@@ -1,4 +1,4 @@
-"""The list of mutations fits the code, and a broken rule is caught. `tools/mutate.py` runs all of them."""
+"""Mutations apply to the current code and are caught. `tools/mutate.py` runs all of them."""
 
 import subprocess
 import sys
@@ -15,7 +15,7 @@ PROMISES = (ROOT / "docs" / "design" / "verification.md").read_text()
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
-def test_every_mutation_fits_the_code_and_names_tests_and_a_promise_that_there_are(mutation: Mutation) -> None:
+def test_mutation_applies_and_names_existing_tests_and_a_guarantee(mutation: Mutation) -> None:
     mutated = mutation.applied(ROOT)
 
     assert mutated is not None, f"not exactly once in {mutation.file}: the list has to follow the code"
@@ -25,12 +25,12 @@ def test_every_mutation_fits_the_code_and_names_tests_and_a_promise_that_there_a
     assert mutation.promise in PROMISES
 
 
-def test_each_mutation_has_a_name_of_its_own() -> None:
+def test_mutation_names_are_unique() -> None:
     assert len({mutation.name for mutation in MUTATIONS}) == len(MUTATIONS) >= 15
 
 
 @pytest.mark.parametrize("jobs", ["0", "-1", "two", "1.5"])
-def test_a_number_of_jobs_that_cannot_be_is_wrong_usage(jobs: str) -> None:
+def test_invalid_job_count_is_a_usage_error(jobs: str) -> None:
     command = [sys.executable, ROOT / "tools" / "mutate.py", "--jobs", jobs]
 
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -39,7 +39,7 @@ def test_a_number_of_jobs_that_cannot_be_is_wrong_usage(jobs: str) -> None:
     assert done.stderr.endswith(f"expected a positive integer, got {jobs!r}\n")
 
 
-def test_a_broken_rule_is_caught_and_the_code_is_as_before() -> None:
+def test_mutation_is_caught_without_changing_the_source() -> None:
     named = next(mutation for mutation in MUTATIONS if mutation.name == "duplicate-counted")
     (result,) = mutate.run_all([named], 1)
 
@@ -65,7 +65,7 @@ STRAGGLERS = "zdynamo/core/replica/partitions.py"
         ({"tests": ("tests/core/no_such.py",)}, "could not be run", ""),
     ],
 )
-def test_what_is_not_caught_says_why(change: dict[str, object], outcome: str, by: str) -> None:
+def test_uncaught_mutation_reports_the_reason(change: dict[str, object], outcome: str, by: str) -> None:
     old, new, tests = "return round + 1 < self.round", "return False", ("tests/core/replica/test_partitions.py",)
     mutation = Mutation("name", "rule", "promise", STRAGGLERS, old, new, tests)
     mutation = replace(mutation, **change)

@@ -1,4 +1,4 @@
-"""The relay of the chaos tool: what goes through, and what each kind of bad link does to it."""
+"""The effect of each link impairment on relayed traffic."""
 
 import socket
 import threading
@@ -60,7 +60,7 @@ def arrives(far: socket.socket) -> bytes:
         return b""
 
 
-def test_megabytes_go_through_both_ways_unchanged(wires: Wires) -> None:
+def test_large_transfers_are_relayed_unchanged_in_both_directions(wires: Wires) -> None:
     near, far = wires.connected()
     sent = bytes(range(256)) * 20_000
 
@@ -73,7 +73,7 @@ def test_megabytes_go_through_both_ways_unchanged(wires: Wires) -> None:
         assert received == sent
 
 
-def test_over_a_silent_cut_nothing_moves_until_it_heals_and_then_all_of_it_does(wires: Wires) -> None:
+def test_silent_cut_delays_all_data_until_it_heals(wires: Wires) -> None:
     near, far = wires.connected()
     wires.relay.impair(
         [ImpairedLink("a", "b", Impairment(cut="silent")), ImpairedLink("b", "a", Impairment(cut="silent"))]
@@ -91,7 +91,7 @@ def test_over_a_silent_cut_nothing_moves_until_it_heals_and_then_all_of_it_does(
         assert arrives(other) == b"waits as well"
 
 
-def test_a_link_that_is_cut_one_way_carries_the_other_way(wires: Wires) -> None:
+def test_one_way_cut_leaves_the_reverse_direction_open(wires: Wires) -> None:
     near, far = wires.connected()
 
     wires.relay.impair([ImpairedLink("a", "b", Impairment(cut="silent"))])
@@ -101,7 +101,7 @@ def test_a_link_that_is_cut_one_way_carries_the_other_way(wires: Wires) -> None:
     assert (arrives(far), arrives(near)) == (b"", b"passes")
 
 
-def test_a_cut_between_two_places_leaves_others_alone(wires: Wires) -> None:
+def test_cut_does_not_affect_other_links(wires: Wires) -> None:
     wires.relay.impair([ImpairedLink("a", "b", Impairment(cut="silent"))])
 
     near, far = wires.connected("client-0")
@@ -110,7 +110,7 @@ def test_a_cut_between_two_places_leaves_others_alone(wires: Wires) -> None:
     assert arrives(far) == b"passes"
 
 
-def test_a_refused_link_resets_what_is_there_and_what_comes(wires: Wires) -> None:
+def test_refused_link_resets_existing_and_new_connections(wires: Wires) -> None:
     near, _ = wires.connected()
 
     wires.relay.impair([ImpairedLink("a", "b", Impairment(cut="refused"))])
@@ -121,7 +121,7 @@ def test_a_refused_link_resets_what_is_there_and_what_comes(wires: Wires) -> Non
         wires.knocking().recv(1)
 
 
-def test_a_slow_link_delays_and_never_reorders(wires: Wires) -> None:
+def test_slow_link_delays_without_reordering(wires: Wires) -> None:
     near, far = wires.connected()
     wires.relay.impair([ImpairedLink("a", "b", Impairment(latency_ms=100, jitter_ms=50))])
     began = time.monotonic()
@@ -135,7 +135,7 @@ def test_a_slow_link_delays_and_never_reorders(wires: Wires) -> None:
     assert 0.1 <= time.monotonic() - began < 1.0
 
 
-def test_a_narrow_link_takes_as_long_as_its_bandwidth_says(wires: Wires) -> None:
+def test_bandwidth_limit_determines_transfer_time(wires: Wires) -> None:
     near, far = wires.connected()
     wires.relay.impair([ImpairedLink("a", "b", Impairment(bytes_per_s=1_000_000))])
     began = time.monotonic()
@@ -147,7 +147,7 @@ def test_a_narrow_link_takes_as_long_as_its_bandwidth_says(wires: Wires) -> None
     assert 0.2 <= time.monotonic() - began < 1.5
 
 
-def test_a_stall_holds_up_what_comes_and_loses_nothing(wires: Wires) -> None:
+def test_stall_delays_data_without_losing_it(wires: Wires) -> None:
     near, far = wires.connected()
     wires.relay.impair([ImpairedLink("a", "b", Impairment(stalls_per_s=1_000, stall_ms=60_000))])
     near.sendall(b"soon")
@@ -159,7 +159,7 @@ def test_a_stall_holds_up_what_comes_and_loses_nothing(wires: Wires) -> None:
     assert arrives(far) in (b"soon", b"late")
 
 
-def test_a_lossy_link_resets_connections_on_both_sides(wires: Wires) -> None:
+def test_lossy_link_resets_both_ends(wires: Wires) -> None:
     near, far = wires.connected()
 
     wires.relay.impair([ImpairedLink("a", "b", Impairment(resets_per_s=100))])
@@ -169,7 +169,7 @@ def test_a_lossy_link_resets_connections_on_both_sides(wires: Wires) -> None:
             each.recv(1)
 
 
-def test_the_relay_does_not_listen_for_a_node_that_does_not(wires: Wires) -> None:
+def test_relay_refuses_connections_while_the_node_is_not_listening(wires: Wires) -> None:
     near, far = wires.connected()
     wires.listener.close()
     far.close()

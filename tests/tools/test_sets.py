@@ -1,4 +1,4 @@
-"""Sets that many clients add to by read-merge-write, on real nodes that are killed and restarted."""
+"""Concurrent read-merge-write updates while nodes crash."""
 
 import pytest
 from fault_tests import sets
@@ -6,7 +6,7 @@ from fault_tests import sets
 pytestmark = pytest.mark.slow
 
 
-def test_every_acknowledged_element_is_there_after_nodes_were_killed_and_restarted() -> None:
+def test_acknowledged_elements_survive_node_crashes() -> None:
     verdict = sets.run(sets.Options(clients=8, elements=5_000, sets=50, seed=7))
 
     assert verdict.missing == [] and verdict.unasked == []

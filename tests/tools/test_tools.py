@@ -1,4 +1,4 @@
-"""The tools that prove the cluster, in a small size: they run, they end with a verdict, and it holds."""
+"""Small runs of the benchmarks and fault tests."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,7 +33,7 @@ def test_garbage_on_every_port_is_counted_and_harmless(cluster: KillableCluster)
 
 
 @pytest.mark.slow
-def test_a_cluster_that_is_offered_four_times_what_it_can_serve_says_so_and_recovers(cluster: KillableCluster) -> None:
+def test_overloaded_cluster_sheds_load_and_recovers(cluster: KillableCluster) -> None:
     verdict = overload(cluster, OverloadPlan(seconds=3.0, capacity_s=1.0))
 
     assert verdict.problems == []
@@ -41,7 +41,7 @@ def test_a_cluster_that_is_offered_four_times_what_it_can_serve_says_so_and_reco
 
 
 @pytest.mark.slow
-def test_puts_are_compared_with_those_of_bare_pyzmq(cluster: KillableCluster) -> None:
+def test_throughput_is_compared_with_bare_pyzmq(cluster: KillableCluster) -> None:
     with LoadGenerator(topology_of(cluster.addresses[0], 5_000), keys=100, value_bytes=100) as load:
         row = throughput.compare(load, "put", 4, throughput.Options(rounds=2, seconds=0.2, keys=100, value_bytes=10))
 
@@ -57,7 +57,7 @@ def test_batch_benchmark_compares_batched_and_single_calls() -> None:
 
 
 @pytest.mark.slow
-def test_kills_are_noticed_in_time() -> None:
+def test_kills_are_detected_in_time() -> None:
     verdict = detection.run(detection.Options(kills=3, nodes=4))
 
     assert len(verdict.detected_s) == 3
@@ -66,18 +66,18 @@ def test_kills_are_noticed_in_time() -> None:
 
 
 @pytest.mark.slow
-def test_a_pause_of_half_a_second_accuses_nobody() -> None:
+def test_short_pause_causes_no_false_positive() -> None:
     verdict = detection.run(detection.Options(minutes=0.084, nodes=3, pauses=True, pause_every_s=3.0, load=200))
 
     assert (verdict.pauses, verdict.accusations) == (1, [])
     assert verdict.answers > 0
 
 
-def test_only_the_dead_may_be_called_down(tmp_path: Path) -> None:
-    said = [("10", "member.suspected", "b"), ("11", "member.down", "b"), ("12", "member.down", "c"),
+def test_marking_a_live_node_down_counts_as_a_false_positive(tmp_path: Path) -> None:
+    events = [("10", "member.suspected", "b"), ("11", "member.down", "b"), ("12", "member.down", "c"),
             ("13", "node.paused", ""), ("14", "member.unreachable", "b"), ("59", "member.down", "c")]  # fmt: skip
     lines = [f'{{"timestamp": "2026-01-01T00:00:{at}Z", "event": "{event}", "member": "{member}"}}\n'
-             for at, event, member in said]  # fmt: skip
+             for at, event, member in events]  # fmt: skip
     node, outages = Child("a", 1, tmp_path), detection.Outages()
     node.log.write_text("no JSON\n" + "".join(lines))
     second = detection.seconds_of("2026-01-01T00:00:00Z")
@@ -93,7 +93,7 @@ def test_only_the_dead_may_be_called_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_missed_is_handed_over_under_load() -> None:
+def test_drain_delivers_all_hints_under_load() -> None:
     verdict = drain.run(drain.Options(keys=1_000, seconds=0.5))
 
     assert (verdict.errors, verdict.missing) == ({}, 0)
@@ -101,7 +101,7 @@ def test_what_was_missed_is_handed_over_under_load() -> None:
 
 
 @pytest.mark.slow
-def test_a_lost_disk_is_refilled_under_load_byte_by_byte() -> None:
+def test_refill_restores_identical_records_under_load() -> None:
     verdict = refill.run(refill.Options(keys=1_000, seconds=0.6, round_s=0.3))
 
     assert [problem for problem in verdict.problems if "throughput" not in problem] == []
@@ -109,14 +109,14 @@ def test_a_lost_disk_is_refilled_under_load_byte_by_byte() -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_joins_is_measured_without_load_and_with_it() -> None:
+def test_grow_measures_joins_with_and_without_load() -> None:
     verdict = grow.run(grow.Options(keys=1_000, seconds=0.6, round_s=0.3))
 
     assert [problem for problem in verdict.problems if "throughput" not in problem] == []  # what depends on the machine
     assert 650 < verdict.records < 850
 
 
-def test_of_a_tool_a_request_of_the_foreground_that_failed_is_told() -> None:
+def test_drain_accumulates_request_errors() -> None:
     verdict = drain.Result(3, 1)
 
     for _ in range(2):
@@ -126,25 +126,25 @@ def test_of_a_tool_a_request_of_the_foreground_that_failed_is_told() -> None:
 
 
 @pytest.mark.slow
-def test_the_cost_of_bookkeeping_is_measured() -> None:
+def test_bookkeeping_measures_every_operation() -> None:
     assert all(us > 0 for us in bookkeeping.run(bookkeeping.Options(rounds=1)).values())
 
 
-def test_the_calls_for_a_put_are_counted_on_every_thread_that_has_to_do_with_it() -> None:
+def test_calls_are_counted_on_every_thread_of_a_put() -> None:
     by_thread = calls.group_calls(calls.measure(operations=10, subtract_idle=False), by="thread")
 
     threads = "client: caller", "client: I/O", "coordinator: process", "replica 1: process", "replica 2: process"
     assert all(by_thread[thread]["put"] > 0 for thread in threads)
 
 
-def test_on_a_ring_of_tokens_the_next_distinct_nodes_that_are_present_own_a_slice() -> None:
+def test_token_ring_assigns_the_next_distinct_present_nodes() -> None:
     owners = balance.next_distinct("abbcad", present="abd")
 
     assert ["".join(group) for group in owners] == ["abd", "bad", "bad", "adb", "adb", "dab"]
 
 
 @pytest.mark.slow
-def test_what_members_cost_is_measured_and_calculated_for_more() -> None:
+def test_scale_measures_and_extrapolates_membership_cost() -> None:
     rows, timing = [scale.Row(4), scale.Row(6)], scale.timing_of(rarer=1)
     for row in rows:
         scale.simulate(row, timing)
@@ -159,10 +159,10 @@ def test_what_members_cost_is_measured_and_calculated_for_more() -> None:
 
 
 @pytest.mark.slow
-def test_keys_take_memory_or_disk_and_a_node_under_load_is_watched() -> None:
-    given = memory.Options(keys=2_000, value_bytes=100, minutes=0.02)
+def test_memory_benchmark_measures_both_engines() -> None:
+    options = memory.Options(keys=2_000, value_bytes=100, minutes=0.02)
 
-    in_memory, on_disk = (memory.measure(engine, given) for engine in ("memory", "rocksdb"))
+    in_memory, on_disk = (memory.measure(engine, options) for engine in ("memory", "rocksdb"))
 
     assert in_memory.disk_a_key is None and on_disk.disk_a_key is not None and on_disk.disk_a_key > 100
     assert in_memory.full_mib > in_memory.idle_mib
