@@ -15,6 +15,7 @@ FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[(?:`[^`]*`|[^\]`])*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 WORD_BUDGETS = {"README.md": 800, "docs/**/*.md": 27_000}  # As counted by `wc -w`.
+SOURCE_PATH = re.compile(r"`((?:zdynamo|tests|tools|configs|core|server|storage|system|simulation)/[\w/.-]*)")
 EXTERNAL = ("https://", "http://")
 
 
@@ -53,7 +54,14 @@ def test_every_link_leads_to_a_file_and_a_heading_that_exist(page: Path, site: d
     assert broken == []
 
 
-def test_every_tool_stands_in_the_table_of_tools() -> None:
+def test_every_source_path_in_the_docs_exists() -> None:
+    named = {path for page in PAGES for path in SOURCE_PATH.findall(prose_of(page))}
+
+    assert named
+    assert {path for path in named if not (ROOT / path).exists() and not (ROOT / "zdynamo" / path).exists()} == set()
+
+
+def test_contributing_lists_every_tool() -> None:
     _, _, section = (ROOT / "CONTRIBUTING.md").read_text().partition("## Tools")
     named = set(re.findall(r"`tools/(\w+/|\w+\.\w+)`", section))
     there = {path.name + "/" * path.is_dir() for path in (ROOT / "tools").iterdir() if not path.is_symlink()}
@@ -61,7 +69,7 @@ def test_every_tool_stands_in_the_table_of_tools() -> None:
     assert named == there - {"__pycache__/"}
 
 
-def test_headings_of_a_page_have_anchors_of_their_own(site: dict[str, Any]) -> None:
+def test_anchors_are_unique_within_a_page(site: dict[str, Any]) -> None:
     for page in PAGES:
         headings = HEADING.findall(prose_of(page))
         if page.name != "CHANGELOG.md":
@@ -84,7 +92,7 @@ def test_pages_stay_within_their_word_budget(pattern: str, budget: int) -> None:
     assert 0 < words <= budget, "remove duplicates, or move details to a docstring or --help"
 
 
-def test_links_are_the_same_in_the_site(site: dict[str, Any]) -> None:
+def test_repository_links_are_rewritten_for_the_site(site: dict[str, Any]) -> None:
     assert site["in_site"]("see [this](docs/http.md#errors), [that](LICENSE)", "ARCHITECTURE.md") == (
         "see [this](http.md#errors), [that](LICENSE)"
     )
@@ -102,5 +110,5 @@ def test_links_are_the_same_in_the_site(site: dict[str, Any]) -> None:
         ('<a href="https://elsewhere">a link loads nothing</a><script src="assets/x.js"></script>', []),
     ],
 )
-def test_what_a_page_loads_from_elsewhere_is_found(html: str, loaded: list[str], site: dict[str, Any]) -> None:
-    assert site["loaded_from_elsewhere"](html) == loaded
+def test_external_resources_are_detected(html: str, loaded: list[str], site: dict[str, Any]) -> None:
+    assert site["external_resources"](html) == loaded

@@ -67,8 +67,8 @@ def logged() -> set[Event]:
 
 
 def test_every_event_that_is_logged_is_in_the_catalogue_with_its_level() -> None:
-    told = catalogue()
-    levels = {event: {level for name, level in told.items() if fnmatch(name, event.name)} for event in logged()}
+    documented = catalogue()
+    levels = {event: {level for name, level in documented.items() if fnmatch(name, event.name)} for event in logged()}
 
     assert [event for event, found in levels.items() if not found] == []
     assert [event for event, found in levels.items() if event.level not in ("", *found)] == []
@@ -81,5 +81,5 @@ def test_the_catalogue_has_no_event_that_is_never_logged() -> None:
     assert [name for name in catalogue() if not any(fnmatch(name, pattern) for pattern in patterns)] == []
 
 
-def test_names_of_events_are_a_noun_and_what_has_happened() -> None:
+def test_event_names_follow_the_naming_convention() -> None:
     assert [name for name in catalogue() if not NAME.fullmatch(name)] == []

@@ -1,4 +1,4 @@
-"""The table of metrics and the dashboard say what the code says."""
+"""The table of metrics and the dashboard match the code."""
 
 import json
 import re
@@ -22,7 +22,7 @@ def generator() -> dict[str, Any]:
 
 
 def series_of(generator: dict[str, Any]) -> dict[str, set[str]]:
-    """By name of a series the labels that it has."""
+    """Return the labels of each series."""
     found: dict[str, set[str]] = {}
     for family in text_string_to_metric_families(exposition(*generator["example"]()).decode()):
         for sample in family.samples:
@@ -35,13 +35,13 @@ def queries() -> list[str]:
     return [target["expr"] for panel in panels for target in panel.get("targets", ())]
 
 
-def test_the_table_is_what_the_code_makes_it(generator: dict[str, Any]) -> None:
+def test_the_table_is_up_to_date(generator: dict[str, Any]) -> None:
     _, _, rest = (ROOT / "docs" / "reference" / "metrics.md").read_text().partition(generator["BEGIN"])
 
     assert rest == generator["table"]() + generator["END"], "run `make metrics`"
 
 
-def test_the_dashboard_is_what_the_generator_makes_it(generator: dict[str, Any]) -> None:
+def test_the_dashboard_is_up_to_date(generator: dict[str, Any]) -> None:
     assert (ROOT / "configs" / "grafana" / "zdynamo.json").read_text() == generator["dashboard"](), "run `make metrics`"
 
 
@@ -81,7 +81,7 @@ def test_every_alert_names_series_labels_and_outcomes_that_exist(generator: dict
         assert rule["annotations"].keys() == {"summary", "action"}
 
 
-def test_panels_have_ids_of_their_own_and_do_not_overlap() -> None:
+def test_panels_have_unique_ids_and_do_not_overlap() -> None:
     document = json.loads((ROOT / "configs" / "grafana" / "zdynamo.json").read_text())
     places = [tuple(panel["gridPos"].values()) for panel in document["panels"]]
     cells = [(x + dx, y + dy) for x, y, width, height in places for dx in range(width) for dy in range(height)]

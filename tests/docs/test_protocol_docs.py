@@ -1,4 +1,4 @@
-"""docs/reference/protocol.md and its test vectors say what the code says."""
+"""docs/reference/protocol.md and its test vectors match the code."""
 
 import ast
 import json
@@ -38,13 +38,13 @@ def of_json(part: Any) -> Any:
     return [of_json(item) for item in part] if isinstance(part, list) else part
 
 
-def test_the_page_is_what_the_code_makes_it(generator: dict[str, Any]) -> None:
+def test_the_page_is_up_to_date(generator: dict[str, Any]) -> None:
     page = (ROOT / "docs" / "reference" / "protocol.md").read_text()
 
     assert page == generator["page"](page), "run `make protocol`"
 
 
-def test_the_vectors_are_what_the_code_makes_them(generator: dict[str, Any]) -> None:
+def test_the_vectors_are_up_to_date(generator: dict[str, Any]) -> None:
     assert (ROOT / "docs" / "vectors.json").read_text() == generator["vectors"](), "run `make protocol`"
 
 
@@ -91,7 +91,7 @@ def test_types_are_as_strict_as_the_page_says(place: int, wrong: object) -> None
         codec.decode_requests(msgpack.packb([request]))
 
 
-def test_what_may_be_left_out_and_what_may_be_added() -> None:
+def test_optional_fields_may_be_omitted_and_unknown_fields_are_ignored() -> None:
     read = codec.decode_requests(msgpack.packb([GET[:6], GET, [*GET, {"of": "later"}]]))
 
     assert read[0] == read[1] == read[2]
@@ -101,7 +101,7 @@ def test_what_may_be_left_out_and_what_may_be_added() -> None:
         codec.decode_requests(msgpack.packb([GET] * (codec.REQUESTS_MAX + 1)))
 
 
-def test_the_number_of_requests_in_a_frame_stands_on_the_page() -> None:
+def test_the_number_of_requests_in_a_frame_is_documented() -> None:
     assert f"{codec.REQUESTS_MAX:,} requests" in (ROOT / "docs" / "reference" / "protocol.md").read_text()
 
 
@@ -118,7 +118,7 @@ def test_messages_start_with_the_fields_that_the_tables_omit(union: Any, common:
     assert {kind.__struct_fields__[: len(common)] for kind in typing.get_args(union)} == {common}
 
 
-def test_the_minimal_client_uses_nothing_of_zdynamo() -> None:
+def test_the_minimal_client_does_not_import_zdynamo() -> None:
     tree = ast.parse((ROOT / "docs" / "examples" / "minimal_client.py").read_text())
     imported = {alias.name for node in ast.walk(tree) if isinstance(node, ast.Import) for alias in node.names}
 

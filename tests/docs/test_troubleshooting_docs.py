@@ -9,12 +9,12 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text()
 HEADINGS = re.findall(r"^### (.+)$", PAGE, re.MULTILINE)
-OWN_WORDS = re.compile(r"[A-Z]")  # a heading of the page's own; a message begins in lower case, or with what differs
-PIECE_MIN = 4  # characters that say something
+SYMPTOM = re.compile(r"[A-Z]")  # Other headings quote a message.
+PIECE_MIN = 4  # Shorter fragments match too much.
 
 
 def texts() -> list[str]:
-    """Every text in the code; what is put in is `...`."""
+    """Return every string literal in the package, with `...` for interpolated values."""
     found = []
     for path in sorted((ROOT / "zdynamo").rglob("*.py")):
         tree = ast.parse(path.read_text())
@@ -29,19 +29,19 @@ def text_of(node: ast.expr) -> str:
 
 
 @pytest.fixture(scope="module")
-def said() -> str:
+def source_text() -> str:
     return "\n".join(texts())
 
 
-@pytest.mark.parametrize("heading", [each for each in HEADINGS if not OWN_WORDS.match(each)])
-def test_a_message_that_is_explained_is_one_of_the_code(heading: str, said: str) -> None:
-    pieces = [piece.strip() for piece in re.split(r"\.\.\.|[():]", heading)]  # where texts are put together
+@pytest.mark.parametrize("heading", [each for each in HEADINGS if not SYMPTOM.match(each)])
+def test_every_quoted_message_exists_in_the_code(heading: str, source_text: str) -> None:
+    pieces = [piece.strip() for piece in re.split(r"\.\.\.|[():]", heading)]  # Messages are joined here.
 
-    assert [piece for piece in pieces if len(piece) >= PIECE_MIN and piece not in said] == []
+    assert [piece for piece in pieces if len(piece) >= PIECE_MIN and piece not in source_text] == []
 
 
-def test_there_are_enough_of_them() -> None:
-    assert len([heading for heading in HEADINGS if not OWN_WORDS.match(heading)]) > 20
+def test_the_page_quotes_messages() -> None:
+    assert len([heading for heading in HEADINGS if not SYMPTOM.match(heading)]) > 20
 
 
 @pytest.mark.parametrize("page", sorted(page.name for page in (ROOT / "docs" / "operations").glob("*.md")))

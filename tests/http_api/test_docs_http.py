@@ -17,11 +17,11 @@ HEADER_BY_NAME = (7, 84)  # the curl that knows %header{...}
 def curl_version() -> tuple[int, ...]:
     if not shutil.which("curl"):
         return (0,)
-    said = subprocess.run(["curl", "--version"], capture_output=True, text=True, check=True).stdout
-    return tuple(map(int, said.split()[1].split(".")[:2]))
+    output = subprocess.run(["curl", "--version"], capture_output=True, text=True, check=True).stdout
+    return tuple(map(int, output.split()[1].split(".")[:2]))
 
 
-def test_the_examples_do_what_they_say(cluster: InProcessCluster) -> None:
+def test_the_examples_produce_the_documented_output(cluster: InProcessCluster) -> None:
     assert curl_version() >= HEADER_BY_NAME, "install curl 7.84 or later"
     commands, expected = [], ""
     for line in "".join(BLOCK.findall(PAGE.read_text())).splitlines(keepends=True):
@@ -40,5 +40,5 @@ def test_the_examples_do_what_they_say(cluster: InProcessCluster) -> None:
 
 
 def without_line_ends(text: str) -> str:
-    """Without line ends: most answers have none at their end."""
+    """Remove newlines, because most responses do not end with one."""
     return text.replace("\n", "")

@@ -34,9 +34,9 @@ def addresses(trio: Trio) -> list[str]:
 
 
 def test_the_minimal_client_puts_gets_and_deletes(addresses: list[str]) -> None:
-    said = run("minimal_client.py", addresses[1])
+    output = run("minimal_client.py", addresses[1])
 
-    assert said == "[b'hello']\n[b'hello again'] True []\n"
+    assert output == "[b'hello']\n[b'hello again'] True []\n"
 
 
 def test_the_minimal_client_asks_owners_and_is_understood_by_others(

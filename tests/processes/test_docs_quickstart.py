@@ -37,7 +37,7 @@ def terminal_1(tmp_path: Path, first_port: int) -> Iterator[Local]:
 
 
 def run(script: str, folder: Path, port: int) -> tuple[str, int]:
-    """Its output and exit code. The shell reads it from its input: on a command line `pgrep` would find it."""
+    """Return the output and exit code of a script, passed on stdin so that `pgrep` does not match it."""
     nodes = ",".join(f"127.0.0.1:{port + 10 * node}" for node in range(3))
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(
@@ -48,22 +48,22 @@ def run(script: str, folder: Path, port: int) -> tuple[str, int]:
     return done.stdout, done.returncode
 
 
-def alike(text: str) -> list[str]:
-    """Without what differs from run to run, and however wide the columns are."""
+def normalize(text: str) -> list[str]:
+    """Mask the values that vary between runs, and collapse whitespace."""
     return [" ".join(VARIES.sub("0", line).split()) for line in text.splitlines()]
 
 
-def does_as_it_says(block: str, folder: Path, port: int) -> bool:
+def shell_output_matches(block: str, folder: Path, port: int) -> bool:
     lines = block.splitlines(keepends=True)
     commands = "".join(line.removeprefix("$ ") for line in lines if line.startswith("$ "))
     expected = "".join(line for line in lines if not line.startswith("$ "))
-    said, code = run(commands, folder, port)
-    return code == 0 and alike(said) == alike(expected)
+    output, code = run(commands, folder, port)
+    return code == 0 and normalize(output) == normalize(expected)
 
 
-def prints_what_it_says(block: str, folder: Path, port: int) -> bool:
-    said, _ = run(f"python3 - <<'END'\n{block}END\n", folder, port)
-    return said.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)
+def python_output_matches(block: str, folder: Path, port: int) -> bool:
+    output, _ = run(f"python3 - <<'END'\n{block}END\n", folder, port)
+    return output.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)
 
 
 @pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reason=f"needs {', '.join(PROGRAMS)}")
@@ -75,11 +75,11 @@ def test_every_command_does_what_the_page_says(terminal_1: Local, first_port: in
     with ExitStack() as terminal_3:
         for kind, block in BLOCK.findall(page):
             if kind == "python":
-                assert prints_what_it_says(block, tmp_path, first_port)
+                assert python_output_matches(block, tmp_path, first_port)
             elif kind == "bash" and block.startswith(("$ zdynamo members", "$ zdynamo get")):
-                wait_until(partial(does_as_it_says, block, tmp_path, first_port))
+                wait_until(partial(shell_output_matches, block, tmp_path, first_port))
             elif kind == "bash":
-                assert does_as_it_says(block, tmp_path, first_port), block
+                assert shell_output_matches(block, tmp_path, first_port), block
             elif block == start:
                 flags = ("--name", "a", "--port", str(first_port), "--data", str(tmp_path / "data" / "a"))
                 terminal_3.enter_context(terminal_1.started(*flags))

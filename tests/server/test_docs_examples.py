@@ -23,7 +23,7 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/design/verification.md",
     ],
 )
-def test_the_examples_do_what_they_say(page: str, zdynamo_cluster: InProcessCluster) -> None:
+def test_the_examples_produce_the_documented_output(page: str, zdynamo_cluster: InProcessCluster) -> None:
     blocks = BLOCK.findall((ROOT / page).read_text())
     names: dict[str, object] = {"zdynamo_cluster": zdynamo_cluster}
 
@@ -34,15 +34,15 @@ def test_the_examples_do_what_they_say(page: str, zdynamo_cluster: InProcessClus
 
 
 def run(block: str, names: dict[str, object]) -> None:
-    """Statement by statement; a comment behind an expression says what it is."""
+    """Run each statement, and compare an expression with the literal in its trailing comment."""
     lines = block.splitlines()
     for statement in ast.parse(block).body:
-        said = lines[(statement.end_lineno or 1) - 1].partition("  # ")[2]
-        if not isinstance(statement, ast.Expr) or not _is_literal(said):
+        comment = lines[(statement.end_lineno or 1) - 1].partition("  # ")[2]
+        if not isinstance(statement, ast.Expr) or not _is_literal(comment):
             exec(compile(ast.Module([statement], []), "<docs>", "exec"), names)
             continue
         found = eval(compile(ast.Expression(statement.value), "<docs>", "eval"), names)
-        assert found == ast.literal_eval(said), f"{lines[statement.lineno - 1]}: it is {found!r}"
+        assert found == ast.literal_eval(comment), f"{lines[statement.lineno - 1]}: it is {found!r}"
 
 
 def _of_the_cluster(made: re.Match[str]) -> str:

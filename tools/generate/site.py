@@ -27,7 +27,7 @@ def in_site(markdown: str, page: str) -> str:
     return markdown.replace(to_docs + "../", to_docs)
 
 
-def loaded_from_elsewhere(html: str) -> list[str]:
+def external_resources(html: str) -> list[str]:
     """Return the URLs of external resources that the HTML loads."""
     return LOADED.findall(html) + LINKED.findall(html)
 
@@ -53,6 +53,6 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
 def on_post_page(output: str, page: Any, **_: Any) -> str:
     from mkdocs.exceptions import PluginError
 
-    if found := loaded_from_elsewhere(output):
-        raise PluginError(f"{page.file.src_uri} loads from elsewhere: {', '.join(found)}")
+    if found := external_resources(output):
+        raise PluginError(f"{page.file.src_uri} loads external resources: {', '.join(found)}")
     return output

@@ -67,11 +67,12 @@ class Client(BaseClient):
     within the deadline. Keys are str or bytes: "a" and b"a" are the same key.
 
     A failed request raises a subclass of `RequestError`:
-        QuorumNotMet: Too few replicas responded. Nothing was written.
-        ConditionFailed: The condition of a put was not met. Nothing was written.
-        OutcomeUnknown, DeadlineExceeded: A write may or may not have been stored.
-        Overloaded, Refused: The request had no effect.
-        Unreachable: The request was never sent.
+
+    - `QuorumNotMet`: Too few replicas responded. Nothing was written.
+    - `ConditionFailed`: The condition of a put was not met. Nothing was written.
+    - `OutcomeUnknown`, `DeadlineExceeded`: A write may or may not have been stored.
+    - `Overloaded`, `Refused`: The request had no effect.
+    - `Unreachable`: The request was never sent.
 
     Reading a value can also raise `Malformed` (undecodable bytes), `SiblingsFound` (concurrent values and no resolver)
     or `MergeFunctionError`. These derive from `ZdynamoError`, but not from `RequestError`. An argument of the wrong
