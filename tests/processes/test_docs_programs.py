@@ -1,4 +1,4 @@
-"""The programs in docs/examples do on a real cluster what the pages say of them."""
+"""Run the programs in docs/examples against a real cluster."""
 
 import subprocess
 import sys

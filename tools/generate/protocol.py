@@ -96,12 +96,12 @@ KEYS = [
 PARTITIONS = (1, 256, 32768)
 
 REQUESTS: list[tuple[str, ClientRequest]] = [
-    ("a get, as little as it takes", Get(ID, "", 5000, "default", b"key")),
+    ("a minimal get", Get(ID, "", 5000, "default", b"key")),
     ("a get that waits for two owners", Get(ID, "c1", 5000, "default", b"key", 2, 2)),
-    ("a get where the cluster has a key", Get(ID, "", 5000, "default", b"key", token=CREDENTIAL.token)),
+    ("a get with a token", Get(ID, "", 5000, "default", b"key", token=CREDENTIAL.token)),
     ("a put of text that overwrites", Put(ID, "", 5000, "default", b"key", b"hello", "text/plain")),
     ("a put of bytes with a context", Put(ID, "c1", 5000, "default", b"key", b"\x00\xff", "", 1, CONTEXT)),
-    ("its second attempt", Put(ID, "c1", 4100, "default", b"key", b"\x00\xff", "", 2, CONTEXT)),
+    ("a retried put", Put(ID, "c1", 4100, "default", b"key", b"\x00\xff", "", 2, CONTEXT)),
     (
         "a put of data that expires, if there is no value",
         Put(
@@ -110,17 +110,17 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
         ),
     ),
     ("a put if nothing has changed", Put(ID, "", 5000, "default", b"key", b"v", "", 1, CONTEXT, 2, 2, -1, "unchanged")),
-    ("a delete of what is there", Delete(ID, "", 5000, "default", b"key")),
-    ("a delete of what was seen", Delete(ID, "", 5000, "default", b"key", 1, CONTEXT, 2, 2)),
+    ("a delete without a context", Delete(ID, "", 5000, "default", b"key")),
+    ("a delete with a context", Delete(ID, "", 5000, "default", b"key", 1, CONTEXT, 2, 2)),
     ("a touch: half an hour from now", Touch(ID, "", 5000, "default", b"key", 1_800_000)),
-    ("for the topology", DescribeCluster(ID, "")),
-    ("for what a node tells of itself", DescribeNode(ID, "")),
-    ("for a page of keys", ListKeys(ID, "", 5000, "default", 17, b"cart:", b"cart:7", 1000, 0)),
-    ("for all about a key", Explain(ID, "", 5000, "default", b"key")),
-    ("for a repair", Repair(ID, "", -1, 0)),
-    ("that a member is to leave", ChangeMember(ID, "", B, "leave")),
-    ("to let go of nothing, for a backup", Checkpoint(ID, "", "nightly", "hold")),
-    ("for a part of a backup", ReadCheckpoint(ID, "", "nightly", "000012.sst", 524_288)),
+    ("request the topology", DescribeCluster(ID, "")),
+    ("request a node's status", DescribeNode(ID, "")),
+    ("list keys", ListKeys(ID, "", 5000, "default", 17, b"cart:", b"cart:7", 1000, 0)),
+    ("explain a key", Explain(ID, "", 5000, "default", b"key")),
+    ("start a repair", Repair(ID, "", -1, 0)),
+    ("decommission a member", ChangeMember(ID, "", B, "leave")),
+    ("suspend cleanup for a backup", Checkpoint(ID, "", "nightly", "hold")),
+    ("read part of a checkpoint", ReadCheckpoint(ID, "", "nightly", "000012.sst", 524_288)),
     ("start a compaction", Compact(ID, "", True)),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
 ]  # fmt: skip
@@ -130,15 +130,15 @@ MEMBER = MemberRecord(
 ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("one value", Found(ID, CONTEXT, (SiblingValue("text/plain", b"hello", 1_800_000_000_000),))),
     ("two siblings", Found(ID, CONTEXT, (SiblingValue("", b"\x00", 1), SiblingValue("", b"\xff", 2)))),
-    ("nothing, and never was", Absent(ID, encode_context(NOTHING_SEEN, PLACE))),
+    ("a key that was never written", Absent(ID, encode_context(NOTHING_SEEN, PLACE))),
     ("a write is done", Done(ID, CONTEXT)),
     ("a delete found nothing", Done(ID, b"", False)),
     ("too few replicas", QuorumNotMet(ID, 2, 1, "down: b")),
-    ("nobody knows whether it is written", OutcomeUnknown(ID, 2, 1)),
-    ("come again", Overloaded(ID, 50)),
-    ("not like this", Refused(ID, "the key has 0 bytes: use 1 to 4096")),
-    ("not now", Refused(ID, "this node is stopping: ask another", True)),
-    ("a token that is none", Refused(ID, "this cluster wants a token", denied="token")),
+    ("an unknown outcome", OutcomeUnknown(ID, 2, 1)),
+    ("an overloaded node", Overloaded(ID, 50)),
+    ("a permanent refusal", Refused(ID, "the key has 0 bytes: use 1 to 4096")),
+    ("a temporary refusal", Refused(ID, "this node is stopping: ask another", True)),
+    ("a missing token", Refused(ID, "this cluster wants a token", denied="token")),
     ("the condition does not hold", ConditionFailed(ID, CONTEXT)),
     (
         "the topology",
@@ -149,7 +149,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
         ),
     ),
     (
-        "what a node tells of itself",
+        "a node's status",
         NodeDescription(
             ID, A, "a", "c1", {"puts": 1}, ("down: b",), "memory", "never", 12, (HintsHeld(B, 3, 4096, 5000),),
             Statistics(
@@ -160,15 +160,15 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ),
     ("a page of keys", KeysListed(ID, (b"cart:7", b"cart:8"), b"cart:8", True)),
     (
-        "all about a key",
+        "the replicas of a key",
         Explained(
             ID, 17, (A,), (B,), Bucket("default"),
             (ReplicaState(A, True, True, 0, 5, ((1, 2, 3),), (), (SiblingState((1, 2, 3), 4, 0, False, "", 5, ID),)),),
         ),
     ),
-    ("how far a repair has come", RepairProgress(ID, 3, True, 512, 512, 1, 1, 0, (("c is down", 1),))),
-    ("the members know of it", MemberChanged(ID)),
-    ("the checkpoint is made", CheckpointStepped(ID, (CheckpointFile("000012.sst", 4096, 1_800_000_000_000_000_000),))),
+    ("progress of a repair", RepairProgress(ID, 3, True, 512, 512, 1, 1, 0, (("c is down", 1),))),
+    ("an accepted member change", MemberChanged(ID)),
+    ("a completed checkpoint", CheckpointStepped(ID, (CheckpointFile("000012.sst", 4096, 1_800_000_000_000_000_000),))),
     ("a part of a file", CheckpointPart(ID, b"\x00\xff")),
     ("progress of a compaction", CompactionProgress(ID, False, 1, 4, 2**30, "")),
     ("finalizing has started", FinalizeStarted(ID)),
@@ -191,11 +191,11 @@ def vectors() -> str:
         "answers": [vector(name, message) for name, message in ANSWERS],
         "frames": [
             {"name": "two requests", "hex": codec.encode([REQUESTS[0][1], REQUESTS[9][1]]).hex()},
-            {"name": "two answers", "hex": codec.encode([ANSWERS[0][1], ANSWERS[3][1]]).hex()},
+            {"name": "two responses", "hex": codec.encode([ANSWERS[0][1], ANSWERS[3][1]]).hex()},
         ],
         "tokens": [
             {
-                "name": "one for a client that reads `orders` and writes `carts`",
+                "name": "a token that reads `orders` and writes `carts`",
                 "text": TOKEN,
                 "port_key": {"hex": CREDENTIAL.port_key.hex()},
                 "token": {"hex": CREDENTIAL.token.hex()},
