@@ -8,21 +8,21 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = ("core", "server", "cli", "http")
+FOLDERS = ("core", "server", "cli", "http", "gateway")
 SOURCES = [path for folder in FOLDERS for path in sorted((ROOT / "zdynamo" / folder).rglob("*.py"))]
 ROW = re.compile(r"^\| `([a-z.\d_]+)` \| (\w+) \| [^|]+ \|$", re.MULTILINE)
 NAME = re.compile(r"[a-z\d*]+\.[a-z\d_]+")
 
 
 class Event(NamedTuple):
-    """As the code logs it; `*` stands for what it puts in. "" where the level is not constant."""
+    """A logged event. `*` marks an interpolated part of the name, and a variable level is empty."""
 
     name: str
     level: str
 
 
 def text(node: ast.expr | None) -> str:
-    """A constant, or a pattern of what is put together; "" for anything else."""
+    """Return a string literal, a glob pattern for an f-string, or "" for any other expression."""
     if isinstance(node, ast.Constant) and isinstance(node.value, str):
         return node.value
     if isinstance(node, ast.JoinedStr):
@@ -31,7 +31,7 @@ def text(node: ast.expr | None) -> str:
 
 
 def assigned(node: ast.Assign) -> str:
-    """The name that gets the value; "" for anything else than a name."""
+    """Return the name of the assigned variable, or "" for any other target."""
     return getattr(node.targets[0], "id", "")
 
 
@@ -55,7 +55,7 @@ def events_of(path: Path) -> set[Event]:
 
 
 def catalogue() -> dict[str, str]:
-    """Name to level."""
+    """Return the documented level of each event."""
     rows = ROW.findall((ROOT / "docs" / "reference" / "logs.md").read_text())
     assert len(rows) == len({name for name, *_ in rows}), "an event stands there twice"
     return dict(rows)
