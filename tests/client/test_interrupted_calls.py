@@ -60,7 +60,7 @@ def test_a_finalizer_that_runs_on_the_io_thread_can_use_its_client(cluster):
         call = operations.get(client, "k")
         call.completion = finalizer
 
-        client._begin(call).tell(call)
+        client._begin(call).submit(call)
 
         wait_until(lambda: b"of the finalizer" in cluster.values)
 

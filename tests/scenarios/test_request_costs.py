@@ -48,7 +48,7 @@ class ClosedLoop:
         def submit() -> None:
             completion = partial(on_outcome, simulation.time_ms)
             call = partial(Call, read=raw_outcome, deadline_ms=DEADLINE_MS, completion=completion)
-            self.client.tell(*map(call, islice(requests, in_flight - self.client.pending)))
+            self.client.submit(*map(call, islice(requests, in_flight - self.client.pending)))
 
         def on_outcome(started_at_ms: int, outcome: Outcome) -> None:
             outcomes.append(outcome)

@@ -20,7 +20,7 @@ from zdynamo.compat import keys_argument
 
 Awaited = Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]
 
-_of_thread = threading.local()  # Caches each thread's LoopDelivery.
+_thread_local = threading.local()  # Caches each thread's LoopDelivery.
 
 
 def awaited(operation: Operation[P, T]) -> Awaited[P, T]:
@@ -106,9 +106,9 @@ class AsyncClient(BaseClient):
         """Close the client. Calls in flight in any event loop fail, as do later calls. Safe to repeat."""
         self._closed = True
         try:
-            await asyncio.to_thread(self._shut)
+            await asyncio.to_thread(self._shut_down)
         except RuntimeError:  # The interpreter is shutting down and cannot start a thread.
-            self._shut()
+            self._shut_down()
 
     async def __aenter__(self) -> Self:
         return self
@@ -117,31 +117,31 @@ class AsyncClient(BaseClient):
         await self.close()
 
     async def _wait(self, submission: Submission[T]) -> T:
-        driver, future = self._put(submission)
+        driver, future = self._enqueue(submission)
         try:
             return await future
         except asyncio.CancelledError:
-            self._withdraw(submission, driver)
+            self._cancel(submission, driver)
             raise
 
     def _submit(self, submission: Submission[T]) -> "asyncio.Future[T]":
-        driver, future = self._put(submission)
-        future.add_done_callback(lambda future: self._withdraw(submission, driver) if future.cancelled() else None)
+        driver, future = self._enqueue(submission)
+        future.add_done_callback(lambda future: self._cancel(submission, driver) if future.cancelled() else None)
         return future
 
-    def _put(self, submission: Submission[T]) -> "tuple[Driver, asyncio.Future[T]]":
+    def _enqueue(self, submission: Submission[T]) -> "tuple[Driver, asyncio.Future[T]]":
         driver, delivery = self._begin(submission), self._delivery()
         future: asyncio.Future[T] = delivery.loop.create_future()
         submission.completion = partial(delivery.add, future, submission.read)
-        driver.tell(submission)
+        driver.submit(submission)
         return driver, future
 
     def _delivery(self) -> LoopDelivery:
         """Return the running event loop's LoopDelivery, cached per thread."""
         loop = asyncio.get_running_loop()
-        delivery: LoopDelivery | None = getattr(_of_thread, "delivery", None)
+        delivery: LoopDelivery | None = getattr(_thread_local, "delivery", None)
         if delivery is None or delivery.loop is not loop:
-            delivery = _of_thread.delivery = LoopDelivery(loop)
+            delivery = _thread_local.delivery = LoopDelivery(loop)
         return delivery
 
 

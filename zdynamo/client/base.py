@@ -34,8 +34,8 @@ DEADLINE_MS = 5_000
 class BaseClient:
     """A connection to a cluster, opened on the first call."""
 
-    _only_below = False  # If True, trace a call only when the current span is recording.
-    _chance: Callable[[], float] = staticmethod(random.random)  # Retry jitter for `update`, in [0, 1).
+    _requires_parent_span = False  # If True, trace a call only when the current span is recording.
+    _jitter: Callable[[], float] = staticmethod(random.random)  # Retry jitter for `update`, in [0, 1).
     _now_ms: Callable[[], int] = staticmethod(monotonic.now_ms)
 
     def __init__(
@@ -82,7 +82,7 @@ class BaseClient:
         if tracing:
             _check_installed()
         self._spans: CallSpans | None = None  # Created on the first traced call.
-        self._made_in = os.getpid()
+        self._creator_pid = os.getpid()
 
     @property
     def _credentials(self) -> tuple[Credential, ...]:
@@ -90,9 +90,9 @@ class BaseClient:
 
     def __copy__(self) -> Self:
         """Return an open client with the same settings and separate connections. Close it separately."""
-        made = object.__new__(type(self))
-        vars(made).update(self._unopened())
-        return made
+        clone = object.__new__(type(self))
+        vars(clone).update(self._unopened())
+        return clone
 
     def __deepcopy__(self, _: object) -> Self:
         return copy(self)
@@ -112,7 +112,7 @@ class BaseClient:
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Close a garbage-collected client, unless the interpreter is shutting down."""
         if not is_finalizing():
-            self._shut(waits=False)
+            self._shut_down(waits=False)
 
     def _within_ms(self, deadline_ms: int | None) -> int:
         return self._deadline_ms if deadline_ms is None else check_deadline(deadline_ms)
@@ -125,7 +125,7 @@ class BaseClient:
         return self._drivers.get(pid) or self._drivers.setdefault(pid, self._open())
 
     def _open(self) -> Driver:
-        context = self._context if self._made_in == os.getpid() else None
+        context = self._context if self._creator_pid == os.getpid() else None
         return IoThread(self._core_factory(), context=context, credentials=self._credentials)
 
     def _core_factory(self) -> Callable[[], ClientCore]:
@@ -141,18 +141,20 @@ class BaseClient:
             self._spans.begin(submission)
         return driver
 
-    def _withdraw(self, submission: Submission[Any], driver: Driver) -> None:
+    def _cancel(self, submission: Submission[Any], driver: Driver) -> None:
         """Cancel a submission whose caller has stopped waiting."""
         if self._spans is not None:
-            self._spans.withdraw(submission)
-        driver.tell(Cancelled(submission))
+            self._spans.cancel(submission)
+        driver.submit(Cancelled(submission))
 
     def _open_spans(self) -> "CallSpans":
         from zdynamo.client.tracing import CallSpans
 
-        return CallSpans(None if isinstance(self._tracing, bool) else self._tracing, only_below=self._only_below)
+        return CallSpans(
+            None if isinstance(self._tracing, bool) else self._tracing, requires_parent_span=self._requires_parent_span
+        )
 
-    def _shut(self, *, waits: bool = True) -> None:
+    def _shut_down(self, *, waits: bool = True) -> None:
         self._closed = True
         driver = self._drivers.get(os.getpid())
         if driver is not None:

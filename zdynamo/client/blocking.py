@@ -138,7 +138,7 @@ class Client(BaseClient):
 
     def close(self) -> None:
         """Close the client. Calls in flight in other threads fail, as do later calls. Safe to repeat."""
-        self._shut()
+        self._shut_down()
 
     def __enter__(self) -> "Client":
         return self
@@ -150,11 +150,11 @@ class Client(BaseClient):
         driver = self._begin(submission)
         outcomes: SimpleQueue[Any] = SimpleQueue()
         submission.completion = outcomes.put
-        driver.tell(submission)
+        driver.submit(submission)
         try:
             outcome = wait_for_outcome(outcomes, submission.deadline_ms)
         except BaseException:
-            self._withdraw(submission, driver)
+            self._cancel(submission, driver)
             raise
         return submission.read(outcome)
 
@@ -162,7 +162,7 @@ class Client(BaseClient):
         driver, future = self._begin(submission), CallFuture(submission.deadline_ms)
         assert isinstance(driver, IoThread), "a blocking client always uses an IoThread"
         submission.completion = partial(driver.futures.put, future, submission.read)
-        driver.tell(submission)
+        driver.submit(submission)
         return future
 
     def _sleep(self, for_ms: float) -> None:

@@ -26,9 +26,9 @@ OUTCOMES: dict[type, str] = {
 class CallSpans:
     """Opens a span for each data request or batch, as a child of the caller's current span."""
 
-    def __init__(self, provider: TracerProvider | None, *, only_below: bool = False) -> None:
-        """Use the global provider if `provider` is None. With `only_below`, trace only under a recording span."""
-        self._only_below = only_below
+    def __init__(self, provider: TracerProvider | None, *, requires_parent_span: bool = False) -> None:
+        """Use the global provider if `provider` is None. Optionally trace only under a recording span."""
+        self._requires_parent_span = requires_parent_span
         self._tracer = trace.get_tracer("zdynamo", tracer_provider=provider)
 
     def begin(self, submission: Submission[Any]) -> None:
@@ -45,14 +45,14 @@ class CallSpans:
             context = self._begin(submission, name, of_key(request.bucket, request.key))
             submission.request = replace(request, trace=context)
 
-    def withdraw(self, submission: Submission[Any]) -> None:
+    def cancel(self, submission: Submission[Any]) -> None:
         if isinstance(submission.read, SpanEnd):
-            submission.read.withdrawn()
+            submission.read.cancel()
 
-    def _begin(self, submission: Submission[Any], name: str, about: dict[str, Any]) -> bytes:
-        if self._only_below and not trace.get_current_span().is_recording():
+    def _begin(self, submission: Submission[Any], name: str, attributes: dict[str, Any]) -> bytes:
+        if self._requires_parent_span and not trace.get_current_span().is_recording():
             return NOT_SAMPLED
-        span = self._tracer.start_span(name, kind=SpanKind.CLIENT, attributes=about)
+        span = self._tracer.start_span(name, kind=SpanKind.CLIENT, attributes=attributes)
         submission.read = SpanEnd(span, submission.read)
         return trace_of(span)
 
@@ -67,10 +67,10 @@ class SpanEnd:
         self._read = read
 
     def __call__(self, outcome: Any) -> Any:
-        end(self._span, _of_many(outcome) if isinstance(outcome, list) else _outcome(outcome))
+        end(self._span, _batch_outcome(outcome) if isinstance(outcome, list) else _outcome(outcome))
         return self._read(outcome)
 
-    def withdrawn(self) -> None:
+    def cancel(self) -> None:
         end(self._span, "withdrawn")
 
 
@@ -78,6 +78,6 @@ def _outcome(outcome: Any) -> str:
     return OUTCOMES.get(type(outcome), "unexpected")
 
 
-def _of_many(outcomes: list[Any]) -> str:
+def _batch_outcome(outcomes: list[Any]) -> str:
     """Return the name of the first failed outcome, or "answered" if none failed."""
     return next((name for name in map(_outcome, outcomes) if name in FAILED), "answered")

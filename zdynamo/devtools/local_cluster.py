@@ -53,14 +53,14 @@ class Child:
         self.flags: list[str] = []  # Added to the flags of every start.
         self.environment: dict[str, str] = {}  # Added to the inherited environment.
         self.process: subprocess.Popen[bytes] | None = None
-        self._log_begins = 0  # Byte offset in the log at the latest start.
+        self._log_offset = 0  # Byte offset in the log at the latest start.
 
     def start(self, flags: list[str]) -> None:
         """Start the process; its output goes to the log."""
         ports = [f"--{kind}port={self.port + step}" for step, kind in enumerate(("", "peer-", "gossip-", "http-"))]
         self.log.parent.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
-            self._log_begins = log.tell()
+            self._log_offset = log.tell()
             self.process = subprocess.Popen(
                 command("zdynamo", "start", "--stop-with-stdin", "--name", self.name, *ports, *self.flags, *flags),
                 stdin=subprocess.PIPE,
@@ -75,31 +75,31 @@ class Child:
         """The exit code, or None if the process has not exited."""
         return self.process.poll() if self.process else None
 
-    def serves_http(self, give_up: float) -> bool:
-        """Return True if the HTTP sidecar responds before the monotonic time `give_up`.
+    def serves_http(self, deadline: float) -> bool:
+        """Return True if the HTTP sidecar responds before the monotonic time `deadline`.
 
         Stop waiting if the sidecar has exited, because a restart would probably fail too.
         """
-        while time.monotonic() < give_up and self.ended is None and "http.ended" not in self._said():
-            if self._answers_http():
+        while time.monotonic() < deadline and self.ended is None and "http.ended" not in self._read_log():
+            if self._responds_to_http():
                 return True
             time.sleep(POLL_SECONDS)
-        return self._answers_http()
+        return self._responds_to_http()
 
     def last_words(self) -> str:
         """Return the log line that best explains why the node or its sidecar exited."""
-        lines = [line for line in self._said().splitlines() if line.strip()]
+        lines = [line for line in self._read_log().splitlines() if line.strip()]
         errors = [line.removeprefix("zdynamo: ") for line in lines if line.startswith("zdynamo: ")]
-        spoken = [line for line in lines if not line.startswith("{")]  # Skip structured log events.
-        return (errors or spoken or lines or ["the log is empty"])[-1]
+        plain = [line for line in lines if not line.startswith("{")]  # Skip structured log events.
+        return (errors or plain or lines or ["the log is empty"])[-1]
 
-    def _said(self) -> str:
+    def _read_log(self) -> str:
         """Return the log output since the latest start."""
         with self.log.open("rb") as log:
-            log.seek(self._log_begins)
+            log.seek(self._log_offset)
             return log.read().decode(errors="replace")
 
-    def _answers_http(self) -> bool:
+    def _responds_to_http(self) -> bool:
         try:
             with closing(HTTPConnection(HOST, self.port + 3, timeout=PING_SECONDS)) as connection:
                 connection.request("GET", "/ping")
@@ -155,7 +155,7 @@ class LocalCluster:
         Raises:
             ClusterFailed: A node exits, or the timeout expires.
         """
-        give_up = time.monotonic() + within_seconds if within_seconds else None
+        deadline = time.monotonic() + within_seconds if within_seconds else None
         waiting = list(self.children)
         while waiting:
             waiting = [child for child in waiting if not self._is_ready(child)]
@@ -163,14 +163,14 @@ class LocalCluster:
                 raise ClusterFailed(
                     f"node {child.name} exited with code {code}: {child.last_words()} (log: {child.log})"
                 )
-            if give_up and waiting and time.monotonic() > give_up:
+            if deadline and waiting and time.monotonic() > deadline:
                 logs = ", ".join(str(child.log) for child in waiting)
                 raise ClusterFailed(f"the nodes did not form a cluster within {within_seconds:.0f} s: see {logs}")
 
     def silent_over_http(self, within_seconds: float) -> list[Child]:
         """Return the nodes that do not respond over HTTP within the timeout."""
-        give_up = time.monotonic() + within_seconds
-        return [child for child in self.children if not child.serves_http(give_up)]
+        deadline = time.monotonic() + within_seconds
+        return [child for child in self.children if not child.serves_http(deadline)]
 
     def ended(self) -> Iterator[tuple[Child, int]]:
         """Yield each node that has exited, with its exit code."""
@@ -184,9 +184,9 @@ class LocalCluster:
         try:
             for process in running:
                 process.send_signal(signal.SIGTERM)
-            give_up = time.monotonic() + STOP_SECONDS
+            deadline = time.monotonic() + STOP_SECONDS
             for process in running:
-                process.wait(max(0.0, give_up - time.monotonic()))
+                process.wait(max(0.0, deadline - time.monotonic()))
         except (KeyboardInterrupt, subprocess.TimeoutExpired):
             for process in running:
                 process.kill()
@@ -268,14 +268,14 @@ def free_ports(nodes: int) -> int:
     """Find free ports for a cluster, reserve them against other callers for `STARTING_SECONDS`, and return the
     first."""
     while _guards and time.monotonic() - _guards[0][0] > STARTING_SECONDS:
-        _let_go(_guards.popleft()[1])
+        _release_ports(_guards.popleft()[1])
     for _ in range(100):
         base = random.randrange(20_000, 32_000, PORTS_PER_NODE)  # Below the ephemeral port range.
         guards = _guarded(nodes, base)
         if len(guards) == nodes and all(_is_free(port) for port in _ports(nodes, base)):
             _guards.append((time.monotonic(), guards))
             return base
-        _let_go(guards)
+        _release_ports(guards)
     raise ClusterFailed("no free ports found on this machine: free some ports, or use --node with a running cluster")
 
 
@@ -291,7 +291,7 @@ def _guarded(nodes: int, base: int) -> list[int]:
     return guards
 
 
-def _let_go(guards: list[int]) -> None:
+def _release_ports(guards: list[int]) -> None:
     for guard in guards:
         os.close(guard)
 

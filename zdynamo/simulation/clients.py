@@ -38,7 +38,7 @@ class RandomRoutes(Routes):
             return super().pick(request, tried)
         up = self.up()
         fresh = [link for link in up if link not in tried] or up
-        candidates = [link for link in fresh if not link.silent] or fresh
+        candidates = [link for link in fresh if not link.is_unresponsive] or fresh
         if chance >= self._anywhere:
             owners = self.owners(request)
             candidates = [link for link in candidates if link in owners] or candidates
@@ -65,7 +65,7 @@ class SimulatedClient(VirtualDriver):
             self._in_flight[operation.request] = operation
             completion = partial(self._on_outcome, operation, then)
             submitted.append(Call(request, read=raw_outcome, deadline_ms=operation.deadline_ms, completion=completion))
-        self.tell(*submitted)
+        self.submit(*submitted)
 
     def _on_outcome(self, operation: Operation, then: Callable[[Operation, Outcome], None], outcome: Outcome) -> None:
         del self._in_flight[operation.request]

@@ -62,9 +62,9 @@ class VirtualDriver(Driver):
 
     def ask(self, request: ClientRequest, deadline_ms: int, then: Callable[[Outcome], None], only_at: str = "") -> None:
         """Submit a request, and pass its outcome to `then`."""
-        self.tell(Call(request, only_at=only_at, read=raw_outcome, deadline_ms=deadline_ms, completion=then))
+        self.submit(Call(request, only_at=only_at, read=raw_outcome, deadline_ms=deadline_ms, completion=then))
 
-    def tell(self, *events: Submission[Any] | Cancelled) -> None:
+    def submit(self, *events: Submission[Any] | Cancelled) -> None:
         for event in events:
             if isinstance(event, Submission):
                 event.due_ms = self.simulation.time_ms + event.deadline_ms

@@ -191,7 +191,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
             for name in list(self._servers):
                 stack.callback(self.stop, name)
             for client in self._clients:
-                stack.callback(client._shut)  # Unlike AsyncClient.close, this needs no event loop.
+                stack.callback(client._shut_down)  # Unlike AsyncClient.close, this needs no event loop.
 
     def _start(self, name: str, *, replace: str = "", auto_join: bool = True) -> None:
         seeds = tuple(self.address(other) for other in self._servers)

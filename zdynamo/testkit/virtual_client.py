@@ -55,12 +55,12 @@ class VirtualClient(Client):
         super().__init__(NOWHERE, deadline_ms=deadline_ms)
         self._simulation = simulation
         self._virtual_driver = VirtualDriver(simulation, names, random=random, beside=beside)
-        self._chance = random.random
+        self._jitter = random.random
 
     def node_status(self, address: str, *, deadline_ms: int | None = None) -> NodeDescription:
         """Return the counters and statistics of the node with this name."""
         named = address if address.endswith(":client") else f"{address}:client"
-        read = partial(answer_of, wanted=NodeDescription)
+        read = partial(answer_of, expected=NodeDescription)
         description = self._wait(
             Call(DescribeNode(UNSENT, ""), only_at=named, read=read, deadline_ms=self._within_ms(deadline_ms))
         )
@@ -81,7 +81,7 @@ class VirtualClient(Client):
     def _submit(self, submission: Submission[T]) -> Future[T]:
         driver, future = self._begin(submission), VirtualFuture(self._simulation)
         submission.completion = partial(complete, future, submission.read)
-        driver.tell(submission)
+        driver.submit(submission)
         return future
 
     def _now_ms(self) -> int:

@@ -292,10 +292,10 @@ def test_a_long_deadline_is_capped_per_attempt():
     page = ListKeys(bytes(16), "", 0, "default", 2)
 
     put, _, get = calls = [call(request, 600_000) for request in (PUT, page, GET)]
-    begun = [core.step(each, 0) for each in calls]
+    started = [core.step(each, 0) for each in calls]
     later = core.step(Disconnected(A), 590_000)
 
-    assert [effect.message.deadline_ms for [effect] in begun] == [60_000] * 3
+    assert [effect.message.deadline_ms for [effect] in started] == [60_000] * 3
     assert later[1:] == [sent(B, put, left_ms=9_950, attempt=2), sent(B, get, left_ms=9_950)]
     assert Complete(put, DeadlinePassed(600_000, 2, "")) in core.step(Tick(), 600_000)
 

@@ -34,7 +34,7 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
-from zdynamo.client.engine.outcomes import NO_TURN, DeadlinePassed, Outcome
+from zdynamo.client.engine.outcomes import NOT_STARTED, DeadlinePassed, Outcome
 from zdynamo.client.engine.window import WINDOW
 from zdynamo.protocol.client import (
     Absent,
@@ -169,7 +169,7 @@ def test_requests_unsent_at_the_deadline_end_as_overloaded():
 
     [complete] = [effect for effect in core.step(Tick(), 1_000) if isinstance(effect, Complete)]
 
-    assert complete == Complete(many, [DeadlinePassed(1_000, 1, "")] * WINDOW + [NO_TURN] * 2)
+    assert complete == Complete(many, [DeadlinePassed(1_000, 1, "")] * WINDOW + [NOT_STARTED] * 2)
     assert core.in_flight == 0
 
 
@@ -238,12 +238,12 @@ def test_higher_cluster_limits_are_honoured():
 def test_a_large_request_waits_for_the_cluster_limits(limits):
     core = ClientCore(["a:7400"], client=CLIENT)
 
-    begun = core.step(get := call(LARGE_KEY, 1_000), 0)
+    started = core.step(get := call(LARGE_KEY, 1_000), 0)
     connected = core.step(Connected(A), 10)
     again = core.step(Connected(A), 20)
     ended = core.step(Answered(A, core_with_limits(limits, A)), 110)
 
-    assert begun == [Connect(A)]
+    assert started == [Connect(A)]
     assert connected == [Send(A, DescribeCluster(question(1), ""))]
     assert ids_in(again) == [question(2)]
     refused = Refused(get.id, "the key has 5000 bytes: use 1 to 4096")

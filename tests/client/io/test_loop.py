@@ -15,7 +15,7 @@ from zdynamo.errors import DeadlineExceeded, RequestError, Unreachable
 from zdynamo.protocol.client import Absent, Done, Found
 from zdynamo.testkit.cluster import InProcessCluster
 
-NOBODY = "tcp://127.0.0.1:9"
+ANONYMOUS = "tcp://127.0.0.1:9"
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +69,7 @@ def test_an_unreachable_node_is_reported_in_time_without_socket_events(cluster: 
         with pytest.raises((Unreachable, DeadlineExceeded)):
             await client.get("k", deadline_ms=300)
 
-    with_client(cluster, body, NOBODY)
+    with_client(cluster, body, ANONYMOUS)
 
 
 def test_closing_fails_the_calls_in_flight_and_later_ones_raise(cluster: InProcessCluster) -> None:
@@ -83,7 +83,7 @@ def test_closing_fails_the_calls_in_flight_and_later_ones_raise(cluster: InProce
         with pytest.raises(RequestError):
             await client.get("k")
 
-    with_client(cluster, body, NOBODY)
+    with_client(cluster, body, ANONYMOUS)
 
 
 def test_a_cancelled_call_is_forgotten(cluster: InProcessCluster) -> None:
@@ -96,7 +96,7 @@ def test_a_cancelled_call_is_forgotten(cluster: InProcessCluster) -> None:
         await asyncio.sleep(0)
         assert client._driver().pending == 0
 
-    with_client(cluster, body, NOBODY)
+    with_client(cluster, body, ANONYMOUS)
 
 
 def test_the_client_fails_over_when_a_node_dies() -> None:

@@ -9,12 +9,12 @@ from zdynamo.client.api.validation import make_delete
 from zdynamo.client.engine.outcomes import changed_by
 from zdynamo.errors import ZdynamoError
 
-AT_ONCE = 1_000  # Keys per batch.
+DELETES_PER_BATCH = 1_000  # Keys per batch.
 
 Progress = Callable[[int], None]  # Receives the number of keys deleted so far.
 
 
-def clearing(prefix: str | bytes, bucket: str, deadline_ms: int, progress: Progress | None) -> Steps:
+def delete_steps(prefix: str | bytes, bucket: str, deadline_ms: int, progress: Progress | None) -> Steps:
     """Delete the keys with this prefix and return their count.
 
     Raises: TypeError, RequestError. Keys deleted before an error stay deleted.
@@ -22,10 +22,10 @@ def clearing(prefix: str | bytes, bucket: str, deadline_ms: int, progress: Progr
     if progress is not None and not callable(progress):
         raise TypeError(f"progress must be a function that accepts a count, not {type(progress).__name__}")
     listing = Listing(bucket, prefix, None, None, deadline_ms)
-    gone, more = 0, True
+    deleted, more = 0, True
     while more:
         page: list[bytes] = []
-        while more and len(page) < AT_ONCE:
+        while more and len(page) < DELETES_PER_BATCH:
             if (fetch := listing.fetch()) is not None:
                 yield fetch
             elif (key := listing.next_key()) is not None:
@@ -36,7 +36,7 @@ def clearing(prefix: str | bytes, bucket: str, deadline_ms: int, progress: Progr
         for answer in answers.values():
             if isinstance(answer, ZdynamoError):
                 raise answer
-        gone += sum(answers.values())
+        deleted += sum(answers.values())
         if progress is not None:
-            progress(gone)
-    return gone
+            progress(deleted)
+    return deleted

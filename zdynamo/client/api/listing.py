@@ -14,8 +14,10 @@ from zdynamo.errors import Malformed, Refused
 from zdynamo.protocol.client import ClientRequest, DescribeCluster, KeysListed, ListKeys, Topology
 
 PAGE_KEYS = 1_000
-AHEAD = 128  # Partitions whose first page is fetched concurrently. Most buckets have few keys per partition.
-AHEAD_KEYS = 250  # Keys in each first page.
+PREFETCH_PARTITIONS = (
+    128  # Partitions whose first page is fetched concurrently. Most buckets have few keys per partition.
+)
+PREFETCH_KEYS = 250  # Keys in each first page.
 VERSION = b"\x01"
 
 
@@ -28,8 +30,10 @@ class Listing:
         self._prefix = check_key(prefix, name="prefix", bytes_min=0)
         self._r = DEFAULT if r is None else check_copies("r", r)
         self._deadline_ms = deadline_ms
-        self._given = after or ""
-        self._scope, self._partition, self._after = _decoded(self._given) if self._given else (b"", 0, b"")
+        self._initial_cursor = after or ""
+        self._scope, self._partition, self._after = (
+            _decode_cursor(self._initial_cursor) if self._initial_cursor else (b"", 0, b"")
+        )
         self._partitions = 0  # Zero until the topology is known.
         self._pages: dict[int, KeysListed] = {}  # Fetched but unread pages, by partition.
         self._keys: deque[bytes] = deque()
@@ -46,27 +50,30 @@ class Listing:
             self._page = page
             self._keys.extend(page.keys)
             if not self._keys:
-                self._go_on(page)
+                self._advance(page)
         return None
 
     def _next_pages(self) -> Batch[None]:
-        """Request the next page of a partly read partition, or else the first pages of up to `AHEAD` partitions."""
+        """Request the next page of a partly read partition, or else the first pages of up to `PREFETCH_PARTITIONS` partitions."""
         if self._after:
-            wanted, limit = [self._partition], PAGE_KEYS
+            requests, limit = [self._partition], PAGE_KEYS
         else:
-            wanted, limit = [*range(self._partition, min(self._partition + AHEAD, self._partitions))], AHEAD_KEYS
+            requests, limit = (
+                [*range(self._partition, min(self._partition + PREFETCH_PARTITIONS, self._partitions))],
+                PREFETCH_KEYS,
+            )
         pages: list[ClientRequest] = [
             ListKeys(UNSENT, "", 0, self._bucket, partition, self._prefix, self._after, limit=limit, r=self._r)
-            for partition in wanted
+            for partition in requests
         ]
-        return Batch(requests=pages, read=partial(self._take, wanted), deadline_ms=self._deadline_ms)
+        return Batch(requests=pages, read=partial(self._on_pages, requests), deadline_ms=self._deadline_ms)
 
-    def _take(self, wanted: Sequence[int], outcomes: Sequence[Outcome]) -> None:
+    def _on_pages(self, requests: Sequence[int], outcomes: Sequence[Outcome]) -> None:
         """Store the fetched pages.
 
         Raises: RequestError or Malformed if the first page failed. Other failed pages are fetched again when needed.
         """
-        for partition, outcome in zip(wanted, outcomes, strict=True):
+        for partition, outcome in zip(requests, outcomes, strict=True):
             if isinstance(outcome, KeysListed) and (outcome.last > self._after or not outcome.more):
                 self._pages[partition] = outcome
         if self._partition not in self._pages:
@@ -79,13 +86,13 @@ class Listing:
             return None
         key = self._after = self._keys.popleft()
         if not self._keys and self._page is not None:
-            self._go_on(self._page)
+            self._advance(self._page)
         return key
 
     @property
     def cursor(self) -> str:
         if not self._partitions:
-            return self._given
+            return self._initial_cursor
         body = self._scope + self._partition.to_bytes(2, "big") + self._after
         return urlsafe_b64encode(VERSION + xxhash.xxh32_digest(body) + body).decode().rstrip("=")
 
@@ -94,18 +101,18 @@ class Listing:
         topology = answer_of(outcome, Topology)
         named = (topology.cluster.encode(), self._bucket.encode(), self._prefix)
         scope = xxhash.xxh3_64_digest(b"".join(len(part).to_bytes(4, "big") + part for part in named))
-        if self._given and scope != self._scope:
+        if self._initial_cursor and scope != self._scope:
             raise Refused("the cursor belongs to another bucket, prefix or cluster: use those of the original listing")
         self._scope = scope
         self._partitions = topology.constants.partitions
 
-    def _go_on(self, page: KeysListed) -> None:
+    def _advance(self, page: KeysListed) -> None:
         """Advance to the next page or partition."""
         self._after = page.last if page.more else b""
         self._partition += not page.more
 
 
-def _decoded(cursor: str) -> tuple[bytes, int, bytes]:
+def _decode_cursor(cursor: str) -> tuple[bytes, int, bytes]:
     """Decode a cursor into its scope, partition and last key."""
     if not isinstance(cursor, str):
         raise TypeError(f"the cursor must be a str from .cursor, not {type(cursor).__name__}")

@@ -10,7 +10,7 @@ from inspect import Parameter, Signature, signature
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 
 from zdynamo.client.api.batches import K, batch_of
-from zdynamo.client.api.delete_prefix import Progress, clearing
+from zdynamo.client.api.delete_prefix import Progress, delete_steps
 from zdynamo.client.api.update import BucketResolver, Function, Steps, Update
 from zdynamo.client.api.validation import (
     UNSENT,
@@ -250,7 +250,7 @@ def update(
         bucket=bucket,
         resolver=resolver or by_bucket,
         merges=lambda: resolver is not None or by_bucket.can_merge(),
-        chance=self._chance,
+        chance=self._jitter,
         now_ms=self._now_ms,
         deadline_ms=self._within_ms(deadline_ms),
         r=r,
@@ -386,7 +386,7 @@ def delete_prefix(
         client.delete_prefix("session:")
     """
     check_key(prefix, name="prefix")
-    return clearing(prefix, bucket, self._within_ms(deadline_ms), progress)
+    return delete_steps(prefix, bucket, self._within_ms(deadline_ms), progress)
 
 
 def clear(self: BaseClient, *, bucket: str, progress: Progress | None = None, deadline_ms: int | None = None) -> Steps:
@@ -404,7 +404,7 @@ def clear(self: BaseClient, *, bucket: str, progress: Progress | None = None, de
     Example:
         client.clear(bucket="sessions")
     """
-    return clearing(b"", bucket, self._within_ms(deadline_ms), progress)
+    return delete_steps(b"", bucket, self._within_ms(deadline_ms), progress)
 
 
 def explain(
@@ -426,7 +426,7 @@ def explain(
     Example:
         print(client.explain("cart"))
     """
-    read = partial(answer_of, wanted=Explained)
+    read = partial(answer_of, expected=Explained)
     return Call(make_explain(key, bucket), read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
@@ -445,7 +445,7 @@ def topology(self: BaseClient, *, deadline_ms: int | None = None) -> Call[Topolo
     Example:
         cluster_id = client.topology().cluster
     """
-    read = partial(answer_of, wanted=Topology)
+    read = partial(answer_of, expected=Topology)
     return Call(DescribeCluster(UNSENT, ""), read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
@@ -486,7 +486,7 @@ def node_status(self: BaseClient, address: str, *, deadline_ms: int | None = Non
         print(client.node_status("127.0.0.1:7400"))
     """
     check_address(address)
-    read = partial(answer_of, wanted=NodeDescription)
+    read = partial(answer_of, expected=NodeDescription)
     return Call(DescribeNode(UNSENT, ""), only_at=address, read=read, deadline_ms=self._within_ms(deadline_ms))
 
 
@@ -499,14 +499,14 @@ def documented(operation: Callable[..., Any], future: Any = None) -> Callable[[M
     def decorate(method: M) -> M:
         update_wrapper(method, operation)
         shown = signature(operation)
-        itself, *others = shown.parameters.values()
-        gives = get_args(shown.return_annotation)[-1]
+        self_parameter, *others = shown.parameters.values()
+        return_type = get_args(shown.return_annotation)[-1]
         if future:
             method.__name__ = f"submit_{operation.__name__}"
             method.__doc__ = f"As `{operation.__name__}`, without waiting for the outcome."
-            gives = future[gives]
-        parameters = [itself.replace(annotation=Parameter.empty), *others]
-        method.__signature__ = Signature(parameters, return_annotation=gives)  # type: ignore[attr-defined]
+            return_type = future[return_type]
+        parameters = [self_parameter.replace(annotation=Parameter.empty), *others]
+        method.__signature__ = Signature(parameters, return_annotation=return_type)  # type: ignore[attr-defined]
         return method
 
     return decorate

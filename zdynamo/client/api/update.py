@@ -81,7 +81,7 @@ class Update:
         self._function = function
         self._resolver = resolver
         self._merges = merges
-        self._chance = chance
+        self._jitter = chance
         self._now_ms = now_ms
         self._due_ms = now_ms() + deadline_ms
         self._get: Get = make_get(key, bucket, r=r)
@@ -102,10 +102,10 @@ class Update:
             except UNWRITTEN as error:
                 pause = self._pause()
                 if self._left_ms <= pause.ms:
-                    raise _in_words(error) from None
+                    raise _update_error(error) from None
                 yield pause
             else:
-                return None if changed is DELETE else (yield from self._settle(changed))
+                return None if changed is DELETE else (yield from self._resolve_siblings(changed))
 
     @property
     def _left_ms(self) -> int:
@@ -134,7 +134,7 @@ class Update:
     def _put(self, value: Any, **condition: Any) -> Put:
         return make_put(self._key, encode_value(value), self._bucket, w=self._w, ttl_ms=self._ttl_ms, **condition)
 
-    def _settle(self, written: Any) -> Steps:
+    def _resolve_siblings(self, written: Any) -> Steps:
         """Merge the acknowledged write with concurrent writes, as far as the deadline and availability allow."""
         self._pauses = 0
         while self._left_ms > 0:
@@ -143,7 +143,7 @@ class Update:
                 if len(found.siblings) < 2:
                     return found.value if found.exists else written
                 if not self._merges():
-                    raise errors.SiblingsFound(_beside(found))
+                    raise errors.SiblingsFound(_siblings_message(found))
                 written, put = self._merged(found)
                 if self._pauses:  # Skip the first round: another client may be about to merge.
                     context_of((yield self._call(put)))
@@ -164,16 +164,16 @@ class Update:
             merged = found.value
             return merged, self._put(merged, context=found.context)
         except Exception as error:  # The resolver is user code.
-            why = str(error) if isinstance(error, errors.ZdynamoError) else f"{type(error).__name__}: {error}"
-            raise errors.MergeFunctionError(f"the update was written, but merging failed: {why}") from error
+            reason = str(error) if isinstance(error, errors.ZdynamoError) else f"{type(error).__name__}: {error}"
+            raise errors.MergeFunctionError(f"the update was written, but merging failed: {reason}") from error
 
     def _pause(self) -> Pause:
         longest_ms = min(PAUSE_MAX_MS, PAUSE_MS * 2**self._pauses)
         self._pauses += 1
-        return Pause(min(self._chance() * longest_ms, max(0, self._left_ms)))
+        return Pause(min(self._jitter() * longest_ms, max(0, self._left_ms)))
 
 
-def _in_words(error: errors.RequestError) -> errors.RequestError:
+def _update_error(error: errors.RequestError) -> errors.RequestError:
     if isinstance(error, errors.ConditionFailed):
         return errors.DeadlineExceeded(
             "concurrent writes kept changing the key until the deadline: nothing was written"
@@ -181,7 +181,7 @@ def _in_words(error: errors.RequestError) -> errors.RequestError:
     return error
 
 
-def _beside(found: Value) -> str:
+def _siblings_message(found: Value) -> str:
     return (
         f"the update was written, but concurrent writes left {len(found.siblings)} siblings: get the key, merge its "
         ".siblings and put the result with its context, or pass a resolver"
@@ -205,8 +205,8 @@ class BucketResolver(Struct, frozen=True):
         try:
             return reduce(function, siblings)
         except Exception as error:  # The merge function is user code.
-            why = f"{self._conflict} raised {type(error).__name__}: {error}"
-            raise MergeFunctionError(f"bucket {self.bucket}: {why}") from error
+            reason = f"{self._conflict} raised {type(error).__name__}: {error}"
+            raise MergeFunctionError(f"bucket {self.bucket}: {reason}") from error
 
     def can_merge(self) -> bool:
         """Return True if the bucket has a merge function. Raises: MergeFunctionError if it is unusable."""

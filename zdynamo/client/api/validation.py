@@ -45,13 +45,13 @@ def make_put(
     content_type, value = stored
     copies = DEFAULT if w is None else check_copies("w", w)
     primary = DEFAULT if pw is None else check_copies("pw", pw)
-    lives_ms = BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
+    lifetime_ms = BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
     seen = b"" if context is None else check_context(context)
     condition: Literal["", "absent", "unchanged"] = ""
     if if_absent or if_context is not None:
         seen, condition = _condition(if_absent, if_context, context)
     named = check_bucket(bucket), check_key(key)
-    return Put(UNSENT, "", 0, *named, value, content_type, 1, seen, copies, primary, lives_ms, condition)
+    return Put(UNSENT, "", 0, *named, value, content_type, 1, seen, copies, primary, lifetime_ms, condition)
 
 
 def make_delete(
@@ -73,10 +73,10 @@ def make_touch(
     w: int | None = None,
 ) -> Touch:
     seen = b"" if context is None else check_context(context)
-    lives_ms = BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
+    lifetime_ms = BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
     read = DEFAULT if r is None else check_copies("r", r)
     written = DEFAULT if w is None else check_copies("w", w)
-    return Touch(UNSENT, "", 0, check_bucket(bucket), check_key(key), lives_ms, 1, seen, read, written)
+    return Touch(UNSENT, "", 0, check_bucket(bucket), check_key(key), lifetime_ms, 1, seen, read, written)
 
 
 def make_explain(key: str | bytes, bucket: str) -> Explain:
@@ -138,12 +138,12 @@ def contexts_by_key(keys: Iterable[str | bytes], contexts: Mapping[Any, bytes] |
     return {key: contexts[given] for key, given in named.items()} if contexts else {}
 
 
-def _by_bytes(keys: Iterable[str | bytes], what: str) -> dict[bytes, str | bytes]:
+def _by_bytes(keys: Iterable[str | bytes], label: str) -> dict[bytes, str | bytes]:
     """Map each encoded key to its original form. Raises: ValueError if a key appears as both str and bytes."""
     found: dict[bytes, str | bytes] = {}
     for given in keys:
         if found.setdefault(check_key(given, bytes_min=0), given) is not given:
-            raise ValueError(f"{what} contains the same key as str and as bytes: pass it once")
+            raise ValueError(f"{label} contains the same key as str and as bytes: pass it once")
     return found
 
 

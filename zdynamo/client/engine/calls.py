@@ -26,13 +26,13 @@ MARGIN_MS = 50  # A node's deadline is shortened by 10%, up to this much, so tha
 NODE_DEADLINE_MS_MAX = 60_000  # The longest deadline that a node accepts. The client enforces longer ones.
 
 T = TypeVar("T")
-Denial = QuorumNotMet | OutcomeUnknown | Overloaded | Refused | ConditionFailed
+Failure = QuorumNotMet | OutcomeUnknown | Overloaded | Refused | ConditionFailed
 
 # Receives the outcome on the driver's thread. May return an event-loop wake-up, called once per driver iteration.
 Completion = Callable[[Any], Callable[[], None] | None]
 
 
-def nobody_waits(_: Any) -> None:
+def _ignore(_: Any) -> None:
     """Do nothing. This is the default completion until a call is submitted."""
 
 
@@ -42,7 +42,7 @@ class Submission(Struct, Generic[T], eq=False, kw_only=True):
     deadline_ms: int
     due_ms: int = 0  # The absolute deadline, set on submission.
     read: Callable[[Any], T]  # Converts the outcome to a result or raises. Runs on the caller's side.
-    completion: Completion = nobody_waits
+    completion: Completion = _ignore
     timer: int = 0  # The ID of the latest timer, or 0 if none was set.
 
     def outcome_at_end(self, end: Outcome) -> Any:
@@ -64,17 +64,17 @@ class Call(Submission[T], Generic[T], eq=False):
     tried: list[Link] = []  # The distinct targets of earlier attempts, most recent last.
     attempts: int = 0
     attempts_open: int = 0
-    patience_ms: int = 0
+    timeout_ms: int = 0
     hedge_after_ms: int = 0  # The delay before the single hedged request. Zero if disabled or already used.
-    pauses: int = 0
-    tried_again: bool = False  # True after the single immediate retry that follows a missed quorum.
-    last: Denial | None = None
+    backoffs: int = 0
+    has_retried_quorum: bool = False  # True after the single immediate retry that follows a missed quorum.
+    last: Failure | None = None
 
     @property
     def is_write(self) -> bool:
         return REQUEST_TYPES[type(self.request)].permission == "write"
 
-    def leave(self) -> None:
+    def detach(self) -> None:
         """Detach the call from its current node and record that node as tried."""
         assert self.link, "the call must have been sent to a node"
         self.tried = [*(link for link in self.tried if link is not self.link), self.link]
@@ -94,7 +94,7 @@ class Call(Submission[T], Generic[T], eq=False):
             return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms, attempt=self.attempts_open)
         return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms)
 
-    def verdict(self, unreached: NoNodeReached | None) -> Outcome:
+    def failure_outcome(self, unreached: NoNodeReached | None) -> Outcome:
         """Return the outcome of a call that did not succeed.
 
         A write that may have been stored is never reported as a definite failure. `unreached` is set if connecting to
@@ -109,27 +109,27 @@ class Call(Submission[T], Generic[T], eq=False):
             return OutcomeUnknown(self.id, last.needed, last.got)
         if isinstance(last, ConditionFailed):
             return OutcomeUnknown(self.id, 1, 0)
-        words = last.reason if isinstance(last, Refused) else OUTCOME_NAMES.get(type(last), "").replace("_", " ")
-        return DeadlinePassed(self.deadline_ms, self.attempts, words)
+        detail = last.reason if isinstance(last, Refused) else OUTCOME_NAMES.get(type(last), "").replace("_", " ")
+        return DeadlinePassed(self.deadline_ms, self.attempts, detail)
 
 
 class Batch(Submission[T], Generic[T], eq=False):
     """Several requests from one caller. Each becomes a call when the window has capacity."""
 
     requests: list[ClientRequest]
-    begun: int = 0  # The number of requests started so far.
+    started: int = 0  # The number of requests started so far.
     outcomes: dict[int, Outcome] = {}  # By request index.
 
     @property
-    def is_begun(self) -> bool:
-        return self.begun == len(self.requests)
+    def is_fully_started(self) -> bool:
+        return self.started == len(self.requests)
 
     @property
     def next_request(self) -> ClientRequest:
-        return self.requests[self.begun]
+        return self.requests[self.started]
 
     def next_call(self) -> Call[Any]:
-        position, self.begun = self.begun, self.begun + 1
+        position, self.started = self.started, self.started + 1
         return Call(
             self.requests[position],
             deadline_ms=self.deadline_ms,

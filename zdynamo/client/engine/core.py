@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Any, cast
 
-from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Batch, Call, Denial
+from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Batch, Call, Failure
 from zdynamo.client.engine.events import (
     Answered,
     Cancelled,
@@ -27,7 +27,7 @@ from zdynamo.client.engine.events import (
     Tick,
 )
 from zdynamo.client.engine.limits import Limits
-from zdynamo.client.engine.outcomes import FULL, NO_TURN, NoNodeReached, Outcome
+from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, NoNodeReached, Outcome
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
@@ -53,20 +53,20 @@ from zdynamo.system.addresses import endpoint
 IN_FLIGHT_MAX = 10_000  # Above this many calls, or IN_FLIGHT_BYTES_MAX of values, new calls fail as overloaded.
 IN_FLIGHT_BYTES_MAX = 256 * 2**20
 REFRESH_MS = 5_000  # Interval between topology refreshes while the client is in use.
-REFRESH_AGAIN_MS = 1_000  # Retry interval for an unanswered refresh.
+REFRESH_RETRY_MS = 1_000  # Retry interval for an unanswered refresh.
 REFRESH_SOON_MS = 100  # Minimum interval between refreshes when the topology appears to have changed.
-PAUSE_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
-PAUSE_MAX_MS = 200
+BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
+BACKOFF_MAX_MS = 200
 OTHER_CLUSTER_RETRIES = 6  # About half a second, in which the client checks whether its cluster was restored.
-NOBODY_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
-PATIENCE_MS = 250  # A node is unresponsive after this long, or after a tenth of its deadline if that is longer.
-PATIENCE_SHARE = 10
-SLOW_PATIENCES = 4  # Multiple of `patience_ms` allowed to a node that is responding to other calls.
+CONNECT_WAIT_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
+RESPONSE_TIMEOUT_MS = 250  # A node is unresponsive after this long, or after a tenth of its deadline if that is longer.
+TIMEOUTS_PER_DEADLINE = 10
+SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
 HEDGED_SHARE = 0.1  # Maximum fraction of gets that are hedged, to limit the extra load on an overloaded cluster.
-HEDGES_SAVED_MAX = 10.0
-TRY_AGAIN_MS = 5  # Minimum remaining time for a retry.
+HEDGE_BUDGET_MAX = 10.0
+RETRY_MS_MIN = 5  # Minimum remaining time for a retry.
 
-OWN_REQUESTS = (1 << 63) + 1  # The first request counter for the core's internal requests.
+FIRST_INTERNAL_REQUEST = (1 << 63) + 1  # The first request counter for the core's internal requests.
 
 
 class ClientCore:
@@ -96,7 +96,7 @@ class ClientCore:
         self._is_pinned = bool(cluster)
         self._identified_at_ms = -REFRESH_SOON_MS
         self._hedge_after_ms = hedge_after_ms
-        self._hedges = HEDGES_SAVED_MAX  # The remaining budget of hedged requests.
+        self._hedge_budget = HEDGE_BUDGET_MAX  # The remaining budget of hedged requests.
         self._in_flight_max = in_flight_max
         self._in_flight_bytes_max = in_flight_bytes_max
         self._routes = routes(bootstrap)
@@ -108,24 +108,24 @@ class ClientCore:
         self._bytes_in_flight = 0
         self._parked: dict[bytes, Call[Any]] = {}  # Calls waiting for a connection or for the cluster's limits.
         self._number = 1  # The request counter of the next call.
-        self._questions = count(OWN_REQUESTS)
-        self._asked_at_ms = -REFRESH_MS
+        self._internal_counter = count(FIRST_INTERNAL_REQUEST)
+        self._refreshed_at_ms = -REFRESH_MS
         self._refresh_at_ms = -1  # A call submitted after this time triggers a topology refresh.
-        self._steps: dict[type, Any] = {
-            Call: self._submitted,
-            Batch: self._submitted_many,
-            Cancelled: self._cancelled,
-            Answered: self._answered,
-            Progressed: self._progressed,
-            Connected: self._connected,
-            Disconnected: self._disconnected,
-            Tick: self._tick,
+        self._handlers: dict[type, Any] = {
+            Call: self._on_call,
+            Batch: self._on_batch,
+            Cancelled: self._on_cancelled,
+            Answered: self._on_response,
+            Progressed: self._on_progress,
+            Connected: self._on_connected,
+            Disconnected: self._on_disconnected,
+            Tick: self._on_tick,
         }
 
     def step(self, event: Event, now_ms: int) -> list[Effect]:
-        effects: list[Effect] = self._steps[type(event)](event, now_ms)
+        effects: list[Effect] = self._handlers[type(event)](event, now_ms)
         if self._window.batches:
-            for call in self._window.calls(self._has_room):
+            for call in self._window.calls(self._has_capacity):
                 effects += self._begin(call, now_ms)
         return effects
 
@@ -143,8 +143,8 @@ class ClientCore:
     def in_flight(self) -> int:
         return len(self._calls)
 
-    def _submitted(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        if not self._has_room(call.request, self._in_flight_max):
+    def _on_call(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        if not self._has_capacity(call.request, self._in_flight_max):
             return [Complete(call, FULL)]
         effects: list[Effect] = []
         if call.only_at:
@@ -154,24 +154,24 @@ class ClientCore:
             effects += self._refresh(now_ms)
         return effects + self._begin(call, now_ms)
 
-    def _submitted_many(self, batch: Batch[Any], now_ms: int) -> list[Effect]:
+    def _on_batch(self, batch: Batch[Any], now_ms: int) -> list[Effect]:
         if not batch.requests:
             return [Complete(batch, [])]
         self._window.add(batch)
         return self._refresh(now_ms) if now_ms >= self._refresh_at_ms else []
 
-    def _has_room(self, request: ClientRequest, in_flight_max: int) -> bool:
+    def _has_capacity(self, request: ClientRequest, in_flight_max: int) -> bool:
         """Return True if the request can start. A value that can never fit is admitted, to be refused promptly."""
-        size, most = len(request.value) if type(request) is Put else 0, self._in_flight_bytes_max
-        return len(self._calls) < in_flight_max and (self._bytes_in_flight + size <= most or size > most)
+        size, bytes_max = len(request.value) if type(request) is Put else 0, self._in_flight_bytes_max
+        return len(self._calls) < in_flight_max and (self._bytes_in_flight + size <= bytes_max or size > bytes_max)
 
     def _begin(self, call: Call[Any], now_ms: int) -> list[Effect]:
         request = call.request
         call.id, self._number = self.next_request, self._number + 1
-        call.patience_ms = max(PATIENCE_MS, min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // PATIENCE_SHARE)
-        if type(request) is Get and 0 < self._hedge_after_ms < call.patience_ms and not call.bound_to:
+        call.timeout_ms = max(RESPONSE_TIMEOUT_MS, min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE)
+        if type(request) is Get and 0 < self._hedge_after_ms < call.timeout_ms and not call.bound_to:
             call.hedge_after_ms = self._hedge_after_ms
-            self._hedges = min(HEDGES_SAVED_MAX, self._hedges + HEDGED_SHARE)
+            self._hedge_budget = min(HEDGE_BUDGET_MAX, self._hedge_budget + HEDGED_SHARE)
         self._calls[call.id] = call
         self._bytes_in_flight += len(request.value) if type(request) is Put else 0
         if REQUEST_TYPES[type(request)].level > self._limits.level and self._limits.known:
@@ -179,7 +179,7 @@ class ClientCore:
             return self._refresh(now_ms) + self._route(call, now_ms)
         return self._route(call, now_ms)
 
-    def _cancelled(self, event: Cancelled, _: int) -> list[Effect]:
+    def _on_cancelled(self, event: Cancelled, _: int) -> list[Effect]:
         submission = event.submission
         if isinstance(submission, Batch):
             self._window.drop(submission)
@@ -189,17 +189,17 @@ class ClientCore:
             self._finish(submission)
         return []
 
-    def _answered(self, event: Answered, now_ms: int) -> list[Effect]:
+    def _on_response(self, event: Answered, now_ms: int) -> list[Effect]:
         answer = event.answer
         link = self._routes.links.get(event.address)
         if link is None:
             return []
-        link.heard_at_ms = now_ms
-        link.silent = False
+        link.received_at_ms = now_ms
+        link.is_unresponsive = False
         call = self._calls.get(answer.request)
         if isinstance(answer, Topology):
             link.cluster = answer.cluster
-            return self._learned(answer, call, now_ms)
+            return self._on_topology(answer, call, now_ms)
         if type(answer) is Found and answer.siblings:
             self._routes.last_read_bytes = len(answer.siblings[0].value)
         if type(answer) in SUCCESS_RESPONSES:
@@ -207,27 +207,27 @@ class ClientCore:
         if call is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
             self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
             return self._route_parked(now_ms)
-        return self._denied(call, link, cast("Denial", answer), now_ms) if call else []
+        return self._on_failure(call, link, cast("Failure", answer), now_ms) if call else []
 
-    def _progressed(self, event: Progressed, now_ms: int) -> list[Effect]:
+    def _on_progress(self, event: Progressed, now_ms: int) -> list[Effect]:
         if link := self._routes.links.get(event.address):
-            link.heard_at_ms = link.progressed_at_ms = now_ms
-            link.silent = False
+            link.received_at_ms = link.progressed_at_ms = now_ms
+            link.is_unresponsive = False
         return []
 
-    def _connected(self, event: Connected, now_ms: int) -> list[Effect]:
+    def _on_connected(self, event: Connected, now_ms: int) -> list[Effect]:
         link = self._routes.links.get(event.address)
         if link is None:
             return []
-        link.up, link.failed, link.silent, link.cluster = True, False, False, ""
+        link.up, link.failed, link.is_unresponsive, link.cluster = True, False, False, ""
         effects = self._refresh(now_ms) if self.topology is None and self._calls else []
         return effects + self._route_parked(now_ms)
 
-    def _disconnected(self, event: Disconnected, now_ms: int) -> list[Effect]:
+    def _on_disconnected(self, event: Disconnected, now_ms: int) -> list[Effect]:
         link = self._routes.links.get(event.address)
         if link is None:
             return []
-        was_up, link.up, link.failed, link.silent, link.problem = link.up, False, True, False, event.problem
+        was_up, link.up, link.failed, link.is_unresponsive, link.problem = link.up, False, True, False, event.problem
         outstanding, link.outstanding = link.outstanding, {}
         effects: list[Effect] = []
         if was_up:
@@ -239,28 +239,28 @@ class ClientCore:
                 effects += self._route(call, now_ms)
         return effects
 
-    def _tick(self, _: Tick, now_ms: int) -> list[Effect]:
+    def _on_tick(self, _: Tick, now_ms: int) -> list[Effect]:
         effects: list[Effect] = []
         for due in self.timers.due(now_ms):
             if isinstance(due, Batch):
-                effects += self._window.expired(due, NO_TURN)
+                effects += self._window.expired(due, NOT_STARTED)
             else:
-                effects += self._woken(due, now_ms)
+                effects += self._on_timer(due, now_ms)
         return effects
 
-    def _woken(self, call: Call[Any], now_ms: int) -> list[Effect]:
+    def _on_timer(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
         if now_ms >= call.due_ms:
             return self._finish(call)
         if call.link and call.hedge_after_ms:
             return self._hedge(call, call.link, now_ms)
         if call.link:
-            return self._unanswered(call, call.link, now_ms)
+            return self._on_response_timeout(call, call.link, now_ms)
         if call.id not in self._parked:
             return self._route(call, now_ms)
         if self.topology is None and not call.attempts and self._routes.unreached:
             return self._finish(call)
-        self.timers.wake(call, min(call.due_ms, now_ms + NOBODY_MS))
+        self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
         needs_topology = self.topology is None or not self._limits.known
         return self._refresh(now_ms) if needs_topology and now_ms >= self._refresh_at_ms else []
 
@@ -271,18 +271,18 @@ class ClientCore:
         """
         if now_ms >= call.due_ms:
             return self._finish(call)
-        excess = "" if call.attempts else self._limits.excess(call.request)
-        if excess and self._limits.refuses(call.request):
-            return self._finish(call, Refused(call.id, excess))
+        violation = "" if call.attempts else self._limits.violation(call.request)
+        if violation and self._limits.refuses(call.request):
+            return self._finish(call, Refused(call.id, violation))
         if call.link:
-            call.leave()
-        link = None if excess else call.bound_to or self._routes.pick(call.request, call.tried)
+            call.detach()
+        link = None if violation else call.bound_to or self._routes.pick(call.request, call.tried)
         if link and link.up:
             return [self._send(call, link, now_ms)]
         self._parked[call.id] = call
         if link:
             link.outstanding[call.id] = now_ms  # Lets the call fail if its only permitted node is unreachable.
-        self.timers.wake(call, min(call.due_ms, now_ms + NOBODY_MS))
+        self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
         return []
 
     def _route_parked(self, now_ms: int) -> list[Effect]:
@@ -294,7 +294,7 @@ class ClientCore:
 
     def _send(self, call: Call[Any], link: Link, now_ms: int) -> Send:
         call.link = link
-        self.timers.wake(call, min(call.due_ms, now_ms + (call.hedge_after_ms or call.patience_ms)))
+        self.timers.wake(call, min(call.due_ms, now_ms + (call.hedge_after_ms or call.timeout_ms)))
         return self._attempt(call, link, now_ms)
 
     def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
@@ -306,39 +306,44 @@ class ClientCore:
     def _hedge(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
         """Send the get to a second node. The first success wins, and an error from the second node is ignored."""
         call.hedge_after_ms = 0
-        self.timers.wake(call, min(call.due_ms, link.outstanding[call.id] + call.patience_ms))
+        self.timers.wake(call, min(call.due_ms, link.outstanding[call.id] + call.timeout_ms))
         other = self._routes.pick(call.request, [*call.tried, link])
-        if self._hedges < 1 or other is None or not other.good or call.id in other.outstanding:
+        if self._hedge_budget < 1 or other is None or not other.is_healthy or call.id in other.outstanding:
             return []
-        self._hedges -= 1
+        self._hedge_budget -= 1
         call.tried = [*call.tried, other]
         return [self._attempt(call, other, now_ms)]
 
-    def _unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
+    def _on_response_timeout(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
         """Send the call to another node as well if its node is unresponsive, or much later if the node is only slow.
 
         A large put is expensive to repeat, so it moves only after its node has also ignored a probe.
         """
         effects: list[Effect] = []
         sent_at_ms = link.outstanding[call.id]
-        quiet_since_ms = max(sent_at_ms, link.heard_at_ms)
-        silent = now_ms - quiet_since_ms >= call.patience_ms
-        if silent and not link.silent:
-            link.silent = True
-            effects.append(Send(link.address, DescribeNode(self._own_request(), self._cluster)))  # A liveness probe.
+        quiet_since_ms = max(sent_at_ms, link.received_at_ms)
+        is_unresponsive = now_ms - quiet_since_ms >= call.timeout_ms
+        if is_unresponsive and not link.is_unresponsive:
+            link.is_unresponsive = True
+            effects.append(
+                Send(link.address, DescribeNode(self._internal_request_id(), self._cluster))
+            )  # A liveness probe.
         if type(call.request) is Put and len(call.request.value) > DIRECT_BYTES_MAX:
-            should_move = now_ms - quiet_since_ms >= 2 * call.patience_ms
+            should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
         else:
-            should_move = silent or now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_PATIENCES * call.patience_ms
+            should_move = (
+                is_unresponsive
+                or now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
+            )
         other = None if call.bound_to else self._routes.pick(call.request, [*call.tried, link])
         if should_move and other and call.id not in other.outstanding:
-            call.leave()
+            call.detach()
             return [*effects, self._send(call, other, now_ms)]
-        again_ms = now_ms if silent else quiet_since_ms
-        self.timers.wake(call, min(call.due_ms, again_ms + call.patience_ms))
+        restart_at_ms = now_ms if is_unresponsive else quiet_since_ms
+        self.timers.wake(call, min(call.due_ms, restart_at_ms + call.timeout_ms))
         return effects
 
-    def _denied(self, call: Call[Any], link: Link, answer: Denial, now_ms: int) -> list[Effect]:
+    def _on_failure(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
         if not call.bound_to:
             link.outstanding.pop(call.id, None)
         call.last = answer
@@ -350,29 +355,29 @@ class ClientCore:
             case Refused(retry=True):
                 return self._refresh_soon(now_ms) + self._back_off(call, now_ms)
             case Refused(reason=reason) if reason.startswith(OTHER_CLUSTER) and not self._is_pinned:
-                if call.pauses < OTHER_CLUSTER_RETRIES:
+                if call.backoffs < OTHER_CLUSTER_RETRIES:
                     return self._identify_nodes(now_ms) + self._back_off(call, now_ms)
             case Overloaded(retry_after_ms=retry_after_ms):
-                return self._later(call, max(PAUSE_MS, retry_after_ms), now_ms)
+                return self._retry_later(call, max(BACKOFF_MS, retry_after_ms), now_ms)
             case QuorumNotMet() | OutcomeUnknown():
-                return self._elsewhere(call, link, now_ms)
+                return self._retry_elsewhere(call, link, now_ms)
         return self._finish(call)
 
-    def _elsewhere(self, call: Call[Any], missed_at: Link, now_ms: int) -> list[Effect]:
-        """Retry once on another node, which may reach replicas that `missed_at` could not."""
-        if call.tried_again or call.due_ms - now_ms < TRY_AGAIN_MS:
+    def _retry_elsewhere(self, call: Call[Any], failed: Link, now_ms: int) -> list[Effect]:
+        """Retry once on another node, which may reach replicas that `failed` could not."""
+        if call.has_retried_quorum or call.due_ms - now_ms < RETRY_MS_MIN:
             return self._finish(call)
-        call.leave()
+        call.detach()
         other = self._routes.pick(call.request, call.tried)
-        if other is None or other is missed_at or not other.good:
+        if other is None or other is failed or not other.is_healthy:
             return self._finish(call)
-        call.tried_again = True
+        call.has_retried_quorum = True
         return self._refresh_soon(now_ms) + self._route(call, now_ms)
 
     def _back_off(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        pause_ms = min(PAUSE_MS << min(call.pauses, 10), PAUSE_MAX_MS)
-        call.pauses += 1
-        return self._later(call, pause_ms, now_ms)
+        delay_ms = min(BACKOFF_MS << min(call.backoffs, 10), BACKOFF_MAX_MS)
+        call.backoffs += 1
+        return self._retry_later(call, delay_ms, now_ms)
 
     def _identify_nodes(self, now_ms: int) -> list[Effect]:
         """Request the topology from every connected node that may belong to another cluster."""
@@ -380,13 +385,13 @@ class ClientCore:
             return []
         self._identified_at_ms = now_ms
         links = [link for link in self._routes.links.values() if link.up and link.cluster != self._cluster]
-        return [Send(link.address, DescribeCluster(self._own_request(), "")) for link in links]
+        return [Send(link.address, DescribeCluster(self._internal_request_id(), "")) for link in links]
 
-    def _later(self, call: Call[Any], pause_ms: int, now_ms: int) -> list[Effect]:
-        if now_ms + pause_ms > call.due_ms - TRY_AGAIN_MS:
+    def _retry_later(self, call: Call[Any], delay_ms: int, now_ms: int) -> list[Effect]:
+        if now_ms + delay_ms > call.due_ms - RETRY_MS_MIN:
             return self._finish(call)
-        call.leave()
-        self.timers.wake(call, now_ms + pause_ms)
+        call.detach()
+        self.timers.wake(call, now_ms + delay_ms)
         return []
 
     def _finish(self, call: Call[Any], outcome: Outcome | None = None) -> list[Effect]:
@@ -398,23 +403,23 @@ class ClientCore:
         for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
             if link is not None:
                 link.outstanding.pop(call.id, None)
-        outcome = outcome or call.verdict(self._routes.unreached)
+        outcome = outcome or call.failure_outcome(self._routes.unreached)
         return collect(call.batch, call.position, outcome) if call.batch else [Complete(call, outcome)]
 
     def _refresh(self, now_ms: int) -> list[Effect]:
         """Request the topology, rotating through the nodes."""
-        self._asked_at_ms = now_ms
-        self._refresh_at_ms = now_ms + REFRESH_AGAIN_MS
+        self._refreshed_at_ms = now_ms
+        self._refresh_at_ms = now_ms + REFRESH_RETRY_MS
         effects = self._open(self._routes.unopened())
-        informant = self._routes.informant()
-        if informant:
-            effects.append(Send(informant.address, DescribeCluster(self._own_request(), self._cluster)))
+        topology_source = self._routes.topology_source()
+        if topology_source:
+            effects.append(Send(topology_source.address, DescribeCluster(self._internal_request_id(), self._cluster)))
         return effects
 
     def _refresh_soon(self, now_ms: int) -> list[Effect]:
-        return self._refresh(now_ms) if now_ms - self._asked_at_ms >= REFRESH_SOON_MS else []
+        return self._refresh(now_ms) if now_ms - self._refreshed_at_ms >= REFRESH_SOON_MS else []
 
-    def _learned(self, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
+    def _on_topology(self, topology: Topology, call: Call[Any] | None, now_ms: int) -> list[Effect]:
         effects = self._finish(call, topology) if call else []
         if self._cluster in ("", topology.cluster) or (not self._is_pinned and self._routes.is_successor(topology)):
             self._cluster = topology.cluster
@@ -432,5 +437,5 @@ class ClientCore:
             link.opened = True
         return [Connect(link.address) for link in unopened]
 
-    def _own_request(self) -> bytes:
-        return self._client + next(self._questions).to_bytes(8, "big")
+    def _internal_request_id(self) -> bytes:
+        return self._client + next(self._internal_counter).to_bytes(8, "big")

@@ -44,7 +44,7 @@ class Driver(ABC):
         return len(self._pending)
 
     @abstractmethod
-    def tell(self, event: Submission[Any] | Cancelled) -> None:
+    def submit(self, event: Submission[Any] | Cancelled) -> None:
         """Queue a submission or cancellation. Safe on any thread that may use the client."""
 
     @abstractmethod
@@ -56,12 +56,12 @@ class Driver(ABC):
         if self._due_ms is not None and self._due_ms <= now_ms:
             events.append(Tick())
         while self._inbox:
-            wanted = self._inbox.popleft()
-            events.append(wanted)
-            if isinstance(wanted, Cancelled):
-                self._pending.pop(wanted.submission, None)
+            queued = self._inbox.popleft()
+            events.append(queued)
+            if isinstance(queued, Cancelled):
+                self._pending.pop(queued.submission, None)
             else:
-                self._pending[wanted] = None
+                self._pending[queued] = None
         messages: defaultdict[str, list[ClientRequest]] = defaultdict(list)
         completed: list[Complete] = []
         try:

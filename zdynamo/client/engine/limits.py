@@ -23,16 +23,16 @@ class Limits:
 
     def learn(self, topology: Topology | None) -> None:
         """Apply the cluster's limits. Without a topology, use the defaults and let the nodes check the level."""
-        told = (topology.limits if topology else None) or DEFAULTS
+        limits = (topology.limits if topology else None) or DEFAULTS
         self.level = topology.level.active if topology else NEWEST_LEVEL
-        self._key_bytes_max, self._value_bytes_max = told.key_bytes_max, told.value_bytes_max
+        self._key_bytes_max, self._value_bytes_max = limits.key_bytes_max, limits.value_bytes_max
         self.known = True
 
     def refuses(self, request: ClientRequest) -> bool:
         """Return True if an oversized request can be refused without waiting for the cluster's limits."""
         return self.known or (isinstance(request, Put) and len(request.value) > self._in_flight_bytes_max)
 
-    def excess(self, request: ClientRequest) -> str:
+    def violation(self, request: ClientRequest) -> str:
         """Return an error message if the request exceeds a limit, or an empty string."""
         if (row := REQUEST_TYPES[type(request)]).level > self.level:
             return row.level_error(self.level)
@@ -43,6 +43,8 @@ class Limits:
         if len(request.key) > self._key_bytes_max:
             return f"the key has {len(request.key)} bytes: use 1 to {self._key_bytes_max}"
         if type(request) is Put and len(request.value) > min(self._value_bytes_max, self._in_flight_bytes_max):
-            most = min(self._value_bytes_max, self._in_flight_bytes_max) if self.known else self._in_flight_bytes_max
-            return f"the value has {len(request.value)} bytes: use at most {most}"
+            bytes_max = (
+                min(self._value_bytes_max, self._in_flight_bytes_max) if self.known else self._in_flight_bytes_max
+            )
+            return f"the value has {len(request.value)} bytes: use at most {bytes_max}"
         return ""

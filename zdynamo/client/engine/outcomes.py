@@ -38,7 +38,7 @@ FULL = NothingSent(
     "this client is at its limit of requests or bytes in flight; wait for some to complete, or use put_many "
     "and get_many, which wait automatically"
 )
-NO_TURN = NothingSent("the deadline passed before this key of the batch was sent; increase the deadline")
+NOT_STARTED = NothingSent("the deadline passed before this key of the batch was sent; increase the deadline")
 
 
 class DriverEnded(Struct, frozen=True):
@@ -62,9 +62,9 @@ def changed_by(outcome: Outcome) -> bool:
     return answer_of(outcome, messages.Done).changed
 
 
-def answer_of(outcome: Outcome, wanted: type[T]) -> T:
-    """Return the outcome if it has the type `wanted`. Raises: RequestError, Malformed."""
-    if isinstance(outcome, wanted):
+def answer_of(outcome: Outcome, expected: type[T]) -> T:
+    """Return the outcome if it has the type `expected`. Raises: RequestError, Malformed."""
+    if isinstance(outcome, expected):
         return outcome
     fail(outcome)
 
@@ -99,9 +99,9 @@ def fail(outcome: Outcome) -> NoReturn:
                 "a host: increase the deadline"
             )
         case DeadlinePassed(deadline_ms=deadline_ms, attempts=attempts, last=last):
-            said = f"; the last response was: {last}" if last else ""
+            detail = f"; the last response was: {last}" if last else ""
             tries = f"{attempts} attempt{'s' * (attempts != 1)}"
-            raise errors.DeadlineExceeded(f"the request timed out after {deadline_ms} ms and {tries}{said}")
+            raise errors.DeadlineExceeded(f"the request timed out after {deadline_ms} ms and {tries}{detail}")
         case NoNodeReached(addresses=addresses, problem=problem):
             places = ", ".join(address.removeprefix("tcp://") for address in addresses)
             raise errors.Unreachable(

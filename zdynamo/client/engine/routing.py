@@ -31,17 +31,17 @@ class Link(Struct, eq=False):
     up: bool = False
     failed: bool = False  # The last connection broke or could not be opened.
     problem: str = ""  # The cause, if more specific than an unreachable address.
-    silent: bool = False  # The node is unresponsive, and is avoided until its next message.
+    is_unresponsive: bool = False  # The node is unresponsive, and is avoided until its next message.
     cluster: str = ""  # The cluster ID that the node has reported on the current connection.
-    heard_at_ms: int = -1
+    received_at_ms: int = -1
     progressed_at_ms: int = -1  # When a piece was last transferred.
     run_requests_left: int = 0
     run_bytes_left: int = 0
     outstanding: dict[bytes, int] = {}  # Start times of unanswered requests, including unsent ones bound to this node.
 
     @property
-    def good(self) -> bool:
-        return self.up and not self.silent and self.member == "alive"
+    def is_healthy(self) -> bool:
+        return self.up and not self.is_unresponsive and self.member == "alive"
 
 
 class Routes:
@@ -50,7 +50,7 @@ class Routes:
     def __init__(self, bootstrap: Iterable[str]) -> None:
         self.links = {address: Link(address, bootstrap=True) for address in map(endpoint, bootstrap)}
         self.partitions: tuple[tuple[Link, ...], ...] = ()  # The owners of each partition.
-        self._informants = 0  # Round-robin counter for topology requests.
+        self._topology_requests = 0  # Round-robin counter for topology requests.
         self.topology: Topology | None = None
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
 
@@ -86,7 +86,7 @@ class Routes:
         """
         owners = owners or self.owners(request)
         if type(request) is Put and request.condition:
-            best = next((link for link in owners if link.good and link not in tried), None)
+            best = next((link for link in owners if link.is_healthy and link not in tried), None)
         elif tried or type(request) is ListKeys:
             best = _least_busy(owners, tried)
         else:
@@ -105,12 +105,12 @@ class Routes:
         """Return the connected links to members and bootstrap nodes."""
         return [link for link in self.links.values() if link.up and (link.member or link.bootstrap)]
 
-    def informant(self) -> Link | None:
+    def topology_source(self) -> Link | None:
         """Choose the node for the next topology request, round-robin, preferring healthy nodes."""
-        up = [link for link in self.up() if not link.silent]
-        good = [link for link in up if link.member == "alive"] or up
-        self._informants += 1
-        return good[self._informants % len(good)] if good else None
+        up = [link for link in self.up() if not link.is_unresponsive]
+        is_healthy = [link for link in up if link.member == "alive"] or up
+        self._topology_requests += 1
+        return is_healthy[self._topology_requests % len(is_healthy)] if is_healthy else None
 
     def is_successor(self, topology: Topology) -> bool:
         """Return True if the known cluster is gone and this one, restored from its backup, has taken its place.
@@ -143,7 +143,7 @@ class Routes:
     def _pick_any(self, owners: Collection[Link], tried: list[Link]) -> Link | None:
         def preference(link: Link) -> tuple[bool, int, bool, bool, int]:
             tried_at = tried.index(link) if link in tried else -1  # Prefer the least recently tried node.
-            return link.silent, tried_at, link.member != "alive", link not in owners, len(link.outstanding)
+            return link.is_unresponsive, tried_at, link.member != "alive", link not in owners, len(link.outstanding)
 
         return min(self.up(), key=preference, default=None)
 
@@ -152,7 +152,7 @@ def _extend_run(owners: tuple[Link, ...], size: int) -> Link | None:
     """Add a request of `size` bytes to the longest open run among the owners, or start a run. Return its owner."""
     best = None
     for link in owners:
-        is_open = link.outstanding and link.run_requests_left and link.run_bytes_left >= size and link.good
+        is_open = link.outstanding and link.run_requests_left and link.run_bytes_left >= size and link.is_healthy
         if is_open and (best is None or link.run_requests_left < best.run_requests_left):
             best = link
     if best is None:
@@ -168,6 +168,6 @@ def _extend_run(owners: tuple[Link, ...], size: int) -> Link | None:
 def _least_busy(owners: tuple[Link, ...], tried: Collection[Link]) -> Link | None:
     best = None
     for link in owners:
-        if (best is None or len(link.outstanding) < len(best.outstanding)) and link not in tried and link.good:
+        if (best is None or len(link.outstanding) < len(best.outstanding)) and link not in tried and link.is_healthy:
             best = link
     return best

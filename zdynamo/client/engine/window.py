@@ -25,12 +25,12 @@ class Window:
         self.batches.append(batch)
         self._timers.wake(batch, batch.due_ms)
 
-    def calls(self, has_room: Callable[[ClientRequest, int], bool]) -> Iterator[Call[Any]]:
-        """Yield calls while `has_room(request, window_size)` is True. Start each call before taking the next."""
-        while self.batches and has_room(self.batches[0].next_request, self._size):
+    def calls(self, has_capacity: Callable[[ClientRequest, int], bool]) -> Iterator[Call[Any]]:
+        """Yield calls while `has_capacity(request, window_size)` is True. Start each call before taking the next."""
+        while self.batches and has_capacity(self.batches[0].next_request, self._size):
             batch = self.batches[0]
             call = batch.next_call()
-            if batch.is_begun:
+            if batch.is_fully_started:
                 self.drop(batch)
             yield call
 
@@ -43,8 +43,8 @@ class Window:
     def expired(self, batch: Batch[Any], outcome: Outcome) -> list[Effect]:
         """Complete the unstarted requests of an expired batch with `outcome`."""
         self.drop(batch)
-        unbegun = range(batch.begun, len(batch.requests))
-        return [effect for position in unbegun for effect in collect(batch, position, outcome)]
+        unstarted = range(batch.started, len(batch.requests))
+        return [effect for position in unstarted for effect in collect(batch, position, outcome)]
 
 
 def collect(batch: Batch[Any], position: int, outcome: Outcome) -> list[Effect]:

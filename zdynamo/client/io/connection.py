@@ -30,12 +30,12 @@ REQUEST_BYTES = 512  # Per-request overhead, overestimated to keep a frame's req
 ANSWER_BYTES_MAX = 256 * 2**20  # Larger than any valid frame. Exceeding it closes the connection.
 ASSEMBLED_BYTES_MAX = 2**33  # Maximum size of a response that arrives in pieces.
 QUEUED_MS_MAX = 60_000  # Time that a request without a deadline may wait behind pieces.
-FRAMES_AT_ONCE = 64  # Maximum frames read from one node per iteration, for fairness.
+FRAMES_PER_READ = 64  # Maximum frames read from one node per iteration, for fairness.
 
-NOBODY = b"-"  # A token placeholder that makes the request anonymous.
+ANONYMOUS = b"-"  # A token placeholder that makes the request anonymous.
 
-COMING = zmq.EVENT_HANDSHAKE_SUCCEEDED
-GOING = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
+CONNECTED = zmq.EVENT_HANDSHAKE_SUCCEEDED
+DISCONNECTED = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
 
 
 class Connection:
@@ -47,7 +47,7 @@ class Connection:
         self.address = address
         self.endpoint = endpoint
         self.up = False  # As reported by the monitor.
-        self.turned_away = False  # The node rejected this credential.
+        self.is_rejected = False  # The node rejected this credential.
         self.problem = ""  # Why the last attempt failed, if more specific than an unreachable address.
         self.socket = context.socket(zmq.DEALER)
         self.monitor: zmq.Socket[bytes] | None = None
@@ -77,7 +77,7 @@ class Connection:
         set_options(self.socket, options | RECONNECTING | HEARTBEATS)  # Heartbeats detect a vanished host.
         set_curve_client(self.socket, self._credential.port_key)
         if not self.endpoint.startswith("inproc:"):
-            self.monitor = self.socket.get_monitor_socket(COMING | GOING | HANDSHAKE_FAILED)
+            self.monitor = self.socket.get_monitor_socket(CONNECTED | DISCONNECTED | HANDSHAKE_FAILED)
             self.monitor.linger = 0
         self.socket.connect(self.endpoint)
         if self.monitor is None:  # The probe stays queued until a node binds the address.
@@ -90,13 +90,13 @@ class Connection:
             self.monitor.close(0)
         self.socket.close(0)
 
-    def give_up(self) -> None:
+    def stop_reconnecting(self) -> None:
         """Stop reconnecting. A new connection will try another credential."""
-        self.turned_away = True
+        self.is_rejected = True
         with suppress(zmq.ZMQError):
             self.socket.disconnect(self.endpoint)
 
-    def news(self) -> Iterator[int]:
+    def monitor_events(self) -> Iterator[int]:
         """Yield the type of each pending monitor event."""
         while self.monitor is not None:
             try:
@@ -106,7 +106,7 @@ class Connection:
 
     def answers(self) -> list[Event]:
         events: list[Event] = []
-        for _ in range(FRAMES_AT_ONCE):
+        for _ in range(FRAMES_PER_READ):
             try:
                 frame: codec.Octets = self.socket.recv(zmq.DONTWAIT, copy=False)
             except zmq.Again:
@@ -130,7 +130,7 @@ class Connection:
         sender = self._sender
         if sender.queue and now_ms() - sender.progress_at_ms >= pieces.STALL_MS:  # The node dropped a whole window.
             sender = self._sender = pieces.PieceSender()
-        for requests in cut([*map(self._signed, messages)]):
+        for requests in cut([*map(self._with_token, messages)]):
             frame = codec.encode(requests)
             self._unanswered_bytes += REQUEST_BYTES + len(frame)
             is_busy = sender.queue or self._unanswered_bytes > pieces.DIRECT_BYTES_MAX
@@ -172,10 +172,10 @@ class Connection:
         """The key that this connection uses in its CURVE handshake."""
         return self._credential.port_key
 
-    def _signed(self, message: ClientRequest) -> ClientRequest:
+    def _with_token(self, message: ClientRequest) -> ClientRequest:
         """Attach the connection's token unless the request has one. Never send a token unencrypted."""
         credential = self._credential
-        token = (message.token or credential.token) if credential.port_key and message.token != NOBODY else b""
+        token = (message.token or credential.token) if credential.port_key and message.token != ANONYMOUS else b""
         return message if token == message.token else replace(message, token=token)
 
 

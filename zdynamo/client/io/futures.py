@@ -19,7 +19,7 @@ from zdynamo.client.io.completions import GRACE_MS, complete, overdue
 from zdynamo.errors import DeadlineExceeded
 from zdynamo.system.daemons import start_daemon
 
-PATIENCE_S = 0.02  # How long one future may delay others before a new worker starts.
+BLOCKED_AFTER_S = 0.02  # How long one future may delay others before a new worker starts.
 IDLE = float("inf")
 THREADS_MAX = 256  # With this many workers blocked, other futures wait for a free worker or their deadline.
 
@@ -92,7 +92,7 @@ class FutureQueue:
         self._arrived: SimpleQueue[Arrival | None] = SimpleQueue()
         self._workers: list[Worker] = []  # The last worker is active. The others were blocked.
         self._locked: deque[Arrival] = deque()  # Locked futures to retry.
-        self._look_at_s = 0.0
+        self._check_at_s = 0.0
         self._closed = False
 
     def put(self, future: CallFuture, read: Callable[[Any], Any], outcome: Any) -> None:
@@ -101,18 +101,18 @@ class FutureQueue:
         else:
             self._arrived.put((future, read, outcome))
 
-    def look(self) -> int | None:
+    def check_workers(self) -> int | None:
         """Replace the worker if it is blocked. Return the milliseconds until the next check, or None if idle."""
         if self._arrived.empty() and not self._locked:
             return None
         now_s = monotonic()
-        if now_s >= self._look_at_s:
-            self._look_at_s = now_s + PATIENCE_S
-            if now_s - self._workers[-1].busy_since_s >= PATIENCE_S:
+        if now_s >= self._check_at_s:
+            self._check_at_s = now_s + BLOCKED_AFTER_S
+            if now_s - self._workers[-1].busy_since_s >= BLOCKED_AFTER_S:
                 self._begin()
             for _ in range(len(self._locked)):
                 self._arrived.put(self._locked.popleft())
-        return int(PATIENCE_S * 1000)
+        return int(BLOCKED_AFTER_S * 1000)
 
     def close(self) -> None:
         """Stop the workers after they complete the queued futures."""

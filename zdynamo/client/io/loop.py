@@ -19,9 +19,9 @@ from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import CLOSED, DriverEnded, Outcome, raw_outcome
-from zdynamo.client.io.connection import NOBODY
+from zdynamo.client.io.connection import ANONYMOUS
 from zdynamo.client.io.loop_delivery import LoopDelivery
-from zdynamo.client.io.sockets import Sockets, sooner
+from zdynamo.client.io.sockets import Sockets, earliest
 from zdynamo.client.values import Resolver
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import ClientRequest, Topology
@@ -46,52 +46,52 @@ class IoLoop(Driver):
         self._context: zmq.Context[Any] = context or new_context()
         self._sockets = Sockets(self._context, credentials=credentials, opened=self._opened, closing=self._closing)
         self._scheduled = False
-        self._alarm: asyncio.TimerHandle | None = None
-        self._alarm_ms = 0  # When `_alarm` fires.
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at_ms = 0  # When `_timer` fires.
         self._closed = False
 
-    def tell(self, event: Submission[Any] | Cancelled) -> None:
+    def submit(self, event: Submission[Any] | Cancelled) -> None:
         self._inbox.append(event)
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._go_on)
+            self._loop.call_soon(self._run_once)
 
     def close(self, *, waits: bool = True) -> None:
         """Close the sockets and fail pending calls. Safe after the event loop has closed."""
         if self._closed:
             return
         self._closed = True
-        if self._alarm is not None:
-            self._alarm.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         self._sockets.close()
         if self._own_context:
             self._context.term()
         if not self._loop.is_closed():
             self._end(DriverEnded(RequestError(CLOSED)))
 
-    def _go_on(self) -> None:
+    def _run_once(self) -> None:
         """Process events until idle. ZeroMQ descriptors are edge-triggered, and a send can consume the edge."""
         self._scheduled = False
         while not self._closed:
             events, now = self._sockets.wait(0), now_ms()
             if not events and not self._inbox and (self._due_ms is None or now < self._due_ms):
-                self._set_alarm(now)
+                self._set_timer(now)
                 return
             self._turn(events, now, self._sockets)
 
-    def _set_alarm(self, now: int) -> None:
+    def _set_timer(self, now: int) -> None:
         """Schedule the next wake-up. Keep an existing earlier timer, because waking early is harmless."""
         in_ms = self._sockets.connects_in_ms
-        due_ms = sooner(self._due_ms, None if in_ms is None else now + in_ms)
-        if due_ms is None or (self._alarm is not None and now < self._alarm_ms <= due_ms):
+        due_ms = earliest(self._due_ms, None if in_ms is None else now + in_ms)
+        if due_ms is None or (self._timer is not None and now < self._timer_at_ms <= due_ms):
             return
-        if self._alarm is not None:
-            self._alarm.cancel()
-        self._alarm_ms = due_ms
-        self._alarm = self._loop.call_later(max(0, due_ms - now) / 1000, self._go_on)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at_ms = due_ms
+        self._timer = self._loop.call_later(max(0, due_ms - now) / 1000, self._run_once)
 
     def _opened(self, descriptor: int) -> None:
-        self._loop.add_reader(descriptor, self._go_on)
+        self._loop.add_reader(descriptor, self._run_once)
 
     def _closing(self, descriptor: int) -> None:
         if not self._loop.is_closed():
@@ -108,7 +108,7 @@ class DirectDelivery(LoopDelivery):
 class LoopClient(AsyncClient):
     """An `AsyncClient` that performs I/O on a single event loop. It traces only under a recording span."""
 
-    _only_below = True
+    _requires_parent_span = True
     _io: Driver | None = None
     # Returns the token for the current call, or None to use the client's token.
     token_shown: Callable[[], bytes | None] | None = None
@@ -135,7 +135,7 @@ class LoopClient(AsyncClient):
     def _begin(self, submission: Submission[Any]) -> Driver:
         token = self.token_shown() if self.token_shown else None
         if token is not None:
-            token = token or NOBODY
+            token = token or ANONYMOUS
             if isinstance(submission, Batch):
                 submission.requests = [replace(request, token=token) for request in submission.requests]
             elif isinstance(submission, Call):
@@ -162,4 +162,4 @@ class LoopClient(AsyncClient):
 
     async def close(self) -> None:
         """Close the client. Call this from the event loop that used it."""
-        self._shut()
+        self._shut_down()

@@ -13,7 +13,7 @@ from typing import Any
 import zmq
 
 from zdynamo.client.engine.events import Connected, Disconnected, Event
-from zdynamo.client.io.connection import COMING, Connection
+from zdynamo.client.io.connection import CONNECTED, Connection
 from zdynamo.protocol.client import ClientRequest
 from zdynamo.security.curve import HANDSHAKE_FAILED, KeyChoice, is_key_rejected
 from zdynamo.security.tokens import OPEN, Credential
@@ -21,8 +21,8 @@ from zdynamo.system.monotonic import now_ms
 from zdynamo.system.resolver import LookUp, NameResolver, system_lookup
 from zdynamo.system.waker import Waker
 
-GIVEN_UP_MS = 500  # If ZeroMQ reports no retry this long after a disconnect, it has stopped reconnecting.
-WANTS_TOKEN = "the connection was closed; check the token (ZDYNAMO_TOKEN), and that this is not the HTTP port"
+RECONNECT_MS = 500  # If ZeroMQ reports no retry this long after a disconnect, it has stopped reconnecting.
+CLOSED_BY_NODE = "the connection was closed; check the token (ZDYNAMO_TOKEN), and that this is not the HTTP port"
 
 Watch = Callable[[int], None]
 
@@ -54,12 +54,12 @@ class Sockets:
         self._closing = closing
         self._connections: dict[str, Connection] = {}
         self._by_source: dict[Any, Callable[[], Iterable[Event] | None]] = {}  # By socket or file descriptor.
-        self._anew: dict[str, int] = {}  # When to reconnect each address that ZeroMQ does not retry.
-        self._news: list[Event] = []
+        self._reconnect_at_ms: dict[str, int] = {}  # When to reconnect each address that ZeroMQ does not retry.
+        self._events: list[Event] = []
         self._poller = zmq.Poller()
         if waker is not None:
             self._watch(waker.fd, waker.drain)
-        self._watch(self._names.fd, self._news_of_names)
+        self._watch(self._names.fd, self._resolver_events)
 
     def __enter__(self) -> "Sockets":
         return self
@@ -73,7 +73,7 @@ class Sockets:
         self._unwatch(self._names.fd)
 
     def connect(self, address: str) -> None:
-        self._anew[address] = now_ms() + GIVEN_UP_MS
+        self._reconnect_at_ms[address] = now_ms() + RECONNECT_MS
         endpoints = self._names.endpoints(address)
         if not endpoints:  # The name is not resolved yet.
             return
@@ -81,16 +81,16 @@ class Sockets:
             credential = self._credentials[self._choices[address].place]
             connection = Connection(self._context, address, endpoints[0], credential)
         except zmq.ZMQError:  # The address is invalid, or no file descriptors are left.
-            self._news.append(Disconnected(address))
+            self._events.append(Disconnected(address))
             return
-        del self._anew[address]
+        del self._reconnect_at_ms[address]
         self._connections[address] = connection
         self._watch(connection.socket, connection.answers)  # Registered first, so responses precede a disconnect.
         if connection.monitor is not None:
-            self._watch(connection.monitor, partial(self._news_of, connection))
+            self._watch(connection.monitor, partial(self._connection_events, connection))
 
     def disconnect(self, address: str) -> None:
-        self._anew.pop(address, None)
+        self._reconnect_at_ms.pop(address, None)
         connection = self._connections.pop(address, None)
         if connection is None:
             return
@@ -102,67 +102,67 @@ class Sockets:
         connection = self._connections.get(address)
         if connection is None or connection.send(messages, may_send_pieces=self.may_send_pieces):
             return  # A connection that could not be opened has already been reported.
-        self._news.append(Disconnected(address))
+        self._events.append(Disconnected(address))
         if connection.monitor is None:
             self.disconnect(address)
             self.connect(address)
 
-    def wait(self, at_most_ms: int | None) -> list[Event]:
+    def wait(self, timeout_ms: int | None) -> list[Event]:
         """Wait for events, the waker or the timeout, and return the events. None disables the timeout."""
-        if self._anew:
-            self._connect_anew()
-            at_most_ms = sooner(at_most_ms, self.connects_in_ms)
-        events, self._news = self._news, []
-        for source, _ in self._poller.poll(0 if events else at_most_ms):
+        if self._reconnect_at_ms:
+            self._reconnect_due()
+            timeout_ms = earliest(timeout_ms, self.connects_in_ms)
+        events, self._events = self._events, []
+        for source, _ in self._poller.poll(0 if events else timeout_ms):
             events += self._by_source[source]() or ()
         return events
 
-    def _news_of(self, connection: Connection) -> Iterator[Event]:
+    def _connection_events(self, connection: Connection) -> Iterator[Event]:
         address = connection.address
-        for kind in connection.news():
-            if connection.turned_away:  # The connection is about to be replaced.
+        for kind in connection.monitor_events():
+            if connection.is_rejected:  # The connection is about to be replaced.
                 continue
-            connection.up = kind == COMING
+            connection.up = kind == CONNECTED
             connection.reset()
-            self._anew.pop(address, None)
+            self._reconnect_at_ms.pop(address, None)
             if kind & HANDSHAKE_FAILED:
-                connection.problem = WANTS_TOKEN
+                connection.problem = CLOSED_BY_NODE
             if connection.up:
                 self._choices[address].on_success()
             elif is_key_rejected(kind, connection.port_key):
-                connection.give_up()
-                none_fits = self._choices[address].on_failure()
-                self._anew[address] = now_ms() + GIVEN_UP_MS * none_fits
-                if not none_fits:
+                connection.stop_reconnecting()
+                all_rejected = self._choices[address].on_failure()
+                self._reconnect_at_ms[address] = now_ms() + RECONNECT_MS * all_rejected
+                if not all_rejected:
                     continue
             elif kind == zmq.EVENT_DISCONNECTED:
-                self._anew[address] = now_ms() + GIVEN_UP_MS
-            elif self._is_elsewhere(connection):
-                self._anew[address] = now_ms()
+                self._reconnect_at_ms[address] = now_ms() + RECONNECT_MS
+            elif self._has_moved(connection):
+                self._reconnect_at_ms[address] = now_ms()
             yield Connected(address) if connection.up else Disconnected(address, connection.problem)
             if kind == zmq.EVENT_CONNECT_RETRIED:
                 connection.problem = ""
 
-    def _news_of_names(self) -> Iterator[Event]:
+    def _resolver_events(self) -> Iterator[Event]:
         for found in self._names.poll():
             connection = self._connections.get(found.address)
             if not found.ip_addresses:
                 yield Disconnected(found.address, found.problem)
-            elif found.address in self._anew or (connection is not None and self._is_elsewhere(connection)):
-                self._anew[found.address] = now_ms()
+            elif found.address in self._reconnect_at_ms or (connection is not None and self._has_moved(connection)):
+                self._reconnect_at_ms[found.address] = now_ms()
 
-    def _is_elsewhere(self, connection: Connection) -> bool:
+    def _has_moved(self, connection: Connection) -> bool:
         """Return True if the connection is down and its host now resolves differently. Also refresh the lookup."""
         return not connection.up and self._names.endpoints(connection.address)[:1] != (connection.endpoint,)
 
     @property
     def connects_in_ms(self) -> int | None:
         """The time until `wait` must run to reconnect, or None if no reconnection is scheduled."""
-        return max(0, min(self._anew.values()) - now_ms()) if self._anew else None
+        return max(0, min(self._reconnect_at_ms.values()) - now_ms()) if self._reconnect_at_ms else None
 
-    def _connect_anew(self) -> None:
+    def _reconnect_due(self) -> None:
         now = now_ms()
-        for address in [address for address, due_ms in self._anew.items() if due_ms <= now]:
+        for address in [address for address, due_ms in self._reconnect_at_ms.items() if due_ms <= now]:
             self.disconnect(address)
             self.connect(address)
 
@@ -183,6 +183,6 @@ def descriptor(source: "zmq.Socket[bytes] | int") -> int:
     return source if isinstance(source, int) else int(source.getsockopt(zmq.FD))
 
 
-def sooner(one_ms: int | None, other_ms: int | None) -> int | None:
+def earliest(one_ms: int | None, other_ms: int | None) -> int | None:
     """Return the earlier of two times, treating None as never."""
     return min((ms for ms in (one_ms, other_ms) if ms is not None), default=None)

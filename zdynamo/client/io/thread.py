@@ -47,19 +47,19 @@ class IoThread(Driver):
         self._context = context
         self._credentials = credentials
         self._waker = Waker()
-        self._sleeps = False  # Set before the last inbox check that precedes a wait.
+        self._is_waiting = False  # Set before the last inbox check that precedes a wait.
         self._owner = threading.Lock()  # The thread that acquires this lock owns the core and sockets.
         self._thread: threading.Thread | None = None  # The owning thread, once it runs.
         self._ident = 0  # The owning thread's ID.
         self._closing = False
         self._ended: DriverEnded | None = None  # Set before the final inbox check.
 
-    def tell(self, event: Submission[Any] | Cancelled) -> None:
+    def submit(self, event: Submission[Any] | Cancelled) -> None:
         if sys.is_finalizing() or threading.get_ident() == self._ident or not (self._ident or self._begin()):
-            self._serve_here(event)
+            self._run_inline(event)
             return
         self._inbox.append(event)
-        if self._sleeps:
+        if self._is_waiting:
             self._waker.wake()
         if self._ended is not None:
             self._end_inbox(self._ended)
@@ -84,24 +84,24 @@ class IoThread(Driver):
         try:
             with self._connected(self._waker) as sockets:
                 while not self._closing:
-                    self._wait_and_turn(sockets)
+                    self._run_once(sockets)
         except BaseException as error:  # Callers must never wait for a dead thread.
             ended = DriverEnded(error)
         self._ended, self._ident = ended, ENDED
         self._end(ended)
         self.futures.close()
 
-    def _wait_and_turn(self, sockets: Sockets) -> None:
-        wait_ms = self.futures.look()
+    def _run_once(self, sockets: Sockets) -> None:
+        wait_ms = self.futures.check_workers()
         if self._due_ms is not None:
             left_ms = max(0, self._due_ms - now_ms())
             wait_ms = left_ms if wait_ms is None else min(left_ms, wait_ms)
-        self._sleeps = True
+        self._is_waiting = True
         events = sockets.wait(0 if self._inbox or self._closing else wait_ms)
-        self._sleeps = False
+        self._is_waiting = False
         self._turn(events, now_ms(), sockets)
 
-    def _serve_here(self, event: Submission[Any] | Cancelled) -> None:
+    def _run_inline(self, event: Submission[Any] | Cancelled) -> None:
         """Run a submission on the calling thread, over temporary connections.
 
         This is needed during interpreter shutdown, and when a finalizer makes a call from the I/O thread itself.
@@ -114,7 +114,7 @@ class IoThread(Driver):
         other._inbox.append(event)
         with other._connected() as sockets:
             while other._inbox or other._pending:
-                other._wait_and_turn(sockets)
+                other._run_once(sockets)
 
     @contextmanager
     def _connected(self, waker: Waker | None = None) -> Iterator[Sockets]:

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from zdynamo.admin.json_values import encode_context
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.base import DEADLINE_MS
-from zdynamo.client.engine.outcomes import NO_TURN, Outcome, answer_of
+from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import ZdynamoError
 from zdynamo.http.app_state import SMALL_BYTES_MAX
@@ -111,7 +111,7 @@ async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> Async
     while gets:
         batch, gets = gets[:count], gets[count:]
         started_ms, reserved = now_ms(), 0
-        outcomes: list[Outcome | Problem] = [NO_TURN] * len(batch)
+        outcomes: list[Outcome | Problem] = [NOT_STARTED] * len(batch)
         if remaining_ms > 0:
             outcomes = list(await request.client.ask_many(batch, remaining_ms))
         if not all(isinstance(each, Found | Absent) for each in outcomes):
