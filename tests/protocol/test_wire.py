@@ -56,6 +56,7 @@ from zdynamo.protocol.client import (
     FinalizeUpgrade,
     Found,
     Get,
+    GetDigest,
     KeysListed,
     ListKeys,
     MemberChanged,
@@ -73,6 +74,7 @@ from zdynamo.protocol.client import (
     SiblingValue,
     Topology,
     Touch,
+    Vote,
 )
 from zdynamo.protocol.cluster import (
     Addresses,
@@ -153,8 +155,8 @@ STATE = ReplicaState(
 
 REQUESTS: dict[ClientRequest, str] = {
     GET: (
-        "9a00c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b65790201c4190102030405060708090a0b"
-        "0c0d0e0f10111213141516171801c400"
+        "9c00c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b65790201c4190102030405060708090a0b"
+        "0c0d0e0f10111213141516171801c40000c2"
     ),
     PUT: (
         "dc001201c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579c40576616c7565a17302c4"
@@ -178,6 +180,7 @@ REQUESTS: dict[ClientRequest, str] = {
     ChangeMember(
         REQUEST, "cl", "fedcba9876543210", "leave", True
     ): "9808c410000102030405060708090a0b0c0d0e0fa2636cb066656463626139383736353433323130a56c65617665c3c400c2",
+    GetDigest(REQUEST, "cl", "b", b"k", 2): "970ec410000102030405060708090a0b0c0d0e0fa2636ca162c4016b02c400",
     Compact(REQUEST, "cl", True): "950dc410000102030405060708090a0b0c0d0e0fa2636cc3c400",
     FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
     Repair(REQUEST, "cl", 7, 300): "9607c410000102030405060708090a0b0c0d0e0fa2636c07cd012cc400",
@@ -230,6 +233,9 @@ ANSWERS: dict[ClientAnswer, str] = {
         "ffff91930102cd012c91930708099197930102cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b"
         "0c0d0e0fa96220697320646f776ea163"
     ),
+    Vote(REQUEST, "a", (7, 1), Absent(REQUEST, b"")): (
+        "9512c410000102030405060708090a0b0c0d0e0fa1619207019301c410000102030405060708090a0b0c0d0e0fc400"
+    ),
     CompactionProgress(REQUEST, False, 1, 2, 3, ""): "9711c410000102030405060708090a0b0c0d0e0fc2010203a0",
     FinalizeStarted(REQUEST): "9210c410000102030405060708090a0b0c0d0e0f",
     MemberChanged(REQUEST): "920dc410000102030405060708090a0b0c0d0e0f",
@@ -276,8 +282,8 @@ PEER: dict[PeerMessage, str] = {
         "910192910190c3"
     ),
     Forward(77, 4000, 1, GET): (
-        "95064dcd0fa0019a00c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b65790201c41901020304"
-        "05060708090a0b0c0d0e0f10111213141516171801c400"
+        "95064dcd0fa0019c00c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b65790201c41901020304"
+        "05060708090a0b0c0d0e0f10111213141516171801c40000c2"
     ),
     Forwarded(77, Absent(REQUEST, b"ctx")): "93074d9301c410000102030405060708090a0b0c0d0e0fc403637478",
     StoreReplica(
@@ -468,13 +474,13 @@ def test_tags_never_change() -> None:
         "ClientRequest": {
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
-            "Compact": 13,
+            "Compact": 13, "GetDigest": 14,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
-            "FinalizeStarted": 16, "CompactionProgress": 17,
+            "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,

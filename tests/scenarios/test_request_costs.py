@@ -73,3 +73,7 @@ def test_concurrent_puts_share_their_peer_frames() -> None:
 
 def test_a_single_put_waits_for_about_one_fsync() -> None:
     assert 1 <= ClosedLoop().measure("put", in_flight=1, total=200).fsync_times <= 1.25
+
+
+def test_a_single_get_rarely_needs_a_peer_frame() -> None:
+    assert ClosedLoop().measure("get", in_flight=1, total=300).peer_frames <= 0.4

@@ -17,6 +17,7 @@ from zdynamo.protocol.client import (
     Explain,
     FinalizeUpgrade,
     Get,
+    GetDigest,
     ListKeys,
     Put,
     ReadCheckpoint,
@@ -38,6 +39,7 @@ REQUESTS: dict[type, ClientRequest] = {
     DescribeNode: DescribeNode(ID, ""),
     ListKeys: ListKeys(ID, "", 1, "orders", 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
+    GetDigest: GetDigest(ID, "", "orders", b"k", 1),
     Compact: Compact(ID, "", True),
     Repair: Repair(ID, ""),
     ChangeMember: ChangeMember(ID, "", "b", "leave"),
@@ -47,7 +49,7 @@ REQUESTS: dict[type, ClientRequest] = {
     ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
 }
 LOOKING = {DescribeCluster, DescribeNode}
-READING = LOOKING | {Get, ListKeys, Explain}
+READING = LOOKING | {Get, GetDigest, ListKeys, Explain}
 WRITING = READING | {Put, Delete, Touch}
 
 

@@ -38,6 +38,7 @@ from zdynamo.protocol.client import (
     FinalizeUpgrade,
     Found,
     Get,
+    GetDigest,
     KeysListed,
     ListKeys,
     MemberChanged,
@@ -55,6 +56,7 @@ from zdynamo.protocol.client import (
     SiblingValue,
     Topology,
     Touch,
+    Vote,
 )
 from zdynamo.protocol.cluster import (
     Addresses,
@@ -75,8 +77,8 @@ VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "client")]
 # The messages that every client needs. Their tables are in the page, whereas the site renders the others from source.
-DATA_REQUESTS = (Get, Put, Delete, Touch, DescribeCluster, ListKeys)
-DATA_RESPONSES = (Found, Absent, Done, Topology, KeysListed)
+DATA_REQUESTS = (Get, Put, Delete, Touch, DescribeCluster, ListKeys, GetDigest)
+DATA_RESPONSES = (Found, Absent, Done, Topology, KeysListed, Vote)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed)
 
 ID = bytes(range(16))
@@ -121,6 +123,8 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("decommission a member", ChangeMember(ID, "", B, "leave")),
     ("suspend cleanup for a backup", Checkpoint(ID, "", "nightly", "hold")),
     ("read part of a checkpoint", ReadCheckpoint(ID, "", "nightly", "000012.sst", 524_288)),
+    ("a direct read", Get(ID, "c1", 5000, "default", b"key", layout=2)),
+    ("the second request of a direct read", GetDigest(ID, "c1", "default", b"key", 2)),
     ("start a compaction", Compact(ID, "", True)),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
 ]  # fmt: skip
@@ -170,6 +174,8 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("an accepted member change", MemberChanged(ID)),
     ("a completed checkpoint", CheckpointStepped(ID, (CheckpointFile("000012.sst", 4096, 1_800_000_000_000_000_000),))),
     ("a part of a file", CheckpointPart(ID, b"\x00\xff")),
+    ("a vote with a result", Vote(ID, "0123456789abcdef", (7, 0, 1, 1, 1), Absent(ID, CONTEXT))),
+    ("a vote without a result", Vote(ID, "fedcba9876543210", (7, 0, 1, 1, 1))),
     ("progress of a compaction", CompactionProgress(ID, False, 1, 4, 2**30, "")),
     ("finalizing has started", FinalizeStarted(ID)),
 ]  # fmt: skip

@@ -61,7 +61,7 @@ from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import layouts, peer
 from zdynamo.protocol.background import PartitionPage, PassMessage, RecordsSwapped, SwapRecords
-from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, ListKeys, Refused
+from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, GetDigest, ListKeys, Refused
 from zdynamo.protocol.cluster import Bucket, NodeId
 from zdynamo.protocol.internal import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
@@ -192,6 +192,7 @@ class Node:
             peer.ReplicaRefused: self._requests.refused,
             peer.Forward: self._on_forward,
             peer.Hello: self._on_hello,
+            GetDigest: self._requests.direct_reads.on_get_digest,
             ListKeys: self._listings.begin,
             peer.ListReplica: self._listings.list_replica,
             **dict.fromkeys(RESPONSES, self._pending.on_response),

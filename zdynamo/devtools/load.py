@@ -15,17 +15,18 @@ import zmq
 from msgspec import Struct, field
 
 from zdynamo.admin.rpc import connect, credential_for, send_nowait
+from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import Absent, ClientAnswer, Done, Found, Get, Put, Topology
+from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Done, Found, Get, Put, Topology
 from zdynamo.protocol.codec import decode_answers
 
 BUCKET = "bench"
 CONTENT_TYPE = ""  # Raw bytes.
 DEADLINE_MS = 5000
 LATE_SECONDS = 1.0  # Grace period after the deadline before a request is abandoned.
-POLL_SECONDS = 0.1
+POLL_SECONDS = WITNESS_WAIT_MS / 1000
 READABLE = int(zmq.POLLIN)  # Testing a plain integer is faster than testing an enum flag.
 FILL_IN_FLIGHT = 64
 FRAME_BYTES = 2**20  # Value bytes per frame. A node closes the connection if a frame exceeds its size limit.
@@ -46,6 +47,23 @@ class Measurement(Struct):
     p99_ms: float
     requests: int
     errors: dict[str, int] = field(default_factory=dict)  # Counts by kind.
+
+
+class Session(Struct):
+    """The state of one independent client."""
+
+    routes: Routes
+    in_flight: "dict[bytes, PendingRequest]"
+
+
+class PendingRequest(Struct):
+    """A request that has been sent to `link`."""
+
+    request: Get | Put
+    started: float
+    session: Session
+    link: Link
+    direct: DirectRead | None = None
 
 
 class LoadGenerator(AbstractContextManager["LoadGenerator"]):
@@ -70,12 +88,12 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         self._context = zmq.Context()
         self._selector = selectors.DefaultSelector()  # Unlike zmq.Poller, it does not visit idle sockets.
         self._dealers: dict[Link, zmq.Socket[bytes]] = {}
-        self._clients = [self._connect(topology) for _ in range(clients)]
-        self._idle: list[Routes] = []  # A client appears once for each request that it may start.
-        self._outbox: defaultdict[Link, list[Get | Put]] = defaultdict(list)
+        self._clients = [Session(self._connect(topology), {}) for _ in range(clients)]
+        self._idle: list[Session] = []  # A client appears once for each request that it may start.
+        self._outbox: defaultdict[Link, list[ClientRequest]] = defaultdict(list)
         self._run = os.urandom(8)
         self._sequence = 0
-        self._pending: dict[bytes, tuple[float, Routes, Link]] = {}  # Start time, client and node, oldest first.
+        self._pending: dict[bytes, PendingRequest] = {}
         self.latencies: list[float] = []  # Seconds, for the last measurement, in order of completion.
         self._errors: Counter[str] = Counter()
 
@@ -143,12 +161,18 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
                 if kind == "put"
                 else Get(request, self._cluster, DEADLINE_MS, BUCKET, key, token=token)
             )
-            routes = self._idle.pop()
+            session = self._idle.pop()
+            routes = session.routes
             link = routes.pick(message, (), routes.partitions[partition])
             assert link, "a live member is always connected"
             link.outstanding[request] = 0
-            self._outbox[link].append(message)
-            self._pending[request] = now, routes, link
+            pending = self._pending[request] = session.in_flight[request] = PendingRequest(message, now, session, link)
+            if type(message) is Get and (read := begin_direct_read(routes, message, link, session.in_flight.values())):
+                pending.direct = read
+                self._outbox[link].append(read.get)
+                self._outbox[read.witness].append(read.get_digest)
+            else:
+                self._outbox[link].append(message)
 
     def _exchange(self) -> float:
         """Send the queued requests, then wait for responses and process them. Return the time after processing."""
@@ -171,27 +195,36 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         return now
 
     def _on_response(self, response: ClientAnswer, now: float) -> None:
-        if response.request not in self._pending:
+        pending = self._pending.get(response.request)
+        get = pending or self._pending.get(paired_id(response.request))
+        if get and get.direct:
+            if result := get.direct.on_response(response):
+                self._on_result(get, result, now)
+        elif pending:
+            self._on_result(pending, response, now)
+
+    def _on_result(self, pending: PendingRequest, result: ClientAnswer | Get | None, now: float) -> None:
+        """Finish a request, unless `result` is the fallback of a direct read. None means that it timed out."""
+        if type(result) is Get:
+            pending.direct = None
+            self._outbox[pending.link].append(result)
             return
-        started = self._finish(response.request)
-        if isinstance(response, SUCCESS):
-            self.latencies.append(now - started)
+        request = pending.request.request
+        del self._pending[request], pending.session.in_flight[request], pending.link.outstanding[request]
+        self._idle.append(pending.session)
+        if isinstance(result, SUCCESS):
+            self.latencies.append(now - pending.started)
         else:
-            reason = getattr(response, "reason", "")
-            self._errors[type(response).__name__ + (f": {reason}" if reason else "")] += 1
+            name, reason = type(result).__name__ if result else "no answer", getattr(result, "reason", "")
+            self._errors[f"{name}: {reason}" if reason else name] += 1
 
     def _expire(self, now: float) -> None:
-        for request, (started, *_) in list(self._pending.items()):
-            if now - started >= DEADLINE_MS / 1000 + LATE_SECONDS:
-                self._finish(request)
-                self._errors["no answer"] += 1
-
-    def _finish(self, request: bytes) -> float:
-        """Stop tracking a request and return its start time."""
-        started, routes, link = self._pending.pop(request)
-        del link.outstanding[request]
-        self._idle.append(routes)
-        return started
+        """Stop waiting for witnesses, and abandon the requests that are past their deadline."""
+        for pending in list(self._pending.values()):
+            if pending.direct and pending.direct.primary_vote:
+                self._on_result(pending, pending.direct.decide(), now)
+            elif now - pending.started >= DEADLINE_MS / 1000 + LATE_SECONDS:
+                self._on_result(pending, None, now)
 
     def _connect(self, topology: Topology) -> Routes:
         """Connect one client to every member that is not down."""

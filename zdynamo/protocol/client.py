@@ -37,6 +37,19 @@ class Get(Struct, array_like=True, tag=0, frozen=True):
     pr: int = 0
     trace: bytes = b""  # W3C trace ID (16 bytes), parent span ID (8) and flags (1); empty if not traced
     token: bytes = b""  # the decoded access token without its first 32 bytes
+    layout: int = 0  # in a direct read, the client's layout number; the response may then be a `Vote`
+    follows_vote: bool = False  # true in the fallback of a direct read, which the node has already counted
+
+
+class GetDigest(Struct, array_like=True, tag=14, frozen=True):
+    """Ask the second owner of a direct read for a `Vote` without a result."""
+
+    request: RequestId
+    cluster: str
+    bucket: str
+    key: bytes
+    layout: int
+    token: bytes = b""
 
 
 class Put(Struct, array_like=True, tag=1, frozen=True):
@@ -223,6 +236,15 @@ class Absent(Struct, array_like=True, tag=1, frozen=True):
 
     request: RequestId
     context: bytes
+
+
+class Vote(Struct, array_like=True, tag=18, frozen=True):
+    """One owner's copy in a direct read. Its result is valid only if another node reports the same version."""
+
+    request: RequestId
+    node: NodeId
+    version: tuple[int, ...]  # opaque; compare it for equality
+    result: Found | Absent | None = None  # nil in response to `GetDigest`
 
 
 class Done(Struct, array_like=True, tag=2, frozen=True):
@@ -448,6 +470,7 @@ ClientRequest = (
     | CheckpointRequest
     | FinalizeUpgrade
     | Compact
+    | GetDigest
 )
 ClientAnswer = (
     Found
@@ -468,4 +491,5 @@ ClientAnswer = (
     | CheckpointPart
     | FinalizeStarted
     | CompactionProgress
+    | Vote
 )

@@ -13,6 +13,7 @@ RELEASES = {1: "0.2", 2: "0.3"}  # The first release that supports each level.
 # The level that introduced each feature that is not a message.
 STRIPPING_LEVEL = 2  # Expired values lose their bodies. Release 0.2 would never converge with such records.
 EPOCH_LEVEL = 2  # A replacement node starts a new epoch; see `protocol/epochs.py`.
+DIRECT_READS_LEVEL = 2  # Clients compare the votes of two owners; see `client/engine/direct_reads.py`.
 PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.

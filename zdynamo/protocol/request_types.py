@@ -5,7 +5,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from zdynamo.protocol import client
-from zdynamo.protocol.levels import OLDEST_LEVEL, level_required
+from zdynamo.protocol.levels import DIRECT_READS_LEVEL, OLDEST_LEVEL, level_required
 
 
 class RequestType(NamedTuple):
@@ -28,6 +28,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.Delete: RequestType("delete", "write", (client.Done,), serves_data=True),
     client.Touch: RequestType("touch", "write", (client.Done,), serves_data=True),
     client.ListKeys: RequestType("list", "read", (client.KeysListed,), serves_data=True),
+    client.GetDigest: RequestType("get_digest", "read", (client.Vote,), level=DIRECT_READS_LEVEL),
     client.Explain: RequestType("explain", "read", (client.Explained,)),
     client.DescribeCluster: RequestType("describe_cluster", "any", (client.Topology,)),
     client.DescribeNode: RequestType("describe_node", "any", (client.NodeDescription,)),

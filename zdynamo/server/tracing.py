@@ -23,6 +23,7 @@ from zdynamo.protocol.client import (
     OutcomeUnknown,
     Put,
     QuorumNotMet,
+    Vote,
     WriteRequest,
 )
 from zdynamo.protocol.cluster import NodeId
@@ -146,7 +147,8 @@ class Tracer:
         traces = self._outgoing_traces(effects)  # First, because a request may start and complete in one iteration.
         for effect in effects:
             if type(effect) is Reply:
-                self._end((effect.client, effect.answer.request), effect.answer)
+                if response := effect.answer.result if type(effect.answer) is Vote else effect.answer:
+                    self._end((effect.client, response.request), response)
             elif type(effect) is Send and type(effect.message) is Forwarded:
                 response = effect.message.answer
                 self._end(((effect.to, effect.message.request), response.request), response)

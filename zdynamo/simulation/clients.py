@@ -32,6 +32,9 @@ class RandomRoutes(Routes):
         self._random = random
         self._anywhere = anywhere
 
+    def suspend_direct_reads(self) -> None:
+        """Keep trying direct reads, so that they meet every fault."""
+
     def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
         chance = self._random.random()
         if chance >= 1 - PRODUCTION_RATIO:

@@ -14,9 +14,8 @@ from zdynamo.errors import Malformed, Refused
 from zdynamo.protocol.client import ClientRequest, DescribeCluster, KeysListed, ListKeys, Topology
 
 PAGE_KEYS = 1_000
-PREFETCH_PARTITIONS = (
-    128  # Partitions whose first page is fetched concurrently. Most buckets have few keys per partition.
-)
+# Partitions whose first page is fetched concurrently. Most buckets have few keys per partition.
+PREFETCH_PARTITIONS = 128
 PREFETCH_KEYS = 250  # Keys in each first page.
 VERSION = b"\x01"
 
@@ -54,26 +53,24 @@ class Listing:
         return None
 
     def _next_pages(self) -> Batch[None]:
-        """Request the next page of a partly read partition, or else the first pages of up to `PREFETCH_PARTITIONS` partitions."""
+        """Request the next page of a partly read partition, or else the first pages of several partitions."""
         if self._after:
-            requests, limit = [self._partition], PAGE_KEYS
+            partitions, limit = [self._partition], PAGE_KEYS
         else:
-            requests, limit = (
-                [*range(self._partition, min(self._partition + PREFETCH_PARTITIONS, self._partitions))],
-                PREFETCH_KEYS,
-            )
+            end = min(self._partition + PREFETCH_PARTITIONS, self._partitions)
+            partitions, limit = [*range(self._partition, end)], PREFETCH_KEYS
         pages: list[ClientRequest] = [
             ListKeys(UNSENT, "", 0, self._bucket, partition, self._prefix, self._after, limit=limit, r=self._r)
-            for partition in requests
+            for partition in partitions
         ]
-        return Batch(requests=pages, read=partial(self._on_pages, requests), deadline_ms=self._deadline_ms)
+        return Batch(requests=pages, read=partial(self._on_pages, partitions), deadline_ms=self._deadline_ms)
 
-    def _on_pages(self, requests: Sequence[int], outcomes: Sequence[Outcome]) -> None:
+    def _on_pages(self, partitions: Sequence[int], outcomes: Sequence[Outcome]) -> None:
         """Store the fetched pages.
 
         Raises: RequestError or Malformed if the first page failed. Other failed pages are fetched again when needed.
         """
-        for partition, outcome in zip(requests, outcomes, strict=True):
+        for partition, outcome in zip(partitions, outcomes, strict=True):
             if isinstance(outcome, KeysListed) and (outcome.last > self._after or not outcome.more):
                 self._pages[partition] = outcome
         if self._partition not in self._pages:

@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zdynamo.client.engine.direct_reads import DirectRead
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.client.engine.routing import Link
 from zdynamo.protocol.client import (
@@ -62,6 +63,7 @@ class Call(Submission[T], Generic[T], eq=False):
     bound_to: Link | None = None  # The link for `only_at`.
     link: Link | None = None  # The target of the latest attempt. None while waiting for a node or a retry.
     tried: list[Link] = []  # The distinct targets of earlier attempts, most recent last.
+    direct: DirectRead | None = None  # Set while the first attempt of a get is a direct read.
     attempts: int = 0
     attempts_open: int = 0
     timeout_ms: int = 0
@@ -78,7 +80,7 @@ class Call(Submission[T], Generic[T], eq=False):
         """Detach the call from its current node and record that node as tried."""
         assert self.link, "the call must have been sent to a node"
         self.tried = [*(link for link in self.tried if link is not self.link), self.link]
-        self.link = None
+        self.link = self.direct = None
 
     def message(self, cluster: str, now_ms: int, wall_ms: Callable[[], int] | None) -> ClientRequest:
         """Return the message for the next attempt. Only the retry of a put reads the wall clock."""

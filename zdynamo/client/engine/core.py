@@ -12,6 +12,7 @@ from itertools import count
 from typing import Any, cast
 
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Batch, Call, Failure
+from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
 from zdynamo.client.engine.events import (
     Answered,
     Cancelled,
@@ -33,6 +34,7 @@ from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
 from zdynamo.protocol.client import (
     OTHER_CLUSTER,
+    ClientAnswer,
     ClientRequest,
     DescribeCluster,
     DescribeNode,
@@ -44,6 +46,7 @@ from zdynamo.protocol.client import (
     QuorumNotMet,
     Refused,
     Topology,
+    Vote,
 )
 from zdynamo.protocol.levels import PIECES_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
@@ -197,6 +200,13 @@ class ClientCore:
         link.received_at_ms = now_ms
         link.is_unresponsive = False
         call = self._calls.get(answer.request)
+        get = call or self._calls.get(paired_id(answer.request))
+        if get and get.direct and link is (get.direct.primary if call else get.direct.witness):
+            return self._advance_direct(get, get.direct, get.direct.on_response(answer), now_ms)
+        if type(answer) is Vote:  # The call has finished, fallen back or moved to another node.
+            if call and call.link is not link:
+                link.outstanding.pop(call.id, None)
+            return []
         if isinstance(answer, Topology):
             link.cluster = answer.cluster
             return self._on_topology(answer, call, now_ms)
@@ -204,10 +214,27 @@ class ClientCore:
             self._routes.last_read_bytes = len(answer.siblings[0].value)
         if type(answer) in SUCCESS_RESPONSES:
             return self._finish(call, answer) if call else []
-        if call is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
+        if get is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
             self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
             return self._route_parked(now_ms)
         return self._on_failure(call, link, cast("Failure", answer), now_ms) if call else []
+
+    def _advance_direct(
+        self, call: Call[Any], read: DirectRead, result: ClientAnswer | Get | None, now_ms: int
+    ) -> list[Effect]:
+        """Wait for the other vote, fall back to an ordinary get, or handle the result as the primary's response."""
+        if result is None:
+            if read.primary_vote:
+                wait_ms = min(WITNESS_WAIT_MS, call.hedge_after_ms or WITNESS_WAIT_MS, (call.due_ms - now_ms) // 4)
+                self.timers.wake(call, now_ms + wait_ms)
+            return []
+        call.direct = None
+        if not isinstance(result, Get):
+            return self._on_response(Answered(read.primary.address, result), now_ms)
+        if now_ms >= call.due_ms:
+            return self._finish(call)
+        call.request = result
+        return [self._send(call, read.primary, now_ms)]
 
     def _on_progress(self, event: Progressed, now_ms: int) -> list[Effect]:
         if link := self._routes.links.get(event.address):
@@ -252,6 +279,8 @@ class ClientCore:
         """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
         if now_ms >= call.due_ms:
             return self._finish(call)
+        if call.direct and call.direct.primary_vote:
+            return self._advance_direct(call, call.direct, call.direct.decide(), now_ms)
         if call.link and call.hedge_after_ms:
             return self._hedge(call, call.link, now_ms)
         if call.link:
@@ -278,7 +307,12 @@ class ClientCore:
             call.detach()
         link = None if violation else call.bound_to or self._routes.pick(call.request, call.tried)
         if link and link.up:
-            return [self._send(call, link, now_ms)]
+            send = self._send(call, link, now_ms)
+            if type(send.message) is Get and call.attempts == 1 and not (call.bound_to or call.batch):
+                read = call.direct = begin_direct_read(self._routes, send.message, link, self._calls.values())
+                if read:
+                    return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
+            return [send]
         self._parked[call.id] = call
         if link:
             link.outstanding[call.id] = now_ms  # Lets the call fail if its only permitted node is unreachable.

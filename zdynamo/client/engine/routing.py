@@ -19,6 +19,7 @@ from zdynamo.system.addresses import endpoint
 # At either limit, a new run starts at the least busy owner, so a slow node cannot attract all requests.
 RUN_REQUESTS_MAX = 128
 RUN_BYTES_MAX = 256 * 2**10
+SUSPENDED_GETS = 128  # The number of ordinary gets after a direct read has proved too slow or impossible.
 
 
 class Link(Struct, eq=False):
@@ -53,6 +54,10 @@ class Routes:
         self._topology_requests = 0  # Round-robin counter for topology requests.
         self.topology: Topology | None = None
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
+        self.suspended_gets = 0  # The number of gets before direct reads resume.
+
+    def suspend_direct_reads(self) -> None:
+        self.suspended_gets = SUSPENDED_GETS
 
     def at(self, address: str) -> Link:
         """Return the link to an address, creating it if necessary."""

@@ -2,6 +2,8 @@
 
 A request is counted on the node that received it from the client, even if another node coordinates it. Its latency runs
 from the earliest time it could have arrived until its response is sent, including the commit.
+
+A direct read is counted on the node that votes with the result. Its fallback is counted only if it fails.
 """
 
 from bisect import bisect_left
@@ -54,7 +56,7 @@ class RequestStatistics:
         self._kinds = {
             kind: Tally(defaultdict(int), DurationRecorder()) for kind, row in REQUEST_TYPES.items() if row.serves_data
         }
-        self._waiting: dict[bytes, tuple[Tally, int]] = {}  # By request ID, oldest first.
+        self._waiting: dict[bytes, tuple[Tally, int, bool]] = {}  # By request ID, oldest first.
 
     def on_requests(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
         """Start timing requests that arrived no earlier than `began_us`."""
@@ -62,18 +64,21 @@ class RequestStatistics:
         for request in requests:
             kind = kinds.get(type(request))
             if kind is not None:
-                waiting[request.request] = kind, began_us
+                waiting[request.request] = kind, began_us, type(request) is client.Get and request.follows_vote
         while len(waiting) > WAITING_MAX:
             del waiting[next(iter(waiting))]
 
     def on_responses(self, responses: Iterable[client.ClientAnswer], now_us: int) -> None:
         """Record the outcome and latency of each response being sent."""
-        for response in responses:
+        for sent in responses:
+            response = sent.result if type(sent) is client.Vote and sent.result else sent
             pending = self._waiting.pop(response.request, None)
             outcome = OUTCOME_NAMES.get(type(response))
             if pending is None or outcome is None:  # A client may also have reused an ID for another request type.
                 continue
-            kind, began_us = pending
+            kind, began_us, is_counted = pending
+            if is_counted and isinstance(response, client.Found | client.Absent):
+                continue
             kind.outcomes[outcome] += 1
             if outcome not in UNTIMED:
                 kind.durations.add(now_us - began_us)

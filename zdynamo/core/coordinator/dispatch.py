@@ -8,6 +8,7 @@ puts are checked against one copy.
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.types import type_of
 from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
 from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
 from zdynamo.core.coordinator.mutations import Mutations
@@ -15,7 +16,7 @@ from zdynamo.core.coordinator.pending import Origin, Pending, answer
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.put import Write, Writes
 from zdynamo.core.coordinator.quorum import quorum_of
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.records.dots import Dots
@@ -63,6 +64,7 @@ class Dispatcher:
             replica, pending, preference_list,
             flush_writes=self._writes.batcher.flush, limits=limits, peer_timeouts=peer_timeouts, counters=counters,
         )  # fmt: skip
+        self.direct_reads = DirectReads(replica, pending, counters)
         self.heal = self._reads.heal
         self._mutations = Mutations(replica, self._reads, self._writes, buckets, counters)
         self._forwards = Forwards(
@@ -102,6 +104,7 @@ class Dispatcher:
     def gather(self, count: int, waited_ms: int) -> None:
         """Prepare for `count` client requests. If there are several, batch the eligible ones until `send_gathered`."""
         self._writes.batcher.is_collecting = self._reads.batcher.is_collecting = count > 1
+        self.direct_reads.turn_requests = count
         self._pending.waited_ms = waited_ms
 
     def send_gathered(self, placement: Placement, now: Now) -> list[Effect]:
@@ -177,7 +180,9 @@ class Dispatcher:
         entry = ReadEntry(origin, get.request, key, due_ms, quorum, type_of(bucket))
         if origin in self._pending.congestion.clients.exhausted:
             return self._reads.shed(entry)
-        self._counters["gets"] += 1
+        self._counters["reads.direct_fallbacks" if get.follows_vote else "gets"] += 1
+        if get.layout and type(origin) is bytes and (vote := self.direct_reads.vote(entry, get.layout, placement)):
+            return [Reply(origin, vote)]
         entry.is_batchable = not (get.trace and is_sampled(get.trace))
         return self._reads.begin(entry, placement, now)
 

@@ -185,6 +185,10 @@ class Pending:
         self._throttle.answered(self.now_ms - operation.began_ms, self.now_ms, operation.requests)
         self.mark_answered(operation)
 
+    def record_immediate_response(self) -> None:
+        """Report to the throttle how long a request that needed no operation was queued."""
+        self._throttle.answered(self.waited_ms, self.now_ms)
+
     def mark_answered(self, operation: Operation) -> None:
         """Release an operation's share of the admission limits, and forget it if no peer is pending. Call once."""
         operation.answered = True

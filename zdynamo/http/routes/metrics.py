@@ -66,6 +66,8 @@ METRICS: dict[str, Metric] = {
     "requests.bytes_in_flight": Metric("requests_in_progress_bytes", "Memory used by requests in progress."),
     "conditions.failed": Metric("conditions_failed_total", "Conditional puts whose condition did not hold."),
     "reads.with_siblings": Metric("reads_with_siblings_total", "Reads that found more than one value."),
+    "reads.direct": Metric("reads_direct_total", "Gets answered with a vote, without contacting a peer."),
+    "reads.direct_fallbacks": Metric("reads_direct_fallbacks_total", "Direct reads that then needed a coordinator."),
     "reads.old_copies": Metric("reads_old_copies_total", "Responses that reads ignored as stale copies."),
     "repairs.sent": Metric(*REPAIRS, {"outcome": "sent"}),
     "repairs.skipped": Metric(*REPAIRS, {"outcome": "skipped"}),

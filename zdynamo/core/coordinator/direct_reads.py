@@ -1,0 +1,63 @@
+"""The node side of direct reads, which a client coordinates by comparing the votes of two owners (paper 6.4).
+
+A node votes only as a settled owner of a partition that is not moving, under the client's layout. Two equal votes are
+then the evidence that a coordinator requires for R=2. A node that cannot vote on a get coordinates it as usual.
+"""
+
+from zdynamo.core.congestion import SMALL_BYTES
+from zdynamo.core.coordinator.get import ReadEntry, response_for
+from zdynamo.core.coordinator.pending import Pending
+from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.records.record import EMPTY, decode_record, digest_of
+from zdynamo.core.replica.replica import Replica
+from zdynamo.core.ring.placement import Placement
+from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
+from zdynamo.protocol.client import GetDigest, Refused, Vote
+
+TURN_REQUESTS_MAX = 4  # In a busier turn, one batch between the nodes costs less than a second request per get.
+NO_VOTE = "this node cannot vote on the key: send an ordinary get"
+
+
+class DirectReads:
+    """Answers direct reads from the local copy, without contacting a peer."""
+
+    def __init__(self, replica: Replica, pending: Pending, counters: dict[str, int]) -> None:
+        self.turn_requests = 0  # The number of client requests in the current turn.
+        self._replica = replica
+        self._pending = pending
+        self._counters = counters
+
+    def vote(self, entry: ReadEntry, layout: int, placement: Placement) -> Vote | None:
+        """Return a vote with the result of an admitted get, or None if the get must be coordinated."""
+        if entry.quorum.needed != 2 or self.turn_requests > TURN_REQUESTS_MAX:
+            return None
+        copy = self._read(entry.key, layout, placement)
+        if copy is None:
+            return None
+        version, encoded = copy
+        record = decode_record(encoded) if encoded else EMPTY
+        self._counters["reads.direct"] += 1
+        self._pending.record_immediate_response()
+        result = response_for(entry.request, entry.key, record, entry.bucket_type, self._replica.clock.wall_ms)
+        return Vote(entry.request, placement.me, version, result)
+
+    def on_get_digest(self, client: bytes, request: GetDigest, placement: Placement, now: Now) -> list[Effect]:
+        """Vote without a result. Like a replica's response to a coordinator, this does not depend on the clock."""
+        bucket, copy = request.bucket.encode(), None
+        if len(bucket) <= BUCKET_BYTES_MAX and not placement.forming:
+            copy = self._read(storage_key(bucket, request.key, placement.partitions), request.layout, placement)
+        if copy is None:
+            return [Reply(client, Refused(request.request, NO_VOTE, retry=True))]
+        return [Reply(client, Vote(request.request, placement.me, copy[0]))]
+
+    def _read(self, key: bytes, layout: int, placement: Placement) -> tuple[tuple[int, ...], bytes] | None:
+        """Return the version and the encoded record, or None if this node may not vote."""
+        partition = self._replica.partitions.of(key)
+        if layout != placement.layout or not placement.peers[partition.number] or partition.state != "settled":
+            return None
+        encoded = self._replica.fetch(key)
+        if len(encoded) > SMALL_BYTES:  # The coordinator applies the response budgets.
+            return None
+        # Peers ignore a process that has been superseded. With the generations, its vote cannot match theirs either.
+        generations = [placement.members[owner].record.generation for owner in placement.readers[partition.number]]
+        return (digest_of(encoded), partition.round, *generations), encoded
