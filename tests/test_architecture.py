@@ -1,4 +1,4 @@
-"""The shape of the code: layers import downwards only, the core is pure, sizes stay readable."""
+"""Structural rules: layers import only lower layers, the core is pure, and sizes are limited."""
 
 import ast
 import re
@@ -101,16 +101,16 @@ def imports_of(path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(PACKAGE)))
-def test_a_layer_imports_only_what_lies_below_it(path: Path) -> None:
+def test_a_layer_imports_only_lower_layers(path: Path) -> None:
     assert layers_used(path) <= ALLOWED[layer_of(path)]
 
 
 @pytest.mark.parametrize("path", sorted((PACKAGE / "core").rglob("[!_]*.py")), ids=lambda path: path.stem)
-def test_a_room_of_the_core_imports_only_what_lies_below_it(path: Path) -> None:
+def test_a_core_package_imports_only_lower_packages(path: Path) -> None:
     assert rooms_used(path) <= ALLOWED_IN_CORE[room_of(path)]
 
 
-def test_nothing_is_allowed_that_nobody_uses() -> None:
+def test_every_allowed_import_is_used() -> None:
     layers = {layer: set[str]() for layer in ALLOWED}
     rooms = {room: set[str]() for room in ALLOWED_IN_CORE}
 
@@ -141,8 +141,8 @@ def rooms_used(path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("folder", ["zdynamo", "tools"])
-def test_no_modules_import_each_other_in_a_circle(folder: str) -> None:
-    """Also not for the sake of types alone, or inside a function."""
+def test_there_are_no_import_cycles(folder: str) -> None:
+    """This includes imports for type checking and imports inside functions."""
     base = ROOT if folder == "zdynamo" else ROOT / folder
     modules = {".".join(path.relative_to(base).with_suffix("").parts): path for path in (ROOT / folder).rglob("*.py")}
     imported = {name: {module_in(modules, each) for each in imports_of(path)} for name, path in modules.items()}
@@ -155,30 +155,30 @@ def test_no_modules_import_each_other_in_a_circle(folder: str) -> None:
 
 
 def module_in(modules: dict[str, Path], name: str) -> str:
-    """The module that an import of that name reads; "": none of these."""
+    """Return the module that an import of this name loads, or an empty string if it is not in the set."""
     while name and name not in modules:
         name = name.rpartition(".")[0]
     return name
 
 
 @pytest.mark.parametrize("path", sorted((PACKAGE / "core").rglob("*.py")), ids=lambda path: path.stem)
-def test_the_core_knows_no_socket_clock_or_chance(path: Path) -> None:
+def test_the_core_uses_no_sockets_clocks_or_randomness(path: Path) -> None:
     assert not {name.split(".")[0] for name in imports_of(path)} & IMPURE
 
 
 @pytest.mark.parametrize("path", sorted((PACKAGE / "simulation").rglob("*.py")), ids=lambda path: path.stem)
-def test_the_simulator_knows_no_socket_and_no_thread(path: Path) -> None:
+def test_the_simulator_uses_no_sockets_or_threads(path: Path) -> None:
     assert not {name.split(".")[0] for name in imports_of(path)} & {"zmq", "threading", "time", "asyncio", "socket"}
 
 
 @pytest.mark.parametrize("path", sorted((PACKAGE / "simulation").rglob("*.py")), ids=lambda path: path.stem)
-def test_the_simulator_uses_of_the_client_what_has_no_socket(path: Path) -> None:
+def test_the_simulator_imports_only_socket_free_client_modules(path: Path) -> None:
     used = {name for name in imports_of(path) if name.startswith("zdynamo.client.")}
 
     assert all(name.startswith(PURE_CLIENT) for name in used)
 
 
-def test_pytest_is_imported_by_the_plugin_alone_and_the_plugin_imports_nothing_of_zdynamo_at_first() -> None:
+def test_only_the_plugin_imports_pytest_and_it_imports_zdynamo_lazily() -> None:
     tree = ast.parse((PACKAGE / "testkit" / "plugin.py").read_text())
     at_first = {node.module for node in tree.body if isinstance(node, ast.ImportFrom)}
 
@@ -187,7 +187,7 @@ def test_pytest_is_imported_by_the_plugin_alone_and_the_plugin_imports_nothing_o
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(PACKAGE)))
-def test_modules_and_functions_stay_readable(path: Path) -> None:
+def test_modules_and_functions_are_within_the_size_limits(path: Path) -> None:
     text = path.read_text()
     long = [
         node.name
@@ -204,7 +204,7 @@ def lines_of(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     return (function.end_lineno or 0) - body[0].lineno + 1 if body else 0
 
 
-def test_opentelemetry_is_imported_where_traces_are_made_and_these_modules_only_when_they_are() -> None:
+def test_only_lazily_loaded_tracing_modules_import_opentelemetry() -> None:
     using = {path for path in SOURCES if any("opentelemetry" in name for name in imported_at_first(path))}
     modules = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in using}
 
@@ -218,7 +218,7 @@ def test_opentelemetry_is_imported_where_traces_are_made_and_these_modules_only_
 
 @cache
 def imported_at_first(path: Path) -> set[str]:
-    """Modules that are imported when this one is."""
+    """Return the modules that this module imports at load time."""
     found: set[str] = set()
     for node in ast.parse(path.read_text()).body:
         if isinstance(node, ast.Import):

@@ -71,7 +71,7 @@ def test_frames_are_arrays_of_messages() -> None:
 
 
 @pytest.mark.parametrize("vector", VECTORS["partitions"], ids=str)
-def test_a_partition_is_found_as_the_page_says(vector: dict[str, Any]) -> None:
+def test_partitions_are_computed_as_documented(vector: dict[str, Any]) -> None:
     bucket, key, partitions = vector["bucket"].encode(), bytes.fromhex(vector["key"]["hex"]), vector["of"]
     bits = partitions.bit_length() - 1
 
@@ -84,7 +84,7 @@ def test_a_partition_is_found_as_the_page_says(vector: dict[str, Any]) -> None:
     ("place", "wrong"),
     [(1, bytes(15)), (1, bytes(17)), (2, b""), (3, 5000.0), (4, b"default"), (5, "key"), (6, True), (6, None), (0, "")],
 )
-def test_types_are_as_strict_as_the_page_says(place: int, wrong: object) -> None:
+def test_types_are_as_strict_as_documented(place: int, wrong: object) -> None:
     request = [*GET[:place], wrong, *GET[place + 1 :]]
 
     with pytest.raises(Malformed):

@@ -1,4 +1,4 @@
-"""The messages and events that docs/operations/troubleshooting.md explains are those that the code has."""
+"""The messages and events in docs/operations/troubleshooting.md exist in the code."""
 
 import ast
 import re

@@ -11,7 +11,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 
 PAGE = Path(__file__).parent.parent.parent / "docs" / "guide" / "http.md"
 BLOCK = re.compile(r"```bash\n(.*?)```", re.DOTALL)
-HEADER_BY_NAME = (7, 84)  # the curl that knows %header{...}
+HEADER_BY_NAME = (7, 84)  # The first curl version with %header{...}.
 
 
 def curl_version() -> tuple[int, ...]:

@@ -39,7 +39,7 @@ def test_the_minimal_client_puts_gets_and_deletes(addresses: list[str]) -> None:
     assert output == "[b'hello']\n[b'hello again'] True []\n"
 
 
-def test_the_minimal_client_asks_owners_and_is_understood_by_others(
+def test_the_minimal_client_routes_to_owners_and_interoperates_with_other_clients(
     addresses: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.syspath_prepend(str(EXAMPLES))

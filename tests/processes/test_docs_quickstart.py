@@ -1,4 +1,4 @@
-"""docs/quickstart.md, word for word but for the ports, with a real `zdynamo local` in terminal 1."""
+"""Run docs/quickstart.md against a real `zdynamo local`, changing only the ports."""
 
 import os
 import re
@@ -67,7 +67,7 @@ def python_output_matches(block: str, folder: Path, port: int) -> bool:
 
 
 @pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reason=f"needs {', '.join(PROGRAMS)}")
-def test_every_command_does_what_the_page_says(terminal_1: Local, first_port: int, tmp_path: Path) -> None:
+def test_every_command_prints_the_documented_output(terminal_1: Local, first_port: int, tmp_path: Path) -> None:
     page = PORT.sub(lambda port: str(first_port + 10 * int(port[1]) + int(port[2])), PAGE.read_text())
     start = f"$ zdynamo start --name a --port {first_port} --data data/a\n"
     assert f"```\n{start}```" in page

@@ -1,4 +1,4 @@
-"""The examples in the docs do what they say: each block is run, and `expression  # value` is compared."""
+"""Run the Python examples in the docs, and check each `expression  # value` comment."""
 
 import ast
 import re
