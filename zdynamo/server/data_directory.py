@@ -33,6 +33,7 @@ LOCK = "lock"
 MEMBERSHIP = "membership.json"
 STORE_FORMAT = "store/FORMAT"
 DRAFT = "restoring"  # A restore prepares its files inside the data directory, which may be a mount point.
+DISK_REMEDY = "free space or repair the disk, and restart the node"
 DELETION_WAIT_S = 1.0  # If deleting the rollback checkpoint delays closing for longer, the next start resumes it.
 
 T = TypeVar("T")
@@ -128,8 +129,7 @@ class DataDirectory:
                 write_atomically(marker, msgspec.json.encode(header_of(membership)))
                 self._delete_rollback()
         except OSError as error:
-            remedy = "free space or repair the disk, and restart the node"
-            raise StoreFailed(f"{self.path / MEMBERSHIP} cannot be written ({error.strerror}): {remedy}") from None
+            raise StoreFailed(f"{self.path / MEMBERSHIP} cannot be written ({error.strerror}): {DISK_REMEDY}") from None
         self._saved_level = level
 
     def close(self) -> None:
@@ -156,8 +156,7 @@ class DataDirectory:
             for step in migrate_store(self.path, store, saved):
                 log.change("info", "data.migrating", {"step": step})
         except (CheckpointFailed, OSError) as error:
-            remedy = "free space or repair the disk, and restart the node"
-            raise StoreFailed(f"{self.path} cannot be migrated from zdynamo 0.1 ({error}): {remedy}") from None
+            raise StoreFailed(f"{self.path} cannot be migrated from zdynamo 0.1 ({error}): {DISK_REMEDY}") from None
         self.save(saved)
         log.note("info", "data.migrated", {"rollback": str(self.path / ROLLBACK)})
 

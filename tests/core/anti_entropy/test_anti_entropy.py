@@ -9,9 +9,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, request_id, responses, sent, view
 from support.records import merged, record, sibling
+from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.anti_entropy.exchange import RECHECK_MS, TIMEOUT_MS
-from zdynamo.core.anti_entropy.hashes import ALL, digest_of, root_of, roots_of
+from zdynamo.core.anti_entropy.hashes import ALL, root_of, roots_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, SCAN_RECORDS, SWAP_KEYS
 from zdynamo.core.anti_entropy.repair_sessions import RECORDS_REFUSED
 from zdynamo.core.anti_entropy.runner import BACKOFF_MS, EXCHANGES_MAX
@@ -148,7 +149,7 @@ def test_after_the_interval_roots_are_requested_from_each_later_owner() -> None:
 
     effects = node.waits(INTERVAL_MS)
 
-    digest = digest_of(roots_of(node.node.replica.partitions, range(PARTITIONS)))
+    digest = xxh3_64_intdigest(roots_of(node.node.replica.partitions, range(PARTITIONS)))
     (_, first), (_, second) = sent(effects, CompareHashes)
     assert isinstance(first, CompareHashes)
     assert isinstance(second, CompareHashes)

@@ -23,14 +23,8 @@ class Compaction(Service):
         if status.manual == "never":
             return [Reply(client, Refused(request.request, RESTARTED))]
         size, _ = self._store.sizes()
-        progress = CompactionProgress(
-            request.request,
-            status.manual == "finished",
-            status.ranges_done,
-            status.ranges_total,
-            size,
-            status.manual_error,
-        )
+        done, error = status.manual == "finished", status.manual_error
+        progress = CompactionProgress(request.request, done, status.ranges_done, status.ranges_total, size, error)
         return [Reply(client, progress)]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:

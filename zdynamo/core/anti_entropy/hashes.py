@@ -35,10 +35,6 @@ def decode_roots(encoded: bytes) -> list[int]:
     return [int.from_bytes(encoded[index : index + 8], "little") for index in range(0, len(encoded), 8)]
 
 
-def digest_of(roots: bytes) -> int:
-    return xxh3_64_intdigest(roots)
-
-
 def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, partitions: Partitions) -> Hashes | None:
     """Return the requested hashes, or None if the sender has another layout or does not share the partition."""
     number = message.partition
@@ -46,7 +42,7 @@ def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, par
         return None
     if number == ALL:
         roots = roots_of(partitions, shared(placement, sender))
-        same = digest_of(roots) == message.digest
+        same = xxh3_64_intdigest(roots) == message.digest
         return Hashes(message.request, ALL, same, 0, b"" if same else roots)
     if not is_shared(sender, number, placement):
         return None

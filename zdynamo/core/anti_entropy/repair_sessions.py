@@ -10,9 +10,8 @@ from msgspec import Struct, field
 
 from zdynamo.core.anti_entropy.exchange import Exchange
 from zdynamo.core.anti_entropy.hashes import ALL
-from zdynamo.core.events import Effect, Reply
 from zdynamo.core.ring.placement import Placement
-from zdynamo.protocol.client import Overloaded, Refused, Repair, RepairProgress
+from zdynamo.protocol.client import ClientAnswer, Overloaded, Refused, Repair, RepairProgress
 from zdynamo.protocol.cluster import NodeId
 
 SESSIONS_MAX = 4  # Concurrent sessions. Further requests receive `Overloaded`.
@@ -69,32 +68,26 @@ class RepairSessions:
         return [session for session in self._sessions.values() if session.waiting] if self._sessions else []
 
     def on_request(
-        self,
-        client: bytes,
-        request: Repair,
-        placement: Placement,
-        comparisons: Iterable[Comparison],
-        delay: str,
-        now_ms: int,
-    ) -> Effect:
-        """Start, join or poll a session, and return the reply.
+        self, request: Repair, placement: Placement, comparisons: Iterable[Comparison], delay: str, now_ms: int
+    ) -> ClientAnswer:
+        """Start, join or poll a session, and return the response.
 
         `comparisons` lists all possible comparisons, and `delay` is the reason for any delay.
         """
         if request.run:
             known = self._sessions.get(request.run)
             if known is None:
-                return Reply(client, Refused(request.request, UNKNOWN_SESSION))
-            return Reply(client, known.progress(request.request, delay))
+                return Refused(request.request, UNKNOWN_SESSION)
+            return known.progress(request.request, delay)
         reason = _refusal(request, placement)
         if reason:
-            return Reply(client, Refused(request.request, reason))
+            return Refused(request.request, reason)
         in_progress = self.in_progress
         session = next((session for session in in_progress if session.partition == request.partition), None)
         if session is None and len(in_progress) >= SESSIONS_MAX:
-            return Reply(client, Overloaded(request.request, RETRY_AFTER_MS))
+            return Overloaded(request.request, RETRY_AFTER_MS)
         session = session or self._create(request.partition, comparisons, now_ms)
-        return Reply(client, session.progress(request.request, delay))
+        return session.progress(request.request, delay)
 
     def on_compared(self, comparison: Comparison, began_ms: int, *, failure: str = "") -> None:
         for session in self.in_progress:

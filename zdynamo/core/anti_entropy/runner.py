@@ -94,12 +94,9 @@ class Exchanges(Service):
         for (peer, partition), exchange in self._in_progress.items():
             if placement.is_down(peer) or not is_shared(peer, partition, placement):
                 exchange.abort()
-
-    def on_layout_changed(self, placement: Placement) -> None:
-        self._found_at_ms = {
-            comparison: since for comparison, since in self._found_at_ms.items() if is_shared(*comparison, placement)
-        }
-        self._backoff_until_ms.clear()
+        if before is not None and before.layout != placement.layout:
+            self._found_at_ms = {key: at_ms for key, at_ms in self._found_at_ms.items() if is_shared(*key, placement)}
+            self._backoff_until_ms.clear()
 
     def on_in_sync(self, comparison: Comparison) -> None:
         """Clear the known difference and the backoff, because the roots match."""

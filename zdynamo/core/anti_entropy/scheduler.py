@@ -11,24 +11,16 @@ from collections.abc import Iterator
 from itertools import count
 
 from msgspec import Struct
+from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.anti_entropy.exchange import DOWN, INVALID_RESPONSE, NO_RESPONSE, NOT_BUILT, RECOVERING, TIMEOUT_MS
-from zdynamo.core.anti_entropy.hashes import (
-    ALL,
-    decode_roots,
-    digest_of,
-    hashes_for,
-    is_shared,
-    root_of,
-    roots_of,
-    shared,
-)
+from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, hashes_for, is_shared, root_of, roots_of, shared
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions
 from zdynamo.core.anti_entropy.runner import Exchanges
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Now, Reply, Send
 from zdynamo.core.replica.handlers import HeardRound
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN
 from zdynamo.core.ring.placement import Placement
@@ -67,7 +59,6 @@ class AntiEntropy(Service):
         self._records = RecordExchange(self._replica, self._throttle, self._counters)
         self._sessions = RepairSessions(first_number)
         self._exchanges = Exchanges(context, self._records, self._sessions, self._numbers)
-        self._layout = 0  # The layout number that `_pairs` was computed from.
         self._owned = 0  # partitions
         self._pairs: dict[NodeId, Pair] = {}  # The most recently served peer is last.
         self._build_due_ms = 0
@@ -85,8 +76,7 @@ class AntiEntropy(Service):
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Recompute the pairs after a layout change, and abort exchanges that cannot complete."""
-        if placement.layout != self._layout:
-            self._layout = placement.layout
+        if before is None or before.layout != placement.layout:
             me, due_ms = placement.me, now.monotonic_ms + self._interval_ms
             owned = [number for number, owners in enumerate(placement.writers) if me in owners]
             self._owned = len(owned)
@@ -95,7 +85,6 @@ class AntiEntropy(Service):
                 peer: Pair(shared(placement, peer), self._interval_ms > 0 and me < peer, due_ms, deque())
                 for peer in peers
             }
-            self._exchanges.on_layout_changed(placement)
         self._exchanges.on_view(placement, before, now)
         self._set_timer(now)
 
@@ -152,12 +141,12 @@ class AntiEntropy(Service):
         """Start a repair session or report its progress."""
         comparisons = [(peer, number) for peer, pair in self._pairs.items() for number in pair.shared]
         delay = self._trees_notice() if self._trees.waiting else ""
-        reply = self._sessions.on_request(client, request, placement, comparisons, delay, now.monotonic_ms)
+        response = self._sessions.on_request(request, placement, comparisons, delay, now.monotonic_ms)
         if not request.run:
             for pair in self._pairs.values():
                 pair.due_ms = now.monotonic_ms
             self._set_timer(now)
-        return [reply]
+        return [Reply(client, response)]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
         """Return the gauges of tree building and comparisons."""
@@ -195,7 +184,7 @@ class AntiEntropy(Service):
                 self._sessions.on_roots_failed(peer, now.monotonic_ms, f"{placement.name_of(peer)} {reason}")
             elif self._owned > self._trees.waiting:
                 pair.request, pair.sent_at_ms = next(self._numbers), now.monotonic_ms
-                digest = digest_of(roots_of(self._partitions, pair.shared))
+                digest = xxh3_64_intdigest(roots_of(self._partitions, pair.shared))
                 effects.append(Send(peer, CompareHashes(pair.request, placement.layout, ALL, digest)))
         return effects
 

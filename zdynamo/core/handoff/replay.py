@@ -64,16 +64,13 @@ class Handoff(Service):
         timer.callback = self.on_timer
         self._replays: dict[NodeId, Replay] = {}
         self._pending_since_ms: dict[NodeId, int] = {}  # Since when each target has had hints at every check.
-        self._layout = 0
-        self._retarget_cursor: tuple[NodeId, bytes] | None = (
-            None  # The retargeting cursor, or None if no scan is needed.
-        )
+        self._retarget_cursor: tuple[NodeId, bytes] | None = None  # None if no scan is needed.
         self._needs_rescan = False  # The current scan has passed a hint that it could not retarget.
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
-        if placement.layout != self._layout:
-            self._layout, self._retarget_cursor = placement.layout, ("", b"")
+        if before is None or before.layout != placement.layout:
+            self._retarget_cursor = "", b""
         self._timer.set(now.monotonic_ms if self._hints.held else NEVER)
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
@@ -191,7 +188,7 @@ class Handoff(Service):
                 continue
             record = self._replica.fetch(key)
             if record:
-                effects.append(self._send(target, key, record, replay, placement, now))
+                effects.append(self._send(target, key, record, replay, now))
             elif self._partitions.of(key).is_settled:  # Otherwise the record may return from quarantine.
                 self._hints.remove(target, key)
         if not replay.in_flight:
@@ -199,9 +196,7 @@ class Handoff(Service):
             replay.paused_until_ms = now.monotonic_ms + RETRY_MS
         return effects
 
-    def _send(
-        self, target: NodeId, key: bytes, record: bytes, replay: Replay, placement: Placement, now: Now
-    ) -> Effect:
+    def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay, now: Now) -> Effect:
         due_ms = now.monotonic_ms + TIMEOUT_MS
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)

@@ -5,7 +5,7 @@ layout is refused only for partitions that have moved. Anti-entropy and hint rep
 always safe.
 """
 
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
 from zdynamo.core.events import Effect, Now, Send, ToRouter
 from zdynamo.core.ring.placement import Placement
@@ -17,7 +17,7 @@ DEFERRED_MAX = 256  # Maximum number of deferred messages. The oldest are droppe
 DEFERRED_BYTES_MAX = 8 * 2**20  # Divided evenly among the messages. A larger record is dropped and must be resent.
 
 Fenced = StoreReplica | StoreHint | FetchReplica | ListReplica
-FENCED = frozenset({StoreReplica, StoreHint, FetchReplica, ListReplica})
+FENCED = frozenset(get_args(Fenced))
 
 
 class DeferredMessage(NamedTuple):
@@ -38,10 +38,8 @@ class Fence:
         """Return the effects of refusing or deferring a message, or None if it may be processed."""
         if message.layout > placement.layout:
             self._deferred = [each for each in self._deferred[1 - DEFERRED_MAX :] if each.due_ms > now.monotonic_ms]
-            if (
-                isinstance(message, FetchReplica | ListReplica)
-                or len(message.record) <= DEFERRED_BYTES_MAX // DEFERRED_MAX
-            ):
+            size = len(message.record) if isinstance(message, StoreReplica | StoreHint) else 0
+            if size <= DEFERRED_BYTES_MAX // DEFERRED_MAX:
                 self._deferred.append(DeferredMessage(sender, message, now.monotonic_ms + message.deadline_ms))
             return [outdated(sender, placement)]
         key = message.start if isinstance(message, ListReplica) else message.key

@@ -14,17 +14,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.epochs import is_replaced
 from zdynamo.protocol.levels import NEWEST_LEVEL
-from zdynamo.protocol.peer import (
-    Frame,
-    Hello,
-    IndirectPing,
-    IndirectPong,
-    PeerMessage,
-    Ping,
-    Pong,
-    Refusal,
-    Table,
-)
+from zdynamo.protocol.peer import Frame, Hello, IndirectPing, IndirectPong, PeerMessage, Ping, Pong, Refusal, Table
 
 HELLO_INTERVAL_MS = 100  # Minimum interval between repeated Hellos to one peer.
 REFUSAL_INTERVAL_MS = 5_000  # Minimum interval between refusals, and their log events, for one sender.

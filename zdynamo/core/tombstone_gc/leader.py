@@ -70,17 +70,17 @@ class Reaper(Service):
         self, context: NodeContext, timer: Timer, heal: Heal, heard_round: HeardRound, random: Randomness
     ) -> None:
         super().__init__(context)
-        replica, counters, interval_ms = context.replica, context.counters, context.limits.reap_interval_ms
         self._timer = timer
         timer.callback = self.on_timer
         self._heal = heal
         self._heard_round = heard_round
-        self._schedule = TombstoneSchedule(replica.tombstones.fresh, random, interval_ms=interval_ms)
+        fresh = self._replica.tombstones.fresh
+        self._schedule = TombstoneSchedule(fresh, random, interval_ms=self._limits.reap_interval_ms)
         self._passes: dict[int, Pass] = {}  # By partition, in order of deadline.
         self._number = random.getrandbits(48)
         self._scan_at_ms = 0  # The earliest time of the next scan.
-        self._participant = Participant(replica, counters)
-        self._stripper = Stripper(replica, counters)
+        self._participant = Participant(context)
+        self._stripper = Stripper(self._replica, self._counters)
         self._handlers: Handlers = {
             ReapAsk: self._on_ask,
             ReapHeld: self._on_held,
@@ -268,9 +268,7 @@ class Reaper(Service):
                 return self._remove(current, placement, now)
             current.begin = low + 1
             partition.begin_round(current.begin)
-            current.waiting = {
-                owner for owner, round in current.rounds.items() if round < current.begin and owner != me
-            }
+            current.waiting = {node for node, round in current.rounds.items() if round < current.begin and node != me}
         self._wait("begin", current, now)
         begin = BeginRound(current.number, current.partition, placement.layout, current.begin)
         return [Send(node, begin) for node in sorted(current.waiting)]
@@ -300,12 +298,7 @@ class Reaper(Service):
     ) -> Pass | None:
         """Return the pass that expects this response, or None. If the pass is blocked, fail it and return None."""
         current = self._passes.get(message.partition)
-        if (
-            current is None
-            or current.number != message.request
-            or current.step != step
-            or sender not in current.waiting
-        ):
+        if not current or (current.number, current.step) != (message.request, step) or sender not in current.waiting:
             return None
         obstacle = self._obstacle(current.partition, placement)
         if obstacle or placement.layout != current.layout:

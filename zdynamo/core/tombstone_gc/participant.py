@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import xxhash
 
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.record import decode_record
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import lies_in
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
@@ -36,12 +36,11 @@ class Confirmation(NamedTuple):
     hint_count: int  # The partition's `Hints.taken` at confirmation. A later hint invalidates the confirmation.
 
 
-class Participant:
+class Participant(Service):
     """Handles the requests of leaders, and tracks each leader's current pass per partition."""
 
-    def __init__(self, replica: Replica, counters: dict[str, int]) -> None:
-        self._replica = replica
-        self._counters = counters
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
         self._passes: dict[NodeId, dict[int, Confirmation]] = {}  # By leader and partition, oldest first.
 
     def confirm(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:

@@ -71,15 +71,14 @@ class PartitionCleanup(Service):
         self._after: dict[int, bytes] = {}  # The last confirmed storage key of each partition.
         self._retry_at_ms: dict[int, int] = {}  # Retry times of partitions with an unconfirmed page.
         self._handed_off: set[int] = set()  # Partitions without a successor whose handoff is complete.
-        self._layout = 0
 
     def handlers(self) -> Handlers:
         return {CompareRecords: self.on_compare, RecordsCompared: self.on_compared}
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
         """Discard all progress if the layout has changed, and schedule any pending handoff."""
-        if placement.layout != self._layout:
-            self._layout, self._page = placement.layout, None
+        if before is None or before.layout != placement.layout:
+            self._page = None
             self._after.clear()
             self._retry_at_ms.clear()
             self._handed_off.clear()
@@ -149,7 +148,7 @@ class PartitionCleanup(Service):
         for key in keys:
             if key not in differs:
                 page.confirmed_by[key].add(sender)
-        effects = [self._deliver(page, sender, key, placement, now) for key in sorted(differs)]
+        effects = [self._deliver(page, sender, key, now) for key in sorted(differs)]
         return effects or self._finish_if_done(page, placement, now)
 
     def on_response(
@@ -217,7 +216,7 @@ class PartitionCleanup(Service):
         elif not has_hints and next(self._store.scan(*stretch(partition.number)), None) is None:
             partition.nothing_left()
 
-    def _deliver(self, page: Page, owner: NodeId, key: bytes, placement: Placement, now: Now) -> Effect:
+    def _deliver(self, page: Page, owner: NodeId, key: bytes, now: Now) -> Effect:
         operation = Delivery(page, owner, key, now.monotonic_ms + TIMEOUT_MS)
         record = self._replica.fetch(key)
         operation.size = len(record)

@@ -70,9 +70,7 @@ class PartitionTransfers(Service):
         self._settled = 0  # Partitions settled since the queue was last empty.
         self._unproven = 0  # Partitions that this process settled without enough settled sources.
         self._unproven_logged = 0  # The value of `_unproven` at the last warning.
-        self._unproven_buckets: set[str] = (
-            set()
-        )  # The affected buckets. An empty name stands for all unconfigured ones.
+        self._unproven_buckets: set[str] = set()  # An empty name stands for all unconfigured buckets.
 
     def handlers(self) -> Handlers:
         return {FetchPartition: self.on_fetch, PartitionPage: self.on_page}
@@ -133,9 +131,8 @@ class PartitionTransfers(Service):
         page = page_for(message, placement, self._replica)
         if page is None:
             return effects
-        self._throttle.spend(
-            sum(RECORD_BYTES + len(key) + len(record) for key, record in page.records) // SEND_DISCOUNT
-        )
+        size = sum(RECORD_BYTES + len(key) + len(record) for key, record in page.records)
+        self._throttle.spend(size // SEND_DISCOUNT)
         return [*effects, Send(sender, replace(page, rest_ms=self._throttle.pause_ms(now.monotonic_ms)))]
 
     def on_page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
