@@ -60,9 +60,9 @@ def call(request: ClientRequest, deadline_ms: int, *, at_ms: int = 0, only_at: s
 
 def submitted(core: ClientCore, request: ClientRequest, deadline_ms: int, *, at_ms: int = 0, only_at: str = "") -> Call:
     """Submit a call to the core, and return it."""
-    made = call(request, deadline_ms, at_ms=at_ms, only_at=only_at)
-    core.step(made, at_ms)
-    return made
+    submission = call(request, deadline_ms, at_ms=at_ms, only_at=only_at)
+    core.step(submission, at_ms)
+    return submission
 
 
 def member(address: str, state: str = "alive") -> MemberView:
