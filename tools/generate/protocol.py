@@ -86,8 +86,8 @@ A, B = "0123456789abcdef", "fedcba9876543210"
 SECRET = bytes(range(32))
 TOKEN = token_for(ClusterKey(SECRET), Grant("shop", ("orders",), ("carts",)))
 [CREDENTIAL] = credentials_of(TOKEN)
-PLACE = storage_key(b"default", b"key", 256)
-CONTEXT = encode_context(Clock(((1, 2, 300),), ((7, 8, 9),)), PLACE)
+STORAGE_KEY = storage_key(b"default", b"key", 256)
+CONTEXT = encode_context(Clock(((1, 2, 300),), ((7, 8, 9),)), STORAGE_KEY)
 KEYS = [
     ("default", b"key"),
     ("default", b"cart:7"),
@@ -101,20 +101,20 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("a minimal get", Get(ID, "", 5000, "default", b"key")),
     ("a get that waits for two owners", Get(ID, "c1", 5000, "default", b"key", 2, 2)),
     ("a get with a token", Get(ID, "", 5000, "default", b"key", token=CREDENTIAL.token)),
-    ("a put of text that overwrites", Put(ID, "", 5000, "default", b"key", b"hello", "text/plain")),
+    ("a put of text without a context", Put(ID, "", 5000, "default", b"key", b"hello", "text/plain")),
     ("a put of bytes with a context", Put(ID, "c1", 5000, "default", b"key", b"\x00\xff", "", 1, CONTEXT)),
     ("a retried put", Put(ID, "c1", 4100, "default", b"key", b"\x00\xff", "", 2, CONTEXT)),
     (
-        "a put of data that expires, if there is no value",
+        "a put-if-absent with a TTL",
         Put(
             ID, "c1", 5000, "default", b"key", msgspec.msgpack.encode({"milk": 1}), "application/msgpack",
             ttl_ms=60_000, condition="absent",
         ),
     ),
-    ("a put if nothing has changed", Put(ID, "", 5000, "default", b"key", b"v", "", 1, CONTEXT, 2, 2, -1, "unchanged")),
+    ("a put-if-unchanged", Put(ID, "", 5000, "default", b"key", b"v", "", 1, CONTEXT, 2, 2, -1, "unchanged")),
     ("a delete without a context", Delete(ID, "", 5000, "default", b"key")),
     ("a delete with a context", Delete(ID, "", 5000, "default", b"key", 1, CONTEXT, 2, 2)),
-    ("a touch: half an hour from now", Touch(ID, "", 5000, "default", b"key", 1_800_000)),
+    ("a touch with a TTL of 30 minutes", Touch(ID, "", 5000, "default", b"key", 1_800_000)),
     ("request the topology", DescribeCluster(ID, "")),
     ("request a node's status", DescribeNode(ID, "")),
     ("list keys", ListKeys(ID, "", 5000, "default", 17, b"cart:", b"cart:7", 1000, 0)),
@@ -134,16 +134,16 @@ MEMBER = MemberRecord(
 ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("one value", Found(ID, CONTEXT, (SiblingValue("text/plain", b"hello", 1_800_000_000_000),))),
     ("two siblings", Found(ID, CONTEXT, (SiblingValue("", b"\x00", 1), SiblingValue("", b"\xff", 2)))),
-    ("a key that was never written", Absent(ID, encode_context(NOTHING_SEEN, PLACE))),
-    ("a write is done", Done(ID, CONTEXT)),
-    ("a delete found nothing", Done(ID, b"", False)),
+    ("a key that was never written", Absent(ID, encode_context(NOTHING_SEEN, STORAGE_KEY))),
+    ("an acknowledged write", Done(ID, CONTEXT)),
+    ("a delete of an absent key", Done(ID, b"", False)),
     ("too few replicas", QuorumNotMet(ID, 2, 1, "down: b")),
     ("an unknown outcome", OutcomeUnknown(ID, 2, 1)),
     ("an overloaded node", Overloaded(ID, 50)),
     ("a permanent refusal", Refused(ID, "the key has 0 bytes: use 1 to 4096")),
     ("a temporary refusal", Refused(ID, "this node is stopping: ask another", True)),
     ("a missing token", Refused(ID, "this cluster wants a token", denied="token")),
-    ("the condition does not hold", ConditionFailed(ID, CONTEXT)),
+    ("a failed condition", ConditionFailed(ID, CONTEXT)),
     (
         "the topology",
         Topology(
@@ -225,19 +225,19 @@ def vector(name: str, message: ClientRequest | ClientAnswer) -> dict[str, Any]:
     return {
         "name": name,
         "message": type(message).__name__,
-        "array": shown(msgspec.msgpack.decode(encoded)),
+        "array": to_json_value(msgspec.msgpack.decode(encoded)),
         "hex": encoded.hex(),
     }
 
 
-def shown(part: Any) -> Any:
+def to_json_value(part: Any) -> Any:
     """Convert a decoded MessagePack value to a JSON-compatible value."""
     if isinstance(part, bytes):
         return {"hex": part.hex()}
     if isinstance(part, list):
-        return [shown(item) for item in part]
+        return [to_json_value(item) for item in part]
     if isinstance(part, dict):
-        return {key: shown(item) for key, item in part.items()}
+        return {key: to_json_value(item) for key, item in part.items()}
     return part
 
 
