@@ -52,7 +52,7 @@ class MembershipV1(Struct, frozen=True):
         if not self.cluster:
             return SavedMembership(self.node, generation=self.epoch)
         if self.constants is None:
-            raise ValueError("the cluster's fixed settings are missing")
+            raise ValueError("the partition count and replication factor are missing")
         constants = Constants(*self.constants[:4])
         layout = self._layout(constants, founder=self.constants[4])
         return SavedMembership(

@@ -58,7 +58,7 @@ def decode_membership(content: bytes, directory: Path) -> tuple[int, SavedMember
     else:
         number, saved = 2, msgspec.json.decode(content, type=SavedMembership)
     if saved.cluster and saved.constants is None:
-        raise ValueError("the cluster's fixed settings are missing")
+        raise ValueError("the partition count and replication factor are missing")
     if DIRECTORY_FORMATS.get(saved.level.prepared) != number:
         raise ValueError("its feature level does not match its format")
     return number, saved

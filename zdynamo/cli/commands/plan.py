@@ -130,4 +130,4 @@ def show(plan: "Plan") -> None:
 
 
 def _format_size(keys: int, size: int) -> str:
-    return f"{short_count(keys)} keys" + (f", {short_bytes(size)}" if size else "")
+    return f"{short_count(keys)} key{'s' * (keys != 1)}" + (f", {short_bytes(size)}" if size else "")
