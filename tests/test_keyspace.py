@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from zdynamo.keyspace import (
     PARTITIONS_MAX,
+    is_in_partition,
     is_storage_key,
-    lies_in,
     partition_of,
     partition_of_storage_key,
     split_storage_key,
@@ -95,5 +95,10 @@ def test_a_partition_range_contains_only_keys_with_its_prefix() -> None:
     stored = storage_key(b"", b"cart", 256)
     partition = partition_of_storage_key(stored)
 
-    assert [lies_in(partition, key) for key in (stored, stored[:2], stored[:1], b"")] == [True, True, False, False]
-    assert not lies_in(0, b"") and not lies_in(0, b"\0")
+    assert [is_in_partition(partition, key) for key in (stored, stored[:2], stored[:1], b"")] == [
+        True,
+        True,
+        False,
+        False,
+    ]
+    assert not is_in_partition(0, b"") and not is_in_partition(0, b"\0")

@@ -38,12 +38,12 @@ def partition_of_storage_key(key: bytes) -> int:
     return int.from_bytes(key[:PREFIX_BYTES], "big")
 
 
-def lies_in(partition: int, key: bytes) -> bool:
+def is_in_partition(partition: int, key: bytes) -> bool:
     """Return True if `key` starts with the partition's prefix. The rest of the key is not validated."""
     return key.startswith(partition.to_bytes(PREFIX_BYTES, "big"))
 
 
-def stretch(partition: int, after: bytes = b"") -> tuple[bytes, bytes]:
+def partition_range(partition: int, after: bytes = b"") -> tuple[bytes, bytes]:
     """Return the half-open range of a partition's storage keys, starting after the key `after` if it is set."""
     start = after + b"\0" if after else partition.to_bytes(PREFIX_BYTES, "big")
     return start, (partition + 1).to_bytes(PREFIX_BYTES, "big")

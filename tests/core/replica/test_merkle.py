@@ -18,7 +18,7 @@ from zdynamo.core.replica.merkle import BUILDING, MerkleTree, digest, leaves_of
 from zdynamo.core.replica.replica import NO_COPY, Replica
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.timers import Timers
-from zdynamo.keyspace import PARTITIONS_MAX, partition_of_storage_key, storage_key, stretch
+from zdynamo.keyspace import PARTITIONS_MAX, partition_of_storage_key, partition_range, storage_key
 from zdynamo.protocol.peer import ReplicaStored
 from zdynamo.storage.memory import MemoryStore
 
@@ -71,7 +71,7 @@ class ReplicaWithTrees:
     def counted(self, partition: int) -> "array[int]":
         """Compute the leaves by scanning the store."""
         leaves = [0] * leaves_of(PARTITIONS)
-        for key, stored in self.store.scan(*stretch(partition)):
+        for key, stored in self.store.scan(*partition_range(partition)):
             encoded = stored[BIRTH_BYTES:]
             place = self.tree(partition).place_of(key)
             leaves[place] = (leaves[place] + digest(key, decode_record(encoded), encoded)) % 2**64

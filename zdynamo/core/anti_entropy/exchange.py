@@ -13,7 +13,7 @@ from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, RecordExchange
 from zdynamo.core.events import Now
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, leaves_of
 from zdynamo.core.ring.placement import Placement
-from zdynamo.keyspace import partition_of_storage_key, stretch
+from zdynamo.keyspace import partition_of_storage_key, partition_range
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import PeerMessage
@@ -182,7 +182,7 @@ class Exchange:
 
     def _is_next(self, message: LeafKeys) -> bool:
         """Return True if the page is valid: bounded, sorted, within the partition and after the compared keys."""
-        before = max(self._after, stretch(self.partition)[0])
+        before = max(self._after, partition_range(self.partition)[0])
         if len(message.entries) > KEYS_MAX or not (message.last or message.reached > before):
             return False
         for key, _ in message.entries:

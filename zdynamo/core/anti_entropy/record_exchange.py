@@ -16,7 +16,7 @@ from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT, Throttle
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import is_storage_key, partition_of_storage_key, stretch
+from zdynamo.keyspace import is_storage_key, partition_of_storage_key, partition_range
 from zdynamo.protocol.background import CompareKeys, LeafKeys, RecordsSwapped, SwapRecords
 from zdynamo.protocol.peer import ReplicaRefused
 
@@ -59,7 +59,7 @@ class RecordExchange:
 
         The range excludes `after` and includes `until`. If `until` is empty, it extends to the end of the partition.
         """
-        start, end = stretch(number, after)
+        start, end = partition_range(number, after)
         tree = self.replica.partitions[number].tree
         assert tree is not None, "only owners compare a partition"
         entries: list[tuple[bytes, int]] = []

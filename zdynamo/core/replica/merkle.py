@@ -22,7 +22,7 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import Record, current, decode_record
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import RECORD_BYTES
-from zdynamo.keyspace import stretch
+from zdynamo.keyspace import partition_range
 
 LEAVES = 2**18  # Total over all partitions: 2 MiB on a node that owns them all.
 LEAVES_MIN = 16  # Per partition: 4 MiB in total with the maximum number of partitions.
@@ -125,7 +125,7 @@ class TreeBuilder:
         """Scan one batch of records and return its cost in bytes."""
         records = size = 0
         for partition, tree in list(self._waiting.items())[:SLICE_PARTITIONS]:
-            for key, stored in self._store.scan(*stretch(partition, tree.scanned_to or b"")):
+            for key, stored in self._store.scan(*partition_range(partition, tree.scanned_to or b"")):
                 if records >= records_max or size >= SLICE_BYTES:
                     return size
                 records += 1

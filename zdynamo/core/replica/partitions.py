@@ -28,7 +28,7 @@ from zdynamo.core.replica.merkle import MerkleTree
 from zdynamo.core.replica.startup_check import POWER_CUT
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, Store
-from zdynamo.keyspace import PREFIX_BYTES, stretch
+from zdynamo.keyspace import PREFIX_BYTES, partition_range
 from zdynamo.protocol.cluster import NodeId
 
 KEY = OWN_KEYS + b"partition"  # Followed by the partition number.
@@ -281,7 +281,7 @@ class Partitions(dict[int, Partition]):
         was_owned = set(known.owned)
         owned = tuple(at for at, owners in enumerate(placement.writers) if placement.me in owners)
         for number in was_owned.union(at for at, partition in self.items() if partition.owned).difference(owned):
-            self[number].leave(holds=next(self._store.scan(*stretch(number)), None) is not None)
+            self[number].leave(holds=next(self._store.scan(*partition_range(number)), None) is not None)
         for number in owned:
             self[number].own()
             if self[number].unproven and known.layout != placement.layout:  # New owners may have the data.

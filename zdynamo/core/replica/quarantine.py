@@ -13,7 +13,7 @@ from zdynamo.core.records.record import EMPTY, decode_record, encode_record, mer
 from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.store import OWN_KEYS, Store
-from zdynamo.keyspace import stretch
+from zdynamo.keyspace import partition_range
 
 KEY = OWN_KEYS + b"quarantine"  # Followed by the storage key. The value is `[round: 8 bytes][copy, if any]`.
 ROUND_BYTES = 8
@@ -43,7 +43,9 @@ class Quarantine:
     def move(self, partition: Partition) -> None:
         """Quarantine one batch of records. After the last batch, the partition becomes *quarantined*."""
         size, moved_to = 0, b""
-        for count, (key, stored) in enumerate(self._store.scan(*stretch(partition.number, partition.quarantined_to))):
+        for count, (key, stored) in enumerate(
+            self._store.scan(*partition_range(partition.number, partition.quarantined_to))
+        ):
             if count >= SLICE_RECORDS or size >= SLICE_BYTES:
                 partition.hidden_to(moved_to)
                 return
@@ -54,7 +56,7 @@ class Quarantine:
 
     def take(self, partition: Partition) -> list[tuple[bytes, bytes]]:
         """Remove and return one batch of quarantined (storage key, stored copy) pairs, or [] if none remain."""
-        start, end = stretch(partition.number)
+        start, end = partition_range(partition.number)
         taken: list[tuple[bytes, bytes]] = []
         size = 0
         for key, stored in self._store.scan(KEY + start, KEY + end):

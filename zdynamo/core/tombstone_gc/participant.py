@@ -14,7 +14,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.ring.placement import Placement
-from zdynamo.keyspace import lies_in
+from zdynamo.keyspace import is_in_partition
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
@@ -91,14 +91,14 @@ class Participant(Service):
             if self.has_dead_record(number, item):
                 self._replica.drop(item[0])
                 self._counters["tombstones.reaped"] += 1
-            elif not lies_in(number, item[0]) or self._replica.fetch(item[0]):
+            elif not is_in_partition(number, item[0]) or self._replica.fetch(item[0]):
                 kept.append(index)
         return tuple(kept)
 
     def has_dead_record(self, number: int, item: Item) -> bool:
         """Return True if this node stores exactly this record, and it is dead even allowing for clock skew."""
         key, digest = item
-        if not lies_in(number, key):
+        if not is_in_partition(number, key):
             return False
         encoded = self._replica.fetch(key)
         if not encoded or xxhash.xxh3_64_intdigest(encoded) != digest:
@@ -120,7 +120,7 @@ class Participant(Service):
 
     def _has_no_record(self, number: int, item: Item) -> bool:
         """Return True if this fallback has no record under the key. A hint could resurrect a deleted value."""
-        return lies_in(number, item[0]) and not self._replica.fetch(item[0])
+        return is_in_partition(number, item[0]) and not self._replica.fetch(item[0])
 
 
 def may_lead(sender: NodeId, number: int, placement: Placement) -> bool:

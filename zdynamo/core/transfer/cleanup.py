@@ -22,7 +22,7 @@ from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.timers import NEVER
-from zdynamo.keyspace import lies_in, stretch
+from zdynamo.keyspace import is_in_partition, partition_range
 from zdynamo.protocol.background import CompareRecords, RecordsCompared
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplayHint, ReplicaStored
@@ -128,7 +128,9 @@ class PartitionCleanup(Service):
         differs = tuple(
             index
             for index, (key, digest) in enumerate(message.items)
-            if not is_settled or not lies_in(number, key) or digest_of(local.get(key, b"")[BIRTH_BYTES:]) != digest
+            if not is_settled
+            or not is_in_partition(number, key)
+            or digest_of(local.get(key, b"")[BIRTH_BYTES:]) != digest
         )
         self._throttle.spend(len(message.items) * RECORD_BYTES // SCAN_DISCOUNT)
         return [Send(sender, RecordsCompared(message.request, placement.layout, differs))]
@@ -177,7 +179,7 @@ class PartitionCleanup(Service):
         number = partition.number
         digests: dict[bytes, int] = {}
         size, has_hints = 0, False
-        for key, stored in self._store.scan(*stretch(number, self._after.get(number, b""))):
+        for key, stored in self._store.scan(*partition_range(number, self._after.get(number, b""))):
             if len(digests) >= PAGE_RECORDS or size >= PAGE_BYTES:
                 break
             if not partition.owned and self._replica.hints.targets_of(key):
@@ -213,7 +215,7 @@ class PartitionCleanup(Service):
         self._after.pop(partition.number, None)
         if partition.owned:
             self._handed_off.add(partition.number)
-        elif not has_hints and next(self._store.scan(*stretch(partition.number)), None) is None:
+        elif not has_hints and next(self._store.scan(*partition_range(partition.number)), None) is None:
             partition.nothing_left()
 
     def _deliver(self, page: Page, owner: NodeId, key: bytes, now: Now) -> Effect:

@@ -28,7 +28,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import PAUSE_MS_MAX, RECORD_BYTES, SEND_DISCOUNT
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.pages import PageMerger, empty_page, page_for
-from zdynamo.keyspace import stretch
+from zdynamo.keyspace import partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
@@ -105,7 +105,7 @@ class PartitionTransfers(Service):
         if placement.me not in placement.layout_members or sender not in placement.layout_members:
             return []
         partition.begin_round(round)
-        if next(self._store.scan(*stretch(number)), None) is None:  # There is nothing to quarantine.
+        if next(self._store.scan(*partition_range(number)), None) is None:  # There is nothing to quarantine.
             if partition.state == "comparing":
                 partition.doubt(partition.reason)  # Earlier transfers may be outdated.
             if partition.state == "comparing" or not partition.owned:

@@ -10,7 +10,7 @@ from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import RECORD_BYTES
-from zdynamo.keyspace import PREFIX_BYTES, is_storage_key, partition_of_storage_key, stretch
+from zdynamo.keyspace import PREFIX_BYTES, is_storage_key, partition_of_storage_key, partition_range
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaRefused
@@ -37,7 +37,7 @@ def page_for(message: FetchPartition, placement: Placement, replica: Replica) ->
     records: list[tuple[bytes, bytes]] = []
     size = 0
     last = True
-    for key, stored in replica.store.scan(*stretch(number, after)):
+    for key, stored in replica.store.scan(*partition_range(number, after)):
         size += len(key) + len(stored)
         if records and (size > size_max or len(records) >= PAGE_RECORDS_MAX):
             last = False
