@@ -33,7 +33,8 @@ from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan,
 
 NODES = (3, 9)
 QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
-TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4}  # Low enough for a run to reach them.
+# Limits that are low enough for a run to reach them.
+TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4, "full_reads_per_s": 0}
 TIGHT_RATIO = 0.3  # The probability that each `TIGHT` limit applies.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 FORMING_MS = 20_000

@@ -241,7 +241,7 @@ def test_unacknowledged_repairs_are_released_after_a_timeout() -> None:
 
 
 def test_reads_over_the_lingering_limit_repair_immediately() -> None:
-    node = owner_with(OLD)
+    node = owner_with(OLD, limits=NodeLimits(full_reads_per_s=2 * LINGERING_MAX))
     for number in range(LINGERING_MAX):
         ScriptedRead(node, number=number).receive("b", OLD)
 

@@ -1,6 +1,7 @@
 """Reads with unavailable owners: the choice of fallbacks and which responses count (paper 4.5, 4.6)."""
 
 import pytest
+from msgspec.structs import replace
 from support.fallbacks import LIMITS, RECORD, NodeOfFive, path_losses
 from support.nodes import delete, get, put, request_id, responses, sent
 from support.records import record
@@ -90,7 +91,7 @@ def test_fallback_latency_is_measured_from_its_own_request() -> None:
 
 
 def test_unresponsive_unsuspected_owners_are_replaced_in_a_tenth_of_requests() -> None:
-    node = NodeOfFive()
+    node = NodeOfFive(limits=replace(LIMITS, full_reads_per_s=200))
     for number in range(200):
         node.submit(get(number, node.name))
 

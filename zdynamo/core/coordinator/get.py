@@ -6,6 +6,9 @@ have been reaped.
 
 After responding, a read *lingers* briefly for the remaining replicas. The merged record is then sent to the replicas
 that are behind (read repair).
+
+A busy coordinator queries only R owners at first, and the *spare* owners if one of those differs, fails or is slow. The
+choice rotates, so repeated reads of a key repair every owner.
 """
 
 from collections.abc import Callable
@@ -39,6 +42,8 @@ from zdynamo.protocol.peer import BatchedKey, FetchReplica, FetchReplicas, Repli
 LINGER = 10  # How long a read lingers, as a multiple of `replica_timeout_ms`.
 LINGERING_MAX = 1000  # Beyond this many lingering reads, a read repairs immediately from the responses it has.
 HEALS_MAX = 256  # Maximum number of concurrent repair-only reads. Further ones are skipped.
+HEDGE_MS = 20  # How long a read waits before it queries its spare owners.
+HEDGED_DEADLINE_MS_MIN = 5 * HEDGE_MS  # With less time remaining, a read queries all owners immediately.
 NO_LOCAL_COPY = ReplicaFetched(0, False, 0, b"")
 
 
@@ -56,6 +61,7 @@ class ReadEntry(Entry):
     """One get, or the read that precedes a write."""
 
     continuation: Continuation | None = None  # Receives the result instead of the client.
+    expects_difference: bool = False  # The client's direct read failed, so all owners are queried for repair.
     local: ReplicaFetched = NO_LOCAL_COPY  # This node's copy, as an owner or fallback, when the batch was sent.
     record: Record = EMPTY  # The merge of all responses so far.
 
@@ -67,7 +73,9 @@ class Read(Batch[ReadEntry]):
     quorum: ReadQuorum
     placement: Placement  # The placement under which the owners were queried.
     is_repair_only = False  # No client waits, and a dead record is also sent to replicas without a copy.
+    expects_difference = False  # True if any entry does.
     buffered_bytes = 0
+    spares: Nodes = ()  # Owners beyond the quorum that have not been queried.
 
     def split(self, index: int) -> Self:
         part = super().split(index)
@@ -101,6 +109,8 @@ class Reads:
         self._linger_ms = LINGER * limits.replica_timeout_ms
         self._lingering = 0  # Reads that have responded and still wait for replicas.
         self._healing = 0
+        self._window_ends_at_ms = 0
+        self._full_reads: float = 0  # How many more batches query all owners in the current one-second window.
         self.batcher: Batcher[Read] = Batcher(Read, self, pending, limits, peer_timeouts)
 
     def begin(self, entry: ReadEntry, placement: Placement, now: Now) -> list[Effect]:
@@ -109,6 +119,7 @@ class Reads:
         if not needs_peers or self._replica.partitions[entry.key[0] << 8 | entry.key[1]].state != "settled":
             entry.is_batchable = False
         read = self.batcher.batch_for(entry, placement)
+        read.expects_difference |= entry.expects_difference
         if needs_peers and not read.peers:  # The read is sent now, and must not overtake earlier writes.
             return self._flush_writes(placement, now) + self.batcher.submit(read, entry, placement, now)
         return self.batcher.submit(read, entry, placement, now)
@@ -141,7 +152,10 @@ class Reads:
         if isinstance(replicas, QuorumNotMet):
             self._pending.bytes_in_flight -= read.buffered_bytes
             return effects + read.entry.reject(replicas)
-        effects += self._query(read, replicas, now.monotonic_ms + self._limits.replica_timeout_ms, now)
+        if read.entry.is_batchable and not read.expects_difference:
+            replicas, read.spares = self._reserve_spares(read, replicas, now.monotonic_ms)
+        timeout_ms = HEDGE_MS if read.spares else self._limits.replica_timeout_ms
+        effects += self._query(read, replicas, now.monotonic_ms + timeout_ms, now)
         if read.quorum.agreed and read.quorum.needed > 1:
             return effects
         return effects + self._advance(read, placement, now)
@@ -191,6 +205,19 @@ class Reads:
             self._counters["reads.sloppy"] += 1
         return others + fallbacks
 
+    def _reserve_spares(self, read: Read, replicas: Nodes, now_ms: int) -> tuple[Nodes, Nodes]:
+        """Divide the replicas into those to query now and the spares, which requires that all owners are healthy."""
+        if now_ms >= self._window_ends_at_ms:
+            self._window_ends_at_ms, self._full_reads = now_ms + 1_000, self._limits.full_reads_per_s
+        self._full_reads -= 1
+        peers = read.placement.peers[read.entry.key[0] << 8 | read.entry.key[1]]
+        is_healthy = peers and not self._peer_timeouts.lost and read.placement.suspects.isdisjoint(peers)
+        if self._full_reads >= 0 or not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
+            return replicas, ()
+        start, count = now_ms % len(peers), read.quorum.needed - 1  # The reads of one turn share their frames.
+        rotated = peers[start:] + peers[:start]
+        return rotated[:count], rotated[count:]
+
     def _query(self, read: Read, replicas: Nodes, timeout_at_ms: int, now: Now) -> list[Effect]:
         """Count the local copy and send the request to the other replicas."""
         entry, quorum, me = read.entry, read.quorum, read.placement.me
@@ -224,7 +251,7 @@ class Reads:
             self._merge(replica, replace(message, record=encoded), read)
         except Malformed:
             return self.on_failure(replica, read, placement, now)
-        return self._on_counted(replica, read, placement, now)
+        return _query_spares(read, placement, now) + self._on_counted(replica, read, placement, now)
 
     def on_agreed(self, replica: NodeId, read: Read, placement: Placement, now: Now) -> list[Effect]:
         """Count a settled owner whose record and reaping round equal the coordinator's for all entries of a batch."""
@@ -338,14 +365,18 @@ class Reads:
         read.waiting.remove(replica)
         needs_more = not read.answered and read.quorum.votes(read.waiting) < read.quorum.needed
         effects = self._query_fallback(read, placement, now) if gone and needs_more else []
-        return effects + self._advance(read, placement, now)
+        return effects + _query_spares(read, placement, now) + self._advance(read, placement, now)
 
     def on_timeout(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Query fallbacks for unresponsive owners, fail the read at its deadline, or finish a lingering read."""
+        """Query spares or fallbacks for slow owners, fail the read at its deadline, or finish a lingering read."""
         unresponsive = sorted(read.waiting.difference(read.quorum.fallbacks))
         if not read.answered:
             if now.monotonic_ms >= read.deadline_at_ms:
                 return self._fail(read)
+            if read.spares:
+                self._window_ends_at_ms, self._full_reads = now.monotonic_ms + 1_000, float("inf")  # A peer is slow.
+                self._pending.wait_until(read, now.monotonic_ms + self._limits.replica_timeout_ms)
+                return _query_spares(read, placement, now)
             if self._pending.wait_until(read, read.began_ms + self._peer_timeouts.timeout_ms(unresponsive, 0)):
                 return []
         effects = timed_out(unresponsive, read.began_ms, self._peer_timeouts, placement, now)
@@ -373,6 +404,12 @@ class Reads:
         read.waiting.add(node)
         self._counters["reads.sloppy"] += 1
         return [Send(node, _request(read, placement, now))]
+
+
+def _query_spares(read: Read, placement: Placement, now: Now) -> list[Effect]:
+    spares, read.spares = read.spares, ()
+    read.waiting.update(spares)
+    return [Send(owner, _request(read, placement, now)) for owner in spares]
 
 
 def _request(read: Read, placement: Placement, now: Now) -> FetchReplica | FetchReplicas:
