@@ -18,7 +18,7 @@ from typing import Annotated, Any
 from harness.cluster import running_cluster
 from harness.crowd import Crowd
 from harness.output import show_rows, track
-from harness.resources import cores_used, processes_of
+from harness.resources import MIB, cores_used, processes_of
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
@@ -63,6 +63,7 @@ class Row(Struct):
     join_bytes: int = 0  # Extra traffic of all nodes until a new member owns its share.
     cpu_percent: float = 0.0  # Percent of one core.
     descriptors: int = 0
+    rss_mib: float = 0.0
 
 
 class CountingSimulation(Simulation):
@@ -75,9 +76,10 @@ class CountingSimulation(Simulation):
         self.sent[kind] += len(frame)
         super().send(sender, target, frame, messages)
 
-    def publish(self, sender: str, message: Gossip) -> None:
-        self.sent["heartbeats"] += len(codec.encode(message)) * (len(self.nodes) - 1)
-        super().publish(sender, message)
+    def publish(self, sender: str, message: Gossip, *, monitors_only: bool) -> None:
+        recipients = len(self.monitors_of(message.id)) if monitors_only else len(self.nodes) - 1
+        self.sent["heartbeats"] += len(codec.encode(message)) * recipients
+        super().publish(sender, message, monitors_only=monitors_only)
 
 
 def timing_of(rarer: int) -> MembershipTiming:
@@ -139,6 +141,7 @@ def run_real(row: Row, timing: MembershipTiming, seconds: float) -> None:
         after = node.sample()
         row.cpu_percent = round(cores_used(before, after) * 100, 1)
         row.descriptors = node.descriptors
+        row.rss_mib = round(after.rss_bytes / MIB, 1)
 
 
 def extrapolate(rows: list[Row], members: int) -> Row:

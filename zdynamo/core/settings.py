@@ -41,3 +41,5 @@ class MembershipTiming(Struct, frozen=True, kw_only=True):
     exchange_ms: int = 5000
     listen_ms: int = 2000
     seed_retry_max_ms: int = 5000
+    full_mesh_max: int = 16  # In a larger cluster, a node monitors only its neighbours.
+    neighbours: int = 4  # Must be even.

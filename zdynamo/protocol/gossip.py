@@ -1,4 +1,9 @@
-"""Messages that a node broadcasts to all members over PUB/SUB."""
+"""Messages that a node publishes over PUB/SUB.
+
+A message for all members is a single frame. A heartbeat for the sender's monitors is preceded by a topic frame.
+"""
+
+from collections.abc import Iterable
 
 from msgspec import Struct
 
@@ -31,3 +36,15 @@ class Rumor(Struct, array_like=True, tag=1, frozen=True):
 
 
 Gossip = Heartbeat | Rumor
+
+BROADCAST_TOPICS = frozenset(bytes([first]) for first in (*range(0x90, 0xA0), 0xDC))  # MessagePack array headers.
+
+
+def heartbeat_topic(sender: NodeId) -> bytes:
+    """Return the topic of the heartbeats that only the monitors of `sender` receive."""
+    return b"h" + sender.encode()
+
+
+def topics_for(neighbours: Iterable[NodeId] | None) -> frozenset[bytes]:
+    """Return the subscriptions of a node that monitors `neighbours`, or all members if that is None."""
+    return frozenset([b""]) if neighbours is None else BROADCAST_TOPICS.union(map(heartbeat_topic, neighbours))

@@ -28,6 +28,7 @@ class View(Struct, array_like=True, frozen=True):
     listens: bool = False  # The node restarted as the sole owner, and waits for members that may have joined since.
     level: FeatureLevel = NEWEST
     keeps_replicas: bool = True  # False only while this node leaves with permission to reduce the replicas.
+    neighbours: tuple[NodeId, ...] | None = None  # The members that this node monitors, or None for all.
 
 
 class LayoutOutdated(Struct, array_like=True, tag=5, frozen=True):

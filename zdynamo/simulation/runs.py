@@ -37,6 +37,7 @@ QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
 TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4, "full_reads_per_s": 0}
 TIGHT_RATIO = 0.3  # The probability that each `TIGHT` limit applies.
 BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
+BOUNDED_MONITORING = 0.4  # The probability that clusters of four or more nodes monitor only two neighbours.
 FORMING_MS = 20_000
 CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
 REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
@@ -91,6 +92,8 @@ class RandomRun:
         self.faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
         self.backup = SimulatedBackup(simulation, Random(random.getrandbits(64)))
         self.upgrade = SimulatedUpgrade(simulation, Random(random.getrandbits(64)))
+        if random.random() < BOUNDED_MONITORING:
+            simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
         self.violations: list[Violation] = []
         self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
 

@@ -16,7 +16,7 @@ from zdynamo.core.membership.events import Profile
 from zdynamo.core.settings import MembershipTiming, NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
-from zdynamo.protocol.cluster import Addresses, Bucket
+from zdynamo.protocol.cluster import Addresses, Bucket, NodeId
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
@@ -50,6 +50,7 @@ class Simulation:
         self.shared_clock_offset_ms = 0  # Added to the clock of every node.
         self._replaces: dict[str, str] = {}  # The `cluster.replace` setting of each node.
         self.weights: dict[str, int] = {}  # Applied when a node starts. The default is 1.
+        self.zones: dict[str, str] = {}  # Applied when a node starts.
         self.buckets: tuple[Bucket, ...] = ()  # Bucket settings, applied when a node starts.
         self.other_buckets: dict[str, tuple[Bucket, ...]] = {}  # Overrides of `buckets`, by node name.
         self.nodes: dict[str, SimulatedNode] = {}
@@ -195,12 +196,16 @@ class Simulation:
         deliver = partial(self._deliver, target, SimulatedNode.on_frame, data)
         self.network.transmit((sender, target), len(data), deliver, is_bulk=is_bulk)
 
-    def publish(self, sender: str, message: Gossip) -> None:
+    def monitors_of(self, member: NodeId) -> list[str]:
+        """Return the names of the running nodes that subscribe to all of a member's heartbeats."""
+        return [name for name, node in self.nodes.items() if node.membership.detector.is_monitored(member)]
+
+    def publish(self, sender: str, message: Gossip, *, monitors_only: bool) -> None:
         frame = codec.encode(message)
         if self.on_traffic:
             self.on_traffic(sender, "gossip", frame)
         received = codec.decode_gossip(frame)
-        for target in self.nodes:
+        for target in self.monitors_of(message.id) if monitors_only else self.nodes:
             if target != sender:
                 self.network.carry(sender, target, self._deliver, target, SimulatedNode.on_gossip, sender, received)
 
@@ -250,7 +255,7 @@ def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: b
     return Profile(
         name=name,
         addresses=addresses,
-        zone="",
+        zone=simulation.zones.get(name, ""),
         weight=simulation.weights.get(name, 1),
         quorums=tuple((each.r, each.w) for each in rules),
         seeds=seeds,

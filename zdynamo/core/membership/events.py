@@ -79,9 +79,10 @@ class Persist(Struct, frozen=True):
 
 
 class Publish(Struct, frozen=True):
-    """Broadcast a gossip message to all subscribers."""
+    """Send a gossip message to all members, or only to the members that monitor this node."""
 
     message: Gossip
+    monitors_only: bool = False
 
 
 class QuerySeed(Struct, frozen=True):

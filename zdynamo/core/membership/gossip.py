@@ -2,6 +2,8 @@
 
 from collections import deque
 
+from msgspec.structs import replace
+
 from zdynamo.core.events import Send
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.detector.failure_detector import FailureDetector
@@ -11,6 +13,7 @@ from zdynamo.protocol.gossip import Heartbeat, Rumor
 
 HEARTBEAT_GAP_MIN_MS = 50  # Minimum interval between heartbeats.
 EXCHANGE_GAP_MIN_MS = 200  # Minimum interval between table exchanges with one member.
+BROADCAST_MS = 1_000  # How long all members receive the heartbeats after their content has changed.
 CATCH_UPS_MAX = 8  # Maximum catch-up exchanges in that interval. A few suffice, because updates spread quickly.
 
 
@@ -28,6 +31,8 @@ class Gossiper:
         self._heartbeat_at_ms = now_ms - HEARTBEAT_GAP_MIN_MS
         self._reported_suspects: set[NodeId] = set()  # The suspects and the incarnation in the last heartbeat.
         self._reported_incarnation = 0
+        self._content: Heartbeat | None = None  # The last heartbeat, without its pause duration.
+        self._changed_at_ms = self._broadcast_at_ms = now_ms
         self._exchanged_at_ms: dict[NodeId, int] = {}
         self._caught_up_at_ms: deque[int] = deque([-EXCHANGE_GAP_MIN_MS] * CATCH_UPS_MAX, maxlen=CATCH_UPS_MAX)
 
@@ -54,7 +59,18 @@ class Gossiper:
             cluster.id, cluster.me.id, cluster.me.process_id, *cluster.digests, self._buckets_digest,
             detector.incarnation, detector.suspects, detector.health.stalled_ms(now_ms), cluster.level,
         )  # fmt: skip
-        return [Publish(heartbeat)]
+        return [self._address(heartbeat, now_ms)]
+
+    def _address(self, heartbeat: Heartbeat, now_ms: int) -> Publish:
+        """Choose the recipients. In a cluster of M members, only one in M unchanged heartbeats goes to all of them."""
+        if (content := replace(heartbeat, stalled_ms=0)) != self._content:
+            self._content, self._changed_at_ms = content, now_ms
+        has_changed = now_ms - self._changed_at_ms < BROADCAST_MS
+        is_due = now_ms - self._broadcast_at_ms >= len(self._cluster.table.members) * self._heartbeat_ms
+        if self._detector.neighbours is None or has_changed or is_due:
+            self._broadcast_at_ms = now_ms
+            return Publish(heartbeat)
+        return Publish(heartbeat, monitors_only=True)
 
     def rumor(self, updates: list[MemberRecord], decided: Layout | None = None) -> list[Publish]:
         """Broadcast changed records, and the layout `decided` if this node has just decided it.

@@ -34,6 +34,8 @@ class MemberTable:
         capacity = MEMBERS_MAX - len(self.members)
         for record in records:
             known = self._by_id.get(record.id)
+            if record == known:
+                continue
             joins = known is None and record.status != "removed"
             newer = not joins or capacity > 0 if known is None else _rank(record) > _rank(known)
             if newer and is_valid_record(record, known):

@@ -124,6 +124,7 @@ class Membership:
             cluster.table.digest, cluster.took_over, cluster.old_copy, self._among_members(self._buckets.members),
             self._among_members(self._views.members), cluster.table.removed,
             self._is_listening(now_ms), cluster.level, cluster.keeps_replicas or cluster.me.status != "leaving",
+            self.detector.neighbours,
         )  # fmt: skip
 
     def _on_seed_response(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
@@ -212,7 +213,8 @@ class Membership:
         self._upgrade.on_heartbeat(message)
         effects += self._adopt_level(message.level, now_ms)
         differs = (message.table_digest, message.layout_digest) != self.cluster.digests
-        events = [self._views.on_heartbeat(record, differs=differs, now_ms=now_ms)]
+        is_monitored = self.detector.is_monitored(record.id)  # Occasional heartbeats cannot show a lasting difference.
+        events = [self._views.on_heartbeat(record, differs=differs and is_monitored, now_ms=now_ms)]
         if record.process_id == message.process_id:  # Ignore the member's earlier or later processes.
             mine, theirs = self._profile.buckets_digest, message.buckets_digest
             events.append(self._buckets.on_heartbeat(record, differs=0 != mine != theirs != 0, now_ms=now_ms))
@@ -411,6 +413,9 @@ class Membership:
         return effects + announcements
 
     def _new_view(self, now_ms: int) -> NewView:
+        cluster = self.cluster
+        self.detector.select_neighbours(cluster.me.id, cluster.table.members, cluster.level.active, now_ms)
+        self._rebalancer.is_idle = False
         self._view_number += 1
         return NewView(self.view(now_ms))
 

@@ -73,6 +73,7 @@ class Rebalancer:
     def __init__(
         self, cluster: ClusterState, paxos: LayoutPaxos, detector: FailureDetector, quorums: Quorums, now_ms: int
     ) -> None:
+        self.is_idle = False  # Nothing can become due until the next view, for which the caller resets this flag.
         self._cluster = cluster
         self._paxos = paxos
         self._detector = detector
@@ -107,7 +108,7 @@ class Rebalancer:
     def on_report(self, member: NodeId, message: LayoutStatusResponse, now_ms: int) -> list[MembershipEffect]:
         if message.number != self._layout.number:
             return []
-        self._reports[member] = message
+        self._reports[member], self.is_idle = message, False
         self._obstacles.on_report(member, message, now_ms)
         return self.tick(now_ms)
 
@@ -118,7 +119,7 @@ class Rebalancer:
 
     def departed(self) -> list[NodeId]:
         """Return the members that finished leaving and stopped, but whose final announcement was lost."""
-        others = self._cluster.others
+        others = [] if self.is_idle else self._cluster.others
         return [each.id for each in others if self._has_finished_leaving(each) and self._state(each.id) == "down"]
 
     def _has_finished_leaving(self, member: MemberRecord) -> bool:
@@ -138,15 +139,29 @@ class Rebalancer:
     def tick(self, now_ms: int) -> list[MembershipEffect]:
         """Query progress or propose the next layout, if this node drives the change."""
         self._due_ms = None
+        if self.is_idle:
+            return []
         if self._cluster.is_forming:
             return self._assign_initial_owners(now_ms)
         self._update_plan(now_ms)
+        self.is_idle = self._is_balanced()
         if not self._is_driver(now_ms):
             return []
         next_layout, pending = self._next_layout(now_ms)
         if next_layout is not None:
             return self._propose(next_layout, now_ms)
         return self._poll(now_ms) + (self._query_progress(pending, now_ms) if pending else [])
+
+    def _is_balanced(self) -> bool:
+        """Return True if the layout needs no change, and no member is leaving or stuck."""
+        layout = self._layout
+        return (
+            layout.step == "rest"
+            and self._desired == layout.members
+            and (len(self._paxos.voters) == len(layout.members) or self._desired == self._satisfied)
+            and not self._obstacles.stuck
+            and all(record.status != "leaving" for record in self._cluster.table.members)
+        )
 
     def _poll(self, now_ms: int) -> list[MembershipEffect]:
         """Ask stuck and retained members whether their obstacle still applies."""

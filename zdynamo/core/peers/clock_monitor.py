@@ -19,6 +19,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ClockReading, Ping, Pong
 
 EVALUATE_MS = 400  # Minimum interval between evaluations while the measurements show nothing new.
+EVALUATE_LARGE_MS = 4_000  # The same in a large cluster, where an evaluation costs more.
 DELAYED_MS = 50  # A sample counts as delayed if its error exceeds that of the previous sample by this much.
 SAMPLE_KEPT_MS = 10_000  # How long a precise sample outranks delayed samples that are consistent with it.
 MEASURING = "this node has not yet compared its clock with its peers' clocks: retry, or use another node"
@@ -59,7 +60,8 @@ class ClockMonitor(Component):
         self._samples: dict[NodeId, Sample | None] = {}  # None for a peer of release 0.2, which reports no time.
         self._agreed: Sample | None = None
         self._offset_ms = 0  # How far the system clock is ahead of the median peer, or of the agreed time.
-        self._evaluate_at_ms = 0
+        self._evaluate_at_ms = self._remeasure_at_ms = 0
+        self._outdated_before_ms = 0  # Earlier samples may predate a step of many clocks.
 
     def handlers(self) -> Handlers:
         return {Ping: self.on_ping, Pong: self.on_pong}
@@ -96,6 +98,8 @@ class ClockMonitor(Component):
             error_ms = (now_ms - reading.ping_sent_at_ms) // 2 + 1
             new = Sample(reading.wall_ms - now_ms + error_ms, error_ms, reading.is_confirmed, reading.ping_sent_at_ms)
         if old and new:
+            if not self._agree(old, new):
+                self._outdated_before_ms = new.sent_at_ms
             has_moved = old.distance_ms(new) > 0
             is_news = has_moved or old.is_confirmed != new.is_confirmed or old.error_ms > new.error_ms + DELAYED_MS
             is_delayed = new.error_ms > old.error_ms + DELAYED_MS
@@ -124,10 +128,23 @@ class ClockMonitor(Component):
         offsets_ms = sorted((own.epoch_ms - other.epoch_ms for other in others), key=abs) or [0]
         self._offset_ms = offsets_ms[(len(offsets_ms) - 1) // 2]
         self.refusal = MEASURING if self.state == "measuring" else self._problem() if self.state == "skewed" else ""
+        pings = self._remeasure(placement, now.monotonic_ms)
         if self.state == before or {self.state, before} <= NORMAL_STATES:
-            return []
+            return pings
         fields: dict[str, object] = {"state": self.state, "offset_ms": self._offset_ms}
-        return [LogEvent("clock.changed", fields, "warning" if self._problem() else "info")]
+        return [LogEvent("clock.changed", fields, "warning" if self._problem() else "info"), *pings]
+
+    def _remeasure(self, placement: Placement, now_ms: int) -> list[Effect]:
+        """Ping the peers with outdated samples in a large cluster, where the failure detector pings few peers."""
+        if placement.view.neighbours is None or now_ms < self._remeasure_at_ms:
+            return []
+        self._remeasure_at_ms = now_ms + EVALUATE_MS
+        oldest_ms = now_ms if self._problem() else self._outdated_before_ms
+        outdated = [peer for peer, sample in self._samples.items() if sample and sample.sent_at_ms < oldest_ms]
+        pings: list[Effect] = [Send(peer, Ping(0, now_ms)) for peer in outdated if peer not in placement.down]
+        if not pings:
+            self._evaluate_at_ms = now_ms + EVALUATE_LARGE_MS
+        return pings
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield the notice for operators, if the clock needs attention."""

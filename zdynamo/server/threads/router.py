@@ -20,6 +20,7 @@ from zdynamo.core.membership.events import (
 from zdynamo.core.membership.membership import Membership
 from zdynamo.errors import Malformed, StoreFailed
 from zdynamo.protocol import codec
+from zdynamo.protocol.gossip import heartbeat_topic, topics_for
 from zdynamo.protocol.internal import View
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.server.clock import now
@@ -81,6 +82,7 @@ class Router:
         self._mail_dropped = 0  # Dropped messages not yet reported to the process thread.
         self._view: View | None = None
         self._subscribed: dict[str, int] = {}  # The member generation for which each endpoint was connected.
+        self._topics = topics_for(None)  # The caller has subscribed `subs` to all messages.
         self._poller = zmq.Poller()
         for source in (*subs, self._news, resolver.fd):
             self._poller.register(source, zmq.POLLIN)
@@ -123,12 +125,12 @@ class Router:
     def _read_gossip(self, sub: Socket) -> None:
         for parts in waiting(sub, MESSAGES_MAX):
             try:
-                message = codec.decode_gossip(parts[0])
+                message = codec.decode_gossip(parts[-1])
             except codec.UnknownMessage:
                 self._send_mail([b"gossip.unknown", b"1"])
                 continue
             except Malformed:
-                self._log.seldom("warning", "gossip.malformed", {"bytes": len(parts[0])})
+                self._log.seldom("warning", "gossip.malformed", {"bytes": len(parts[-1])})
                 self._send_mail([b"gossip.malformed", b"1"])
                 continue
             self._step(message)
@@ -156,10 +158,12 @@ class Router:
                     pass  # Never announce a vote that this node could forget in a crash.
                 case Send():
                     self._send_mail([encode_letter(effect)])
-                case Publish(message):
-                    offer(self._pub, [codec.encode(message)])
+                case Publish(message, monitors_only):
+                    topic = [heartbeat_topic(message.id)] if monitors_only else []
+                    offer(self._pub, [*topic, codec.encode(message)])
                 case NewView(view):
                     self._view = view
+                    self._select_topics(topics_for(view.neighbours))
                     self._subscribe()
                     offer(self._views, [codec.encode(view)])  # A slot accepts any message while it has a reader.
                 case Persist(saved):
@@ -194,6 +198,15 @@ class Router:
             self._mail_dropped += 1
         elif self._mail_dropped and offer(self._mail, [b"mail.dropped", b"%d" % self._mail_dropped]):
             self._mail_dropped = 0
+
+    def _select_topics(self, topics: frozenset[bytes]) -> None:
+        """Replace the subscriptions. New topics are added first, so that no broadcast is missed."""
+        for sub in self._subs:
+            for topic in topics - self._topics:
+                sub.subscribe(topic)
+            for topic in self._topics - topics:
+                sub.unsubscribe(topic)
+        self._topics = topics
 
     def _subscribe(self) -> None:
         """Keep one gossip subscription per endpoint, even if several members advertise that endpoint.

@@ -1,14 +1,23 @@
-"""Detects member failures from heartbeats, direct pings and indirect pings (SWIM; paper 4.8.3)."""
+"""Detects member failures from heartbeats, direct pings and indirect pings (SWIM; paper 4.8.3).
+
+In a large cluster, a node monitors only its neighbours (`neighbours.py`). It checks the other members in rotation, when
+a peer suspects them, and when a neighbour fails. Lost connections and request timeouts count for all members.
+"""
+
+from collections.abc import Sequence
 
 from zdynamo.core.events import LogEvent, Randomness, Send
 from zdynamo.core.membership.detector.indirect_pings import IndirectProbe, Outcome, RelayedPings
 from zdynamo.core.membership.detector.liveness import Liveness
 from zdynamo.core.membership.detector.local_health import LocalHealth
+from zdynamo.core.membership.detector.neighbours import circle_from, nearest
 from zdynamo.core.membership.detector.suspicion import RELAYS_MAX, Cause, Relays
 from zdynamo.core.membership.events import log_fields
+from zdynamo.core.ring.placement import NOT_THERE
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.cluster import MemberRecord, MemberState, MemberView, NodeId
 from zdynamo.protocol.gossip import Heartbeat
+from zdynamo.protocol.levels import NEIGHBOURS_LEVEL
 from zdynamo.protocol.peer import IndirectPing, IndirectPong, Ping, Pong
 
 EVENTS = {
@@ -31,9 +40,13 @@ class FailureDetector:
         self.incarnation = 0  # of this process: raised to refute a suspicion
         self.process_active_at_ms = now_ms  # The last message from the process thread, which carries pings and pongs.
         self.next_due_ms = now_ms  # The deadline for the next `tick`.
+        self.neighbours: tuple[NodeId, ...] | None = None  # If None, all members are monitored.
+        self._circle: list[NodeId] = []  # The members to check in rotation.
+        self._rotation = 0  # The number of the last ping interval in which a member was checked.
         self._timing = timing
         self._random = random
         self._members: dict[NodeId, Liveness] = {}
+        self._active: dict[NodeId, Liveness] = {}  # A superset of the members that are not dormant.
         self._relayed = RelayedPings()
         self._last_ping = 0  # The last sequence number, shared by direct and indirect pings.
 
@@ -45,24 +58,42 @@ class FailureDetector:
         self.next_due_ms = now_ms
         if record.status == "removed":
             self._members.pop(record.id, None)
+            self._active.pop(record.id, None)
             return [LogEvent("member.removed", log_fields(record))]
         known = self._members.get(record.id)
         if known is None:
-            self._members[record.id] = Liveness(self._timing, record, now_ms)
+            self._members[record.id] = self._active[record.id] = Liveness(self._timing, record, now_ms)
             return [LogEvent("member.joined", log_fields(record))]
         before = known.state
-        known.on_record(record, now_ms)
+        self._activate(record.id).on_record(record, now_ms)
         changed = LogEvent("member.changed", log_fields(record, generation=record.generation))
         return [changed, *_changes(known, before, now_ms)]
 
     def forget_members(self) -> None:
         """Stop tracking all members, because this node is abandoning its cluster."""
         self._members.clear()
+        self._active.clear()
+        self._circle.clear()
+
+    def select_neighbours(self, me: NodeId, members: Sequence[MemberRecord], level: int, now_ms: int) -> None:
+        """Choose the members to monitor. Call this whenever the members, their states or the feature level change."""
+        is_bounded = level >= NEIGHBOURS_LEVEL and len(members) > self._timing.full_mesh_max
+        self._circle = circle_from(me, members) if is_bounded else []
+        available = [member for member in self._circle if self.state(member) not in NOT_THERE]
+        neighbours = nearest(available, self._timing.neighbours) if is_bounded else None
+        if neighbours != self.neighbours:
+            self.neighbours, self.next_due_ms = neighbours, now_ms
+        for member in self._members:
+            self._activate(member).monitor(enabled=self.is_monitored(member), now_ms=now_ms)
+
+    def is_monitored(self, member: NodeId) -> bool:
+        """Return True if this node expects all of the member's heartbeats."""
+        return self.neighbours is None or member in self.neighbours
 
     @property
     def may_process_be_paused(self) -> bool:
         """True if the process thread has sent nothing since a suspicion began, and so may itself be paused."""
-        suspicions = [each.suspicion for each in self._members.values() if each.suspicion is not None]
+        suspicions = [each.suspicion for each in self._active.values() if each.suspicion is not None]
         return any(self.process_active_at_ms <= suspicion.since_ms for suspicion in suspicions)
 
     def on_wakeup(self, late_ms: int, now_ms: int) -> int:
@@ -75,7 +106,7 @@ class FailureDetector:
         return stalled_ms
 
     def on_heartbeat(self, message: Heartbeat, me: NodeId, now_ms: int) -> list[Send]:
-        """Record a heartbeat. If its sender suspects this node, refute the suspicion and ping the sender."""
+        """Record a heartbeat and check its suspects. If this node is among them, refute that and ping the sender."""
         liveness = self._members[message.id]
         if liveness.record.process_id != message.process_id:  # From an earlier or later process of the member.
             liveness.on_heartbeat(liveness.incarnation, liveness.stalled_ms, now_ms)
@@ -84,6 +115,9 @@ class FailureDetector:
         liveness.on_heartbeat(message.incarnation, message.stalled_ms, now_ms)
         if liveness.suspicion is not before:
             self.next_due_ms = now_ms
+        for member, incarnation in message.suspects:
+            if member in self._members and self._activate(member).on_report(incarnation, now_ms):
+                self.next_due_ms = now_ms
         suspected = dict(message.suspects).get(me)
         if suspected is None:
             return []
@@ -102,7 +136,7 @@ class FailureDetector:
 
     def on_path_lost(self, member: NodeId, cause: Cause, now_ms: int) -> Findings:
         """Handle a closed connection or request timeouts on the data path to a member."""
-        liveness = self._members[member]
+        liveness = self._activate(member)
         before = liveness.state
         liveness.on_path_lost(cause, self._last_ping + 1, now_ms)
         self.next_due_ms = now_ms
@@ -127,9 +161,11 @@ class FailureDetector:
         changes: Findings = []
         sends = self._relayed.expire(now_ms, stalled=self.health.stalled_ms(now_ms) > 0)
         multiplier = self.health.multiplier(now_ms)
-        alive = sum(each.state == "alive" for each in self._members.values())
-        possible = alive + sum(each.state == "suspect" for each in self._members.values())
-        for member, liveness in sorted(self._members.items()):
+        self._check_in_rotation(now_ms)
+        active = self._active = {member: each for member, each in self._active.items() if not each.is_dormant}
+        alive = len(self._members) - sum(each.state != "alive" for each in active.values())
+        possible = alive + sum(each.state == "suspect" for each in active.values())
+        for member, liveness in sorted(active.items()):
             before = liveness.state
             actions = liveness.tick(
                 multiplier=multiplier,
@@ -143,18 +179,34 @@ class FailureDetector:
             if "probe" in actions:
                 sends += self._probe(liveness, liveness.timeout_min_ms(multiplier), now_ms)
             changes += _changes(liveness, before, now_ms)
-        deadlines_ms = [each.next_due_ms(now_ms) for each in self._members.values()]
+        deadlines_ms = [each.next_due_ms(now_ms) for each in active.values()]
         self.next_due_ms = min(deadlines_ms + self._relayed.deadlines_ms, default=now_ms + 60_000)
+        if any(self.state(neighbour) in NOT_THERE for neighbour in self.neighbours or ()):
+            for member in self._members:  # Other members may have failed together with all their monitors.
+                self._activate(member).check(now_ms)
         return changes + sends
+
+    def _activate(self, member: NodeId) -> Liveness:
+        """Return a member's `Liveness` for a call that may end its dormancy."""
+        return self._active.setdefault(member, self._members[member])
+
+    def _check_in_rotation(self, now_ms: int) -> None:
+        """Check one member per ping interval, to find broken links that carry no requests."""
+        rotation = now_ms // self._timing.ping_ms
+        if self._circle and rotation != self._rotation:
+            self._rotation = rotation
+            self._activate(self._circle[rotation % len(self._circle)]).check(now_ms)
 
     @property
     def suspects(self) -> tuple[tuple[NodeId, int], ...]:
-        """The suspects and their incarnations to list in a heartbeat, excluding members awaiting first contact."""
-        return tuple(
+        """The suspects and their incarnations for a heartbeat, neighbours first, excluding new members."""
+        suspects = [
             (member, each.incarnation)
-            for member, each in self._members.items()
+            for member, each in self._active.items()
             if each.suspicion is not None and each.suspicion.cause != "new"
-        )[:REPORTED_SUSPECTS_MAX]
+        ]
+        suspects.sort(key=lambda suspect: not self.is_monitored(suspect[0]))
+        return tuple(suspects[:REPORTED_SUSPECTS_MAX])
 
     @property
     def is_alone(self) -> bool:
@@ -191,7 +243,7 @@ class FailureDetector:
 
     def _indirect_pings_in_flight(self, now_ms: int) -> int:
         """Return the number of indirect pings in flight."""
-        probes = [each.probe for each in self._members.values() if each.probe is not None]
+        probes = [each.probe for each in self._active.values() if each.probe is not None]
         return sum(len(probe.relays) - len(probe.outcomes) for probe in probes if not probe.is_over(now_ms))
 
 

@@ -3,6 +3,9 @@
 Missed heartbeats, unanswered pings and lost connections make a member suspect. Only a pong makes it alive, because
 pings test the data path (paper 4.8.3). `phi_accrual.py` evaluates heartbeats. A suspect is pinged more often, also
 through relays, and `suspicion.py` decides when to mark it down or unreachable.
+
+In a large cluster, a live member that is not a neighbour is *dormant*: it has no timeouts and receives no pings. A
+*check* pings a dormant member until it responds or becomes suspect.
 """
 
 from typing import Literal
@@ -21,6 +24,7 @@ from zdynamo.core.membership.detector.suspicion import (
     timeout_min_ms,
 )
 from zdynamo.core.settings import MembershipTiming
+from zdynamo.core.timers import NEVER
 from zdynamo.protocol.cluster import MemberRecord, MemberState
 
 PINGS_UNANSWERED = 4  # Ping intervals without a pong that make a member suspect despite its heartbeats.
@@ -42,6 +46,9 @@ class Liveness:
         self.probe: IndirectProbe | None = None
         self.incarnation = 0  # raised by the member's process to refute a suspicion
         self.stalled_ms = 0  # The duration of recent pauses that the member reported.
+        self.is_monitored = True  # This node receives all of the member's heartbeats.
+        self.is_dormant = False
+        self._reported_at_ms: int | None = None  # When a peer reported a suspicion that is not yet refuted.
         self._timing = timing
         self._deviations = deviations_at(timing.suspect_phi)
         # A ping may be sent this much early, so that the node does not wake up only for pings.
@@ -56,14 +63,38 @@ class Liveness:
         self._timeouts_due_ms = now_ms  # Timeouts are ignored until this time.
         self._steady_since_ms: int | None = None  # Since when a down or unreachable member has been responding.
 
+    def monitor(self, *, enabled: bool, now_ms: int) -> None:
+        """Start or stop expecting heartbeats. Either way, the member must answer one more ping."""
+        if enabled != self.is_monitored:
+            self.check(now_ms)
+            self.is_monitored = enabled
+            self._arrivals, self._seen_at_ms = ArrivalWindow(self._timing.heartbeat_ms), now_ms
+
+    def check(self, now_ms: int) -> None:
+        """Start pinging the member if it is dormant."""
+        if self.is_dormant:
+            self.is_dormant = False
+            self._pong_at_ms = self._ping_due_ms = now_ms
+
+    def on_report(self, incarnation: int, now_ms: int) -> bool:
+        """Check an unmonitored member that a peer suspects. Return False if the report changes nothing."""
+        if self.is_monitored or self.state != "alive" or self._reported_at_ms is not None:
+            return False
+        if self.is_dormant and now_ms - self._pong_at_ms < self._timing.ping_ms:
+            return False
+        self.check(now_ms)
+        if incarnation >= self.incarnation:
+            self._reported_at_ms = now_ms
+        return True
+
     def on_heartbeat(self, incarnation: int, stalled_ms: int, now_ms: int) -> None:
         """Record a heartbeat.
 
         A higher incarnation refutes a suspicion of missed heartbeats and restarts the timeout. The member remains
         suspect until a pong proves the data path.
         """
-        self._arrivals.add(now_ms, learn=self.state == "alive")
-        self._seen_at_ms = now_ms
+        self._arrivals.add(now_ms, learn=self.is_monitored and self.state == "alive")
+        self._seen_at_ms, self._reported_at_ms = now_ms, None
         self.stalled_ms = max(0, min(stalled_ms, STALL_ALLOWED_MAX_MS))
         if incarnation > self.incarnation:
             self.incarnation = incarnation
@@ -78,7 +109,9 @@ class Liveness:
             return
         self._pong_at_ms = self._seen_at_ms = now_ms
         self.state, self.suspicion, self.probe = "alive", None, None
-        self._steady_since_ms = None
+        self._steady_since_ms = self._reported_at_ms = None
+        if not self.is_monitored:
+            self.is_dormant, self.stalled_ms = True, 0
 
     def on_path_lost(self, cause: Cause, next_ping: int, now_ms: int) -> None:
         """Suspect the member because its connection closed or requests to it timed out."""
@@ -93,6 +126,7 @@ class Liveness:
         """Update the member's record, and reset its history if it has restarted."""
         restarted = record.process_id != self.record.process_id
         self.record = record
+        self.check(now_ms)
         self._ping_due_ms = now_ms
         if not restarted:
             return
@@ -100,7 +134,7 @@ class Liveness:
         self._arrivals = ArrivalWindow(self._timing.heartbeat_ms)
         self._damping.on_restart(now_ms)
         self._seen_at_ms = self._pong_at_ms = now_ms
-        self._steady_since_ms = None
+        self._steady_since_ms = self._reported_at_ms = None
         self.probe = None
         if self._damping.steady_ms(now_ms):  # a crash loop
             self.state, self.suspicion = "down", None
@@ -113,6 +147,8 @@ class Liveness:
         self._seen_at_ms += stalled_ms
         self._pong_at_ms += stalled_ms
         self._probe_due_ms += stalled_ms
+        if self._reported_at_ms is not None:
+            self._reported_at_ms += stalled_ms
         if self.suspicion is not None:
             self.suspicion.since_ms += stalled_ms
         if self.probe is not None:
@@ -150,7 +186,7 @@ class Liveness:
         return timeout_min_ms(cause, timeout_ms, multiplier=multiplier, stalled_ms=self.stalled_ms)
 
     def phi(self, now_ms: int) -> float:
-        return self._arrivals.phi(now_ms - self._seen_at_ms)
+        return self._arrivals.phi(now_ms - self._seen_at_ms) if self.is_monitored else 0.0
 
     @property
     def steady_ms(self) -> int | None:
@@ -168,13 +204,20 @@ class Liveness:
         return due_ms if due_ms > now_ms else now_ms + CHECK_MS
 
     def _silent_at_ms(self, multiplier: float) -> int:
-        return self._seen_at_ms + round(self._arrivals.silence_ms(self._deviations) * multiplier) + self.stalled_ms
+        if self.is_monitored:
+            since_ms, allowed_ms = self._seen_at_ms, self._arrivals.silence_ms(self._deviations)
+        elif self._reported_at_ms is not None:
+            since_ms, allowed_ms = self._reported_at_ms, self._timing.probe_timeout_ms // 2
+        else:
+            return NEVER
+        return since_ms + round(allowed_ms * multiplier) + self.stalled_ms
 
     def _unanswered_at_ms(self, multiplier: float) -> int:
         return self._pong_at_ms + round(PINGS_UNANSWERED * self._timing.ping_ms * multiplier) + self.stalled_ms
 
     def _suspect(self, cause: Cause, first_ping: int, now_ms: int) -> None:
         self.state, self.suspicion, self.probe = "suspect", Suspicion(cause, now_ms), None
+        self.is_dormant = False
         self._first_ping = first_ping
         self._ping_due_ms = now_ms
         self._probe_due_ms = now_ms + (FIRST_CONTACT_MS // 2 if cause == "new" else 0)

@@ -39,16 +39,21 @@ class ArrivalWindow:
         """Assume an interval of `expected_ms` until one has been measured."""
         self.mean_ms = float(expected_ms)
         self.deviation_ms = max(DEVIATION_MIN_MS, expected_ms / 4)
-        self._intervals: deque[int] = deque(maxlen=WINDOW)
+        self._intervals: deque[int] = deque()
+        self._sum = self._sum_of_squares = 0
         self._last_at_ms: int | None = None
 
     def add(self, now_ms: int, *, learn: bool) -> None:
         """Record a heartbeat. Sample its interval only if `learn` is true, meaning that the member is alive."""
         if learn and self._last_at_ms is not None and now_ms > self._last_at_ms:
-            self._intervals.append(now_ms - self._last_at_ms)
+            added = now_ms - self._last_at_ms
+            dropped = self._intervals.popleft() if len(self._intervals) == WINDOW else 0
+            self._intervals.append(added)
+            self._sum += added - dropped
+            self._sum_of_squares += added * added - dropped * dropped
             count = len(self._intervals)
-            mean_ms = self.mean_ms = sum(self._intervals) / count
-            variance = sum([each * each for each in self._intervals]) / count - mean_ms * mean_ms
+            mean_ms = self.mean_ms = self._sum / count
+            variance = self._sum_of_squares / count - mean_ms * mean_ms
             self.deviation_ms = max(math.sqrt(max(0.0, variance)), DEVIATION_MIN_MS, mean_ms / 4)
         self._last_at_ms = now_ms
 
