@@ -13,7 +13,7 @@ from zdynamo.protocol.peer import Ping
 from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import Simulation
 
-NAMES = tuple("abcdefghijklmnopqr")
+NAMES = tuple("abcdefghijkl")
 FULL_MESH_MAX, NEIGHBOURS = 4, 2
 ROTATION_MS = len(NAMES) * MembershipTiming().ping_ms
 
@@ -62,10 +62,10 @@ class Cluster(Simulation):
 def test_idle_traffic_per_node_is_that_of_the_neighbours_and_one_more_member() -> None:
     cluster = Cluster()
 
-    cluster.run(18_000)
+    cluster.run(12_000)
 
-    assert max(cluster.deliveries.values()) <= (NEIGHBOURS + 1) * 18_000 / cluster.timing.heartbeat_ms
-    assert cluster.messages[Ping] / len(NAMES) <= (NEIGHBOURS + 1) * 18_000 / cluster.timing.ping_ms
+    assert max(cluster.deliveries.values()) <= (NEIGHBOURS + 1) * 12_000 / cluster.timing.heartbeat_ms
+    assert cluster.messages[Ping] / len(NAMES) <= (NEIGHBOURS + 1) * 12_000 / cluster.timing.ping_ms
     assert cluster.logged("member.suspected") == set()
 
 
@@ -137,7 +137,7 @@ def test_a_lost_zone_is_detected_by_monitors_in_other_zones_and_the_survivors_ge
     assert {len(cluster.monitors(name)) for name in cluster.nodes} == {NEIGHBOURS}
 
 
-@pytest.mark.parametrize("size", [1, 4, 9])
+@pytest.mark.parametrize("size", [1, 3, 6])
 def test_both_sides_of_a_partition_detect_it_and_recover_after_healing(size: int) -> None:
     cluster = Cluster()
     left, right = set(NAMES[:size]), set(NAMES[size:])

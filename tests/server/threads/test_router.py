@@ -20,7 +20,7 @@ from zdynamo.errors import StoreFailed
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol import codec
 from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord
-from zdynamo.protocol.gossip import Heartbeat, Rumor
+from zdynamo.protocol.gossip import Heartbeat, Rumor, heartbeat_topic, topics_for
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.layouts import Ballot, LayoutPrepare, LayoutPromise
 from zdynamo.protocol.peer import Hello, Table
@@ -379,3 +379,22 @@ def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> 
 
     assert received[0] == b"mail.dropped"
     assert 500 <= int(received[1]) < CAPACITY  # Includes a variable number of pings.
+
+
+def test_a_large_cluster_uses_topics_for_heartbeats_and_still_receives_broadcasts() -> None:
+    with own_context() as context, routing(context) as node, context.socket(zmq.XPUB) as peers:
+        peers.rcvtimeo = int(WITHIN_S * 1000)
+        peers.bind("inproc://peers")
+        records = tuple(record(f"m{index:02}", gossip="inproc://peers") for index in range(FAST.full_mesh_max))
+
+        node.receive(Table(records, node.layout, answer=False))
+        while not (neighbours := node.next_view().neighbours):
+            pass
+        expected = topics_for(neighbours)
+
+        assert len(neighbours) == FAST.neighbours
+        assert {peers.recv()[1:] for _ in expected} == expected
+        peers.send(codec.encode(Rumor(node.cluster, "m00", (record("new"),), None)))
+        while "new" not in names(node.next_view()):
+            pass
+        assert any(node.listener.recv_multipart()[0] == heartbeat_topic(node.me) for _ in range(200))
