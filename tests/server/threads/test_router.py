@@ -382,7 +382,7 @@ def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> 
 
 
 def test_a_large_cluster_uses_topics_for_heartbeats_and_still_receives_broadcasts() -> None:
-    with own_context() as context, routing(context) as node, context.socket(zmq.XPUB) as peers:
+    with leak_checked_context() as context, routing(context) as node, context.socket(zmq.XPUB) as peers:
         peers.rcvtimeo = int(WITHIN_S * 1000)
         peers.bind("inproc://peers")
         records = tuple(record(f"m{index:02}", gossip="inproc://peers") for index in range(FAST.full_mesh_max))

@@ -24,7 +24,6 @@ from zdynamo.core.membership.detector.suspicion import (
     timeout_min_ms,
 )
 from zdynamo.core.settings import MembershipTiming
-from zdynamo.core.timers import NEVER
 from zdynamo.protocol.cluster import MemberRecord, MemberState
 
 PINGS_UNANSWERED = 4  # Ping intervals without a pong that make a member suspect despite its heartbeats.
@@ -209,7 +208,7 @@ class Liveness:
         elif self._reported_at_ms is not None:
             since_ms, allowed_ms = self._reported_at_ms, self._timing.probe_timeout_ms // 2
         else:
-            return NEVER
+            return self._unanswered_at_ms(multiplier)  # No heartbeats are expected.
         return since_ms + round(allowed_ms * multiplier) + self.stalled_ms
 
     def _unanswered_at_ms(self, multiplier: float) -> int:
