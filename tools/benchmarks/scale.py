@@ -37,7 +37,7 @@ SETTLE_S = 3.0
 KINDS = {Ping: "pings", Pong: "pings", Table: "tables", CompareHashes: "comparisons", Hashes: "comparisons"}
 COLUMNS = (
     "MEMBERS", "HEARTBEATS B/S", "PINGS B/S", "TABLES B/S", "ANTI-ENTROPY B/S", "OTHER B/S", "JOIN SEEN MS",
-    "FAILURE SEEN MS", "JOIN TRAFFIC B", "CPU %", "DESCRIPTORS",
+    "FAILURE SEEN MS", "JOIN TRAFFIC B", "CPU %", "DESCRIPTORS", "RSS MIB",
 )  # fmt: skip
 
 
