@@ -40,7 +40,7 @@ def test_messages_reach_members_added_by_a_view_in_the_same_turn() -> None:
     node = LoneNode(view(others="b"))
     turn = Turn(node.node)
 
-    turn.begin(Incoming(view=view(others="bc", number=2), letters=[FromRouter("c", Ping(1))]), node.now)
+    turn.begin(Incoming(view=view(others="bc", number=2), from_router=[FromRouter("c", Ping(1))]), node.now)
 
     assert Ping(1, node.monotonic_ms) in turn.end().to_peers["c"]
 

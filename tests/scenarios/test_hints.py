@@ -28,7 +28,7 @@ def bring_back(simulation: Simulation, *names: str) -> None:
 def hints(simulation: Simulation) -> dict[str, int]:
     """Return the hint count of each running node that has hints."""
     held = {
-        name: sum(each.count for each in node.node.replica.hints.held.values())
+        name: sum(each.count for each in node.node.replica.hints.backlogs.values())
         for name, node in simulation.nodes.items()
     }
     return {name: count for name, count in held.items() if count}

@@ -70,7 +70,7 @@ class NodeOfFive(LoneNode):
     @property
     def hint_backlog(self) -> dict[str, HintBacklog]:
         """A copy of the hint backlog of each target."""
-        return {target: replace(held) for target, held in self.node.replica.hints.held.items()}
+        return {target: replace(held) for target, held in self.node.replica.hints.backlogs.items()}
 
     def store_hint(self, *targets: str, key: bytes | None = None, record: bytes | None = None, round: int = 0) -> None:
         """Make the node store a hint for `targets`, as requested by a peer."""

@@ -47,7 +47,7 @@ from zdynamo.core.peers.timeouts import PeerTimeouts, path_lost
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.replica.deferred_fetches import DeferredFetches
-from zdynamo.core.replica.handlers import HeardRound, ReplicaHandlers
+from zdynamo.core.replica.handlers import OnPeerRound, ReplicaHandlers
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.placement import Placement
@@ -126,25 +126,25 @@ class Node:
         requests_timer, handoff_timer, reaping_timer = (self.timers.add() for _ in range(3))
         self._requests_timer = requests_timer  # The only timer that still fires during shutdown.
         replica = self.replica = Replica(
-            self.store, dots=dots, clock=self._clock, buckets=buckets, limits=self.limits, loss=self._startup.doubt,
-            handoff_timer=handoff_timer, reaping_timer=reaping_timer,
+            self.store, dots=dots, clock=self._clock, buckets=buckets, limits=self.limits,
+            loss=self._startup.loss_reason, handoff_timer=handoff_timer, reaping_timer=reaping_timer,
         )  # fmt: skip
         pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
         context = NodeContext(
             replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._handshakes.is_complete
         )
         transfers = PartitionTransfers(context, self._startup)
-        eligibility = HintEligibility(context, transfers.heard_round)
-        self._build_request_path(context, dots, transfers.heard_round)
+        eligibility = HintEligibility(context, transfers.on_peer_round)
+        self._build_request_path(context, dots, transfers.on_peer_round)
         handoff, cleanup = Handoff(context, self._peer_timeouts, handoff_timer), PartitionCleanup(context)
-        self._reaper = Reaper(context, reaping_timer, self._requests.heal, transfers.heard_round, random)
+        self._reaper = Reaper(context, reaping_timer, self._dispatcher.heal, transfers.on_peer_round, random)
         components = [
             self._handshakes,
             self.clock_monitor,
             transfers,
             eligibility,
             Checkpoints(context),
-            AntiEntropy(context, transfers.heard_round, random.getrandbits(48)),
+            AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
             self._reaper,
             handoff,
             cleanup,
@@ -158,17 +158,17 @@ class Node:
         self.request_statistics, self.turns = status.requests, status.turns  # Updated by the driver.
         return [*components, status]
 
-    def _build_request_path(self, context: NodeContext, dots: Dots, heard_round: HeardRound) -> None:
+    def _build_request_path(self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound) -> None:
         replica, pending, buckets, counters = context.replica, context.pending, context.buckets, context.counters
         deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._dispatch)
-        self._incoming = ReplicaHandlers(replica, counters, deferred, heard_round=heard_round)
+        self._replica_handlers = ReplicaHandlers(replica, counters, deferred, on_peer_round=on_peer_round)
         self.unanswered_bytes = pending.bytes_to  # By peer.
         self.asked_by = pending.asked_by  # Lets the driver trace requests.
-        self._requests = Dispatcher(
-            replica, pending, buckets=buckets, clock=self._clock, dots=dots, limits=self.limits,
-            peer_timeouts=self._peer_timeouts, counters=counters, heard_round=heard_round,
+        self._dispatcher = Dispatcher(
+            replica, pending, buckets=buckets, dots=dots, limits=self.limits,
+            peer_timeouts=self._peer_timeouts, counters=counters, on_peer_round=on_peer_round,
         )  # fmt: skip
-        self._listings = Listings(replica, pending, self._requests.admission, buckets, self._clock, counters)
+        self._listings = Listings(replica, pending, self._dispatcher.admission, buckets, counters)
 
     def _steps_by_event(self) -> Handlers:
         return {
@@ -182,17 +182,17 @@ class Node:
 
     def _own_handlers(self) -> Handlers:
         return {
-            peer.StoreReplica: self._incoming.store,
-            peer.StoreReplicas: self._incoming.store_all,
-            peer.FetchReplicas: self._incoming.compare_all,
-            peer.StoreHint: self._incoming.hold,
-            peer.ReplayHint: self._incoming.replay,
-            peer.FetchReplica: self._incoming.fetch,
-            peer.ReplicaFetched: self._requests.fetched,
-            peer.ReplicaRefused: self._requests.refused,
+            peer.StoreReplica: self._replica_handlers.store,
+            peer.StoreReplicas: self._replica_handlers.store_batch,
+            peer.FetchReplicas: self._replica_handlers.compare_batch,
+            peer.StoreHint: self._replica_handlers.store_hint,
+            peer.ReplayHint: self._replica_handlers.replay,
+            peer.FetchReplica: self._replica_handlers.fetch,
+            peer.ReplicaFetched: self._dispatcher.on_fetched,
+            peer.ReplicaRefused: self._dispatcher.on_refused,
             peer.Forward: self._on_forward,
             peer.Hello: self._on_hello,
-            GetDigest: self._requests.direct_reads.on_get_digest,
+            GetDigest: self._dispatcher.direct_reads.on_get_digest,
             ListKeys: self._listings.begin,
             peer.ListReplica: self._listings.list_replica,
             **dict.fromkeys(RESPONSES, self._pending.on_response),
@@ -218,12 +218,12 @@ class Node:
     @property
     def idle(self) -> bool:
         """True if no client is waiting for a response."""
-        return self._requests.idle
+        return self._dispatcher.idle
 
     def in_progress(self) -> dict[str, int]:
         """Return the current usage of each bounded resource. All values are zero on a quiescent node."""
-        hints_max = max((hints.count for hints in self.replica.hints.held.values()), default=0)
-        return self._requests.in_progress() | self._reaper.in_progress() | {"hints for one target": hints_max}
+        hints_max = max((hints.count for hints in self.replica.hints.backlogs.values()), default=0)
+        return self._dispatcher.in_progress() | self._reaper.in_progress() | {"hints for one target": hints_max}
 
     def frame(self, to: NodeId, messages: tuple[PeerMessage, ...]) -> Frame:
         """Wrap one turn's messages to a peer in a frame. `to` is empty for a non-member."""
@@ -238,13 +238,15 @@ class Node:
         for component in self._components:
             effects += component.on_view(placement, before, now) or ()
         if before is not None and before.layout != placement.layout:
-            effects += self._requests.owners_changed(placement, now) + self._listings.owners_changed(placement, now)
+            effects += self._dispatcher.on_layout_changed(placement, now) + self._listings.on_layout_changed(
+                placement, now
+            )
             for sender, message, _ in self._fence.release(now):
                 effects += self._dispatch(sender, message, placement, now)
         for member in placement.restarted_since(before) if before else ():
-            effects += self._requests.restarted(member, placement, now)
+            effects += self._dispatcher.on_peer_restarted(member, placement, now)
         for member in sorted(placement.down - (before.down if before else frozenset())):
-            effects += self._requests.missing(member, placement, now, gone=True)
+            effects += self._dispatcher.on_peer_failed(member, placement, now, gone=True)
         return effects
 
     def _from_router(self, event: FromRouter, now: Now) -> list[Effect]:
@@ -275,7 +277,7 @@ class Node:
         if not event.full:
             self._peer_timeouts.lost.add(event.peer)
             report = path_lost(self.placement, event.peer, "lost")
-        return report + self._requests.missing(event.peer, self.placement, now, gone=not event.full)
+        return report + self._dispatcher.on_peer_failed(event.peer, self.placement, now, gone=not event.full)
 
     def _on_tick(self, event: Tick, now: Now) -> list[Effect]:
         effects: list[Effect] = []
@@ -317,7 +319,7 @@ class Node:
     def _on_hello(self, sender: NodeId, message: peer.Hello, placement: Placement, now: Now) -> list[Effect]:
         to_router = ToRouter(placement.view.cluster, sender, message)
         if message.member.generation > self._handshakes.generation_of(sender):
-            self._requests.ended(sender, placement)
+            self._dispatcher.on_peer_stopped(sender)
         return [to_router, *self._handshakes.on_hello(sender, message, placement, now.monotonic_ms)]
 
     def _to_router(self, sender: NodeId, message: MembershipMessage, placement: Placement, now: Now) -> list[Effect]:
@@ -329,7 +331,7 @@ class Node:
             return [answer(origin, Refused(request.request, STOPPING, retry=True))]
         if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):
             return [answer(origin, self._clock_refusal(request))]
-        return self._requests.admit(origin, request, placement, now, deadline_ms=remaining_ms, hops=message.hops)
+        return self._dispatcher.admit(origin, request, placement, now, deadline_ms=remaining_ms, hops=message.hops)
 
     def _clock_refusal(self, request: ClientRequest) -> Refused:
         self.counters["requests.clock_refused"] += 1
@@ -341,10 +343,10 @@ class Node:
             reason = NOT_JOINED if placement is None else STOPPING
             return [Reply(client, Refused(request.request, reason, retry=True)) for client, request in requests]
         effects: list[Effect] = []
-        self._requests.gather(len(requests), event.waited_ms)
+        self._dispatcher.start_batching(len(requests), event.waited_ms)
         for client, request in requests:
             effects += self._from_client(client, request, event.waited_ms, placement, now)
-        return effects + self._requests.send_gathered(placement, now)
+        return effects + self._dispatcher.flush_batches(placement, now)
 
     def _from_client(
         self, client: bytes, request: ClientRequest, waited_ms: int, placement: Placement, now: Now
@@ -353,7 +355,7 @@ class Node:
             return [Reply(client, self._clock_refusal(request))]
         if isinstance(request, DataRequest):
             deadline_ms = request.deadline_ms - waited_ms
-            return self._requests.admit(client, request, placement, now, deadline_ms=deadline_ms)
+            return self._dispatcher.admit(client, request, placement, now, deadline_ms=deadline_ms)
         if error := REQUEST_TYPES[type(request)].level_error(placement.level):
             return [Reply(client, Refused(request.request, error))]
         if type(request) in REQUESTS_WITH_DEADLINE:
@@ -367,7 +369,7 @@ class Node:
 
     def _admit(self, client: bytes, request: Any, waited_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Pass a request with a deadline to its handler, unless it is invalid or late or the node is overloaded."""
-        due_ms = self._requests.admission.due_ms(request, placement, now, deadline_ms=request.deadline_ms - waited_ms)
+        due_ms = self._dispatcher.admission.due_ms(request, placement, now, deadline_ms=request.deadline_ms - waited_ms)
         if not isinstance(due_ms, int):
             return [Reply(client, due_ms)]
         return self._handlers[type(request)](client, request, due_ms, placement, now)

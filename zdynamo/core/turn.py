@@ -48,11 +48,11 @@ SENT_BEFORE_COMMIT = frozenset({StoreReplica, StoreReplicas, StoreHint, FetchRep
 
 
 class Incoming(Struct):
-    """The input since the last turn. The view is applied first, because `letters` may address its new members."""
+    """The input since the last turn. The view is applied first, because `from_router` may address its new members."""
 
     waited_ms: int = 0  # Upper bound on the time that the input was queued.
     view: View | None = None
-    letters: list[FromRouter] = field(default_factory=list)
+    from_router: list[FromRouter] = field(default_factory=list)
     unreachable: list[PeerUnreachable] = field(default_factory=list)
     frames: list[Frame] = field(default_factory=list)
     requests: list[tuple[bytes, list[ClientRequest]]] = field(default_factory=list)  # By connection.
@@ -65,7 +65,7 @@ class Outgoing(Struct):
     to_peers: dict[NodeId, list[PeerMessage]] = field(default_factory=dict)
     to_clients: dict[bytes, list[ClientAnswer]] = field(default_factory=dict)
     to_router: list[ToRouter] = field(default_factory=list)
-    to_strangers: list[SendToAddress] = field(default_factory=list)
+    to_addresses: list[SendToAddress] = field(default_factory=list)
     to_log: list[LogEvent] = field(default_factory=list)
 
 
@@ -84,8 +84,8 @@ class Turn:
             self._node.congestion.paused_at_ms = now.monotonic_ms
         if incoming.view is not None:
             effects += step(ViewChanged(incoming.view), now)
-        for letter in incoming.letters:
-            effects += step(letter, now)
+        for message in incoming.from_router:
+            effects += step(message, now)
         for lost in incoming.unreachable:
             effects += step(lost, now)
         if len(incoming.frames) > 1:
@@ -139,7 +139,7 @@ def _by_recipient(effects: list[Effect]) -> Outgoing:
         elif type(effect) is LogEvent:
             out.to_log.append(effect)
         elif type(effect) is SendToAddress:
-            out.to_strangers.append(effect)
+            out.to_addresses.append(effect)
         else:
             raise AssertionError(f"unknown effect {effect}")
     return out

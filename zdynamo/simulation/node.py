@@ -233,7 +233,7 @@ class SimulatedNode:
         view, self._new_view = self._new_view, None
         arrived = Incoming(waited_ms, view)
         if self._from_router:
-            arrived.letters.extend(self._from_router)
+            arrived.from_router.extend(self._from_router)
             self._from_router.clear()
         if self._lost:
             arrived.unreachable.extend(PeerUnreachable(peer, full=full) for peer, full in self._lost.items())
@@ -317,7 +317,7 @@ class SimulatedNode:
             self._step_router(message)
         for event in outgoing.to_log:
             world.note(name, event)
-        for addressed in outgoing.to_strangers:
+        for addressed in outgoing.to_addresses:
             frame = codec.encode(self.node.frame("", (addressed.message,)))
             world.send(name, addressed.address.removesuffix(":peer"), frame)
         for peer, messages in outgoing.to_peers.items():

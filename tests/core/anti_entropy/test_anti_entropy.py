@@ -92,11 +92,11 @@ class AntiEntropyNode(LoneNode):
     def root(self, partition: int = 3) -> int:
         return root_of(self.node.replica.partitions[partition])
 
-    def place_of(self, key: bytes) -> int:
+    def leaf_of(self, key: bytes) -> int:
         """Return the index of the key's Merkle leaf."""
         tree = self.node.replica.partitions.of(key).tree
         assert tree is not None
-        return tree.place_of(key)
+        return tree.leaf_of(key)
 
 
 def peer_of(node: AntiEntropyNode, holds: dict[bytes, bytes], me: str = "b") -> AntiEntropyNode:
@@ -230,7 +230,7 @@ def test_a_leaf_that_differs_twice_is_compared_by_keys() -> None:
 
     asked = message_to(effects)
     assert isinstance(asked, CompareKeys)
-    assert effects == [Send("b", CompareKeys(asked.request, 3, 0, (node.place_of(KEY),), b""))]
+    assert effects == [Send("b", CompareKeys(asked.request, 3, 0, (node.leaf_of(KEY),), b""))]
 
 
 def test_concurrent_exchanges_are_bounded() -> None:
@@ -400,7 +400,7 @@ def test_a_rejected_record_remains_a_known_difference() -> None:
 def test_a_partition_that_recovers_ends_the_comparison() -> None:
     node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
     keys = message_to(run_to_key_comparison(node, other))
-    node.node.replica.partitions[3].doubt("for this test")
+    node.node.replica.partitions[3].start_recovery("for this test")
 
     effects = node.receive("b", message_to(other.receive("a", keys), "a"))
 
@@ -424,7 +424,7 @@ def test_an_owner_that_goes_down_ends_the_comparison() -> None:
 def test_a_partition_that_cannot_be_compared_is_reported() -> None:
     first = AntiEntropyNode(holds={KEY: VALUE})
     node = AntiEntropyNode(store=first.store)  # After a restart, the trees must be rebuilt.
-    node.node.replica.partitions[0].doubt("for this test")
+    node.node.replica.partitions[0].start_recovery("for this test")
 
     response = message_to(node.receive("b", CompareHashes(7, 1, ALL, 0)))
 
@@ -434,7 +434,7 @@ def test_a_partition_that_cannot_be_compared_is_reported() -> None:
 
 def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared() -> None:
     node = AntiEntropyNode(holds={KEY: VALUE})
-    node.node.replica.partitions[3].doubt("for this test")
+    node.node.replica.partitions[3].start_recovery("for this test")
 
     effects = [node.receive("b", CompareHashes(7, 1, 3, root)) for root in (99, UNKNOWN)]
 
@@ -513,14 +513,14 @@ def test_a_much_higher_round_reveals_a_stale_replica(message: PeerMessage) -> No
 def test_keys_are_returned_for_the_requested_leaves_or_for_all_by_default() -> None:
     keys = keys_in(3, 20)
     node = AntiEntropyNode(holds=dict.fromkeys(keys, VALUE))
-    place = node.place_of(keys[0])
+    place = node.leaf_of(keys[0])
 
     some = node.receive("b", CompareKeys(7, 3, 0, (place,), b""))
     all_of_them = node.receive("b", CompareKeys(8, 3, 0, (), keys[4]))
 
     decoded = decode_record(VALUE)
     found = tuple((key, digest(key, decoded, VALUE)) for key in keys)
-    in_place = tuple(entry for entry in found if node.place_of(entry[0]) == place)
+    in_place = tuple(entry for entry in found if node.leaf_of(entry[0]) == place)
     assert some == [Send("b", LeafKeys(7, 3, 0, in_place, keys[-1], True))]
     assert all_of_them == [Send("b", LeafKeys(8, 3, 0, found[5:], keys[-1], True))]
 

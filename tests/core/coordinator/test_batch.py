@@ -213,7 +213,7 @@ def test_a_peer_lost_after_the_response_gets_hints_for_the_whole_batch() -> None
 
     node.step(PeerUnreachable("c"))
 
-    assert node.node.replica.hints.held["c"].count == 2
+    assert node.node.replica.hints.backlogs["c"].count == 2
 
 
 def test_a_peer_that_is_lost_before_the_answer_is_replaced_for_each_key() -> None:

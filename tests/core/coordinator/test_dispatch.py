@@ -165,7 +165,7 @@ def test_a_put_that_no_owner_answers_is_coordinated_locally_as_a_retry() -> None
         taken_over = after(node, PATIENCE_MS)
 
     assert {to for to, _ in sent(taken_over, StoreReplica)} == set(owners(node, key))
-    assert set(node.node.replica.hints.held) == set(owners(node, key))
+    assert set(node.node.replica.hints.backlogs) == set(owners(node, key))
 
 
 def test_with_all_owners_down_a_node_outside_the_layout_refuses_a_put_and_names_them() -> None:

@@ -125,7 +125,7 @@ def test_in_a_cluster_of_three_the_coordinator_stores_the_hint() -> None:
 
     ((_, stored),) = sent(begun, StoreReplica)
     assert (replica_recipients(begun), hint_targets(begun)) == (["b"], {})
-    assert node.node.replica.hints.held == {"c": HintBacklog(1, len(stored.record))}  # type: ignore[attr-defined]
+    assert node.node.replica.hints.backlogs == {"c": HintBacklog(1, len(stored.record))}  # type: ignore[attr-defined]
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
@@ -135,7 +135,7 @@ def test_a_hint_on_the_coordinator_is_not_a_second_replica() -> None:
     begun = node.submit(put(1, b"k"))
 
     assert responses(begun)[0].got == 1  # type: ignore[union-attr]
-    assert node.node.replica.hints.held == {}
+    assert node.node.replica.hints.backlogs == {}
 
 
 def test_without_a_fallback_a_just_disconnected_owner_is_still_contacted() -> None:
@@ -369,7 +369,7 @@ def test_a_write_in_flight_on_a_broken_connection_is_hinted() -> None:
 
     node.step(PeerUnreachable("c"))
 
-    assert list(node.node.replica.hints.held) == ["c"]
+    assert list(node.node.replica.hints.backlogs) == ["c"]
 
 
 def test_a_lost_owner_that_is_unresponsive_until_the_deadline_is_hinted() -> None:
@@ -381,7 +381,7 @@ def test_a_lost_owner_that_is_unresponsive_until_the_deadline_is_hinted() -> Non
     node.monotonic_ms += 1000
     node.step(Tick())
 
-    assert list(node.node.replica.hints.held) == ["c"]
+    assert list(node.node.replica.hints.backlogs) == ["c"]
     assert node.busy == {"hints for one target": 1}
 
 

@@ -163,7 +163,7 @@ def test_an_owner_knows_its_rounds_after_a_power_failure_but_not_after_a_worse_l
 ) -> None:
     node = NodeOfFive()
     for reason in (POWER_CUT, worse):
-        node.node.replica.partitions.doubt_owned(reason)
+        node.node.replica.partitions.recover_owned(reason)
 
     ((_, answer),) = sent(node.receive("b", RoundsRequest()), RoundsResponse)
 

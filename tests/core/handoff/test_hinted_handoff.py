@@ -57,7 +57,7 @@ def send_hint(node: LoneNode, *targets: NodeId, record: bytes = VALUE) -> list[E
 
 
 def hint_backlog(node: LoneNode) -> dict[NodeId, HintBacklog]:
-    return node.node.replica.hints.held
+    return node.node.replica.hints.backlogs
 
 
 def ticked(node: LoneNode, ms: int = RETRY_MS) -> list[tuple[NodeId, ReplayHint]]:

@@ -81,7 +81,7 @@ def test_an_owner_keeps_its_own_copy() -> None:
 
     node.receive("c", ReplicaStored(over.request))
 
-    assert node.node.replica.hints.held == {}
+    assert node.node.replica.hints.backlogs == {}
     assert node.store.get(node.key(b"k")) is not None
 
 
@@ -277,7 +277,7 @@ def test_while_a_partition_is_in_doubt_its_hints_stay() -> None:
         node.receive(peer, ReplicaStored(request_number(begun)))
     node.node.replica.hints.add(node.others[0], node.key, 1)
     node.store.commit()
-    node.node.replica.partitions[node.partition].doubt("a test")
+    node.node.replica.partitions[node.partition].start_recovery("a test")
     node.node.replica.drop(node.key)
     node.store.commit()
     node.mark_down()
@@ -313,7 +313,7 @@ def test_a_hint_for_a_former_owner_is_sent_to_all_current_owners() -> None:
     effects = node.step(Tick())
 
     assert sorted(to for to, _ in sent(effects, ReplayHint)) == ["b", "c", "d"]
-    assert sorted(node.node.replica.hints.held) == ["b", "c", "d"]
+    assert sorted(node.node.replica.hints.backlogs) == ["b", "c", "d"]
 
 
 # At the target
@@ -393,11 +393,11 @@ def test_hints_of_an_earlier_batch_are_retargeted_when_the_new_owner_has_capacit
         if partition_of_storage_key(key) < 15:
             node.receive("c", StoreHint(number, 1000, 1, 0, key, RECORD, ("ab"[number % 2],)))
     node.step(ViewChanged(view("e", "abcd", layout=after, number=2, down="a")))
-    assert sorted(node.node.replica.hints.held) == ["a", "b"]
+    assert sorted(node.node.replica.hints.backlogs) == ["a", "b"]
 
     for _ in range(200):
         node.monotonic_ms += RETRY_MS
         for target, message in sent(node.step(Tick()), ReplayHint):
             node.receive(target, ReplicaStored(message.request))
 
-    assert node.node.replica.hints.held == {}
+    assert node.node.replica.hints.backlogs == {}

@@ -36,7 +36,7 @@ def test_an_entry_is_counted_once_however_often_it_is_added() -> None:
     for _ in range(3):
         hints.add("b", key(1), 100)
 
-    assert hints.held == {"b": HintBacklog(1, 100)}
+    assert hints.backlogs == {"b": HintBacklog(1, 100)}
 
 
 def test_an_entry_has_the_size_of_the_latest_record() -> None:
@@ -46,7 +46,7 @@ def test_an_entry_has_the_size_of_the_latest_record() -> None:
 
     hints.add("b", key(1), 5000)
 
-    assert hints.held == {"b": HintBacklog(1, 5000)}
+    assert hints.backlogs == {"b": HintBacklog(1, 5000)}
 
 
 def test_removing_a_missing_entry_has_no_effect() -> None:
@@ -57,7 +57,7 @@ def test_removing_a_missing_entry_has_no_effect() -> None:
         hints.remove("b", key(2))
         hints.remove("c", key(1))
 
-    assert hints.held == {"b": HintBacklog(1, 100)}
+    assert hints.backlogs == {"b": HintBacklog(1, 100)}
 
 
 def test_a_target_is_dropped_with_its_last_entry() -> None:
@@ -66,7 +66,7 @@ def test_a_target_is_dropped_with_its_last_entry() -> None:
 
     hints.remove("b", key(1))
 
-    assert hints.held == {}
+    assert hints.backlogs == {}
     assert hints.targets_of(key(1)) == []
 
 
@@ -98,19 +98,19 @@ def test_hint_count_is_limited_per_target() -> None:
     for number in range(2):
         hints.add("b", key(number), 100)
 
-    assert not hints.has_room("b", key(2))
-    assert hints.has_room("b", key(1))
-    assert hints.has_room("c", key(2))
+    assert not hints.has_capacity("b", key(2))
+    assert hints.has_capacity("b", key(1))
+    assert hints.has_capacity("c", key(2))
 
 
 def test_hint_bytes_are_limited_and_the_last_hint_may_exceed_the_limit() -> None:
     hints = index(bytes_max=150)
     rooms = []
     for number in range(2):
-        rooms.append(hints.has_room("b", key(number)))
+        rooms.append(hints.has_capacity("b", key(number)))
         hints.add("b", key(number), 100)
 
-    assert (rooms, hints.has_room("b", key(2))) == ([True, True], False)
+    assert (rooms, hints.has_capacity("b", key(2))) == ([True, True], False)
 
 
 def test_hints_are_recounted_after_a_restart() -> None:
@@ -121,7 +121,11 @@ def test_hints_are_recounted_after_a_restart() -> None:
             hints.add(target, key(number), 100 + number)
     store.commit()
 
-    assert index(store).held == hints.held == {"b": HintBacklog(3, 303), "long-name-of-a-node": HintBacklog(2, 201)}
+    assert (
+        index(store).backlogs
+        == hints.backlogs
+        == {"b": HintBacklog(3, 303), "long-name-of-a-node": HintBacklog(2, 201)}
+    )
 
 
 def test_new_hints_are_counted_by_partition() -> None:
@@ -129,7 +133,7 @@ def test_new_hints_are_counted_by_partition() -> None:
 
     taken = []
     for _ in range(3):
-        taken.append(hints.taken[partition])
+        taken.append(hints.additions[partition])
         hints.add("b", key(1), 100)
 
     assert taken == [0, 1, 2]

@@ -73,7 +73,7 @@ class ReplicaWithTrees:
         leaves = [0] * leaves_of(PARTITIONS)
         for key, stored in self.store.scan(*partition_range(partition)):
             encoded = stored[BIRTH_BYTES:]
-            place = self.tree(partition).place_of(key)
+            place = self.tree(partition).leaf_of(key)
             leaves[place] = (leaves[place] + digest(key, decode_record(encoded), encoded)) % 2**64
         return array("Q", leaves)
 
@@ -156,7 +156,7 @@ def test_a_difference_is_found_at_its_leaf() -> None:
 
     here, there = one.tree_of(KEYS[0]), other.tree_of(KEYS[0])
     assert here.root != there.root
-    assert here.differing(there.encoded) == {here.place_of(KEYS[0])}
+    assert here.differing(there.encoded) == {here.leaf_of(KEYS[0])}
 
 
 def test_the_same_record_under_two_keys_counts_twice() -> None:

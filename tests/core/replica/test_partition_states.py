@@ -22,11 +22,11 @@ WAYS: dict[State, list[State]] = {  # The transitions that lead to each state.
 ALLOWED = [(state, after) for state, following in CHANGES.items() for after in sorted(following)]
 CHANGE: dict[State, Callable[[Partition], None]] = {
     "settled": Partition.settle,
-    "comparing": lambda partition: partition.go_on("comparing"),
+    "comparing": lambda partition: partition.advance("comparing"),
     "quarantining": lambda partition: partition.quarantine(ROUND, "an old copy"),
-    "quarantined": lambda partition: partition.go_on("quarantined"),
-    "dropping": lambda partition: partition.go_on("dropping"),
-    "restoring": lambda partition: partition.go_on("restoring"),
+    "quarantined": lambda partition: partition.advance("quarantined"),
+    "dropping": lambda partition: partition.advance("dropping"),
+    "restoring": lambda partition: partition.advance("restoring"),
 }
 
 
@@ -78,17 +78,17 @@ def test_any_other_transition_fails_an_assertion(before: State, after: State) ->
 )
 def test_a_new_doubt_restarts_recovery_and_keeps_a_stale_replica_hidden(before: State, after: State) -> None:
     partition = partition_in(before)
-    partition.keep_transfer("b", Transfer(whole=True))
+    partition.save_transfer("b", Transfer(whole=True))
 
-    partition.doubt(LOST_DISK)
+    partition.start_recovery(LOST_DISK)
 
     assert (partition.state, partition.transfers) == (after, {})
 
 
 def test_detecting_staleness_again_restarts_the_move_to_quarantine() -> None:
     partition = partition_in("quarantining")
-    partition.hidden_to(b"key")
-    partition.keep_transfer("b", Transfer(whole=True))
+    partition.advance_quarantine(b"key")
+    partition.save_transfer("b", Transfer(whole=True))
 
     partition.quarantine(ROUND + 2, "an older copy")
 
@@ -109,15 +109,15 @@ def test_a_power_failure_is_the_lesser_of_two_recovery_reasons(reasons: tuple[st
     partition = partition_in("settled")
 
     for reason in reasons:
-        partition.doubt(reason)
+        partition.start_recovery(reason)
 
     assert partition.reason == told
 
 
 def test_settling_clears_the_recovery_state() -> None:
     partition = partition_in("dropping")
-    partition.keep_transfer("b", Transfer(whole=True))
-    partition.go_on("comparing")
+    partition.save_transfer("b", Transfer(whole=True))
+    partition.advance("comparing")
 
     partition.settle()
 
@@ -139,6 +139,6 @@ def test_the_round_is_known_unless_it_may_have_been_lost(state: State, reason: s
     partition = partition_in(state if not reason else "settled")
 
     if reason:
-        partition.doubt(reason)
+        partition.start_recovery(reason)
 
     assert (partition.state, partition.knows_round) == (state, knows)

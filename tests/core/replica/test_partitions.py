@@ -103,7 +103,7 @@ def test_the_settled_state_survives_a_power_failure() -> None:
 def test_recovery_progress_survives_a_restart() -> None:
     store = MemoryStore()
     partition = recovering(store, 3)[3]
-    partition.keep_transfer("b", Transfer(b"\0\3key", sure=False, whole=True))
+    partition.save_transfer("b", Transfer(b"\0\3key", sure=False, whole=True))
     store.commit()
 
     assert Partitions(store)[3].transfers == {"b": Transfer(b"\0\3key", sure=False, whole=True)}
@@ -161,7 +161,7 @@ def test_an_incoming_transfer_resumes_after_a_restart() -> None:
     store = MemoryStore()
     partitions = Partitions(store)
     partitions.adopt(TAKER)
-    partitions[TAKEN[0]].keep_transfer("a", Transfer(whole=True))
+    partitions[TAKEN[0]].save_transfer("a", Transfer(whole=True))
     store.commit()
 
     again = Partitions(store)
@@ -179,7 +179,7 @@ def test_transfer_progress_carries_over_to_the_next_layout_with_the_same_incomin
     partitions.adopt(TAKER)
     stays, changes, *_ = TAKEN
     for partition in (stays, changes):
-        partitions[partition].keep_transfer("a", Transfer(whole=True))
+        partitions[partition].save_transfer("a", Transfer(whole=True))
 
     others = tuple(new[::-1] if at == changes else new for at, new in enumerate(TAKING.others))
     further = build_layout(TAKING.number + 1 + skipped, "taking", TAKING.members, TAKING.places, others)
@@ -253,7 +253,7 @@ def test_only_messages_from_before_the_previous_round_are_too_old() -> None:
     partition = Partitions(MemoryStore())[0]
     partition.begin_round(5)
 
-    assert [partition.is_straggler(round) for round in (0, 3, 4, 5, 6)] == [True, True, False, False, False]
+    assert [partition.is_stale_round(round) for round in (0, 3, 4, 5, 6)] == [True, True, False, False, False]
 
 
 @pytest.mark.parametrize(("loss", "lost"), [("", False), (POWER_CUT, False), (LOST_DISK, True), (COPIED, True)])
@@ -261,17 +261,17 @@ def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(loss: str, lost:
     partitions = recovering(MemoryStore(), *OWNED, loss=loss)
 
     assert partitions.rounds_lost == lost
-    assert partitions.may_hold_hints(99) == (not lost)
+    assert partitions.can_store_hints(99) == (not lost)
 
 
 def test_lost_rounds_are_known_once_all_are_reported_even_after_a_restart() -> None:
     store = MemoryStore()
     partitions = recovering(store, *OWNED)
-    partitions.round_told(99)
+    partitions.confirm_round(99)
     store.commit()
-    known, forgotten = partitions.may_hold_hints(99), Partitions(store).may_hold_hints(99)
+    known, forgotten = partitions.can_store_hints(99), Partitions(store).can_store_hints(99)
 
     partitions.mark_rounds(lost=False)
     store.commit()
 
-    assert (known, forgotten, Partitions(store).may_hold_hints(99)) == (True, False, True)
+    assert (known, forgotten, Partitions(store).can_store_hints(99)) == (True, False, True)

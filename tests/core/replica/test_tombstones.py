@@ -82,7 +82,7 @@ def test_a_record_with_a_hidden_value_is_indexed_only_in_an_lww_bucket() -> None
     tombstones = index(store)
 
     for key in (KEYS[0], LWW_KEY):
-        tombstones.note(key, record(VALUE, LAST_DELETED))
+        tombstones.add(key, record(VALUE, LAST_DELETED))
     store.commit()
 
     assert list(tombstones.entries(0, b"")) == [(LWW_KEY, 0)]
@@ -91,10 +91,10 @@ def test_a_record_with_a_hidden_value_is_indexed_only_in_an_lww_bucket() -> None
 def test_a_scan_indexes_a_record_stored_under_other_bucket_settings() -> None:
     store = MemoryStore()
     before, after = index(store, ()), index(store)
-    before.note(LWW_KEY, record(VALUE, LAST_EXPIRES))
+    before.add(LWW_KEY, record(VALUE, LAST_EXPIRES))
 
     for key, found in ((KEYS[0], record(VALUE, LAST_DELETED)), (LWW_KEY, record(VALUE, LAST_EXPIRES))):
-        after.found(key, found)
+        after.on_scanned(key, found)
     store.commit()
 
     assert list(after.entries(0, b"")) == [(LWW_KEY, EXPIRES_MS)]
@@ -103,17 +103,17 @@ def test_a_scan_indexes_a_record_stored_under_other_bucket_settings() -> None:
 def test_a_scan_does_not_rewrite_an_existing_entry() -> None:
     store = SimulatedStore()
     tombstones = index(store)
-    tombstones.note(LWW_KEY, record(VALUE, LAST_DELETED))
+    tombstones.add(LWW_KEY, record(VALUE, LAST_DELETED))
     store.commit()
 
-    tombstones.found(LWW_KEY, record(VALUE, LAST_DELETED))
+    tombstones.on_scanned(LWW_KEY, record(VALUE, LAST_DELETED))
 
     assert not store.has_staged
 
 
 def test_an_entry_is_removed_when_the_bucket_is_no_longer_lww() -> None:
     store = MemoryStore()
-    index(store).note(LWW_KEY, record(VALUE, LAST_DELETED))
+    index(store).add(LWW_KEY, record(VALUE, LAST_DELETED))
     store.commit()
 
     again = index(store, ())
@@ -127,8 +127,8 @@ def test_entries_are_listed_in_order_after_a_key() -> None:
     store = MemoryStore()
     tombstones = index(store)
     for key in reversed(KEYS):
-        tombstones.note(key, record(EXPIRING))
-    tombstones.note(KEYS[1], record(TOMBSTONE))
+        tombstones.add(key, record(EXPIRING))
+    tombstones.add(KEYS[1], record(TOMBSTONE))
     tombstones.forget(KEYS[3])
     store.commit()
 
@@ -143,17 +143,17 @@ def test_a_value_without_a_ttl_has_no_entry() -> None:
     store = MemoryStore()
     tombstones = index(store)
 
-    tombstones.note(KEYS[0], record(TOMBSTONE, VALUE))
+    tombstones.add(KEYS[0], record(TOMBSTONE, VALUE))
     store.commit()
 
-    assert (list(tombstones.entries(0, b"")), tombstones.fresh) == ([], set())
+    assert (list(tombstones.entries(0, b"")), tombstones.dirty) == ([], set())
 
 
 def test_an_entry_is_updated() -> None:
     store = MemoryStore()
     tombstones = index(store)
     for key in KEYS[:2]:
-        tombstones.note(key, record(EXPIRING))
+        tombstones.add(key, record(EXPIRING))
     store.commit()
 
     tombstones.renew(KEYS[0], record(EXPIRING_LATER))
@@ -168,7 +168,7 @@ def test_partitions_with_entries_are_known_after_a_restart() -> None:
     tombstones = index(store)
     for partition in (0, 3, 255, 256, 32_767):
         for name in (b"\x01bk", b"\x01bl"):
-            tombstones.note(partition.to_bytes(2, "big") + name, record(TOMBSTONE))
+            tombstones.add(partition.to_bytes(2, "big") + name, record(TOMBSTONE))
     store.commit()
 
-    assert index(store).fresh == {0, 3, 255, 256, 32_767}
+    assert index(store).dirty == {0, 3, 255, 256, 32_767}

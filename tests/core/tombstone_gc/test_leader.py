@@ -465,7 +465,7 @@ def test_a_participant_does_not_start_its_own_pass() -> None:
 
 def test_a_recovering_leader_starts_no_pass_and_reports_why() -> None:
     node = node_with((KEY, TOMBSTONE))
-    node.node.replica.partitions[PARTITION].doubt(LOST_DISK)
+    node.node.replica.partitions[PARTITION].start_recovery(LOST_DISK)
 
     effects = until_next_pass(node, 60_000)
 
@@ -566,7 +566,7 @@ def node_with_tombstones(keys: dict[int, list[bytes]]) -> LoneNode:
     """Return a node with tombstones whose sweeps are all due."""
     node = LoneNode(limits=LIMITS)
     store_tombstones(node, keys)
-    while node.node.replica.tombstones.fresh:
+    while node.node.replica.tombstones.dirty:
         advance_clocks(node, 1_000)
         node.step(Tick())
     advance_clocks(node, 5 * LIMITS.reap_interval_ms)
@@ -667,7 +667,7 @@ def test_with_an_owner_down_each_step_scans_a_few_partitions_in_rotation(
     most = steps = 0
     advance_clocks(node, 2_000)
     node.step(Tick())
-    left = len(node.node.replica.tombstones.fresh)
+    left = len(node.node.replica.tombstones.dirty)
     for _ in range(1_024 // SCHEDULED_MAX):
         advance_clocks(node, STEP_INTERVAL_MS)
         node.step(Tick())

@@ -237,7 +237,7 @@ def test_a_reaped_version_is_never_stored_again_with_fallbacks(seed: int) -> Non
         members.see_all(name)
     members.calm_down()
     for _ in range(CALM_STEPS):
-        if not any(members.records(name) or members.nodes[name].replica.hints.held for name in FIVE):
+        if not any(members.records(name) or members.nodes[name].replica.hints.backlogs for name in FIVE):
             break
         for name in NAMES:
             members.ask(Delete, name)
@@ -247,4 +247,4 @@ def test_a_reaped_version_is_never_stored_again_with_fallbacks(seed: int) -> Non
 
     assert members.removed
     assert not any(members.records(name) for name in FIVE)
-    assert not any(node.replica.hints.held for node in members.nodes.values())
+    assert not any(node.replica.hints.backlogs for node in members.nodes.values())

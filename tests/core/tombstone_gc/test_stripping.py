@@ -54,7 +54,7 @@ def test_a_hint_is_stripped_and_frees_its_quota():
 
     run(node, 4000)
 
-    assert 0 < node.node.replica.hints.held["c"].bytes == len(node.record(key)) < 100
+    assert 0 < node.node.replica.hints.backlogs["c"].bytes == len(node.record(key)) < 100
 
 
 def test_after_a_restart_a_sweep_of_several_steps_strips_only_expired_values():
@@ -123,6 +123,6 @@ def test_a_quarantined_copy_counts_as_garbage_in_both_locations():
     partition.quarantine(2, "old copy")
 
     replica.quarantine.move(partition)
-    replica.quarantine.take(partition)
+    replica.quarantine.pop_batch(partition)
 
     assert min(node.store.garbage[key[:2]], node.store.garbage[OWN_KEYS]) > len(BODY)

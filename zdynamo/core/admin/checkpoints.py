@@ -4,7 +4,7 @@ Nodes drop a hint once its owner has the record, and a tombstone once all owners
 checkpoint before such a handoff and the sender after it, neither checkpoint would contain the record. Reaping rounds
 must not advance between checkpoints either, or the earlier ones would appear stale.
 
-Therefore every node first stops dropping records and advancing rounds (`Replica.keeps_all`) until its own checkpoint
+So every node first stops dropping records and advancing rounds (`Replica.is_cleanup_paused`) until its own checkpoint
 exists. Every write that W replicas had acknowledged by then is in W checkpoints, as if all nodes had crashed at that
 moment.
 """
@@ -78,8 +78,8 @@ class Checkpoints(Service):
         if request.step == "hold":
             if request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
                 return Refused(request.request, BUSY)
-            self._backup, self._stale_count = request.backup, self._partitions.old
-            self._replica.keeps_all = True
+            self._backup, self._stale_count = request.backup, self._partitions.stale_count
+            self._replica.is_cleanup_paused = True
             self._store.begin_checkpoint()
             self._keep_alive(HOLD_TIMEOUT_MS, now)
         elif request.backup != self._backup:
@@ -91,17 +91,17 @@ class Checkpoints(Service):
         return CheckpointStepped(request.request)
 
     def _create(self, request: Checkpoint, now: Now) -> ClientAnswer:
-        if self._partitions.old > self._stale_count:
+        if self._partitions.stale_count > self._stale_count:
             self._end()
             return Refused(request.request, STALE)
-        if not self._replica.keeps_all:
+        if not self._replica.is_cleanup_paused:
             return Refused(request.request, GONE)
         try:
             files = self._store.make_checkpoint()
         except CheckpointFailed as error:
             self._end()
             return Refused(request.request, str(error))
-        self._replica.keeps_all = False
+        self._replica.is_cleanup_paused = False
         self._keep_alive(IDLE_TIMEOUT_MS, now)
         return CheckpointStepped(request.request, files)
 
@@ -111,7 +111,7 @@ class Checkpoints(Service):
         self._busy_until_ms = now.monotonic_ms + BUSY_MS
 
     def _end(self) -> None:
-        self._backup, self._busy_until_ms, self._replica.keeps_all = "", 0, False
+        self._backup, self._busy_until_ms, self._replica.is_cleanup_paused = "", 0, False
         self._store.drop_checkpoint()
         self._timer.set(NEVER)
 
@@ -119,7 +119,7 @@ class Checkpoints(Service):
 def prepare_new_cluster(store: Store, cluster: str) -> None:
     """Mark a restored checkpoint as complete, for a node that starts the new cluster `cluster` with its peers."""
     startup_check.trust(store)
-    partitions.go_on_in(store, cluster)
+    partitions.reassign_to_cluster(store, cluster)
 
 
 def prepare_rejoin(store: Store) -> None:

@@ -72,7 +72,7 @@ class RecordExchange:
             reached = key
             records += 1
             size += len(key) + len(stored)
-            if not leaves or tree.place_of(key) in leaves:
+            if not leaves or tree.leaf_of(key) in leaves:
                 encoded = stored[BIRTH_BYTES:]
                 key_digest = digest(key, decode_record(encoded), encoded)
                 if key_digest:

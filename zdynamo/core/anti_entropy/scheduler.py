@@ -21,7 +21,7 @@ from zdynamo.core.anti_entropy.runner import Exchanges
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply, Send
-from zdynamo.core.replica.handlers import HeardRound
+from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import SCAN_DISCOUNT
@@ -49,12 +49,12 @@ class Pair(Struct):
 class AntiEntropy(Service):
     """Builds Merkle trees, compares roots with the other owners, and starts and serves exchanges."""
 
-    def __init__(self, context: NodeContext, heard_round: HeardRound, first_number: int) -> None:
+    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound, first_number: int) -> None:
         super().__init__(context)
         self._trees = context.replica.trees
         self._timer = context.timers.add(self.on_timer)
         self._interval_ms = context.limits.repair_interval_ms  # If zero, roots are compared only during repairs.
-        self._heard_round = heard_round
+        self._on_peer_round = on_peer_round
         self._numbers = count(first_number)  # Request numbers.
         self._records = RecordExchange(self._replica, self._throttle, self._counters)
         self._sessions = RepairSessions(first_number)
@@ -101,17 +101,17 @@ class AntiEntropy(Service):
         return self._start_exchanges(effects + self._request_roots(placement, now), placement, now)
 
     def on_compare_hashes(self, sender: NodeId, message: CompareHashes, placement: Placement, now: Now) -> list[Effect]:
-        effects = self._heard_round(sender, message.partition, message.round, placement)
+        effects = self._on_peer_round(sender, message.partition, message.round, placement)
         hashes = hashes_for(sender, message, placement, self._partitions)
         return effects if hashes is None else [*effects, Send(sender, hashes)]
 
     def on_compare_keys(self, sender: NodeId, message: CompareKeys, placement: Placement, now: Now) -> list[Effect]:
-        effects = self._heard_round(sender, message.partition, message.round, placement)
+        effects = self._on_peer_round(sender, message.partition, message.round, placement)
         keys = self._records.keys_for(message) if self._can_exchange(sender, message, placement) else None
         return effects if keys is None else [*effects, Send(sender, keys)]
 
     def on_swap_records(self, sender: NodeId, message: SwapRecords, placement: Placement, now: Now) -> list[Effect]:
-        effects = self._heard_round(sender, message.partition, message.round, placement)
+        effects = self._on_peer_round(sender, message.partition, message.round, placement)
         if not message.records or not self._can_exchange(sender, message, placement):
             return effects
         return [*effects, Send(sender, self._records.swap(message, placement))]
@@ -133,7 +133,7 @@ class AntiEntropy(Service):
         self, sender: NodeId, message: Hashes | LeafKeys | RecordsSwapped, placement: Placement, now: Now
     ) -> list[Effect]:
         """Handle a peer's response within an exchange."""
-        effects = self._heard_round(sender, message.partition, message.round, placement)
+        effects = self._on_peer_round(sender, message.partition, message.round, placement)
         effects += self._exchanges.on_response(sender, message, placement, now)
         return self._start_exchanges(effects, placement, now)
 

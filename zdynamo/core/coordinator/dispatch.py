@@ -20,8 +20,7 @@ from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.records.dots import Dots
-from zdynamo.core.records.hybrid_clock import HybridClock
-from zdynamo.core.replica.handlers import HeardRound
+from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
@@ -43,19 +42,18 @@ class Dispatcher:
         pending: Pending,
         *,
         buckets: Buckets,
-        clock: HybridClock,
         dots: Dots,
         limits: NodeLimits,
         peer_timeouts: PeerTimeouts,
         counters: dict[str, int],
-        heard_round: HeardRound,
+        on_peer_round: OnPeerRound,
     ) -> None:
         self._replica = replica
         self._pending = pending
         self._buckets = buckets
         self._peer_timeouts = peer_timeouts
         self._counters = counters
-        self._heard_round = heard_round
+        self._on_peer_round = on_peer_round
         preference_list = PreferenceList(peer_timeouts, pending.bytes_to, limits.peer_bytes_max)
         self._writes = Writes(
             replica, pending, preference_list, dots=dots, limits=limits, peer_timeouts=peer_timeouts, counters=counters
@@ -65,6 +63,7 @@ class Dispatcher:
             flush_writes=self._writes.batcher.flush, limits=limits, peer_timeouts=peer_timeouts, counters=counters,
         )  # fmt: skip
         self.direct_reads = DirectReads(replica, pending, counters)
+        self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
         self._mutations = Mutations(replica, self._reads, self._writes, buckets, counters)
         self._forwards = Forwards(
@@ -101,19 +100,19 @@ class Dispatcher:
                 return self._forward(Forwarding(origin, message, hops, due_ms), to, placement, now)
         return self._mutations.begin(origin, message, key, due_ms, placement, now)
 
-    def gather(self, count: int, waited_ms: int) -> None:
-        """Prepare for `count` client requests. If there are several, batch the eligible ones until `send_gathered`."""
+    def start_batching(self, count: int, waited_ms: int) -> None:
+        """Prepare for `count` client requests. If there are several, batch the eligible ones until `flush_batches`."""
         self._writes.batcher.is_collecting = self._reads.batcher.is_collecting = count > 1
         self.direct_reads.turn_requests = count
         self._pending.waited_ms = waited_ms
 
-    def send_gathered(self, placement: Placement, now: Now) -> list[Effect]:
+    def flush_batches(self, placement: Placement, now: Now) -> list[Effect]:
         """Send the collected batches and stop batching."""
         effects = self._writes.batcher.flush(placement, now) + self._reads.batcher.flush(placement, now)
-        self.gather(0, 0)
+        self.start_batching(0, 0)
         return effects
 
-    def owners_changed(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_layout_changed(self, placement: Placement, now: Now) -> list[Effect]:
         """Restart the reads and writes that the new layout affects."""
         effects: list[Effect] = []
         for write in self._writes.batcher.split_unanswered():
@@ -122,7 +121,7 @@ class Dispatcher:
             effects += self._reads.restart(read, placement, now) if read.needs_restart(placement) else []
         return effects
 
-    def fetched(self, replica: NodeId, message: ReplicaFetched, placement: Placement, now: Now) -> list[Effect]:
+    def on_fetched(self, replica: NodeId, message: ReplicaFetched, placement: Placement, now: Now) -> list[Effect]:
         """Pass a replica's record to the waiting operation, and report a reaping round too far ahead of this node's."""
         operation = self._pending.get(message.request)
         if operation is None or operation.answer_type is not ReplicaFetched:
@@ -130,10 +129,10 @@ class Dispatcher:
         partition = self._replica.partitions[operation.key[0] << 8 | operation.key[1]]
         effects: list[Effect] = []
         if message.round > partition.round + 1 and isinstance(operation, Read):  # Listings just skip stale copies.
-            effects = self._heard_round(replica, partition.number, message.round, placement)
+            effects = self._on_peer_round(replica, partition.number, message.round, placement)
         return effects + operation.handler.on_response(replica, message, operation, placement, now)
 
-    def refused(self, replica: NodeId, message: ReplicaRefused, placement: Placement, now: Now) -> list[Effect]:
+    def on_refused(self, replica: NodeId, message: ReplicaRefused, placement: Placement, now: Now) -> list[Effect]:
         """Handle a replica's refusal by waiting for a newer layout, resending, or counting the replica as failed."""
         self._counters["replica.refused_us"] += 1
         operation = self._pending.get(message.request)
@@ -144,26 +143,18 @@ class Dispatcher:
             return [outdated(replica, placement)]  # The operation restarts once this node adopts that layout.
         effects: list[Effect] = []
         if operation.key:
-            effects = self._heard_round(replica, partition_of_storage_key(operation.key), message.round, placement)
+            effects = self._on_peer_round(replica, partition_of_storage_key(operation.key), message.round, placement)
             if isinstance(operation, Write) and message.reason == "stale round":
                 return effects + self._writes.on_stale_round(replica, operation, placement, now)
         gone = message.reason in UNAVAILABLE
         return effects + operation.handler.on_failure(replica, operation, placement, now, gone=gone)
 
-    def missing(self, replica: NodeId, placement: Placement, now: Now, *, gone: bool) -> list[Effect]:
+    def on_peer_failed(self, replica: NodeId, placement: Placement, now: Now, *, gone: bool) -> list[Effect]:
         """Report a replica's failure to all operations waiting for it. If `gone` is set, fallbacks may replace it."""
         effects: list[Effect] = []
         for operation in self._pending.waiting_for(replica):
             effects += operation.handler.on_failure(replica, operation, placement, now, gone=gone)
-        return effects + self.restarted(replica, placement, now) if gone else effects
-
-    def restarted(self, replica: NodeId, placement: Placement, now: Now) -> list[Effect]:
-        """Resend unanswered writes to a replica that has restarted or is down, because it may have lost them."""
-        return self._writes.on_peer_restarted(replica, placement, now)
-
-    def ended(self, replica: NodeId, placement: Placement) -> None:
-        """Discard a stopped replica process's acknowledgements of writes that are still unanswered."""
-        self._writes.on_peer_stopped(replica)
+        return effects + self.on_peer_restarted(replica, placement, now) if gone else effects
 
     @property
     def idle(self) -> bool:

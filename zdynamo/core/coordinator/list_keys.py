@@ -15,7 +15,6 @@ from zdynamo.core.coordinator.admission import PAGE_KEYS_MAX, Admission
 from zdynamo.core.coordinator.pending import Operation, Pending, answer, drop_stale_replicas
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
-from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.record import EMPTY, Record, decode_record, digest_of, merge
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
@@ -177,19 +176,12 @@ class Listings:
     """Coordinates listings, and serves the listing requests of peers."""
 
     def __init__(
-        self,
-        replica: Replica,
-        pending: Pending,
-        admission: Admission,
-        buckets: Buckets,
-        clock: HybridClock,
-        counters: dict[str, int],
+        self, replica: Replica, pending: Pending, admission: Admission, buckets: Buckets, counters: dict[str, int]
     ) -> None:
         self._replica = replica
         self._pending = pending
         self._admission = admission
         self._buckets = buckets
-        self._clock = clock
         self._counters = counters
         self._in_progress = 0
 
@@ -207,7 +199,7 @@ class Listings:
         operation = Listing(client, request, key_range, due_ms)
         return self._query(operation, placement, now)
 
-    def owners_changed(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_layout_changed(self, placement: Placement, now: Now) -> list[Effect]:
         """Restart the listings that the new layout affects."""
         effects: list[Effect] = []
         for listing in self._pending.unanswered_of(Listing):
@@ -318,7 +310,7 @@ class Listings:
             effects += [Send(owner, message) for owner in others]
         for read in listing.reads[:]:
             if me in read.waiting:
-                local = self._replica.answer_read(read.number, read.key)
+                local = self._replica.read_for_peer(read.number, read.key)
                 effects += self._on_fetched(me, local, read, placement, now)
             elif read.has_failed and not listing.answered:
                 effects += self._fail(listing)

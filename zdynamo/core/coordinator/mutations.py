@@ -180,7 +180,7 @@ class Mutations:
         self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now
     ) -> list[Effect]:
         """Replicate a record that was read to W replicas, unless a tombstone may have been reaped since the read."""
-        if self._replica.partitions.of(entry.key).is_straggler(round):
+        if self._replica.partitions.of(entry.key).is_stale_round(round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
         return self._writes.write_back(entry, record, round, placement, now)
 

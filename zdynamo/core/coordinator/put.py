@@ -163,9 +163,9 @@ class Writes:
 
     def _hint_refusal(self, key: bytes, targets: Nodes, placement: Placement) -> str:
         """Return the reason why this non-owner cannot store a hint for any of `targets`, or "" if it can."""
-        if not any(self._replica.hints.has_room(target, key) for target in targets):
+        if not any(self._replica.hints.has_capacity(target, key) for target in targets):
             return f"this node has reached its hint limit for {placement.names(targets)}: retry on another node"
-        return "" if self._replica.partitions.may_hold_hints(partition_of_storage_key(key)) else CANNOT_STORE_HINTS
+        return "" if self._replica.partitions.can_store_hints(partition_of_storage_key(key)) else CANNOT_STORE_HINTS
 
     # Step 2: stage the new version locally.
 
@@ -424,7 +424,7 @@ class Writes:
         """Store a local hint for `target` if it is still an owner."""
         if target not in placement.writers_of(write.key):
             return
-        if self._replica.hints.has_room(target, write.key):
+        if self._replica.hints.has_capacity(target, write.key):
             self._replica.hints.add(target, write.key, write.size - ENTRY_BYTES)
         else:
             self._counters["hints.refused"] += 1

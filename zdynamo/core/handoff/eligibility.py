@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.replica.handlers import HeardRound
+from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, RETRY_MS, ROUND_MAX
@@ -23,10 +23,10 @@ UNKNOWN_ROUND = -1  # Reported if this node does not own the partition or may ha
 class HintEligibility(Service):
     """Requests the rounds of other nodes' partitions, and reports the rounds of this node's partitions."""
 
-    def __init__(self, context: NodeContext, heard_round: HeardRound) -> None:
+    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
         super().__init__(context)
         self._timer = context.timers.add(self.on_timer)
-        self._heard_round = heard_round
+        self._on_peer_round = on_peer_round
         self._requested_at_ms: dict[NodeId, int] = {}  # when each peer was asked last
 
     def handlers(self) -> Handlers:
@@ -75,9 +75,9 @@ class HintEligibility(Service):
         effects: list[Effect] = []
         for number, (owners, round) in enumerate(zip(placement.writers, message.rounds, strict=True)):
             if sender in owners and placement.me not in owners and UNKNOWN_ROUND < round <= ROUND_MAX:
-                effects += self._heard_round(sender, number, round, placement)
+                effects += self._on_peer_round(sender, number, round, placement)
                 self._partitions[number].begin_round(round)
-                self._partitions.round_told(number)
+                self._partitions.confirm_round(number)
         self._timer.set(now.monotonic_ms)
         return effects
 
@@ -100,5 +100,5 @@ class HintEligibility(Service):
         return [
             number
             for number, owners in enumerate(placement.writers)
-            if placement.me not in owners and not self._partitions.may_hold_hints(number)
+            if placement.me not in owners and not self._partitions.can_store_hints(number)
         ]

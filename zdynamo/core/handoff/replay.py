@@ -71,11 +71,11 @@ class Handoff(Service):
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if before is None or before.layout != placement.layout:
             self._retarget_cursor = "", b""
-        self._timer.set(now.monotonic_ms if self._hints.held else NEVER)
+        self._timer.set(now.monotonic_ms if self._hints.backlogs else NEVER)
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         """Retarget outdated hints, and fill the window of each reachable target."""
-        if not self._hints.held:
+        if not self._hints.backlogs:
             return []
         self._update_ages(now)
         pause_ms = self._throttle.pause_ms(now.monotonic_ms)
@@ -83,11 +83,11 @@ class Handoff(Service):
         if pause_ms:
             return []
         effects: list[Effect] = []
-        if self._retarget_cursor is None and not self._hints.held.keys() <= placement.members.keys():
+        if self._retarget_cursor is None and not self._hints.backlogs.keys() <= placement.members.keys():
             self._retarget_cursor = "", b""
         if self._retarget_cursor is not None:
             self._retarget_batch(placement, now)
-        for target in list(self._hints.held):
+        for target in list(self._hints.backlogs):
             if placement.is_down(target) or target in self._peer_timeouts.lost or not self._has_handshake(target):
                 continue
             replay = self._replays.setdefault(target, Replay())
@@ -101,7 +101,7 @@ class Handoff(Service):
         self, replica: NodeId, message: ReplicaStored, operation: ReplayedHint, placement: Placement, now: Now
     ) -> list[Effect]:
         """Remove a hint that its target has stored durably, unless the record changed or a backup needs it."""
-        if self._replica.keeps_all:
+        if self._replica.is_cleanup_paused:
             return self.on_failure(replica, operation, placement, now)  # The hint is sent again later.
         if replica != operation.target:
             return []
@@ -113,7 +113,7 @@ class Handoff(Service):
             if not (partition.owned or partition.left_over or self._hints.targets_of(key)):
                 self._replica.drop(key)
         self._timer.by(now.monotonic_ms)
-        if target in self._hints.held:
+        if target in self._hints.backlogs:
             return []
         self._replays.pop(target, None)
         return [LogEvent("hints.replayed", {"member": placement.name_of(target)})]
@@ -137,19 +137,19 @@ class Handoff(Service):
         self._update_ages(now)
         return tuple(
             HintsHeld(target, hints.count, hints.bytes, now.monotonic_ms - self._pending_since_ms[target])
-            for target, hints in sorted(self._hints.held.items())
+            for target, hints in sorted(self._hints.backlogs.items())
         )
 
     def _update_ages(self, now: Now) -> None:
         since_ms = self._pending_since_ms
-        self._pending_since_ms = {target: since_ms.get(target, now.monotonic_ms) for target in self._hints.held}
+        self._pending_since_ms = {target: since_ms.get(target, now.monotonic_ms) for target in self._hints.backlogs}
 
     def _retarget_batch(self, placement: Placement, now: Now) -> None:
         """Scan the next batch of hints, and retarget those whose target no longer owns the key."""
         assert self._retarget_cursor is not None
         first, after = self._retarget_cursor
         scanned = 0
-        for target in sorted(target for target in self._hints.held if target >= first):
+        for target in sorted(target for target in self._hints.backlogs if target >= first):
             for key in list(islice(self._hints.keys(target, after if target == first else b""), SCAN_MAX)):
                 self._retarget_cursor = target, key
                 owners = [owner for owner in placement.writers_of(key) if owner in placement.members]
@@ -165,7 +165,7 @@ class Handoff(Service):
     def _retarget(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
         """Retarget a hint to the owners. Return False and keep the hint if there is no owner or no capacity."""
         others = [owner for owner in owners if owner != placement.me]
-        if not owners or not all(self._hints.has_room(owner, key) for owner in others):
+        if not owners or not all(self._hints.has_capacity(owner, key) for owner in others):
             return False
         size = len(self._replica.fetch(key))
         for owner in others:

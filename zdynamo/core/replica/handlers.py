@@ -25,26 +25,26 @@ from zdynamo.protocol.peer import (
 )
 
 OwnedRecord = StoreReplica | ReplayHint | BatchedRecord
-HeardRound = Callable[[NodeId, int, int, Placement], list[Effect]]  # Reports a peer's reaping round of a partition.
+OnPeerRound = Callable[[NodeId, int, int, Placement], list[Effect]]  # Reports a peer's reaping round of a partition.
 
 
 class ReplicaHandlers:
     """The replica side of the writes, reads, repairs and handoffs that other nodes coordinate."""
 
     def __init__(
-        self, replica: Replica, counters: dict[str, int], deferred: DeferredFetches, *, heard_round: HeardRound
+        self, replica: Replica, counters: dict[str, int], deferred: DeferredFetches, *, on_peer_round: OnPeerRound
     ) -> None:
         self._replica = replica
         self._counters = counters
         self._deferred = deferred
-        self._heard_round = heard_round
+        self._on_peer_round = on_peer_round
 
     def store(self, sender: NodeId, message: StoreReplica | ReplayHint, placement: Placement, now: Now) -> list[Effect]:
         effects: list[Effect] = []
         response = self._store_entry(sender, message.request, message, placement, effects)
         return [*effects, Send(sender, response)]
 
-    def store_all(self, sender: NodeId, message: StoreReplicas, placement: Placement, now: Now) -> list[Effect]:
+    def store_batch(self, sender: NodeId, message: StoreReplicas, placement: Placement, now: Now) -> list[Effect]:
         """Store a batch of records. Any result other than a plain acknowledgement gets an individual response."""
         apart: list[int] = []
         effects: list[Effect] = []
@@ -55,7 +55,7 @@ class ReplicaHandlers:
                 effects.append(Send(sender, response))
         return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]
 
-    def compare_all(self, sender: NodeId, message: FetchReplicas, placement: Placement, now: Now) -> list[Effect]:
+    def compare_batch(self, sender: NodeId, message: FetchReplicas, placement: Placement, now: Now) -> list[Effect]:
         """Confirm the records that match the coordinator's, and respond to the others individually, as `fetch` does."""
         apart: list[int] = []
         effects: list[Effect] = []
@@ -77,21 +77,21 @@ class ReplicaHandlers:
         self._replica.store.want_sync()
         return self.store(sender, message, placement, now)
 
-    def hold(self, sender: NodeId, message: StoreHint, placement: Placement, now: Now) -> list[Effect]:
+    def store_hint(self, sender: NodeId, message: StoreHint, placement: Placement, now: Now) -> list[Effect]:
         """Store a record with hints. A fallback that can keep no hint refuses, as no owner would get the record."""
         key = message.key
         if not is_storage_key(key, placement.partitions):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
         hints, partition = self._replica.hints, self._replica.partitions.of(key)
-        known = self._replica.partitions.may_hold_hints(partition.number)
+        known = self._replica.partitions.can_store_hints(partition.number)
         writers = placement.writers[partition.number]
         others = [node for node in message.targets if node in writers and node != placement.me]
-        targets = [node for node in others if hints.has_room(node, key)]
+        targets = [node for node in others if hints.has_capacity(node, key)]
         is_leaving = placement.view.me.status == "leaving"  # A leaving node could stop before the handoff.
         if not partition.owned and not (targets and known and not is_leaving):
             self._counters["hints.refused"] += 1
             return [Send(sender, ReplicaRefused(message.request, "limit" if known else "recovering"))]
-        effects = self._heard_round(sender, partition.number, message.round, placement)
+        effects = self._on_peer_round(sender, partition.number, message.round, placement)
         response = self._replica.merge(message.request, key, message.record, message.round)
         if isinstance(response, ReplicaRefused):
             effects += self._report_refusal(sender, response, placement)
@@ -110,7 +110,7 @@ class ReplicaHandlers:
         if not partition.owned:  # A record without a hint would never be removed from a non-owner.
             return ReplicaRefused(request, "stale layout", layout=placement.layout)
         if entry.round > partition.round + 1:
-            effects += self._heard_round(sender, partition.number, entry.round, placement)
+            effects += self._on_peer_round(sender, partition.number, entry.round, placement)
         response = self._replica.merge(request, entry.key, entry.record, entry.round)
         if type(response) is ReplicaRefused:
             effects += self._report_refusal(sender, response, placement)
@@ -136,7 +136,7 @@ class ReplicaHandlers:
     ) -> ReplicaFetched | ReplicaRefused:
         if not looks_like_storage_key(key, placement.partitions):
             return ReplicaRefused(request, "malformed")
-        return self._replica.answer_read(request, key, known)
+        return self._replica.read_for_peer(request, key, known)
 
 
 def _agrees(response: ReplicaFetched | ReplicaRefused, entry: BatchedKey) -> bool:

@@ -16,7 +16,7 @@ from zdynamo.protocol.cluster import NodeId
 
 KEY = OWN_KEYS + b"hint"  # Followed by the length of the target's ID, the ID, and the storage key.
 SIZE_BYTES = 4  # Length of an entry's value, which is the record's most recent size.
-BEHIND_ALL = b"\xff\xff"  # Sorts after every storage key.
+KEYS_END = b"\xff\xff"  # Sorts after every storage key.
 
 
 class HintBacklog(Struct):
@@ -35,26 +35,26 @@ class Hints:
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._timer = timer
-        self.taken = Counter[int]()  # Calls of `add` by partition in this process, used to detect changed records.
-        self.held: dict[NodeId, HintBacklog] = {}
+        self.additions = Counter[int]()  # Calls of `add` by partition in this process, used to detect changed records.
+        self.backlogs: dict[NodeId, HintBacklog] = {}
         for key, size in store.scan(KEY, KEY + b"\xff"):
             target = key[len(KEY) + 1 : len(KEY) + 1 + key[len(KEY)]].decode()
             self._count(target, 1, int.from_bytes(size, "big"))
 
-    def has_room(self, target: NodeId, key: bytes) -> bool:
+    def has_capacity(self, target: NodeId, key: bytes) -> bool:
         """Return True if the target is below its limits or already has a hint for the key.
 
         The last accepted record may exceed the byte limit.
         """
-        held = self.held.get(target) or HintBacklog()
-        if held.count < self._count_max and held.bytes < self._bytes_max:
+        backlog = self.backlogs.get(target) or HintBacklog()
+        if backlog.count < self._count_max and backlog.bytes < self._bytes_max:
             return True
         return self._store.get(_entry(target, key)) is not None
 
     def add(self, target: NodeId, key: bytes, size: int) -> None:
         """Stage a hint for a storage key, or update the size in an existing hint."""
-        self.taken[partition_of_storage_key(key)] += 1
-        if not self.held:
+        self.additions[partition_of_storage_key(key)] += 1
+        if not self.backlogs:
             self._timer.by(0)
         entry, encoded = _entry(target, key), size.to_bytes(SIZE_BYTES, "big")
         before = self._store.get(entry)
@@ -74,22 +74,22 @@ class Hints:
 
     def targets_of(self, key: bytes) -> list[NodeId]:
         """Return the targets that have a hint for a storage key."""
-        return [target for target in self.held if self._store.get(_entry(target, key)) is not None]
+        return [target for target in self.backlogs if self._store.get(_entry(target, key)) is not None]
 
     def keys(self, target: NodeId, after: bytes) -> Iterator[bytes]:
         """Yield a target's hinted storage keys greater than `after`, in order."""
         start = _entry(target, after + b"\0" if after else b"")
-        for entry, _ in self._store.scan(start, _entry(target, BEHIND_ALL)):
+        for entry, _ in self._store.scan(start, _entry(target, KEYS_END)):
             yield entry[len(KEY) + 1 + len(target) :]
 
     def _count(self, target: NodeId, count: int, size: int) -> None:
-        held = self.held.setdefault(target, HintBacklog())
-        held.count += count
-        held.bytes += size
-        if not held.count:
-            del self.held[target]
+        backlog = self.backlogs.setdefault(target, HintBacklog())
+        backlog.count += count
+        backlog.bytes += size
+        if not backlog.count:
+            del self.backlogs[target]
 
 
 def _entry(target: NodeId, key: bytes) -> bytes:
-    named = target.encode()
-    return KEY + bytes((len(named),)) + named + key
+    encoded = target.encode()
+    return KEY + bytes((len(encoded),)) + encoded + key

@@ -48,21 +48,21 @@ class MerkleTree:
         self.records = 0  # Number of records included in the tree.
         self.scanned_to = scanned_to
 
-    def replace(self, key: bytes, held: Record, was: bytes, record: Record, encoded: bytes) -> None:
-        """Replace `held` (encoded as `was`) with `record`. Call for every change, with b"" for a missing record."""
+    def replace(self, key: bytes, old: Record, old_encoded: bytes, record: Record, encoded: bytes) -> None:
+        """Replace `old` with `record`. Call for every change, with b"" for a missing record."""
         if self.scanned_to is not None and key > self.scanned_to:
             return
         seed = xxh3_64_intdigest(key)
         change = 0
-        if encoded and counts(record):
+        if encoded and is_included(record):
             change = xxh3_64_intdigest(encoded, seed)
             self.records += 1
-        if was and counts(held):
-            change -= xxh3_64_intdigest(was, seed)
+        if old_encoded and is_included(old):
+            change -= xxh3_64_intdigest(old_encoded, seed)
             self.records -= 1
         if change:
-            place = seed & self._mask
-            self._leaves[place] = (self._leaves[place] + change) & MASK
+            index = seed & self._mask
+            self._leaves[index] = (self._leaves[index] + change) & MASK
             self._root = 0
 
     @property
@@ -85,13 +85,13 @@ class MerkleTree:
 
     def differing(self, encoded: bytes) -> frozenset[int] | None:
         """Return the indexes of the leaves that differ from a peer's, or None if `encoded` has the wrong length."""
-        mine = self._leaves
-        if len(encoded) != 8 * len(mine):
+        local = self._leaves
+        if len(encoded) != 8 * len(local):
             return None
-        theirs = unpack(f"<{len(mine)}Q", encoded)
-        return frozenset(place for place, leaf in enumerate(mine) if leaf != theirs[place])
+        remote = unpack(f"<{len(local)}Q", encoded)
+        return frozenset(index for index, leaf in enumerate(local) if leaf != remote[index])
 
-    def place_of(self, key: bytes) -> int:
+    def leaf_of(self, key: bytes) -> int:
         """Return the index of a storage key's leaf."""
         return xxh3_64_intdigest(key) & self._mask
 
@@ -99,10 +99,10 @@ class MerkleTree:
 class TreeBuilder:
     """Builds trees incrementally by scanning the records that are already stored."""
 
-    def __init__(self, store: Store, found: Callable[[bytes, Record], None]) -> None:
-        """Create a builder that calls `found` with each scanned storage key and record."""
+    def __init__(self, store: Store, on_record: Callable[[bytes, Record], None]) -> None:
+        """Create a builder that calls `on_record` with each scanned storage key and record."""
         self._store = store
-        self._found = found
+        self._on_record = on_record
         self._waiting: dict[int, MerkleTree] = {}
 
     @property
@@ -110,13 +110,13 @@ class TreeBuilder:
         """The number of unfinished trees."""
         return len(self._waiting)
 
-    def new(self, partitions: Iterable[int], of: int) -> dict[int, MerkleTree]:
-        """Create trees for `partitions` and schedule their scans. `of` is the cluster's number of partitions."""
+    def new(self, partitions: Iterable[int], total: int) -> dict[int, MerkleTree]:
+        """Create trees for `partitions` and schedule their scans. `total` is the cluster's number of partitions."""
         scanned_to = b"" if self._store.has_records() else None
-        made = {partition: MerkleTree(leaves_of(of), scanned_to) for partition in partitions}
+        trees = {partition: MerkleTree(leaves_of(total), scanned_to) for partition in partitions}
         if scanned_to is not None:
-            self._waiting |= made
-        return made
+            self._waiting |= trees
+        return trees
 
     def drop(self, partition: int) -> None:
         self._waiting.pop(partition, None)
@@ -132,7 +132,7 @@ class TreeBuilder:
                 size += len(key) + len(stored) + RECORD_BYTES
                 encoded = stored[BIRTH_BYTES:]
                 record = decode_record(encoded)
-                self._found(key, record)
+                self._on_record(key, record)
                 tree.scanned_to = key
                 tree.replace(key, record, b"", record, encoded)
             tree.scanned_to = None
@@ -145,7 +145,7 @@ def leaves_of(partitions: int) -> int:
     return max(LEAVES_MIN, min(LEAVES_MAX, LEAVES // partitions))
 
 
-def counts(record: Record) -> bool:
+def is_included(record: Record) -> bool:
     """Return True if a record is included in a tree, which requires a current sibling that is not a tombstone."""
     siblings = record.siblings
     if len(siblings) == 1:
@@ -155,4 +155,4 @@ def counts(record: Record) -> bool:
 
 def digest(key: bytes, record: Record, encoded: bytes) -> int:
     """Return the hash that a record adds to its leaf, or 0 if the record is excluded."""
-    return xxh3_64_intdigest(encoded, xxh3_64_intdigest(key)) if counts(record) else 0
+    return xxh3_64_intdigest(encoded, xxh3_64_intdigest(key)) if is_included(record) else 0

@@ -80,21 +80,21 @@ class Partition:
         "told_round", "transfers", "tree", "unproven",
     )  # fmt: skip
 
-    def __init__(self, store: Store, number: int, kept: SavedPartition | None = None) -> None:
-        kept = kept or SavedPartition()
+    def __init__(self, store: Store, number: int, saved: SavedPartition | None = None) -> None:
+        saved = saved or SavedPartition()
         self._store = store
         self.number = number
         self.owned = False  # This node receives the partition's writes under the current layout.
         self.tree: MerkleTree | None = None  # Set while the partition is owned.
-        self.round = kept.round  # The reaping round (see `core/tombstone_gc`).
-        self.state: State = kept.state
-        self.reason = kept.reason  # Why the partition is not settled.
-        self.transfers = kept.transfers  # By source owner.
-        self.quarantined_to = kept.quarantined_to  # The stale copy is quarantined up to this storage key.
-        self.told_round = kept.told_round  # The peer's round that showed the local copy to be stale.
-        self.taken_under = kept.taken_under  # The layout under which this node is taking over the partition, or 0.
-        self.unproven = kept.unproven  # Why writes may be missing although the partition is settled.
-        self.left_over = kept.left_over  # Records may remain from when this node was an owner.
+        self.round = saved.round  # The reaping round (see `core/tombstone_gc`).
+        self.state: State = saved.state
+        self.reason = saved.reason  # Why the partition is not settled.
+        self.transfers = saved.transfers  # By source owner.
+        self.quarantined_to = saved.quarantined_to  # The stale copy is quarantined up to this storage key.
+        self.told_round = saved.told_round  # The peer's round that showed the local copy to be stale.
+        self.taken_under = saved.taken_under  # The layout under which this node is taking over the partition, or 0.
+        self.unproven = saved.unproven  # Why writes may be missing although the partition is settled.
+        self.left_over = saved.left_over  # Records may remain from when this node was an owner.
 
     @property
     def is_settled(self) -> bool:
@@ -109,14 +109,14 @@ class Partition:
         """Mark this node as an owner. Any leftover records become part of its copy again."""
         self.owned = True
         if self.left_over:
-            self.nothing_left()
+            self.clear_leftovers()
 
-    def leave(self, *, holds: bool) -> None:
-        """End this node's ownership. `holds` means that records remain in the store."""
-        self.owned, self.tree, self.taken_under, self.left_over = False, None, 0, holds
+    def leave(self, *, has_records: bool) -> None:
+        """End this node's ownership. `has_records` means that records remain in the store."""
+        self.owned, self.tree, self.taken_under, self.left_over = False, None, 0, has_records
         self._save()
 
-    def nothing_left(self) -> None:
+    def clear_leftovers(self) -> None:
         """Record that no leftover records remain to be handed off."""
         self.left_over = False
         self._save()
@@ -124,28 +124,28 @@ class Partition:
     def take_over(self, layout: int) -> None:
         """Start copying the partition from its owners, discarding the progress of earlier transfers."""
         self.taken_under = layout
-        self.doubt(TAKES_OVER)
+        self.start_recovery(TAKES_OVER)
 
-    def go_on_taking(self, layout: int) -> None:
+    def continue_takeover(self, layout: int) -> None:
         """Continue a takeover under the next layout, keeping the progress of its transfers."""
         self.taken_under = layout
         self._save()
 
-    def taken(self) -> None:
+    def complete_takeover(self) -> None:
         """Complete the takeover, which makes this node a regular owner."""
         self.taken_under = 0
         self._save()
 
     def begin_tree(self, tree: MerkleTree) -> None:
         """Attach the Merkle tree that writes update from now on."""
-        assert self.owned, f"partition {self.number} needs no tree here"
+        assert self.owned, f"partition {self.number} is not owned"
         self.tree = tree
 
     def transfer_from(self, owner: NodeId) -> Transfer:
         """Return the progress of the transfer from an owner, which may be empty. Do not modify the result."""
         return self.transfers.get(owner) or Transfer()
 
-    def keep_transfer(self, owner: NodeId, transfer: Transfer) -> None:
+    def save_transfer(self, owner: NodeId, transfer: Transfer) -> None:
         """Stage the progress of the transfer from an owner."""
         self.transfers[owner] = transfer
         self._save()
@@ -156,7 +156,7 @@ class Partition:
             self.round = round
             self._save(synced=True)
 
-    def is_straggler(self, round: int) -> bool:
+    def is_stale_round(self, round: int) -> bool:
         """Return True if a record that was read or written in `round` is too old to be stored.
 
         An owner begins a round only after all owners have begun the previous one. A record from before the previous
@@ -164,32 +164,32 @@ class Partition:
         """
         return round + 1 < self.round
 
-    def doubt(self, reason: str) -> None:
+    def start_recovery(self, reason: str) -> None:
         """Start or restart recovery because writes may be missing, even from key ranges already fetched."""
-        self._worsen(reason)
+        self._reset_transfers(reason)
         if self.state == "settled":
-            self._become("comparing")
+            self._transition("comparing")
         elif self.state in ("dropping", "restoring"):
-            self._become("quarantined")
+            self._transition("quarantined")
         self._save()
 
     def quarantine(self, round: int, reason: str) -> None:
         """Start quarantining the local copy as stale, even if an older copy is already in quarantine."""
-        self._worsen(reason)
+        self._reset_transfers(reason)
         if self.state != "quarantining":
-            self._become("quarantining")
+            self._transition("quarantining")
         self.quarantined_to, self.told_round = b"", round
         self._save()
 
-    def hidden_to(self, key: bytes) -> None:
+    def advance_quarantine(self, key: bytes) -> None:
         """Record that quarantining has reached this storage key and is not yet complete."""
-        assert self.state == "quarantining", f"nothing of partition {self.number} is being moved"
+        assert self.state == "quarantining", f"partition {self.number} is not being quarantined"
         self.quarantined_to = key
         self._save()
 
-    def go_on(self, state: State) -> None:
+    def advance(self, state: State) -> None:
         """Advance to the next recovery state."""
-        self._become(state)
+        self._transition(state)
         self._save()
 
     def settle(self, *, proven: bool = True) -> None:
@@ -197,26 +197,26 @@ class Partition:
 
         If `proven` is false, the copy has everything that the other owners had, but writes may still be missing.
         """
-        self._become("settled")
+        self._transition("settled")
         self.unproven = "" if proven else self.reason
         self.reason, self.transfers, self.told_round = "", {}, 0
         self._save(synced=True)
 
     def _save(self, *, synced: bool = False) -> None:
         """Stage the persistent fields."""
-        kept = SavedPartition(
+        saved = SavedPartition(
             self.round, self.state, self.reason, self.transfers, self.quarantined_to, self.told_round, self.taken_under,
             self.left_over, self.unproven,
         )  # fmt: skip
-        self._store.put(KEY + self.number.to_bytes(PREFIX_BYTES, "big"), msgpack.encode(kept), synced=synced)
+        self._store.put(KEY + self.number.to_bytes(PREFIX_BYTES, "big"), msgpack.encode(saved), synced=synced)
 
-    def _worsen(self, reason: str) -> None:
+    def _reset_transfers(self, reason: str) -> None:
         """Reset all transfers and record the reason. An earlier reason stays, except a power cut, the least severe."""
         if self.reason in ("", POWER_CUT):
             self.reason = reason
         self.transfers = {}
 
-    def _become(self, state: State) -> None:
+    def _transition(self, state: State) -> None:
         assert state in CHANGES[self.state], f"partition {self.number} cannot go from {self.state} to {state}"
         self.state, self.quarantined_to = state, b""
 
@@ -247,11 +247,11 @@ class Partitions(dict[int, Partition]):
         for key, encoded in store.scan(KEY, KEY + b"\xff" * (PREFIX_BYTES + 1)):
             number = int.from_bytes(key[len(KEY) :], "big")
             self[number] = Partition(store, number, msgpack.decode(encoded, type=SavedPartition))
-        encoded_all = store.get(LAYOUT_KEY)
-        self._all = msgpack.decode(encoded_all, type=_NodeState) if encoded_all else _NodeState()
-        self._told: set[int] = set()  # Partitions whose round an owner has reported since the rounds were lost.
-        if loss and not (loss == POWER_CUT and self._all.reason):
-            self._all.reason = loss
+        node_state = store.get(LAYOUT_KEY)
+        self._node_state = msgpack.decode(node_state, type=_NodeState) if node_state else _NodeState()
+        self._confirmed: set[int] = set()  # Partitions whose round an owner has reported since the rounds were lost.
+        if loss and not (loss == POWER_CUT and self._node_state.reason):
+            self._node_state.reason = loss
             self._save()
 
     def __missing__(self, number: int) -> Partition:
@@ -267,79 +267,81 @@ class Partitions(dict[int, Partition]):
         return sorted(number for number, partition in self.items() if not partition.is_settled)
 
     @property
-    def old(self) -> int:
+    def stale_count(self) -> int:
         """The number of partitions that are recovering from a stale copy."""
         return sum(partition.state not in ("settled", "comparing") for partition in self.values())
 
     def adopt(self, placement: Placement, before: Placement | None = None) -> str:
         """Apply a layout's ownership. Return the reason if all owned partitions must now recover, or else ""."""
-        known, cluster = self._all, placement.view.cluster
+        known, cluster = self._node_state, placement.view.cluster
         if known.cluster != cluster:  # The node has left another cluster, which had no data.
             known = _NodeState(reason=known.reason, rounds_lost=known.rounds_lost)
         took_over = placement.view.took_over and not known.layout
         reason = known.reason or (TOOK_OVER if took_over else "")
         was_owned = set(known.owned)
-        owned = tuple(at for at, owners in enumerate(placement.writers) if placement.me in owners)
-        for number in was_owned.union(at for at, partition in self.items() if partition.owned).difference(owned):
-            self[number].leave(holds=next(self._store.scan(*partition_range(number)), None) is not None)
+        owned = tuple(index for index, owners in enumerate(placement.writers) if placement.me in owners)
+        for number in was_owned.union(index for index, partition in self.items() if partition.owned).difference(owned):
+            self[number].leave(has_records=next(self._store.scan(*partition_range(number)), None) is not None)
         for number in owned:
             self[number].own()
             if self[number].unproven and known.layout != placement.layout:  # New owners may have the data.
-                self[number].doubt(self[number].unproven)
+                self[number].start_recovery(self[number].unproven)
             if not placement.is_first:
-                self._hand_over(self[number], number in was_owned, placement, before)
-        if known is not self._all or reason or known.layout != placement.layout:
+                self._update_takeover(self[number], number in was_owned, placement, before)
+        if known is not self._node_state or reason or known.layout != placement.layout:
             joined = not known.layout and not (placement.is_first and placement.me in placement.layout_members)
             lost = known.rounds_lost or took_over or joined or reason not in ("", POWER_CUT)  # Rounds are fsynced.
-            self._all = _NodeState(cluster, placement.layout, owned, rounds_lost=lost)
+            self._node_state = _NodeState(cluster, placement.layout, owned, rounds_lost=lost)
             self._save()
         if reason:
-            self.doubt_owned(reason)
+            self.recover_owned(reason)
         return reason
 
-    def _hand_over(self, partition: Partition, was_owned: bool, placement: Placement, before: Placement | None) -> None:
+    def _update_takeover(
+        self, partition: Partition, was_owned: bool, placement: Placement, before: Placement | None
+    ) -> None:
         """Start, continue or complete the takeover of an owned partition, as the new layout requires."""
-        under = partition.taken_under
+        started_in = partition.taken_under
         if placement.takes_over(partition.number):
-            if before and under == before.layout and placement.goes_on(partition.number, before):
-                partition.go_on_taking(placement.layout)
-            elif under != placement.layout:
+            if before and started_in == before.layout and placement.goes_on(partition.number, before):
+                partition.continue_takeover(placement.layout)
+            elif started_in != placement.layout:
                 partition.take_over(placement.layout)
         elif not was_owned:  # The node missed the layouts under which it should have copied the partition.
-            partition.doubt(TAKES_OVER)
-        elif under:
-            partition.taken()
+            partition.start_recovery(TAKES_OVER)
+        elif started_in:
+            partition.complete_takeover()
 
-    def doubt_owned(self, reason: str) -> None:
+    def recover_owned(self, reason: str) -> None:
         """Start recovery of every owned partition."""
         for partition in self.values():
             if partition.owned:
-                partition.doubt(reason)
+                partition.start_recovery(reason)
 
     @property
     def rounds_lost(self) -> bool:
         """True if the rounds of some unowned partitions may be unknown, which prevents storing hints for them."""
-        return self._all.rounds_lost
+        return self._node_state.rounds_lost
 
-    def may_hold_hints(self, number: int) -> bool:
+    def can_store_hints(self, number: int) -> bool:
         """Return True if this node knows the reaping round of a partition that it does not own."""
-        return not self._all.rounds_lost or number in self._told
+        return not self._node_state.rounds_lost or number in self._confirmed
 
-    def round_told(self, number: int) -> None:
+    def confirm_round(self, number: int) -> None:
         """Record that an owner has reported the partition's round and that this node has adopted it."""
-        self._told.add(number)
+        self._confirmed.add(number)
 
     def mark_rounds(self, *, lost: bool) -> None:
         """Mark the saved rounds as possibly stale, or as known once owners have reported them all."""
-        self._all.rounds_lost = lost
-        self._told.clear()
+        self._node_state.rounds_lost = lost
+        self._confirmed.clear()
         self._save()
 
     def _save(self) -> None:
-        self._store.put(LAYOUT_KEY, msgpack.encode(self._all), synced=True)
+        self._store.put(LAYOUT_KEY, msgpack.encode(self._node_state), synced=True)
 
 
-def go_on_in(store: Store, cluster: str) -> None:
+def reassign_to_cluster(store: Store, cluster: str) -> None:
     """Stage the reassignment of the saved layout and round state to `cluster`."""
     found = store.get(LAYOUT_KEY)
     state = msgpack.decode(found, type=_NodeState) if found else _NodeState()

@@ -47,26 +47,26 @@ class Quarantine:
             self._store.scan(*partition_range(partition.number, partition.quarantined_to))
         ):
             if count >= SLICE_RECORDS or size >= SLICE_BYTES:
-                partition.hidden_to(moved_to)
+                partition.advance_quarantine(moved_to)
                 return
             self._move(partition, key)
             moved_to = key
             size += len(stored)
-        partition.go_on("quarantined")
+        partition.advance("quarantined")
 
-    def take(self, partition: Partition) -> list[tuple[bytes, bytes]]:
+    def pop_batch(self, partition: Partition) -> list[tuple[bytes, bytes]]:
         """Remove and return one batch of quarantined (storage key, stored copy) pairs, or [] if none remain."""
         start, end = partition_range(partition.number)
-        taken: list[tuple[bytes, bytes]] = []
+        batch: list[tuple[bytes, bytes]] = []
         size = 0
         for key, stored in self._store.scan(KEY + start, KEY + end):
-            if len(taken) >= SLICE_RECORDS or size >= SLICE_BYTES:
+            if len(batch) >= SLICE_RECORDS or size >= SLICE_BYTES:
                 break
-            taken.append((key[len(KEY) :], stored[ROUND_BYTES:]))
+            batch.append((key[len(KEY) :], stored[ROUND_BYTES:]))
             size += len(stored)
             self._store.delete(key)
             self._store.garbage[OWN_KEYS] += len(stored)
-        return taken
+        return batch
 
     def _move(self, partition: Partition, key: bytes) -> None:
         """Move a copy into quarantine, unless it was already moved in this round."""

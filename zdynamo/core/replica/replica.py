@@ -35,7 +35,7 @@ from zdynamo.core.timers import Timer
 from zdynamo.errors import Malformed
 from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored, SiblingSummary
 
-UNBORN = bytes(BIRTH_BYTES)
+NO_BIRTH = bytes(BIRTH_BYTES)
 
 
 class StoredRecord(Struct, frozen=True):
@@ -72,9 +72,9 @@ class Replica:
         self.partitions = Partitions(store, loss=loss)
         self.tombstones = Tombstones(store, buckets, timer=reaping_timer)
         self.quarantine = Quarantine(store, dots, self.tombstones)
-        self.trees = TreeBuilder(store, self.tombstones.found)
+        self.trees = TreeBuilder(store, self.tombstones.on_scanned)
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
-        self.keeps_all = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
+        self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.clock = clock
         self._buckets = buckets
 
@@ -90,7 +90,7 @@ class Replica:
         new = [number for number, partition in self.partitions.items() if partition.owned and partition.tree is None]
         for number, tree in self.trees.new(new, placement.partitions).items():
             self.partitions[number].begin_tree(tree)
-            self.tombstones.owned(number)
+            self.tombstones.on_owned(number)
         return reason
 
     def load(self, key: bytes) -> StoredRecord:
@@ -105,7 +105,7 @@ class Replica:
         stored = self._stored(key)
         return b"" if stored is None else stored[BIRTH_BYTES:]
 
-    def answer_read(self, request: int, key: bytes, known: int = 0) -> ReplicaFetched:
+    def read_for_peer(self, request: int, key: bytes, known: int = 0) -> ReplicaFetched:
         """Return a key's record and whether its partition is settled. Omit the record if its digest equals `known`.
 
         A new owner responds as settled once it has copied the partition, because a coordinator may adopt the layout
@@ -122,8 +122,8 @@ class Replica:
         """Return the local response to a read coordinated here, or None if this node is no reader and has no hint."""
         partition = self.partitions[key[0] << 8 | key[1]]
         if partition.number in placement.read_here:
-            return self.answer_read(0, key)
-        if self.hints.held and self.hints.targets_of(key):
+            return self.read_for_peer(0, key)
+        if self.hints.backlogs and self.hints.targets_of(key):
             return ReplicaFetched(0, False, partition.round, self.fetch(key))
         return None
 
@@ -141,19 +141,19 @@ class Replica:
         """The wall time by which a value must have expired before it may be removed."""
         return self.clock.safe_wall_ms
 
-    def stage(self, key: bytes, birth: int, record: Record, held: StoredRecord) -> bytes:
-        """Stage `record` in place of the copy `held`, and return its encoding."""
+    def stage(self, key: bytes, birth: int, record: Record, local: StoredRecord) -> bytes:
+        """Stage `record` in place of the copy `local`, and return its encoding."""
         encoded = encode_record(record)
-        self._put(key, birth.to_bytes(BIRTH_BYTES, "big"), held.record, held.encoded, record, encoded)
+        self._put(key, birth.to_bytes(BIRTH_BYTES, "big"), local.record, local.encoded, record, encoded)
         return encoded
 
     def drop(self, key: bytes) -> None:
         """Stage the removal of a copy, including its birth."""
         tree = self.partitions.of(key).tree
-        held = self.load(key)
+        local = self.load(key)
         if tree is not None:
-            tree.replace(key, held.record, held.encoded, EMPTY, b"")
-        self.store.garbage[key[:2]] += len(held.encoded)
+            tree.replace(key, local.record, local.encoded, EMPTY, b"")
+        self.store.garbage[key[:2]] += len(local.encoded)
         self.store.delete(key)
         self.tombstones.forget(key)
 
@@ -174,13 +174,13 @@ class Replica:
         recent result of `copies` that covers the key, and saves a lookup.
         """
         partition = self.partitions[key[0] << 8 | key[1]]
-        if partition.is_straggler(round):
+        if partition.is_stale_round(round):
             return ReplicaRefused(request, "stale round", partition.round)
         if partition.state == "quarantining" and not self.quarantine.hide(partition, key):
             return ReplicaRefused(request, "disk")
         stored = self.store.get(key) if known is None else known.get(key)
-        was = b"" if stored is None else stored[BIRTH_BYTES:]
-        if was == encoded and stored is not None:
+        local_encoded = b"" if stored is None else stored[BIRTH_BYTES:]
+        if local_encoded == encoded and stored is not None:
             return ReplicaStored(request)
         try:
             record = decode_record(encoded)
@@ -192,31 +192,33 @@ class Replica:
             if sibling.time >= TIME_MAX:
                 return ReplicaRefused(request, "malformed")
             self.clock.observe(sibling.time)
-        held = EMPTY if stored is None else decode_record(was)
-        merged = merge(held, record)
-        if merged is not held:
-            room = self.store.room
-            if room == "none" or (room == "little" and not all(sibling.tombstone for sibling in record.siblings)):
+        local = EMPTY if stored is None else decode_record(local_encoded)
+        merged = merge(local, record)
+        if merged is not local:
+            disk_space = self.store.room
+            if disk_space == "none" or (
+                disk_space == "little" and not all(sibling.tombstone for sibling in record.siblings)
+            ):
                 return ReplicaRefused(request, "disk")
             new = encoded if merged is record else encode_record(merged)
-            self._put(key, UNBORN if stored is None else stored[:BIRTH_BYTES], held, was, merged, new)
+            self._put(key, NO_BIRTH if stored is None else stored[:BIRTH_BYTES], local, local_encoded, merged, new)
         return ReplicaStored(request) if merged is record else self._acknowledge(request, record, merged)
 
     def _acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
         """Acknowledge a record, and report local siblings that it does not cover but that its writer may overwrite."""
         beyond = [sibling for sibling in merged.siblings if not covers(record.clock, sibling.dot)]
-        has_future = any(self.clock.is_future(held.time) for held in beyond)
+        has_future = any(self.clock.is_future(local.time) for local in beyond)
         # A retry also carries older siblings. They must not keep it from overwriting a future timestamp.
         written = (last_written(record),) if has_future else record.siblings
-        if not beyond or any(is_later(held, new) for held in beyond for new in written):
+        if not beyond or any(is_later(local, new) for local in beyond for new in written):
             return ReplicaStored(request)
         siblings = tuple(SiblingSummary(each.dot, each.time, each.request, each.gone) for each in merged.siblings)
         return ReplicaStored(request, merged.clock.entries, has_future, siblings)
 
-    def take_back(self, key: bytes, stored: bytes) -> None:
+    def restore(self, key: bytes, stored: bytes) -> None:
         """Merge a quarantined copy, given in its stored form, back into the local copy."""
-        held = self.load(key)
-        self.stage(key, held.birth, merge(held.record, decode_record(stored[BIRTH_BYTES:])), held)
+        local = self.load(key)
+        self.stage(key, local.birth, merge(local.record, decode_record(stored[BIRTH_BYTES:])), local)
 
     def _stored(self, key: bytes) -> bytes | None:
         partition = self.partitions[key[0] << 8 | key[1]]
@@ -224,13 +226,15 @@ class Replica:
             return None
         return self.store.get(key)
 
-    def _put(self, key: bytes, birth: bytes, held: Record, was: bytes, record: Record, encoded: bytes) -> None:
+    def _put(
+        self, key: bytes, birth: bytes, local: Record, local_encoded: bytes, record: Record, encoded: bytes
+    ) -> None:
         self.store.put(key, birth + encoded)
-        self.store.garbage[key[:2]] += len(was)
+        self.store.garbage[key[:2]] += len(local_encoded)
         tree = self.partitions[key[0] << 8 | key[1]].tree
         if tree is not None:
-            tree.replace(key, held, was, record, encoded)
+            tree.replace(key, local, local_encoded, record, encoded)
         for sibling in record.siblings:
             if sibling.tombstone or sibling.expires_ms:
-                self.tombstones.note(key, record)
+                self.tombstones.add(key, record)
                 break

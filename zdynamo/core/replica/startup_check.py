@@ -14,6 +14,7 @@ from zdynamo.core.records.dots import COUNTER_KEY
 from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store
 
 KEY = OWN_KEYS + b"session"
+# Reasons are stored with the partition states and compared after a restart, so their text must not change.
 LOST_DISK = "its disk was lost"
 OLD_STORE = "its store is an old copy"
 OLD_FOLDER = "its data folder is an old copy"
@@ -41,57 +42,57 @@ class StartupCheck:
         location) are empty if unknown.
         """
         self._store = store
-        self._left = _left(store)
-        self.doubt = self._doubt(generation, machine, place, had_data)  # Why writes may be missing, or empty.
-        self._left.generation = max(self._left.generation, generation + 1)
-        self._left.machine, self._left.clean = machine, False
-        self._left.place = place or self._left.place
-        self._left.fsyncs_always = store.durability == "always"
+        self._session = _load_session(store)
+        self.loss_reason = self._find_loss(generation, machine, place, had_data)  # Why writes may be missing, or empty.
+        self._session.generation = max(self._session.generation, generation + 1)
+        self._session.machine, self._session.clean = machine, False
+        self._session.place = place or self._session.place
+        self._session.fsyncs_always = store.durability == "always"
         store.delete(LOST_WRITES_KEY)  # `Partitions` stores the reason for the recovery in the same commit.
         self._stage()
 
-    def generation_seen(self, generation: int) -> None:
+    def record_generation(self, generation: int) -> None:
         """Stage the generation if the membership has raised it."""
-        if generation > self._left.generation:
-            self._left.generation = generation
+        if generation > self._session.generation:
+            self._session.generation = generation
             self._stage()
 
-    def old_copy_seen(self, number: int) -> bool:
+    def record_stale_report(self, number: int) -> bool:
         """Record a report that members know a later start than the data directory does. Return True if it is new."""
-        if number <= self._left.old_copy:
+        if number <= self._session.old_copy:
             return False
-        self._left.old_copy = number
+        self._session.old_copy = number
         self._stage()
         return True
 
     def leave(self) -> None:
         """Stage the clean-stop mark. Its commit fsyncs all earlier writes."""
-        self._left.clean = True
+        self._session.clean = True
         self._stage()
 
-    def _doubt(self, generation: int, machine: str, place: str, had_data: bool) -> str:
-        store, left = self._store, self._left
+    def _find_loss(self, generation: int, machine: str, place: str, had_data: bool) -> str:
+        store, session = self._store, self._session
         if store.get(COUNTER_KEY) is None:
             return LOST_DISK if had_data else ""
-        if left.generation < generation:
+        if session.generation < generation:
             return OLD_STORE
-        if place and left.place and place != left.place:
+        if place and session.place and place != session.place:
             return COPIED
         if store.get(LOST_WRITES_KEY) is not None:
             return LOST_WRITES
-        rebooted = not machine or machine != left.machine
-        unsynced = store.durable and not left.fsyncs_always
-        return POWER_CUT if rebooted and unsynced and not left.clean else ""
+        rebooted = not machine or machine != session.machine
+        unsynced = store.durable and not session.fsyncs_always
+        return POWER_CUT if rebooted and unsynced and not session.clean else ""
 
     def _stage(self) -> None:
-        self._store.put(KEY, msgpack.encode(self._left), synced=True)
+        self._store.put(KEY, msgpack.encode(self._session), synced=True)
 
 
 def trust(store: Store) -> None:
     """Stage a session that makes the next process treat the store as complete, even in another location."""
-    left = _left(store)
-    left.clean, left.place = True, ""
-    store.put(KEY, msgpack.encode(left), synced=True)
+    session = _load_session(store)
+    session.clean, session.place = True, ""
+    store.put(KEY, msgpack.encode(session), synced=True)
 
 
 def distrust(store: Store) -> None:
@@ -99,6 +100,6 @@ def distrust(store: Store) -> None:
     store.put(KEY, msgpack.encode(_SavedSession()), synced=True)
 
 
-def _left(store: Store) -> _SavedSession:
+def _load_session(store: Store) -> _SavedSession:
     found = store.get(KEY)
     return msgpack.decode(found, type=_SavedSession) if found else _SavedSession()

@@ -31,31 +31,31 @@ class Tombstones:
         self._store = store
         self._timer = timer
         self._buckets = buckets
-        self.fresh: set[int] = set()  # Partitions that may have gained entries since the reaper cleared this set.
+        self.dirty: set[int] = set()  # Partitions that may have gained entries since the reaper cleared this set.
         start = KEY
         while (found := next(store.scan(start, KEY + b"\xff\xff"), None)) is not None:
             partition = partition_of_storage_key(found[0][len(KEY) :])
-            self.fresh.add(partition)
+            self.dirty.add(partition)
             start = KEY + (partition + 1).to_bytes(PREFIX_BYTES, "big")
-        self.expiring = dict.fromkeys(self.fresh, 0)  # By partition, a wall time before which no value expires.
+        self.expiring = dict.fromkeys(self.dirty, 0)  # By partition, a wall time before which no value expires.
 
-    def note(self, key: bytes, record: Record) -> None:
+    def add(self, key: bytes, record: Record) -> None:
         """Stage an entry for a record that is being stored, if it is dead or will expire."""
         due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
         if due_ms is not None:
             self._stage(key, due_ms)
 
-    def found(self, key: bytes, record: Record) -> None:
+    def on_scanned(self, key: bytes, record: Record) -> None:
         """Index a record found by the Merkle tree scan, in case its bucket's type changed after it was stored."""
         if len(record.siblings) > 1:
             due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
             if due_ms is not None and self._store.get(KEY + key) != due_ms.to_bytes(8, "big"):
                 self._stage(key, due_ms)
 
-    def owned(self, partition: int) -> None:
+    def on_owned(self, partition: int) -> None:
         """Wake the reaper if a newly owned partition already has entries."""
         if next(self.entries(partition, b""), None) is not None:
-            self.fresh.add(partition)
+            self.dirty.add(partition)
             self._timer.by(0)
 
     def forget(self, key: bytes) -> None:
@@ -67,14 +67,14 @@ class Tombstones:
         if self._buckets.type_of_key(key).dead_at_ms(record) is None:
             self.forget(key)
         else:
-            self.note(key, record)
+            self.add(key, record)
 
     def _stage(self, key: bytes, due_ms: int) -> None:
         self._store.put(KEY + key, due_ms.to_bytes(8, "big"))
-        if not self.fresh:
+        if not self.dirty:
             self._timer.by(0)
         partition = partition_of_storage_key(key)
-        self.fresh.add(partition)
+        self.dirty.add(partition)
         if 0 < due_ms < self.expiring.get(partition, NEVER):
             self.expiring[partition] = due_ms
 

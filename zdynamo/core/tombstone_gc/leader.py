@@ -23,7 +23,7 @@ from msgspec import Struct
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Randomness, Send
-from zdynamo.core.replica.handlers import HeardRound
+from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, KEYS_MAX, RECOVERING, Item, Participant
@@ -67,14 +67,14 @@ class Reaper(Service):
     """Leads reaping passes, at most one per partition, and participates in the passes of other nodes."""
 
     def __init__(
-        self, context: NodeContext, timer: Timer, heal: Heal, heard_round: HeardRound, random: Randomness
+        self, context: NodeContext, timer: Timer, heal: Heal, on_peer_round: OnPeerRound, random: Randomness
     ) -> None:
         super().__init__(context)
         self._timer = timer
         timer.callback = self.on_timer
         self._heal = heal
-        self._heard_round = heard_round
-        fresh = self._replica.tombstones.fresh
+        self._on_peer_round = on_peer_round
+        fresh = self._replica.tombstones.dirty
         self._schedule = TombstoneSchedule(fresh, random, interval_ms=self._limits.reap_interval_ms)
         self._passes: dict[int, Pass] = {}  # By partition, in order of deadline.
         self._number = random.getrandbits(48)
@@ -156,7 +156,7 @@ class Reaper(Service):
         return effects
 
     def _on_ask(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
-        events = self._heard_round(sender, message.partition, message.round, placement)
+        events = self._on_peer_round(sender, message.partition, message.round, placement)
         response = self._participant.confirm(sender, message, placement, now)
         if response and self._schedule.of(message.partition) is not None:
             sweep = self._schedule.postpone(message.partition, placement, now.monotonic_ms)
@@ -164,7 +164,7 @@ class Reaper(Service):
         return events + response
 
     def _on_held(self, sender: NodeId, message: ReapHeld, placement: Placement, now: Now) -> list[Effect]:
-        events = self._heard_round(sender, message.partition, message.round, placement)
+        events = self._on_peer_round(sender, message.partition, message.round, placement)
         current = self._expecting("ask", sender, message, placement, now)
         if current is None:
             return events
@@ -333,7 +333,7 @@ class Reaper(Service):
             return "this node does not own the partition"
         if partition in placement.changing:
             return "the partition is being rebalanced"
-        if self._replica.keeps_all:
+        if self._replica.is_cleanup_paused:
             return f"{placement.name_of(placement.me)} {BACKED_UP}"
         down = placement.names(node for node in placement.layout_members if placement.is_down(node))
         if down:

@@ -33,7 +33,7 @@ class Confirmation(NamedTuple):
     """This node's participation in one pass."""
 
     request: int
-    hint_count: int  # The partition's `Hints.taken` at confirmation. A later hint invalidates the confirmation.
+    hint_count: int  # The partition's `Hints.additions` at confirmation. A later hint invalidates the confirmation.
 
 
 class Participant(Service):
@@ -55,7 +55,7 @@ class Participant(Service):
         passes = self._passes.setdefault(sender, {})
         passes.pop(number, None)
         if not blocked:
-            passes[number] = Confirmation(message.request, self._replica.hints.taken[number])
+            passes[number] = Confirmation(message.request, self._replica.hints.additions[number])
             if len(passes) > PASSES_MAX:
                 del passes[next(iter(passes))]
             can_confirm = self.has_dead_record if placement.me in placement.writers[number] else self._has_no_record
@@ -110,12 +110,12 @@ class Participant(Service):
         passes, partition = self._passes.get(sender, {}), self._replica.partitions[number]
         if message.layout != placement.layout:
             return OTHER_LAYOUT
-        if self._replica.keeps_all:
+        if self._replica.is_cleanup_paused:
             return BACKED_UP
         if not partition.is_settled:
             passes.pop(number, None)
             return RECOVERING
-        expected = Confirmation(message.request, self._replica.hints.taken[number])
+        expected = Confirmation(message.request, self._replica.hints.additions[number])
         return "" if passes.get(number) == expected else RESTARTED
 
     def _has_no_record(self, number: int, item: Item) -> bool:

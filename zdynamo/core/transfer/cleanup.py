@@ -42,7 +42,9 @@ class Page(Struct):
     due_ms: int
     digests: dict[bytes, int]
     confirmed_by: dict[bytes, set[NodeId]]  # The owners that confirmed each record.
-    hint_count: int  # The partition's `Hints.taken` when the page was read. If it changes, a record may have changed.
+    hint_count: (
+        int  # The partition's `Hints.additions` when the page was read. If it changes, a record may have changed.
+    )
     waiting: set[NodeId]  # The owners that have not responded yet.
 
 
@@ -202,7 +204,7 @@ class PartitionCleanup(Service):
             now.monotonic_ms + TIMEOUT_MS,
             digests,
             {key: set() for key in digests},
-            self._replica.hints.taken[number],
+            self._replica.hints.additions[number],
             reachable,
         )
         self._timer.set(self._page.due_ms)
@@ -216,7 +218,7 @@ class PartitionCleanup(Service):
         if partition.owned:
             self._handed_off.add(partition.number)
         elif not has_hints and next(self._store.scan(*partition_range(partition.number)), None) is None:
-            partition.nothing_left()
+            partition.clear_leftovers()
 
     def _deliver(self, page: Page, owner: NodeId, key: bytes, now: Now) -> Effect:
         operation = Delivery(page, owner, key, now.monotonic_ms + TIMEOUT_MS)
@@ -237,8 +239,8 @@ class PartitionCleanup(Service):
         self._page = None
         partition = page.partition
         owners, complete = sum(owner in placement.members for owner in _targets(partition.number, placement)), True
-        unchanged = page.hint_count == self._replica.hints.taken[partition.number]
-        must_keep = partition.owned or self._replica.keeps_all
+        unchanged = page.hint_count == self._replica.hints.additions[partition.number]
+        must_keep = partition.owned or self._replica.is_cleanup_paused
         for key, digest in page.digests.items():
             if len(page.confirmed_by[key]) < min(self._buckets.of_key(key).w, max(owners, 1)):
                 complete = False

@@ -78,15 +78,15 @@ class PartitionTransfers(Service):
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Adopt a new layout, start recovery if data may have been lost, and rebuild the queue."""
         view = placement.view
-        self._startup_check.generation_seen(view.me.generation)
+        self._startup_check.record_generation(view.me.generation)
         reason = ""
         if before is None or before.layout != placement.layout:
             self._owned = sum(placement.me in owners for owners in placement.writers)
             self._layout, self._request = placement.layout, None  # A page of the previous layout is invalid.
             reason = self._replica.adopt(placement, before)
-        if self._startup_check.old_copy_seen(view.old_copy):
+        if self._startup_check.record_stale_report(view.old_copy):
             reason = OLD_FOLDER
-            self._partitions.doubt_owned(reason)
+            self._partitions.recover_owned(reason)
             self._partitions.mark_rounds(lost=True)
         if self._request is not None and placement.is_down(self._request.peer):
             self._request = None
@@ -95,7 +95,7 @@ class PartitionTransfers(Service):
             return []
         return [LogEvent("partitions.recovering", {"count": self._owned, "reason": reason}, "warning")]
 
-    def heard_round(self, sender: NodeId, number: int, round: int, placement: Placement) -> list[Effect]:
+    def on_peer_round(self, sender: NodeId, number: int, round: int, placement: Placement) -> list[Effect]:
         """Quarantine the partition as stale if a peer's reaping round is at least two ahead of the local one."""
         if not 0 <= number < len(placement.writers):
             return []
@@ -107,7 +107,7 @@ class PartitionTransfers(Service):
         partition.begin_round(round)
         if next(self._store.scan(*partition_range(number)), None) is None:  # There is nothing to quarantine.
             if partition.state == "comparing":
-                partition.doubt(partition.reason)  # Earlier transfers may be outdated.
+                partition.start_recovery(partition.reason)  # Earlier transfers may be outdated.
             if partition.state == "comparing" or not partition.owned:
                 return []
         was_recovering = not partition.is_settled
@@ -125,7 +125,7 @@ class PartitionTransfers(Service):
         """Respond to a peer's page request."""
         if not 0 <= message.partition < len(placement.readers):
             return []
-        effects = self.heard_round(sender, message.partition, message.round, placement)
+        effects = self.on_peer_round(sender, message.partition, message.round, placement)
         if message.layout != placement.layout:
             return [Send(sender, empty_page(message, placement))]
         page = page_for(message, placement, self._replica)
@@ -147,7 +147,7 @@ class PartitionTransfers(Service):
         if message.layout != placement.layout:
             self._back_off(sender, now, LAYOUT_RETRY_MS)
             return self._advance(placement, now)
-        effects = self.heard_round(sender, number, message.round, placement)
+        effects = self.on_peer_round(sender, number, message.round, placement)
         partition = self._partitions[number]
         if partition.state in ("comparing", "quarantined"):
             partition.begin_round(message.round)
@@ -205,7 +205,7 @@ class PartitionTransfers(Service):
             proven = self._proven(partition, placement)
             if partition.state == "quarantined" and proven is not None:
                 may_drop = proven or self._is_enough(partition, placement, self._buckets.w_min, is_stale=True)
-                partition.go_on("dropping" if may_drop else "restoring")
+                partition.advance("dropping" if may_drop else "restoring")
             if partition.state in ("quarantining", "restoring") and space == "little":  # Both rewrite every record.
                 retry_times.append(now_ms + RETRY_MS)
                 self._queue.rotate(-1)
@@ -313,15 +313,15 @@ class PartitionTransfers(Service):
         if partition.state == "quarantining":
             quarantine.move(partition)
             return
-        batch = quarantine.take(partition)
+        batch = quarantine.pop_batch(partition)
         for key, stored in batch:
             self._throttle.spend(RECORD_BYTES + len(stored))
             if stored and partition.state == "restoring":
                 w = self._buckets.of_key(key).w
                 if not self._is_enough(partition, placement, w, is_stale=True):
-                    self._replica.take_back(key, stored)
+                    self._replica.restore(key, stored)
         if not batch:
-            partition.go_on("comparing")
+            partition.advance("comparing")
 
     def _back_off(self, peer: NodeId, now: Now, for_ms: int = RETRY_MS) -> None:
         self._backoff_until_ms[peer] = now.monotonic_ms + for_ms

@@ -65,8 +65,8 @@ class PageMerger(Service):
         transfer.durable = transfer.durable and page.durable and page.round >= partition.told_round
         peer = placement.name_of(sender)
         self._counters["transfers.pages"] += 1
-        if partition.is_straggler(page.round):
-            partition.keep_transfer(sender, transfer)
+        if partition.is_stale_round(page.round):
+            partition.save_transfer(sender, transfer)
             return True, [LogEvent("transfer.refused", {"peer": peer, "reason": "stale round"}, "warning")]
         skipped, is_full = self._merge_records(page, transfer, placement)
         should_pause = is_full or not (page.last or page.records)
@@ -79,7 +79,7 @@ class PageMerger(Service):
         if page.last and not should_pause:
             should_pause = not transfer.taken
             transfer = Transfer() if should_pause else replace(transfer, whole=True)
-        partition.keep_transfer(sender, transfer)
+        partition.save_transfer(sender, transfer)
         return should_pause, effects
 
     def _merge_records(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:

@@ -179,7 +179,7 @@ class Processor:
                 self._node.counters[parts[0].decode()] += int(parts[1])
                 continue
             envelope = router.decode_mail(parts[0])
-            incoming.letters.append(FromRouter(envelope.to, envelope.message))
+            incoming.from_router.append(FromRouter(envelope.to, envelope.message))
 
     def _read_failures(self, incoming: Incoming) -> None:
         for parts in self._readiness.take(self._failures, FRAMES_MAX):
@@ -295,7 +295,7 @@ class Processor:
                 self._node.counters["news.dropped"] += 1
         for event in outgoing.to_log:
             self._log.change(event.level, event.name, event.fields)
-        for outbound in outgoing.to_strangers:
+        for outbound in outgoing.to_addresses:
             frame = codec.encode(self._node.frame("", (outbound.message,)))
             send_parts(self._outbox, [send.NON_MEMBER, outbound.address.encode(), frame])
         if outgoing.to_peers:

@@ -147,7 +147,7 @@ def reaped(simulation: Simulation) -> Iterator[Violation]:
 def hints_drained(simulation: Simulation) -> Iterator[Violation]:
     """Check that no node stores a hint, or a record that it does not own."""
     for name, node in sorted(simulation.nodes.items()):
-        for target, held in sorted(node.node.replica.hints.held.items()):
+        for target, held in sorted(node.node.replica.hints.backlogs.items()):
             yield Violation("hints-drain", f"{name} stores {held.count} hints for {node.members.get(target, target)}")
     owning = owners_by_partition(simulation)
     for name in sorted(simulation.disks):
