@@ -290,21 +290,22 @@ def kind_of(hint: Any) -> str:
     if origin is dict:
         return f"map of {kind_of(inner[0])} to {kind_of(inner[1])}"
     if type(None) in inner:
-        return f"{kind_of(next(item for item in inner if item is not type(None)))} or nil"
+        return " or ".join("nil" if item is type(None) else kind_of(item) for item in inner)
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        return f"[{hint.__name__}](#{hint.__name__.lower()})"
+        tag = hint.__struct_config__.tag
+        return f"[{hint.__name__}](#{hint.__name__.lower()}{'' if tag is None else f'-{tag}'})"
     return {bytes: "bin", str: "str", int: "int", bool: "bool", float: "float"}[hint]
 
 
 def parts(messages: Iterable[type]) -> list[type]:
-    """Return the distinct structs nested in the messages, in source order."""
+    """Return the distinct untagged structs nested in the messages, in source order."""
     known = {name: kind for module in (cluster, statistics, client) for name, kind in vars(module).items()}
     found: dict[str, type] = {}
     waiting = list(messages)
     while waiting:
         for hint in typing.get_type_hints(waiting.pop(), include_extras=True).values():
             for name in re.findall(r"zdynamo\.protocol\.\w+\.(\w+)", str(hint)):
-                if name not in found:
+                if name not in found and known[name].__struct_config__.tag is None:
                     found[name] = known[name]
                     waiting.append(found[name])
     order = [*known]
