@@ -31,6 +31,11 @@ def test_page_is_rendered_from_saved_results_including_their_errors(tmp_path, pe
     assert not result.holds
 
 
+@pytest.mark.parametrize(("figure", "holds"), [(0.0, False), (1.0, True)])
+def test_zero_figure_fails_the_report(figure, holds):
+    assert report.Report({"nodes": report.Section("", 1, 1.0, {"put": {"64": figure}})}).holds is holds
+
+
 def test_rendering_without_saved_results_writes_no_page(tmp_path):
     with pytest.raises(WrongUsage, match="cannot read saved results"):
         report.run(report.Options(render=True, folder=tmp_path))

@@ -9,6 +9,8 @@ from harness.output import draw_lines, format_cell
 from msgspec import Struct
 from peers import Comparison
 
+from zdynamo.console import counted
+
 Figures = dict[str, dict[str, float]]  # By row and column.
 
 INTRODUCTION = """`make bench` generates this page. {method} Unless stated otherwise, clusters have three nodes, N=3,
@@ -48,8 +50,12 @@ class Section(Struct, omit_defaults=True):
     comparison: Comparison | None = None
 
     @property
+    def is_valid(self) -> bool:
+        return self.comparison.holds if self.comparison else all(all(row.values()) for row in self.figures.values())
+
+    @property
     def method(self) -> str:
-        return f"Figures are medians of {self.rounds} rounds of {self.seconds:g} s ({self.environment})."
+        return f"Figures are medians of {counted(self.rounds, 'round')} of {self.seconds:g} s ({self.environment})."
 
 
 def write_page(sections: dict[str, Section], folder: Path) -> Path:

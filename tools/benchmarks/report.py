@@ -61,8 +61,13 @@ class Report(Struct):
     sections: dict[str, Section] = {}
 
     @property
+    def problems(self) -> list[str]:
+        invalid = [name for name, section in self.sections.items() if not section.is_valid]
+        return [f"section {name} has errors or zero figures: repeat it with --only {name}" for name in invalid]
+
+    @property
     def holds(self) -> bool:
-        return all(section.comparison.holds for section in self.sections.values() if section.comparison)
+        return not self.problems
 
 
 class Ycsb(LoadGenerator):
