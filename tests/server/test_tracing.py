@@ -8,7 +8,7 @@ from support.spans import Recorder, context, span_attribute
 
 from zdynamo.core.events import Reply, Send
 from zdynamo.keyspace import storage_key
-from zdynamo.protocol.client import ClientRequest, Done, Get, QuorumNotMet, RepairProgress
+from zdynamo.protocol.client import Absent, ClientRequest, Done, Get, QuorumNotMet, RepairProgress, Vote
 from zdynamo.protocol.peer import (
     FetchReplica,
     Forward,
@@ -69,6 +69,15 @@ def test_messages_of_a_traced_request_carry_its_span_context(traced: TracerHarne
     span = traced.recorder.spans[0]
     assert span.parent and (span.parent.trace_id, span.parent.span_id) == (0xABC, 0xDEF)
     assert frame.traces == ((5, packed(span.context.trace_id, span.context.span_id, 1)),)
+
+
+def test_the_span_of_a_direct_read_has_the_outcome_of_its_vote(traced: TracerHarness) -> None:
+    request = get(b"key", trace=context())
+    traced.tracer.on_requests(CLIENT, [request], 0)
+
+    traced.tracer.on_effects([Reply(CLIENT, Vote(request.request, "a", (), Absent(request.request, b"")))])
+
+    assert traced.outcomes == [("zdynamo.get", "absent")]
 
 
 def test_a_sampled_request_is_marked_so_that_it_is_not_batched() -> None:

@@ -6,7 +6,7 @@ from support.nodes import PARTITIONS, LoneNode, get, layout_changing, member, pu
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.congestion import SMALL_BYTES
-from zdynamo.core.coordinator.direct_reads import TURN_REQUESTS_MAX
+from zdynamo.core.coordinator.direct_reads import BUSY_MS, TURN_REQUESTS_MAX
 from zdynamo.core.events import FromClients, Send, ViewChanged
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Absent, GetDigest, QuorumNotMet, Refused, Vote
@@ -90,12 +90,19 @@ def test_a_record_that_counts_against_the_response_budget_is_coordinated():
     assert abstains(node)
 
 
-def test_a_larger_quorum_and_a_busy_turn_are_coordinated():
-    many = [get(number, layout=1) for number in range(TURN_REQUESTS_MAX + 1)]
-
+def test_a_larger_quorum_is_coordinated():
     assert is_coordinated(new_node().submit(get(layout=1, pr=3)))
     assert is_coordinated(new_node(buckets=(Bucket("default", r=3),)).submit(get(layout=1)))
-    assert is_coordinated(new_node().step(FromClients([(b"client", many)], 0)))
+
+
+def test_a_node_coordinates_during_and_shortly_after_a_busy_turn():
+    node, many = new_node(), [get(number, layout=1) for number in range(TURN_REQUESTS_MAX + 1)]
+
+    assert is_coordinated(node.step(FromClients([(b"client", many)], 0)))
+    node.monotonic_ms += BUSY_MS - 1
+    assert is_coordinated(node.submit(get(10, layout=1)))
+    node.monotonic_ms += 1
+    assert isinstance(responses(node.submit(get(11, layout=1)))[0], Vote)
 
 
 def test_a_node_with_a_wrong_clock_returns_no_result():

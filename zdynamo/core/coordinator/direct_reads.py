@@ -15,6 +15,7 @@ from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
 from zdynamo.protocol.client import GetDigest, Refused, Vote
 
 TURN_REQUESTS_MAX = 4  # In a busier turn, one batch between the nodes costs less than a second request per get.
+BUSY_MS = 50  # The node coordinates all gets for this long after such a turn, because a busy node also has small turns.
 NO_VOTE = "this node cannot vote on the key: send an ordinary get"
 
 
@@ -22,14 +23,19 @@ class DirectReads:
     """Answers direct reads from the local copy, without contacting a peer."""
 
     def __init__(self, replica: Replica, pending: Pending, counters: dict[str, int]) -> None:
-        self.turn_requests = 0  # The number of client requests in the current turn.
+        self._busy_until_ms = 0
         self._replica = replica
         self._pending = pending
         self._counters = counters
 
+    def observe_load(self, requests: int) -> None:
+        """Record the number of client requests in the current turn."""
+        if requests > TURN_REQUESTS_MAX:
+            self._busy_until_ms = self._pending.now_ms + BUSY_MS
+
     def vote(self, entry: ReadEntry, layout: int, placement: Placement) -> Vote | None:
         """Return a vote with the result of an admitted get, or None if the get must be coordinated."""
-        if entry.quorum.needed != 2 or self.turn_requests > TURN_REQUESTS_MAX:
+        if entry.quorum.needed != 2 or self._pending.now_ms < self._busy_until_ms:
             return None
         copy = self._read(entry.key, layout, placement)
         if copy is None:
