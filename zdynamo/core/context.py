@@ -6,6 +6,7 @@ from typing import NamedTuple
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.component import Component
 from zdynamo.core.coordinator.pending import Pending
+from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.throttle import Throttle
@@ -23,20 +24,23 @@ class NodeContext(NamedTuple):
     throttle: Throttle
     timers: Timers
     counters: dict[str, int]
+    peer_timeouts: PeerTimeouts
     has_handshake: Callable[[NodeId], bool]  # True if the peer's current process accepts requests from this node.
 
 
 class Service(Component):
-    """A component that works with the node's shared state."""
+    """A component, or a part of a component, that works with the node's shared state."""
 
     def __init__(self, context: NodeContext) -> None:
         self._replica = context.replica
         self._store = context.replica.store
         self._partitions = context.replica.partitions
+        self._clock = context.replica.clock
         self._pending = context.pending
         self._congestion = context.pending.congestion
         self._buckets = context.buckets
         self._limits = context.limits
         self._throttle = context.throttle
         self._counters = context.counters
+        self._peer_timeouts = context.peer_timeouts
         self._has_handshake = context.has_handshake

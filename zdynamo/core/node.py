@@ -61,14 +61,13 @@ from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import layouts, peer
 from zdynamo.protocol.background import PartitionPage, PassMessage, RecordsSwapped, SwapRecords
-from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, GetDigest, ListKeys, Refused
+from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, Refused
 from zdynamo.protocol.cluster import Bucket, NodeId
 from zdynamo.protocol.internal import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
 from zdynamo.protocol.request_types import REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
 STOPPING = "this node is stopping: use another node"
-RESPONSES = (peer.ReplicasAgreed, peer.ReplicaStored, peer.Forwarded, peer.ReplicaListed)
 TO_ROUTER = (peer.Table, peer.IndirectPing, peer.IndirectPong, *layouts.TO_ROUTER)
 RESPONSES_TO_ROUTER = (peer.Pong, layouts.LayoutStatusResponse)
 BATCHES = (peer.StoreReplicas, peer.FetchReplicas)
@@ -114,7 +113,8 @@ class Node:
         self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
         self._components = self._build_components(Buckets(buckets, limits), random, now)
         self._steps = self._steps_by_event()
-        self._handlers = self._own_handlers()
+        self._handlers: Handlers = {peer.Forward: self._on_forward, peer.Hello: self._on_hello}
+        self._handlers |= dict.fromkeys(TO_ROUTER, self._to_router)
         for component in self._components:
             assert self._handlers.keys().isdisjoint(component.handlers()), f"{component} handles a message twice"
             self._handlers |= component.handlers()
@@ -131,12 +131,13 @@ class Node:
         )  # fmt: skip
         pending = self._pending = Pending(random.getrandbits(48), throttle, requests_timer, self.congestion)
         context = NodeContext(
-            replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._handshakes.is_complete
-        )
+            replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._peer_timeouts,
+            self._handshakes.is_complete,
+        )  # fmt: skip
         transfers = PartitionTransfers(context, self._startup)
         eligibility = HintEligibility(context, transfers.on_peer_round)
-        self._build_request_path(context, dots, transfers.on_peer_round)
-        handoff, cleanup = Handoff(context, self._peer_timeouts, handoff_timer), PartitionCleanup(context)
+        request_path = self._build_request_path(context, dots, transfers.on_peer_round)
+        handoff, cleanup = Handoff(context, handoff_timer), PartitionCleanup(context)
         self._reaper = Reaper(context, reaping_timer, self._dispatcher.heal, transfers.on_peer_round, random)
         components = [
             self._handshakes,
@@ -153,22 +154,19 @@ class Node:
             Compaction(context),
             Explanations(context, self._reaper.pending_reason),
             MemberChanges(),
+            *request_path,
         ]
         status = Status(context, components, handoff.describe, now)
         self.request_statistics, self.turns = status.requests, status.turns  # Updated by the driver.
         return [*components, status]
 
-    def _build_request_path(self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound) -> None:
-        replica, pending, buckets, counters = context.replica, context.pending, context.buckets, context.counters
+    def _build_request_path(self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound) -> list[Component]:
         deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._dispatch)
-        self._replica_handlers = ReplicaHandlers(replica, counters, deferred, on_peer_round=on_peer_round)
-        self.unanswered_bytes = pending.bytes_to  # By peer.
-        self.asked_by = pending.asked_by  # Lets the driver trace requests.
-        self._dispatcher = Dispatcher(
-            replica, pending, buckets=buckets, dots=dots, limits=self.limits,
-            peer_timeouts=self._peer_timeouts, counters=counters, on_peer_round=on_peer_round,
-        )  # fmt: skip
-        self._listings = Listings(replica, pending, self._dispatcher.admission, buckets, counters)
+        replica_handlers = ReplicaHandlers(self.replica, self.counters, deferred, on_peer_round=on_peer_round)
+        self.unanswered_bytes = context.pending.bytes_to  # By peer.
+        self.asked_by = context.pending.asked_by  # Lets the driver trace requests.
+        dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round)
+        return [replica_handlers, dispatcher, dispatcher.direct_reads, Listings(context, dispatcher.admission)]
 
     def _steps_by_event(self) -> Handlers:
         return {
@@ -178,25 +176,6 @@ class Node:
             ViewChanged: self._on_view,
             PeerUnreachable: self._on_unreachable,
             Tick: self._on_tick,
-        }
-
-    def _own_handlers(self) -> Handlers:
-        return {
-            peer.StoreReplica: self._replica_handlers.store,
-            peer.StoreReplicas: self._replica_handlers.store_batch,
-            peer.FetchReplicas: self._replica_handlers.compare_batch,
-            peer.StoreHint: self._replica_handlers.store_hint,
-            peer.ReplayHint: self._replica_handlers.replay,
-            peer.FetchReplica: self._replica_handlers.fetch,
-            peer.ReplicaFetched: self._dispatcher.on_fetched,
-            peer.ReplicaRefused: self._dispatcher.on_refused,
-            peer.Forward: self._on_forward,
-            peer.Hello: self._on_hello,
-            GetDigest: self._dispatcher.direct_reads.on_get_digest,
-            ListKeys: self._listings.begin,
-            peer.ListReplica: self._listings.list_replica,
-            **dict.fromkeys(RESPONSES, self._pending.on_response),
-            **dict.fromkeys(TO_ROUTER, self._to_router),
         }
 
     def step(self, event: Event, now: Now) -> list[Effect]:
@@ -238,9 +217,6 @@ class Node:
         for component in self._components:
             effects += component.on_view(placement, before, now) or ()
         if before is not None and before.layout != placement.layout:
-            effects += self._dispatcher.on_layout_changed(placement, now) + self._listings.on_layout_changed(
-                placement, now
-            )
             for sender, message, _ in self._fence.release(now):
                 effects += self._dispatch(sender, message, placement, now)
         for member in placement.restarted_since(before) if before else ():
@@ -264,10 +240,8 @@ class Node:
         send = Send(event.to, replace(message, sent_at_ms=now.monotonic_ms) if type(message) is peer.Ping else message)
         if self._handshakes.is_complete(event.to) and placement.members[event.to].state == "alive":
             return [send]
-        return [
-            self._handshakes.send_hello(event.to, placement, now.monotonic_ms),
-            send,
-        ]  # The peer may have restarted.
+        hello = self._handshakes.send_hello(event.to, placement, now.monotonic_ms)  # The peer may have restarted.
+        return [hello, send]
 
     def _on_unreachable(self, event: PeerUnreachable, now: Now) -> list[Effect]:
         self.counters["peers.full" if event.full else "peers.unreachable"] += 1
@@ -351,13 +325,14 @@ class Node:
     def _from_client(
         self, client: bytes, request: ClientRequest, waited_ms: int, placement: Placement, now: Now
     ) -> list[Effect]:
-        if self.clock_monitor.refusal and REQUEST_TYPES[type(request)].serves_data:
+        row = REQUEST_TYPES[type(request)]
+        if row.level > placement.level:
+            return [Reply(client, Refused(request.request, row.level_error(placement.level)))]
+        if self.clock_monitor.refusal and row.serves_data:
             return [Reply(client, self._clock_refusal(request))]
         if isinstance(request, DataRequest):
             deadline_ms = request.deadline_ms - waited_ms
             return self._dispatcher.admit(client, request, placement, now, deadline_ms=deadline_ms)
-        if error := REQUEST_TYPES[type(request)].level_error(placement.level):
-            return [Reply(client, Refused(request.request, error))]
         if type(request) in REQUESTS_WITH_DEADLINE:
             return self._admit(client, request, waited_ms, placement, now)
         if request.cluster not in ("", placement.view.cluster) and type(request) is not DescribeNode:

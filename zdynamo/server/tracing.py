@@ -72,6 +72,7 @@ UNANSWERED = "unanswered"
 
 RequestKey = tuple[Origin, bytes]  # The request's origin and the ID that the client assigned.
 ReplicaKey = tuple[NodeId, int]  # The requesting peer and its request number.
+SpanKey = RequestKey | ReplicaKey
 ReplicaResponse = ReplicaStored | ReplicaFetched | ReplicaRefused
 Traces = dict[int, bytes]  # Trace contexts by outgoing request number.
 
@@ -105,7 +106,7 @@ class Tracer:
         self._sample_ratio = sample_ratio
         self._random = random
         self._request_of = request_of
-        self._spans: dict[RequestKey | ReplicaKey, OpenSpan] = {}
+        self._spans: dict[SpanKey, OpenSpan] = {}
         self._expire_at_ms = 0
 
     def on_requests(self, client: bytes, requests: list[ClientRequest], now_ms: int) -> None:
@@ -189,13 +190,7 @@ class Tracer:
         return self._open(key, f"zdynamo.{REQUEST_TYPES[type(request)].name}", attributes, trace, deadline_ms, now_ms)
 
     def _open(
-        self,
-        key: RequestKey | ReplicaKey,
-        name: str,
-        attributes: Attributes,
-        trace: bytes,
-        deadline_ms: int,
-        now_ms: int,
+        self, key: SpanKey, name: str, attributes: Attributes, trace: bytes, deadline_ms: int, now_ms: int
     ) -> bytes:
         if len(self._spans) >= OPEN_MAX:
             return b""
@@ -222,7 +217,7 @@ class Tracer:
                     traces[number] = opened.trace
         return traces
 
-    def _end(self, key: RequestKey | ReplicaKey, response: ClientAnswer | ReplicaResponse) -> None:
+    def _end(self, key: SpanKey, response: ClientAnswer | ReplicaResponse) -> None:
         opened = self._spans.pop(key, None)
         if opened is not None:
             _record_response(opened.span, response)

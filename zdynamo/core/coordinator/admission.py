@@ -1,6 +1,6 @@
 """Request validation and load shedding. Each refusal states the cause and the remedy."""
 
-from zdynamo.core.coordinator.pending import Pending
+from zdynamo.core.context import Service
 from zdynamo.core.events import Now
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
@@ -30,13 +30,8 @@ PAGE_KEYS_MAX = 1000
 ANY_KEY = b"-"
 
 
-class Admission:
+class Admission(Service):
     """Rejects requests that are invalid, too late, or beyond the node's capacity."""
-
-    def __init__(self, pending: Pending, limits: NodeLimits, counters: dict[str, int]) -> None:
-        self._pending = pending
-        self._limits = limits
-        self._counters = counters
 
     def due_ms(
         self, request: DataRequest | ListKeys | Explain, placement: Placement, now: Now, *, deadline_ms: int

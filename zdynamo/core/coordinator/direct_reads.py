@@ -4,12 +4,12 @@ A node votes only as a settled owner of a partition that is not moving, under th
 then the evidence that a coordinator requires for R=2. A node that cannot vote on a get coordinates it as usual.
 """
 
+from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import SMALL_BYTES
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.get import ReadEntry, response_for
-from zdynamo.core.coordinator.pending import Pending
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.records.record import EMPTY, decode_record, digest_of
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
 from zdynamo.protocol.client import GetDigest, Refused, Vote
@@ -19,14 +19,15 @@ BUSY_MS = 50  # The node coordinates all gets for this long after such a turn, b
 NO_VOTE = "this node cannot vote on the key: send an ordinary get"
 
 
-class DirectReads:
+class DirectReads(Service):
     """Answers direct reads from the local copy, without contacting a peer."""
 
-    def __init__(self, replica: Replica, pending: Pending, counters: dict[str, int]) -> None:
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
         self._busy_until_ms = 0
-        self._replica = replica
-        self._pending = pending
-        self._counters = counters
+
+    def handlers(self) -> Handlers:
+        return {GetDigest: self.on_get_digest}
 
     def observe_load(self, requests: int) -> None:
         """Record the number of client requests in the current turn."""

@@ -5,72 +5,55 @@ coordinated by the node that receives it. A conditional put is coordinated by th
 puts are checked against one copy.
 """
 
-from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.types import type_of
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Arrivals, Forwarding, Forwards
 from zdynamo.core.coordinator.get import Read, ReadEntry, Reads
 from zdynamo.core.coordinator.mutations import Mutations
-from zdynamo.core.coordinator.pending import Origin, Pending, answer
+from zdynamo.core.coordinator.pending import Origin, answer
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.put import Write, Writes
 from zdynamo.core.coordinator.quorum import quorum_of
 from zdynamo.core.events import Effect, Now, Reply
 from zdynamo.core.peers.fencing import outdated
-from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.replica.handlers import OnPeerRound
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import DataRequest, Get, Put, Refused
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused
+from zdynamo.protocol.peer import Forwarded, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
 from zdynamo.protocol.traces import is_sampled
 
 UNAVAILABLE = ("disk", "limit", "stale layout", "recovering")  # Refusals after which a fallback may be used.
 
 
-class Dispatcher:
+class Dispatcher(Service):
     """Starts data requests, and passes peer and layout events to the operations in progress."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        pending: Pending,
-        *,
-        buckets: Buckets,
-        dots: Dots,
-        limits: NodeLimits,
-        peer_timeouts: PeerTimeouts,
-        counters: dict[str, int],
-        on_peer_round: OnPeerRound,
-    ) -> None:
-        self._replica = replica
-        self._pending = pending
-        self._buckets = buckets
-        self._peer_timeouts = peer_timeouts
-        self._counters = counters
+    def __init__(self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound) -> None:
+        super().__init__(context)
         self._on_peer_round = on_peer_round
-        preference_list = PreferenceList(peer_timeouts, pending.bytes_to, limits.peer_bytes_max)
-        self._writes = Writes(
-            replica, pending, preference_list, dots=dots, limits=limits, peer_timeouts=peer_timeouts, counters=counters
-        )
-        self._reads = Reads(
-            replica, pending, preference_list,
-            flush_writes=self._writes.batcher.flush, limits=limits, peer_timeouts=peer_timeouts, counters=counters,
-        )  # fmt: skip
-        self.direct_reads = DirectReads(replica, pending, counters)
+        preference_list = PreferenceList(self._peer_timeouts, self._pending.bytes_to, self._limits.peer_bytes_max)
+        self._writes = Writes(context, preference_list, dots)
+        self._reads = Reads(context, preference_list, self._writes.batcher.flush)
+        self.direct_reads = DirectReads(context)
         self.on_peer_stopped, self.on_peer_restarted = self._writes.on_peer_stopped, self._writes.on_peer_restarted
         self.heal = self._reads.heal
-        self._mutations = Mutations(replica, self._reads, self._writes, buckets, counters)
-        self._forwards = Forwards(
-            pending, peer_timeouts, replica_timeout_ms=limits.replica_timeout_ms, coordinate=self._take_over
-        )
+        self._mutations = Mutations(context, self._reads, self._writes)
+        self._forwards = Forwards(context, self._take_over)
         self._arrivals = Arrivals()
-        self.admission = Admission(pending, limits, counters)
+        self.admission = Admission(context)
+
+    def handlers(self) -> Handlers:
+        return {
+            ReplicaFetched: self.on_fetched,
+            ReplicaRefused: self.on_refused,
+            **dict.fromkeys((ReplicasAgreed, ReplicaStored, Forwarded), self._pending.on_response),
+        }
 
     def admit(
         self, origin: Origin, message: DataRequest, placement: Placement, now: Now, *, deadline_ms: int, hops: int = 0
@@ -112,8 +95,10 @@ class Dispatcher:
         self.start_batching(0, 0)
         return effects
 
-    def on_layout_changed(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Restart the reads and writes that the new layout affects."""
+        if before is None or before.layout == placement.layout:
+            return []
         effects: list[Effect] = []
         for write in self._writes.batcher.split_unanswered():
             effects += self._writes.restart(write, placement, now) if write.needs_restart(placement) else []

@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from zdynamo.core.coordinator.pending import Operation, Origin, Pending, answer
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.pending import Operation, Origin, answer
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import (
     Absent,
@@ -76,16 +76,13 @@ class Arrivals:
         return True
 
 
-class Forwards:
+class Forwards(Service):
     """The requests that this node has forwarded."""
 
-    def __init__(
-        self, pending: Pending, peer_timeouts: PeerTimeouts, *, replica_timeout_ms: int, coordinate: Coordinate
-    ) -> None:
+    def __init__(self, context: NodeContext, coordinate: Coordinate) -> None:
+        super().__init__(context)
         self._coordinate = coordinate
-        self._pending = pending
-        self._peer_timeouts = peer_timeouts
-        self._timeout_ms = PATIENCE * replica_timeout_ms
+        self._timeout_ms = PATIENCE * self._limits.replica_timeout_ms
 
     def begin(self, operation: Forwarding, candidates: list[NodeId], placement: Placement, now: Now) -> list[Effect]:
         """Forward the request to the first of `candidates`, which must not be empty."""

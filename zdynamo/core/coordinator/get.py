@@ -20,19 +20,18 @@ from msgspec.structs import replace
 
 from zdynamo.core.buckets.types import SIBLINGS, BucketType
 from zdynamo.core.congestion import LARGE_BYTES, RETRY_READ_MS, SMALL_BYTES
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.batch import Batch, Batcher, Entry
-from zdynamo.core.coordinator.pending import Pending, answer, drop_stale_replicas
+from zdynamo.core.coordinator.pending import answer, drop_stale_replicas
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.quorum import Nodes, Quorum, ReadQuorum
 from zdynamo.core.coordinator.read_repair import ReadRepair
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.peers.timeouts import PeerTimeouts, timed_out
+from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import EMPTY, Record, decode_record, digest_of, merge
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Absent, Found, Overloaded, QuorumNotMet, SiblingValue
@@ -84,34 +83,25 @@ class Read(Batch[ReadEntry]):
         return part
 
 
-class Reads:
+class Reads(Service):
     """The reads that this node coordinates. The methods follow the order of a read's steps."""
 
     def __init__(
         self,
-        replica: Replica,
-        pending: Pending,
+        context: NodeContext,
         preference_list: PreferenceList,
-        *,
         flush_writes: Callable[[Placement, Now], list[Effect]],
-        limits: NodeLimits,
-        peer_timeouts: PeerTimeouts,
-        counters: dict[str, int],
     ) -> None:
-        self._replica = replica
-        self._pending = pending
+        super().__init__(context)
         self._preference_list = preference_list
         self._flush_writes = flush_writes
-        self._limits = limits
-        self._peer_timeouts = peer_timeouts
-        self._counters = counters
-        self._read_repair = ReadRepair(replica, pending, limits, counters)
-        self._linger_ms = LINGER * limits.replica_timeout_ms
+        self._read_repair = ReadRepair(context)
+        self._linger_ms = LINGER * self._limits.replica_timeout_ms
         self._lingering = 0  # Reads that have responded and still wait for replicas.
         self._healing = 0
         self._window_ends_at_ms = 0
         self._full_reads: float = 0  # How many more batches query all owners in the current one-second window.
-        self.batcher: Batcher[Read] = Batcher(Read, self, pending, limits, peer_timeouts)
+        self.batcher: Batcher[Read] = Batcher(Read, self, self._pending, self._limits, self._peer_timeouts)
 
     def begin(self, entry: ReadEntry, placement: Placement, now: Now) -> list[Effect]:
         """Start a read."""

@@ -9,10 +9,11 @@ from collections.abc import Iterable
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.types import BucketType
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import PAGE_KEYS_MAX, Admission
-from zdynamo.core.coordinator.pending import Operation, Pending, answer, drop_stale_replicas
+from zdynamo.core.coordinator.pending import Operation, answer, drop_stale_replicas
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import EMPTY, Record, decode_record, digest_of, merge
@@ -172,18 +173,16 @@ def compare(listing: Listing) -> list[bytes]:
 LISTINGS_MAX = 256  # Concurrent listings per node, each of which buffers R pages. Further ones are shed.
 
 
-class Listings:
+class Listings(Service):
     """Coordinates listings, and serves the listing requests of peers."""
 
-    def __init__(
-        self, replica: Replica, pending: Pending, admission: Admission, buckets: Buckets, counters: dict[str, int]
-    ) -> None:
-        self._replica = replica
-        self._pending = pending
+    def __init__(self, context: NodeContext, admission: Admission) -> None:
+        super().__init__(context)
         self._admission = admission
-        self._buckets = buckets
-        self._counters = counters
         self._in_progress = 0
+
+    def handlers(self) -> Handlers:
+        return {ListKeys: self.begin, ListReplica: self.list_replica, ReplicaListed: self._pending.on_response}
 
     def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
         """Start a listing for an admitted request."""
@@ -199,8 +198,10 @@ class Listings:
         operation = Listing(client, request, key_range, due_ms)
         return self._query(operation, placement, now)
 
-    def on_layout_changed(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
         """Restart the listings that the new layout affects."""
+        if before is None or before.layout == placement.layout:
+            return []
         effects: list[Effect] = []
         for listing in self._pending.unanswered_of(Listing):
             if listing.needs_restart(placement):

@@ -5,8 +5,8 @@ A touch, a conditional put and a delete without a context first read from R repl
 
 from functools import partial
 
-from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.types import BucketType, type_of
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.get import Continuation, ReadEntry, ReadResult, Reads
 from zdynamo.core.coordinator.pending import Origin, answer
 from zdynamo.core.coordinator.put import NO_DOT, WriteEntry, Writes, context_after
@@ -16,7 +16,6 @@ from zdynamo.core.events import Effect, Now
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import decode_context, encode_context
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Clock, Record, Sibling, covers
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import ConditionFailed, Delete, Done, OutcomeUnknown, Put, Refused, Touch, WriteRequest
@@ -29,18 +28,13 @@ NEARLY_FULL = "the disk is nearly full (storage.disk_free_min): free disk space"
 STALE_READ = "tombstones were reaped while the key was being read: retry"
 
 
-class Mutations:
+class Mutations(Service):
     """The puts, deletes and touches that this node coordinates."""
 
-    def __init__(
-        self, replica: Replica, reads: Reads, writes: Writes, buckets: Buckets, counters: dict[str, int]
-    ) -> None:
-        self._replica = replica
+    def __init__(self, context: NodeContext, reads: Reads, writes: Writes) -> None:
+        super().__init__(context)
         self._reads = reads
         self._writes = writes
-        self._buckets = buckets
-        self._clock = replica.clock
-        self._counters = counters
 
     def begin(
         self,

@@ -10,21 +10,21 @@ an owner fails after the client's response, the coordinator stores the hint itse
 
 from collections.abc import Sequence
 
+from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
 from zdynamo.core.coordinator.batch import Batch, Batcher, Entry
-from zdynamo.core.coordinator.pending import Pending, answer
+from zdynamo.core.coordinator.pending import answer
 from zdynamo.core.coordinator.preference_list import PreferenceList
 from zdynamo.core.coordinator.quorum import Nodes, WriteQuorum
 from zdynamo.core.coordinator.retries import Version, is_superseded, predecessors
 from zdynamo.core.events import Effect, LogEvent, Now, Send, fields_of_key
-from zdynamo.core.peers.timeouts import PeerTimeouts, timed_out
+from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.records import record as records
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.records.record import NOTHING_SEEN, Clock, Record, Sibling, covers, join, with_dots
-from zdynamo.core.replica.replica import Replica, StoredRecord
+from zdynamo.core.replica.replica import StoredRecord
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Done, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import NodeId
@@ -80,28 +80,14 @@ class Write(Batch[WriteEntry]):
     resent: Nodes = ()  # Replicas to which the write was resent under a later reaping round.
 
 
-class Writes:
+class Writes(Service):
     """The writes that this node coordinates. The methods follow the order of a write's steps."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        pending: Pending,
-        preference_list: PreferenceList,
-        *,
-        dots: Dots,
-        limits: NodeLimits,
-        peer_timeouts: PeerTimeouts,
-        counters: dict[str, int],
-    ) -> None:
-        self._replica = replica
-        self._pending = pending
+    def __init__(self, context: NodeContext, preference_list: PreferenceList, dots: Dots) -> None:
+        super().__init__(context)
         self._preference_list = preference_list
         self._dots = dots
-        self._limits = limits
-        self._peer_timeouts = peer_timeouts
-        self._counters = counters
-        self.batcher: Batcher[Write] = Batcher(Write, self, pending, limits, peer_timeouts)
+        self.batcher: Batcher[Write] = Batcher(Write, self, self._pending, self._limits, self._peer_timeouts)
 
     def begin(self, entry: WriteEntry, seen: Clock | None, placement: Placement, now: Now) -> list[Effect]:
         """Write the entry's draft over the versions that `seen` covers, or over all local versions if it is None."""

@@ -6,12 +6,11 @@ tombstones would otherwise circulate indefinitely.
 
 from collections.abc import Mapping
 
-from zdynamo.core.coordinator.pending import Operation, Pending
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.record import Record, encode_record
-from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
-from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaFetched, ReplicaRefused, ReplicaStored, StoreReplica
 
@@ -32,14 +31,12 @@ class RecordRepair(Operation):
         self.bytes = size * len(to)
 
 
-class ReadRepair:
+class ReadRepair(Service):
     """The read repairs in progress. `repairs.sent` counts repaired copies, including local ones."""
 
-    def __init__(self, replica: Replica, pending: Pending, limits: NodeLimits, counters: dict[str, int]) -> None:
-        self._replica = replica
-        self._counters = counters
-        self._pending = pending
-        self._timeout_ms = TIMEOUT_FACTOR * limits.replica_timeout_ms
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self._timeout_ms = TIMEOUT_FACTOR * self._limits.replica_timeout_ms
         self._in_flight = 0
         self._bytes_in_flight = 0
 

@@ -13,7 +13,6 @@ from xxhash import xxh3_64_intdigest
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, LogEvent, Now, Send
-from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.throttle import RECORD_BYTES
 from zdynamo.core.timers import NEVER, Timer
@@ -56,10 +55,9 @@ class ReplayedHint(Operation):
 class Handoff(Service):
     """Delivers this node's hints to their targets."""
 
-    def __init__(self, context: NodeContext, peer_timeouts: PeerTimeouts, timer: Timer) -> None:
+    def __init__(self, context: NodeContext, timer: Timer) -> None:
         super().__init__(context)
         self._hints = context.replica.hints
-        self._peer_timeouts = peer_timeouts
         self._timer = timer
         timer.callback = self.on_timer
         self._replays: dict[NodeId, Replay] = {}

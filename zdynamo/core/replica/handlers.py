@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.events import Effect, LogEvent, Now, Send
 from zdynamo.core.replica.deferred_fetches import DeferredFetches
@@ -28,7 +29,7 @@ OwnedRecord = StoreReplica | ReplayHint | BatchedRecord
 OnPeerRound = Callable[[NodeId, int, int, Placement], list[Effect]]  # Reports a peer's reaping round of a partition.
 
 
-class ReplicaHandlers:
+class ReplicaHandlers(Component):
     """The replica side of the writes, reads, repairs and handoffs that other nodes coordinate."""
 
     def __init__(
@@ -38,6 +39,16 @@ class ReplicaHandlers:
         self._counters = counters
         self._deferred = deferred
         self._on_peer_round = on_peer_round
+
+    def handlers(self) -> Handlers:
+        return {
+            StoreReplica: self.store,
+            StoreReplicas: self.store_batch,
+            FetchReplicas: self.compare_batch,
+            StoreHint: self.store_hint,
+            ReplayHint: self.replay,
+            FetchReplica: self.fetch,
+        }
 
     def store(self, sender: NodeId, message: StoreReplica | ReplayHint, placement: Placement, now: Now) -> list[Effect]:
         effects: list[Effect] = []
