@@ -107,5 +107,5 @@ def test_a_leaving_member_releases_partitions_that_have_no_incoming_owner(
     changing = layout_changing(before, after)
     leaver, *others = (Placement(view(node, before.replace(node, ""), layout=changing)) for node in reversed(before))
 
-    assert leaver.given_up == given_up
-    assert {partition for other in others for partition in other.given_up} == set()
+    assert leaver.relinquished == given_up
+    assert {partition for other in others for partition in other.relinquished} == set()

@@ -14,7 +14,7 @@ from zdynamo.core.membership.detector.failure_detector import FailureDetector
 from zdynamo.core.membership.events import MembershipEffect
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
 from zdynamo.core.ring.layout import at_rest, change_to, first_layout, roll_back, with_reads_moved, without
-from zdynamo.core.ring.placement import NOT_THERE
+from zdynamo.core.ring.placement import UNAVAILABLE
 from zdynamo.core.ring.ring import Ring, ring_of
 from zdynamo.protocol.cluster import FIRST, Layout, LayoutMember, MemberRecord, MemberState, NodeId
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
@@ -173,7 +173,7 @@ class Rebalancer:
 
     def _query(self, members: set[NodeId]) -> list[MembershipEffect]:
         request = LayoutStatusRequest(self._layout.number)
-        return [Send(member, request) for member in sorted(members) if self._state(member) not in NOT_THERE]
+        return [Send(member, request) for member in sorted(members) if self._state(member) not in UNAVAILABLE]
 
     def _query_progress(self, pending: set[NodeId], now_ms: int) -> list[MembershipEffect]:
         """Query the progress of the members that the next layout waits for."""
@@ -205,7 +205,7 @@ class Rebalancer:
         """Update the desired owners, and plan the change once they have been stable for `STABLE_MS`."""
         layout, owners = self._layout, self._paxos.voters
         for record in self._cluster.table.members:
-            if self._state(record.id) not in NOT_THERE:
+            if self._state(record.id) not in UNAVAILABLE:
                 if self._down_since_ms.pop(record.id, None) is not None:
                     self._plan = None
             elif record.id not in self._down_since_ms:
@@ -251,7 +251,7 @@ class Rebalancer:
         return roll_back(blocked, plan, plan.number) if blocked else plan
 
     def _is_driver(self, now_ms: int) -> bool:
-        available = [voter for voter in sorted(self._paxos.voters) if self._state(voter) not in NOT_THERE]
+        available = [voter for voter in sorted(self._paxos.voters) if self._state(voter) not in UNAVAILABLE]
         me = self._cluster.me.id
         return me in available and now_ms >= self._progress_ms + available.index(me) * TAKEOVER_MS
 

@@ -303,7 +303,7 @@ class Partitions(dict[int, Partition]):
         """Start, continue or complete the takeover of an owned partition, as the new layout requires."""
         started_in = partition.taken_under
         if placement.takes_over(partition.number):
-            if before and started_in == before.layout and placement.goes_on(partition.number, before):
+            if before and started_in == before.layout and placement.continues_move(partition.number, before):
                 partition.continue_takeover(placement.layout)
             elif started_in != placement.layout:
                 partition.take_over(placement.layout)

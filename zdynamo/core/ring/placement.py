@@ -8,7 +8,7 @@ from zdynamo.protocol.client import OTHER_CLUSTER
 from zdynamo.protocol.cluster import FIRST, MemberView, NodeId, Owners
 from zdynamo.protocol.internal import View
 
-NOT_THERE = ("down", "unreachable")  # States in which this node cannot reach a member, even if others can.
+UNAVAILABLE = ("down", "unreachable")  # States in which this node cannot reach a member, even if others can.
 
 
 class Placement:
@@ -25,7 +25,7 @@ class Placement:
         self.level = view.level.active
         self.partitions = view.constants.partitions
         self.members: dict[NodeId, MemberView] = {member.record.id: member for member in view.members}
-        self.down = frozenset(member.record.id for member in view.members if member.state in NOT_THERE)
+        self.down = frozenset(member.record.id for member in view.members if member.state in UNAVAILABLE)
         self.suspects = frozenset(member.record.id for member in view.members if member.state == "suspect")
         layout = view.layout
         ring = self._ring = ring_of(layout)
@@ -40,7 +40,7 @@ class Placement:
         self.readers_up = self._others_up(self.readers)  # By partition, the other readers not known to be down.
         self.writers_up = self._others_up(self.writers) if ring.changing else self.readers_up  # Likewise for writers.
         self.peers = tuple(map(self._peers, range(self.partitions)))  # By partition, the other owners if all are up.
-        self.given_up = frozenset(filter(self._relinquishes, self.changing))  # Partitions left without a successor.
+        self.relinquished = frozenset(filter(self._relinquishes, self.changing))  # Left without a successor.
         self.fences = self._fences(before)  # By partition, the oldest layout whose requests are accepted.
         self.forming = _forming_reason(view)  # Why the node does not serve data yet. Empty if it does.
 
@@ -53,7 +53,7 @@ class Placement:
         """Return True if this node must copy the partition before it serves reads for it."""
         return self.step == "taking" and self.me in self.changing.get(partition, ()) and partition not in self.read_here
 
-    def goes_on(self, partition: int, before: "Placement") -> bool:
+    def continues_move(self, partition: int, before: "Placement") -> bool:
         """Return True if `before` has the immediately preceding layout, with the same move of this partition."""
         return (
             before.layout + 1 == self.layout

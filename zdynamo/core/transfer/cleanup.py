@@ -92,7 +92,7 @@ class PartitionCleanup(Service):
 
     def pending_handoffs(self, placement: Placement) -> list[int]:
         """Return the partitions that this node leaves without a successor and has not yet handed off."""
-        return [number for number in placement.given_up if number not in self._handed_off]
+        return [number for number in placement.relinquished if number not in self._handed_off]
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         """Start the next page, or finish the current one if it has timed out."""
@@ -275,6 +275,6 @@ class PartitionCleanup(Service):
 
 def _targets(partition: int, placement: Placement) -> tuple[NodeId, ...]:
     """Return the handoff targets: the owners that serve the partition's reads, or are about to."""
-    if partition in placement.given_up:
+    if partition in placement.relinquished:
         return placement.changing[partition]
     return placement.readers[partition]

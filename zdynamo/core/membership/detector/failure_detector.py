@@ -13,7 +13,7 @@ from zdynamo.core.membership.detector.local_health import LocalHealth
 from zdynamo.core.membership.detector.neighbours import circle_from, nearest
 from zdynamo.core.membership.detector.suspicion import RELAYS_MAX, Cause, Relays
 from zdynamo.core.membership.events import log_fields
-from zdynamo.core.ring.placement import NOT_THERE
+from zdynamo.core.ring.placement import UNAVAILABLE
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.cluster import MemberRecord, MemberState, MemberView, NodeId
 from zdynamo.protocol.gossip import Heartbeat
@@ -79,7 +79,7 @@ class FailureDetector:
         """Choose the members to monitor. Call this whenever the members, their states or the feature level change."""
         is_bounded = level >= NEIGHBOURS_LEVEL and len(members) > self._timing.full_mesh_max
         self._circle = circle_from(me, members) if is_bounded else []
-        available = [member for member in self._circle if self.state(member) not in NOT_THERE]
+        available = [member for member in self._circle if self.state(member) not in UNAVAILABLE]
         neighbours = nearest(available, self._timing.neighbours) if is_bounded else None
         if neighbours != self.neighbours:
             self.neighbours, self.next_due_ms = neighbours, now_ms
@@ -181,7 +181,7 @@ class FailureDetector:
             changes += _changes(liveness, before, now_ms)
         deadlines_ms = [each.next_due_ms(now_ms) for each in active.values()]
         self.next_due_ms = min(deadlines_ms + self._relayed.deadlines_ms, default=now_ms + 60_000)
-        if any(self.state(neighbour) in NOT_THERE for neighbour in self.neighbours or ()):
+        if any(self.state(neighbour) in UNAVAILABLE for neighbour in self.neighbours or ()):
             for member in self._members:  # Other members may have failed together with all their monitors.
                 self._activate(member).check(now_ms)
         return changes + sends
