@@ -53,6 +53,14 @@ def test_the_version_depends_on_the_record_the_reaping_round_and_the_owners_proc
     assert len({version_at(node) for node in (new_node(), written, reaped, restarted)}) == 4
 
 
+def test_a_process_on_a_stale_data_directory_does_not_match_its_predecessor_of_the_same_generation():
+    a, b, c = view().members
+    stale = replace(a.record, process_id="f" * 16)
+    restored = new_node(replace(view(), me=stale, members=(replace(a, record=stale), b, c)))
+
+    assert version_at(restored) != version_at(new_node())
+
+
 def test_a_vote_omits_an_expired_value():
     node = new_node()
     node.submit(put(ttl_ms=10))

@@ -65,6 +65,8 @@ class DirectReads(Service):
         encoded = self._replica.fetch(key)
         if len(encoded) > SMALL_BYTES:  # The coordinator applies the response budgets.
             return None
-        # Peers ignore a process that has been superseded. With the generations, its vote cannot match theirs either.
-        generations = [placement.members[owner].record.generation for owner in placement.readers[partition.number]]
-        return (digest_of(encoded), partition.round, *generations), encoded
+        # Votes bypass the handshake, so they match only if both nodes know the same processes. The generation alone is
+        # not enough, because a process on a stale data directory can repeat it.
+        owners = [placement.members[owner].record for owner in placement.readers[partition.number]]
+        processes = " ".join([f"{owner.generation}:{owner.process_id}" for owner in owners])
+        return (digest_of(encoded), partition.round, digest_of(processes.encode())), encoded
