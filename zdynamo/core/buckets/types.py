@@ -19,6 +19,8 @@ class BucketType:
 
     def visible(self, record: Record, wall_ms: int) -> list[Sibling]:
         """Return the siblings that a reader sees: one per client request, without tombstones and expired values."""
+        if len(record.siblings) == 1:
+            return [] if has_ended(record.siblings[0], wall_ms) else [record.siblings[0]]
         by_request: dict[bytes, Sibling] = {}
         for sibling in self.candidates(record):
             if not has_ended(sibling, wall_ms):

@@ -9,7 +9,7 @@ from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.get import ReadEntry, response_for
 from zdynamo.core.events import Effect, Now, Reply
-from zdynamo.core.records.record import EMPTY, decode_record, digest_of
+from zdynamo.core.records.record import EMPTY, decode_stored, digest_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, storage_key
 from zdynamo.protocol.client import GetDigest, Refused, Vote
@@ -42,7 +42,7 @@ class DirectReads(Service):
         if copy is None:
             return None
         version, encoded = copy
-        record = decode_record(encoded) if encoded else EMPTY
+        record = decode_stored(encoded) if encoded else EMPTY
         self._counters["reads.direct"] += 1
         self._pending.record_immediate_response()
         result = response_for(entry.request, entry.key, record, entry.bucket_type, self._replica.clock.wall_ms)

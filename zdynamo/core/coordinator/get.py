@@ -30,7 +30,7 @@ from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.hybrid_clock import wall_ms_of
-from zdynamo.core.records.record import EMPTY, Record, decode_record, digest_of, merge
+from zdynamo.core.records.record import EMPTY, Record, decode_record, decode_stored, digest_of, merge
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
@@ -162,7 +162,7 @@ class Reads(Service):
                 local = self._replica.read_as_coordinator(entry.key, placement) or NO_LOCAL_COPY
                 size = len(local.record)
                 if size <= SMALL_BYTES or not is_get or budget.reserve(entry.origin, size, free_bytes):
-                    entry.local, entry.record = local, decode_record(local.record) if size else EMPTY
+                    entry.local, entry.record = local, decode_stored(local.record) if size else EMPTY
                     read.entries[len(read.entries)] = entry
                     read.buffered_bytes += size
                     continue

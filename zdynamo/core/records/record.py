@@ -25,7 +25,7 @@ from zdynamo.protocol.cluster import Dot
 from zdynamo.protocol.peer import SiblingSummary
 
 
-class Sibling(Struct, array_like=True, frozen=True):
+class Sibling(Struct, array_like=True, frozen=True, gc=False):
     """A version of a key that no later write has superseded."""
 
     dot: Dot
@@ -38,14 +38,14 @@ class Sibling(Struct, array_like=True, frozen=True):
     gone: tuple[bytes, ...] = ()  # IDs of retried requests, its own or superseded ones, used to hide their twins.
 
 
-class Clock(Struct, array_like=True, frozen=True):
+class Clock(Struct, array_like=True, frozen=True, gc=False):
     """A set of dots: all dots up to each entry's counter, plus those in the cloud. Both tuples are sorted."""
 
     entries: tuple[Dot, ...] = ()
     cloud: tuple[Dot, ...] = ()
 
 
-class Record(Struct, array_like=True, frozen=True):
+class Record(Struct, array_like=True, frozen=True, gc=False):
     """A clock, and the siblings in it that have not been superseded, sorted by dot."""
 
     clock: Clock
@@ -64,12 +64,17 @@ _decoder = msgspec.msgpack.Decoder(Record)
 encode_record = _encoder.encode  # The encoding is canonical: equal records have equal bytes.
 
 
-def decode_record(encoded: bytes) -> Record:
-    """Decode a record. Raises: Malformed if it is invalid or not canonical."""
+def decode_stored(encoded: bytes) -> Record:
+    """Decode a record from the local store, which contains only validated records. Raises: Malformed."""
     try:
-        record = _decoder.decode(encoded)
+        return _decoder.decode(encoded)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Malformed(str(error)) from None
+
+
+def decode_record(encoded: bytes) -> Record:
+    """Decode a record from any source. Raises: Malformed if it is invalid or not canonical."""
+    record = decode_stored(encoded)
     clock, siblings = record.clock, record.siblings
     if len(clock.entries) > 1 or clock.cloud or len(siblings) > 1:
         _check_canonical(record)
@@ -159,8 +164,10 @@ def write(record: Record, seen: Clock, sibling: Sibling) -> Record:
     """
     dot, clock = sibling.dot, record.clock
     if not clock.cloud and (seen is clock or seen == clock):  # The common case: the writer saw the whole record.
-        kept = [old for old in record.siblings if is_later(old, sibling)]
         raised = Clock(_raised(clock.entries, dot))
+        if len(record.siblings) == 1 and not record.siblings[0].gone and not is_later(record.siblings[0], sibling):
+            return Record(raised, (sibling,))
+        kept = [old for old in record.siblings if is_later(old, sibling)]
     else:
         kept = [old for old in record.siblings if is_later(old, sibling) or not covers(seen, old.dot)]
         raised = _clock((*clock.entries, *seen.entries, dot), clock.cloud + seen.cloud)

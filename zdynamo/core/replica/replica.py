@@ -17,6 +17,7 @@ from zdynamo.core.records.record import (
     Record,
     covers,
     decode_record,
+    decode_stored,
     digest_of,
     encode_record,
     is_later,
@@ -98,7 +99,7 @@ class Replica:
         if stored is None:
             return NO_COPY
         encoded = stored[BIRTH_BYTES:]
-        return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES], "big"), decode_record(encoded), encoded)
+        return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES], "big"), decode_stored(encoded), encoded)
 
     def fetch(self, key: bytes) -> bytes:
         """Return the encoded record, or b"" if there is none."""
@@ -192,7 +193,7 @@ class Replica:
             if sibling.time >= TIME_MAX:
                 return ReplicaRefused(request, "malformed")
             self.clock.observe(sibling.time)
-        local = EMPTY if stored is None else decode_record(local_encoded)
+        local = EMPTY if stored is None else decode_stored(local_encoded)
         merged = merge(local, record)
         if merged is not local:
             disk_space = self.store.room
