@@ -21,13 +21,13 @@ from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Absent, ClientAnswer, ClientRequest, Done, Found, Get, Put, Topology
 from zdynamo.protocol.codec import decode_answers
+from zdynamo.system.connections import is_readable
 
 BUCKET = "bench"
 CONTENT_TYPE = ""  # Raw bytes.
 DEADLINE_MS = 5000
 LATE_SECONDS = 1.0  # Grace period after the deadline before a request is abandoned.
 POLL_SECONDS = WITNESS_WAIT_MS / 1000
-READABLE = int(zmq.POLLIN)  # Testing a plain integer is faster than testing an enum flag.
 FILL_IN_FLIGHT = 64
 FRAME_BYTES = 2**20  # Value bytes per frame. A node closes the connection if a frame exceeds its size limit.
 SUCCESS = (Done, Found, Absent)
@@ -180,12 +180,12 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             for start in range(0, len(batch), self._requests_per_frame):
                 send_nowait(self._dealers[link], batch[start : start + self._requests_per_frame])
         # Sending can consume the signal on a socket's descriptor, so check those sockets before waiting.
-        ready = [link for link in self._outbox if _is_readable(self._dealers[link])]
+        ready = [link for link in self._outbox if is_readable(self._dealers[link])]
         self._outbox.clear()
         ready += [key.data for key, _ in self._selector.select(0 if ready else POLL_SECONDS)]
         for link in ready:
             dealer = self._dealers[link]
-            while _is_readable(dealer):
+            while is_readable(dealer):
                 now = time.perf_counter()
                 for response in decode_answers(dealer.recv()):
                     self._on_response(response, now)
@@ -238,7 +238,3 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             self._selector.register(dealer, selectors.EVENT_READ, link)
             link.up = True
         return routes
-
-
-def _is_readable(dealer: "zmq.Socket[bytes]") -> bool:
-    return bool(int(dealer.get(zmq.EVENTS)) & READABLE)

@@ -28,3 +28,8 @@ def new_context() -> "zmq.Context[Any]":
 def set_options(socket: "zmq.Socket[Any]", options: dict[zmq.SocketOption, int]) -> None:
     for option, setting in options.items():
         socket.setsockopt(option, setting)
+
+
+def is_readable(socket: "zmq.Socket[bytes]") -> bool:
+    """Return True if a message is queued. This costs less than reading `zmq.EVENTS` or catching `zmq.Again`."""
+    return bool(zmq.zmq_poll([(socket, zmq.POLLIN)], 0))

@@ -14,6 +14,8 @@ from typing import TypeVar
 
 import zmq
 
+from zdynamo.system.connections import is_readable
+
 Part = TypeVar("Part", bytes, zmq.Frame)
 Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
@@ -97,7 +99,9 @@ def waiting(
 ) -> Generator[list[Part], None, bool]:
     """Yield queued messages, up to `at_most` or `BATCH_BYTES_MAX` bytes. Return True if the socket was drained."""
     size = 0
-    for _ in range(at_most):
+    for count in range(at_most):
+        if count == 1 and not is_readable(source):  # Most messages arrive alone, and an exception is expensive.
+            return True
         try:
             parts = receive(source)
         except zmq.Again:
@@ -143,7 +147,7 @@ class Readiness:
         """Wait up to `timeout_ms` (indefinitely if None), and return the sources that may be readable."""
         ready, self.unread = self.unread, set()
         duplex = self._duplex
-        if duplex is not None and int(duplex.getsockopt(zmq.EVENTS)) & zmq.POLLIN:
+        if duplex is not None and is_readable(duplex):
             ready.add(duplex)
         for descriptor, _ in self._poll.poll(0 if ready else timeout_ms):
             ready.add(self._by_descriptor[descriptor])
