@@ -2,6 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
+from support.fallbacks import NodeOfFive
 from support.nodes import LoneNode, get, responses, sent
 from support.records import record
 
@@ -67,6 +68,16 @@ def test_the_third_owner_replaces_an_unresponsive_peer_and_later_reads_query_bot
 
     assert list(map(type, responses(effects))) == [Absent] * count
     assert len(start_gets(node)) == 2
+
+
+def test_the_third_owner_is_queried_before_a_fallback() -> None:
+    node = NodeOfFive(limits=BUSY)
+    ((peer, _),) = queries(node.submit(get(1, node.name)))
+
+    ((second, _),) = queries(node.step(PeerUnreachable(peer)))
+    ((third, _),) = queries(node.step(PeerUnreachable(second)))
+
+    assert ({peer, second}, third) == (set(node.others), node.fallbacks[0])
 
 
 def test_the_first_peer_alternates_so_that_read_repair_reaches_both() -> None:

@@ -349,12 +349,12 @@ class Reads(Service):
     def on_failure(
         self, replica: NodeId, read: Read, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """Stop waiting for a replica. If `gone` is set, query a fallback instead."""
+        """Stop waiting for a replica. Query the spare owners, or else a fallback if `gone` is set."""
         if replica not in read.waiting:
             return []
         read.waiting.remove(replica)
         needs_more = not read.answered and read.quorum.votes(read.waiting) < read.quorum.needed
-        effects = self._query_fallback(read, placement, now) if gone and needs_more else []
+        effects = self._query_fallback(read, placement, now) if gone and needs_more and not read.spares else []
         return effects + _query_spares(read, placement, now) + self._advance(read, placement, now)
 
     def on_timeout(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
