@@ -15,7 +15,7 @@ from support.scenarios import (
     values,
 )
 
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, is_outdated, live_members, missing_members
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, DescribeCluster, Topology
 from zdynamo.simulation.backups import restore_cluster
 from zdynamo.simulation.disk import SimulatedStore
@@ -109,13 +109,13 @@ def test_a_backup_of_an_isolated_node_is_incomplete_even_if_every_write_needs_al
 
     topologies = [topology_at(simulation, name) for name in "ab"]
 
-    missing = [needed(each, {node.id for node in holders(each)}, w=3) for each in topologies]
+    missing = [missing_members(each, {node.id for node in live_members(each)}, w=3) for each in topologies]
     assert missing == [["b", "c"], []]
 
 
 def test_a_peer_reveals_that_a_participant_of_a_backup_was_replaced():
     simulation = cluster()
-    participants = holders(topology_at(simulation, "a"))
+    participants = live_members(topology_at(simulation, "a"))
     assert not is_outdated(participants, topology_at(simulation, "b"))
 
     simulation.kill("a")

@@ -32,7 +32,7 @@ from zdynamo.backup.manifest import (
 )
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, is_outdated, live_members, missing_members
 from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
     Checkpoint,
@@ -189,13 +189,13 @@ class _BackupWriter:
         reason = ""
         for _ in range(ATTEMPTS_MAX):
             topology = await self._client.topology()
-            nodes = holders(topology)
+            nodes = live_members(topology)
             if not nodes:
                 raise BackupError("every node that stores data is down: start at least one")
             statuses = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in nodes))
             w = min([each.statistics.w for each in statuses] + [bucket.w for bucket in topology.buckets if bucket.w])
             recovered = {each.id for each in statuses if not each.counters.get("partitions.recovering", 0)}
-            if (missing := needed(topology, recovered, w)) and not allow_partial:
+            if (missing := missing_members(topology, recovered, w)) and not allow_partial:
                 raise BackupError(
                     f"the backup could miss keys stored on {', '.join(missing)}: "
                     "wait until those nodes are up and have recovered, or pass --partial"

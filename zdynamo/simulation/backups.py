@@ -10,7 +10,7 @@ from typing import Literal
 
 from zdynamo.core.admin import checkpoints
 from zdynamo.core.buckets.catalog import Buckets
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up, holders, is_outdated, needed
+from zdynamo.core.membership.restored import BackedUpCluster, backed_up, is_outdated, live_members, missing_members
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, ClientAnswer, DescribeCluster, Topology
 from zdynamo.protocol.cluster import Bucket, MemberRecord
 from zdynamo.protocol.internal import View
@@ -74,9 +74,9 @@ class SimulatedBackup:
         if id != self._id or not isinstance(response, Topology) or response.cluster != self._cluster_id:
             return
         nodes = self._simulation.nodes
-        self._participants = sorted(holders(response), key=lambda node: node.name)
+        self._participants = sorted(live_members(response), key=lambda node: node.name)
         recovered = {each.id for each in self._participants if each.name in nodes and _is_recovered(nodes[each.name])}
-        if not needed(response, recovered, min(rules.w for rules in _bucket_settings(self._simulation))):
+        if not missing_members(response, recovered, min(rules.w for rules in _bucket_settings(self._simulation))):
             self._cluster = backed_up(id, response)
             self._request_all("hold")
 

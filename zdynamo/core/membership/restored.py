@@ -57,20 +57,22 @@ def is_outdated(participants: Iterable[MemberRecord], topology: Topology) -> boo
     return any(generations.get(node.id, 0) > node.generation for node in participants)
 
 
-def holders(topology: Topology) -> list[MemberRecord]:
+def live_members(topology: Topology) -> list[MemberRecord]:
     """Return the live members of the layout, which may store data."""
-    holding = {member.id for member in topology.layout.members}
-    return [each.record for each in topology.members if each.state == "alive" and each.record.id in holding]
+    in_layout = {member.id for member in topology.layout.members}
+    return [each.record for each in topology.members if each.state == "alive" and each.record.id in in_layout]
 
 
-def needed(topology: Topology, whole: Set[NodeId], w: int) -> list[str]:
+def missing_members(topology: Topology, recovered: Set[NodeId], w: int) -> list[str]:
     """Return the names of the missing members if a backup without them could lose an acknowledged write.
 
-    `whole` contains the members that are up and have all their data. The check spans the entire layout instead of each
+    The `recovered` members are up and have all their data. The check spans the entire layout instead of each
     partition's owners, because fallbacks also acknowledge writes. A minority never suffices, whatever W is: the other
     members may have removed or replaced those nodes without their knowledge.
     """
     names = {member.record.id: member.record.name for member in topology.members}
-    away = sorted(names.get(member.id, member.id) for member in topology.layout.members if member.id not in whole)
-    is_minority = 2 * len(holders(topology)) < len(topology.layout.members)
-    return away if len(away) >= w or is_minority else []
+    missing = sorted(
+        names.get(member.id, member.id) for member in topology.layout.members if member.id not in recovered
+    )
+    is_minority = 2 * len(live_members(topology)) < len(topology.layout.members)
+    return missing if len(missing) >= w or is_minority else []
