@@ -24,6 +24,7 @@ import tomllib
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from importlib.util import cache_from_source
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -93,19 +94,25 @@ def check(mutation: Mutation, tree: Path) -> Result:
         return result
     path, started = tree / mutation.file, time.monotonic()
     original = path.read_text()
-    path.write_text(mutated)
+    write_source(path, mutated)
     try:
         result.outcome, result.by = run_tests(mutation.tests, tree)
     finally:
-        path.write_text(original)
+        write_source(path, original)
     result.seconds = time.monotonic() - started
     return result
+
+
+def write_source(path: Path, text: str) -> None:
+    """Replace a module and delete its bytecode, which Python would reuse after an edit within the same second."""
+    path.write_text(text)
+    Path(cache_from_source(path)).unlink(missing_ok=True)
 
 
 def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
     """Run the tests in `tree` until one fails. Return the outcome and the failing test or an explanation."""
     command = [sys.executable, "-m", "pytest", "-x", "-q", "--tb=no", "-p", "no:cacheprovider", f"--timeout={TEST_S}"]
-    environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "1", "COLUMNS": "1000"}
+    environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "", "COLUMNS": "1000"}
     try:
         process = subprocess.run(
             [*command, *tests], cwd=tree, env=environment, capture_output=True, text=True, timeout=RUN_S, check=False
