@@ -177,7 +177,7 @@ def test_abandoned_handshakes_do_not_block_other_connections(node: str) -> None:
     with zmq.Context() as context:
         for _ in range(100):
             turned_away = Connection(context, node, f"tcp://{node}")
-            while not any(kind != zmq.EVENT_CONNECT_DELAYED for kind in turned_away.news()):
+            while not any(kind != zmq.EVENT_CONNECT_DELAYED for kind in turned_away.monitor_events()):
                 pass
             turned_away.close()
         good = Connection(context, node, f"tcp://{node}", allowed)

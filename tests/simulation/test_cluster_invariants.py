@@ -4,7 +4,7 @@ from support.records import merged, record, sibling
 from support.scenarios import BUCKET, NAMES, cluster, delete, put
 
 from zdynamo.core.records.record import Clock, Record, Sibling, encode_record
-from zdynamo.core.replica.replica import UNBORN
+from zdynamo.core.replica.replica import NO_BIRTH
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, DescribeNode
@@ -22,7 +22,7 @@ DOT = (1, 1, 1)
 def planted(simulation: Simulation, name: str, encoded: bytes) -> None:
     """Write a record directly to a node's disk."""
     store = simulation.disks[name].store
-    store.put(STORED, UNBORN + encoded)
+    store.put(STORED, NO_BIRTH + encoded)
     store.commit()
 
 
@@ -42,10 +42,10 @@ def found(audit: cluster_invariants.Audit, simulation: Simulation) -> list[str]:
 def test_a_reused_dot_is_detected_and_a_replicated_dot_is_not() -> None:
     dots = DotRegistry()
 
-    dots.watch({STORED: UNBORN + record(b"one", actor=1)})
+    dots.watch({STORED: NO_BIRTH + record(b"one", actor=1)})
     dots.watch({STORED: b"12345678" + record(b"one", actor=1)})
     before = list(dots.violations)
-    dots.watch({STORED: UNBORN + record(b"other", actor=1)})
+    dots.watch({STORED: NO_BIRTH + record(b"other", actor=1)})
 
     assert (before, [broken.promise for broken in dots.violations]) == ([], ["dots-are-unique"])
 

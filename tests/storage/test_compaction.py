@@ -87,7 +87,7 @@ def test_compaction_waits_for_a_backup(folder):
 
 def test_a_manual_compaction_reclaims_garbage_that_was_never_counted(folder):
     with open_store(folder) as store:
-        overwrite(store, KEYS, with_counts=False)
+        overwrite(store, KEYS, counted=False)
 
         store.compact()
         commit_until(store, lambda: store.compaction.manual == "finished")
@@ -101,7 +101,7 @@ def test_a_compaction_that_meets_a_damaged_table_does_not_report_success(folder)
         table.seek(MIB)
         table.write(b"damage")
     with open_store(folder) as store:
-        overwrite(store, KEYS, with_counts=False)
+        overwrite(store, KEYS, counted=False)
 
         store.compact()
         commit_until(store, lambda: store.compaction.manual == "finished")

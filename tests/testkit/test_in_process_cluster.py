@@ -147,7 +147,7 @@ def test_a_wait_that_times_out_reports_the_unmet_condition(zdynamo_cluster: InPr
         zdynamo_cluster.wait_until_ready(within_s=0)
     except NotReady as error:
         message = str(error)  # both may have noticed it before c had stopped
-    assert re.fullmatch(r"|not within 0 s: ([ab] has not noticed yet that c is gone(; )?)+", message)
+    assert re.fullmatch(r"|timed out after 0 s: ([ab] has not yet detected that c is down(; )?)+", message)
 
 
 def test_a_node_reports_that_it_waits_for_members() -> None:

@@ -184,7 +184,7 @@ def test_the_next_is_not_touched(zdynamo_cluster):
     result = outcome(pytester, tests)
 
     result.assert_outcomes(passed=2, errors=1)
-    result.stdout.fnmatch_lines(["*sockets are still open*close every client that you made*"])
+    result.stdout.fnmatch_lines(["*sockets are still open*close every client that was created*"])
 
 
 def test_a_failure_shows_the_node_logs(pytester: pytest.Pytester) -> None:

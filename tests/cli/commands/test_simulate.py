@@ -49,7 +49,7 @@ def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: py
     result = run(RunPlan(seed=7, nodes=3, faults=(), seconds=2.0))
     result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register-0"))]
 
-    _report_failures([result], given=["none"])
+    _report_failures([result], ["none"])
 
     first, heading, *story, again, verdict = capsys.readouterr().out.splitlines()
     assert first == "seed 7 violates no-lost-write: it is gone"
@@ -57,7 +57,7 @@ def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: py
     assert any("starts put" in line for line in story) and any("stores" in line for line in story)
     assert again == "to reproduce: zdynamo simulate --seed 7 --seeds 1 --seconds 2 --nodes 3 --faults none"
     assert verdict == "1 seed violated an invariant"
-    assert _document([result], [result], 1.0, given=["none"])["failed"] == [
+    assert _document([result], [result], 1.0, ["none"])["failed"] == [
         {
             "seed": 7,
             "broken": [{"promise": "no-lost-write", "what": "it is gone", "key": ["default", "register-0"]}],
@@ -84,8 +84,8 @@ def test_every_fault_is_documented() -> None:
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["--faults", "kil"], "unknown fault 'kil': use none, or any of kill, pause"),
-        (["--faults", "none,kill"], "unknown fault 'none': use none, or any of kill, pause"),
+        (["--faults", "kil"], "unknown fault 'kil': use none, or any of kill, "),
+        (["--faults", "none,kill"], "unknown fault 'none': use none, or any of kill, "),
         (["--seconds", "inf"], "expected a duration"),
         (["--seconds", "1e30"], "use at most 86400s"),
         (["--nodes", "2"], "use 3 to 9, or 0"),

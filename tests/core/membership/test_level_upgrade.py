@@ -52,9 +52,9 @@ def test_finalizing_again_succeeds_while_a_member_is_down():
     ],
 )
 def test_finalizing_is_refused_with_the_reason(seen, request_, reason):
-    (reply,) = level_1_node(seen).submit(request_)
+    (refusal,) = responses(level_1_node(seen).submit(request_))
 
-    assert reason in reply.answer.reason
+    assert reason in refusal.reason
 
 
 def test_finalizing_is_refused_while_a_member_runs_an_older_release():
