@@ -11,7 +11,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     r: int = 2
     w: int = 2
     replica_timeout_ms: int = 100
-    full_reads_per_s: int = 20  # Batches of gets that query all owners. Further ones query a quorum first.
+    full_reads_per_s: int = 20  # Gets that query all owners, with their batches. Further ones query a quorum first.
     key_bytes_max: int = 4096
     value_bytes_max: int = 8 * 2**20
     value_warn_bytes: int = 2**20

@@ -108,3 +108,9 @@ def test_a_batch_with_a_failed_direct_read_queries_all_owners() -> None:
     effects = LoneNode(limits=BUSY).submit(get(1), replace(get(2), follows_vote=True))
 
     assert {to for to, _ in queries(effects)} == {"b", "c"}
+
+
+def test_each_get_of_a_batch_counts_against_the_reads_that_query_all_owners() -> None:
+    node = LoneNode(limits=NodeLimits(full_reads_per_s=2))
+
+    assert [len(start_gets(node, 3)) for _ in range(2)] == [2, 1]

@@ -100,7 +100,7 @@ class Reads(Service):
         self._lingering = 0  # Reads that have responded and still wait for replicas.
         self._healing = 0
         self._window_ends_at_ms = 0
-        self._full_reads: float = 0  # How many more batches query all owners in the current one-second window.
+        self._full_reads: float = 0  # How many more gets query all owners in the current one-second window.
         self.batcher: Batcher[Read] = Batcher(Read, self, self._pending, self._limits, self._peer_timeouts)
 
     def begin(self, entry: ReadEntry, placement: Placement, now: Now) -> list[Effect]:
@@ -199,10 +199,10 @@ class Reads(Service):
         """Divide the replicas into those to query now and the spares, which requires that all owners are healthy."""
         if now_ms >= self._window_ends_at_ms:
             self._window_ends_at_ms, self._full_reads = now_ms + 1_000, self._limits.full_reads_per_s
-        self._full_reads -= 1
+        is_full_read, self._full_reads = self._full_reads > 0, self._full_reads - len(read.entries)
         peers = read.placement.peers[read.entry.key[0] << 8 | read.entry.key[1]]
         is_healthy = peers and not self._peer_timeouts.lost and read.placement.suspects.isdisjoint(peers)
-        if self._full_reads >= 0 or not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
+        if is_full_read or not is_healthy or read.deadline_at_ms - now_ms < HEDGED_DEADLINE_MS_MIN:
             return replicas, ()
         start, count = now_ms % len(peers), read.quorum.needed - 1  # The reads of one turn share their frames.
         rotated = peers[start:] + peers[:start]
