@@ -110,9 +110,8 @@ class ScriptedNode:
         self.cluster = cluster
         self._own_context = zmq.Context() if context is None else None
         self.script = script or cluster.answer
-        self.holds: Callable[[ClientRequest], bool] = lambda _: (
-            False
-        )  # Polled to decide whether a request is still delayed.
+        # Polled to decide whether a request is still delayed.
+        self.holds: Callable[[ClientRequest], bool] = lambda _: False
         self.saw_frame: Callable[[list[ClientRequest]], None] = lambda _: None
         self.received: list[ClientRequest] = []
         self._router = (context or self._own_context).socket(zmq.ROUTER)

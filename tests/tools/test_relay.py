@@ -11,12 +11,12 @@ from fault_tests.relay.links import ImpairedLink, Impairment
 from fault_tests.relay.process import LoopbackNetwork, RelayProcess
 from harness.cluster import wait_until
 
-ENOUGH = 5.0
-SHORT = 0.3  # in which nothing comes
+TIMEOUT_S = 5.0
+SILENCE_S = 0.3  # The wait before concluding that no data arrives.
 
 
 class Wires:
-    """A relay before one node that a test plays itself, and a client."""
+    """A relay in front of a listening socket that stands in for node b."""
 
     def __init__(self, stack: ExitStack) -> None:
         self.network = LoopbackNetwork(["a", "b"], 1)
@@ -32,16 +32,16 @@ class Wires:
         return self.stack.enter_context(socket.create_server((host, int(port))))
 
     def connected(self, source: str = "a") -> tuple[socket.socket, socket.socket]:
-        """Both ends of a connection from there to b."""
-        near = self.knocking(source)
+        """Return both ends of a connection from `source` to b."""
+        near = self.connect(source)
         far = self.stack.enter_context(self.listener.accept()[0])
-        far.settimeout(ENOUGH)
+        far.settimeout(TIMEOUT_S)
         return near, far
 
-    def knocking(self, source: str = "a") -> socket.socket:
+    def connect(self, source: str = "a") -> socket.socket:
         host, port = self.port.address.split(":")
         own = self.network.node(source) if source in self.network.nodes else self.network.client(source)
-        near = socket.create_connection((host, int(port)), ENOUGH, source_address=(own, 0))
+        near = socket.create_connection((host, int(port)), TIMEOUT_S, source_address=(own, 0))
         return self.stack.enter_context(near)
 
 
@@ -52,8 +52,8 @@ def wires() -> Iterator[Wires]:
 
 
 def arrives(far: socket.socket) -> bytes:
-    """What comes within a short time, b"" if nothing does."""
-    far.settimeout(SHORT)
+    """Return the data received within `SILENCE_S`, or empty bytes."""
+    far.settimeout(SILENCE_S)
     try:
         return far.recv(1000)
     except TimeoutError:
@@ -79,7 +79,7 @@ def test_silent_cut_delays_all_data_until_it_heals(wires: Wires) -> None:
         [ImpairedLink("a", "b", Impairment(cut="silent")), ImpairedLink("b", "a", Impairment(cut="silent"))]
     )
     near.sendall(b"waits")
-    held = wires.knocking()
+    held = wires.connect()
     held.sendall(b"waits as well")
     nothing = arrives(far)
 
@@ -118,7 +118,7 @@ def test_refused_link_resets_existing_and_new_connections(wires: Wires) -> None:
     with pytest.raises(ConnectionResetError):
         near.recv(1)
     with pytest.raises(ConnectionResetError):
-        wires.knocking().recv(1)
+        wires.connect().recv(1)
 
 
 def test_slow_link_delays_without_reordering(wires: Wires) -> None:
@@ -151,7 +151,7 @@ def test_stall_delays_data_without_losing_it(wires: Wires) -> None:
     near, far = wires.connected()
     wires.relay.impair([ImpairedLink("a", "b", Impairment(stalls_per_s=1_000, stall_ms=60_000))])
     near.sendall(b"soon")
-    while arrives(far):  # the first stall is due within milliseconds, yet at any of them
+    while arrives(far):  # The first stall starts at a random time within milliseconds.
         near.sendall(b"late")
 
     wires.relay.impair([])
@@ -177,8 +177,8 @@ def test_relay_refuses_connections_while_the_node_is_not_listening(wires: Wires)
 
     def is_shut() -> bool:
         try:
-            with wires.knocking() as near:
-                near.recv(1)  # who goes at once is not brought to the node, and nobody notices that it does not listen
+            with wires.connect() as near:
+                near.recv(1)  # Stay connected until the relay finds that the node is not listening.
         except ConnectionRefusedError:
             return True
         except ConnectionResetError:
@@ -187,7 +187,7 @@ def test_relay_refuses_connections_while_the_node_is_not_listening(wires: Wires)
 
     def opens() -> bool:
         try:
-            wires.knocking().close()
+            wires.connect().close()
         except ConnectionRefusedError:
             return False
         return True

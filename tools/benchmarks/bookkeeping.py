@@ -70,7 +70,7 @@ def show(result: dict[str, float]) -> None:
 
 
 def run(options: Options) -> dict[str, float]:
-    """Return the median microseconds of each benchmark. The names are released JSON fields."""
+    """Return the median microseconds of each benchmark. The keys appear in JSON output and must not change."""
     records, nodes, rounds = _records(), _CorePair(), []
     gc.disable()
     for _ in range(options.rounds):

@@ -67,7 +67,7 @@ VARIABLE_FIELDS = re.compile(
 
 
 def available(*names: str) -> Iterator[ModuleType]:
-    """Import the modules that this release has."""
+    """Import and yield the named modules, skipping those that do not exist."""
     for name in names:
         with suppress(ModuleNotFoundError):
             yield import_module(name)
@@ -217,7 +217,7 @@ def value_facts(path: str, value: Any) -> Facts:
 
 
 def client_facts(address: str) -> Facts:
-    """Store the keys that later probes read, and describe the objects that the client returns."""
+    """Write sample keys, and yield the attributes of the client's results for the API compatibility snapshot."""
     with Client(address, deadline_ms=TIMEOUT_S * 1000) as client:
         client.put("expiring", "v", ttl_ms=600_000, w=3)
         context = client.get("siblings", r=3).context

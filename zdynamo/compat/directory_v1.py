@@ -67,7 +67,7 @@ class MembershipV1(Struct, frozen=True):
             return first_layout(founders, constants)
         number, digest, members = self.layout
         if digest != xxhash.xxh3_64_intdigest(msgpack.encode((number, members))):
-            raise ValueError("its layout does not match its digest")
+            raise ValueError("the saved ring layout does not match its digest")
         return build_layout(LAYOUT_NUMBER, "rest", members, assign_owners(members, constants.partitions, constants.n))
 
 

@@ -167,11 +167,11 @@ class RecordsCompared(Struct, array_like=True, tag=45, frozen=True):
 
 
 class RoundsRequest(Struct, array_like=True, tag=36, frozen=True):
-    """Request the reaping rounds of the partitions that the receiver owns."""
+    """Request the tombstone GC round numbers of the partitions that the receiver owns."""
 
 
 class RoundsResponse(Struct, array_like=True, tag=37, frozen=True):
-    """The sender's reaping rounds, indexed by partition."""
+    """The sender's tombstone GC round numbers, indexed by partition."""
 
     rounds: tuple[int, ...]  # -1 if the sender does not own the partition or may have lost its round.
 

@@ -362,9 +362,8 @@ def mutated(random: Random, frame: bytes) -> bytes:
 def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> None:
     with leak_checked_context() as context, routing(context) as node:
         node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
-        letter = router.encode_letter(
-            ToRouter(node.cluster, "b", Table((), node.layout, answer=True))
-        )  # Each causes a response.
+        # Each causes a response.
+        letter = router.encode_letter(ToRouter(node.cluster, "b", Table((), node.layout, answer=True)))
 
         for _ in range(CAPACITY + 500):
             node.news.send_multipart([router.NEWS, letter])

@@ -359,9 +359,8 @@ class ClientCore:
         is_unresponsive = now_ms - quiet_since_ms >= call.timeout_ms
         if is_unresponsive and not link.is_unresponsive:
             link.is_unresponsive = True
-            effects.append(
-                Send(link.address, DescribeNode(self._internal_request_id(), self._cluster))
-            )  # A liveness probe.
+            # A liveness probe.
+            effects.append(Send(link.address, DescribeNode(self._internal_request_id(), self._cluster)))
         if type(call.request) is Put and len(call.request.value) > DIRECT_BYTES_MAX:
             should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
         else:

@@ -54,7 +54,7 @@ class Checkpoints(Service):
         return [Reply(client, self._step(request, now))]
 
     def on_read(self, client: bytes, request: ReadCheckpoint, placement: Placement, now: Now) -> list[Effect]:
-        """Reply with part of a file, within the same response budget as gets."""
+        """Reply with part of a checkpoint file, or with `Overloaded` if too many response bytes are in flight."""
         if request.backup != self._backup:
             return [Reply(client, Refused(request.request, GONE))]
         self._keep_alive(IDLE_TIMEOUT_MS, now)

@@ -63,7 +63,7 @@ class Exchange:
         self._to_swap: deque[bytes] = deque()  # Differing keys, at most two pages' worth.
 
     def extend(self, delay_ms: int, now: Now) -> None:
-        """Prolong a wait while the transfer delay grows: the response, or the differing write, may be in transit."""
+        """Extend the current wait if the network delay to the peer has grown, because data may be in transit."""
         if self.step not in ("scan", "end") and delay_ms > self._extended_ms:
             self.due_ms, self._extended_ms = now.monotonic_ms + delay_ms, delay_ms
 

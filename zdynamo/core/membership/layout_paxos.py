@@ -77,11 +77,11 @@ class LayoutPaxos:
         self._has_peer_table = True
 
     def propose(self, layout: Layout) -> list[MembershipEffect]:
-        """Start a ballot for `layout`, unless a recall is pending. A layout with earlier votes takes precedence."""
+        """Start a ballot for `layout`, unless this node may have lost votes. An accepted layout takes precedence."""
         return [] if self._may_have_lost_vote else self._prepare(layout)
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
-        """Start or retry a recall if this node has lost its votes, before another voter can lose them too."""
+        """Start or retry recovering this node's lost votes from the other voters, before they can lose them too."""
         if not self._may_have_lost_vote or now_ms < self._recall_due_ms:
             return []
         self._recall_due_ms, self._may_retry = now_ms + RECALL_MS, True
@@ -136,7 +136,7 @@ class LayoutPaxos:
         return {record.id for record in self._cluster.others if record.id in self.voters}
 
     def _is_recall_complete(self, promises: dict[NodeId, LayoutPromise]) -> bool:
-        """Return True if a recall is complete: all responded, or the intact responders intersect every majority."""
+        """Return True if lost votes are recovered: all responded, or intact responders intersect every majority."""
         intact = sum(not each.forgot for each in promises.values())
         return intact * 2 >= len(self.voters) or promises.keys() == self._others
 

@@ -23,9 +23,8 @@ class MemberTable:
 
     def __init__(self, records: Iterable[MemberRecord] = ()) -> None:
         self._by_id: dict[NodeId, MemberRecord] = {record.id: record for record in records}
-        self._superseded: dict[
-            NodeId, MemberRecord
-        ] = {}  # Records superseded by a process without a higher generation.
+        # Records superseded by a process without a higher generation.
+        self._superseded: dict[NodeId, MemberRecord] = {}
         self._reindex()
 
     def merge(self, records: Iterable[MemberRecord]) -> list[MemberRecord]:

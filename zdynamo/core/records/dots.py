@@ -31,7 +31,7 @@ class Dots:
         self._reserve()
 
     def is_of_this_process(self, birth: int) -> bool:
-        """Return True if this process assigned the birth."""
+        """Return True if this process assigned `birth`, the counter of an actor's first write to a key."""
         return birth > self._first
 
     def mint(self, birth: int) -> Dot:

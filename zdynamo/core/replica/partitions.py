@@ -102,7 +102,7 @@ class Partition:
 
     @property
     def knows_round(self) -> bool:
-        """True if the round is reliable. Rounds are fsynced, so a power cut does not affect them."""
+        """True if the tombstone GC round is reliable. Rounds are fsynced, so a power cut does not affect them."""
         return self.state == "settled" or (self.state == "comparing" and self.reason == POWER_CUT)
 
     def own(self) -> None:

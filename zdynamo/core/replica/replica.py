@@ -149,7 +149,7 @@ class Replica:
         return encoded
 
     def drop(self, key: bytes) -> None:
-        """Stage the removal of a copy, including its birth."""
+        """Stage the removal of a record and its node-local metadata."""
         tree = self.partitions.of(key).tree
         local = self.load(key)
         if tree is not None:
@@ -159,7 +159,7 @@ class Replica:
         self.tombstones.forget(key)
 
     def copies(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Return the stored copies of these keys. Sorted keys use one cheaper scan, which may add keys between them."""
+        """Return the stored records by key. If `keys` is sorted, the result may include other keys in that range."""
         if keys and all(one < other for one, other in pairwise(keys)):
             found = dict(islice(self.store.scan(keys[0], keys[-1] + b"\0"), 2 * len(keys)))
             if len(found) < 2 * len(keys):  # Otherwise the scan may have stopped before the last key.

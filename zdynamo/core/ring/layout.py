@@ -58,7 +58,7 @@ def with_reads_moved(layout: Layout) -> Layout:
 
 
 def at_rest(layout: Layout) -> Layout:
-    """Return the layout that completes a change, keeping only the owners that serve reads."""
+    """Return the final ring layout of a rebalance, keeping only the owners that serve reads."""
     return build_layout(layout.number + 1, "rest", layout.members, layout.places)
 
 

@@ -30,5 +30,5 @@ def token_in(headers: Headers) -> bytes:
         return credentials_of(word)[0].token
     except ValueError:  # Includes base64 and Unicode errors.
         raise denied(
-            "the Authorization header is not a token: send a Bearer token, or use it as the password"
+            "the Authorization header has no valid token: send one as a Bearer token or a Basic auth password"
         ) from None

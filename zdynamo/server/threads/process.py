@@ -140,9 +140,8 @@ class Processor:
         self._polled_at_ms = woken_ms
         if self._commands in ready:
             self._read_commands()
-        if (
-            self._views in ready or self._from_router in ready
-        ):  # A view must precede messages to the members that it adds.
+        # A view must precede messages to the members that it adds.
+        if self._views in ready or self._from_router in ready:
             self._read_view(incoming)
             self._read_router(incoming)
         if self._failures in ready:

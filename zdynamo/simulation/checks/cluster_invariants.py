@@ -32,7 +32,7 @@ Audit = Callable[[Simulation], Iterator[Violation]]
 
 
 class DotRegistry:
-    """Checks on every commit that a dot identifies one write. The write may be extended or stripped."""
+    """Checks on every commit that a dot identifies one write, ignoring TTL changes and dropped expired values."""
 
     def __init__(self) -> None:
         self.violations: list[Violation] = []
