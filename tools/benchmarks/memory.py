@@ -96,7 +96,7 @@ def growth_percent(client: Client, node: NodeProcess, options: Options) -> float
 def run(options: Options) -> dict[str, Any]:
     engines = options.engines.split(",")
     if not set(engines) <= {"memory", "rocksdb"}:
-        raise WrongUsage(f"--engines is {options.engines!r}: use memory, rocksdb or both")
+        raise WrongUsage(f"--engines is {options.engines!r}: use memory, rocksdb or both, separated by a comma")
     return {"value_bytes": options.value_bytes, "engines": [measure(engine, options) for engine in engines]}
 
 

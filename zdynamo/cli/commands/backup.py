@@ -216,4 +216,4 @@ def _confirm_overwrite(target: Path, *, force: bool) -> None:
     if not sys.stdin.isatty():
         raise WrongUsage(f"{target} already contains a node's data: pass --force to overwrite it")
     if not typer.confirm(f"{target} already contains a node's data. Overwrite it?", err=True):
-        raise BackupError("nothing was changed")
+        raise BackupError("cancelled: nothing was changed")

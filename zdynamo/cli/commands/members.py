@@ -169,7 +169,7 @@ def _confirm_removal(node: str) -> None:
     if not sys.stdin.isatty():
         raise WrongUsage(f"{node} would be removed permanently: pass --yes to confirm")
     if not typer.confirm(one_line(f"Remove {node} permanently?"), err=True):
-        raise Refused("nothing was changed")
+        raise Refused("cancelled: nothing was changed")
 
 
 def _request_change(

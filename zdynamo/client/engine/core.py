@@ -73,7 +73,10 @@ FIRST_INTERNAL_REQUEST = (1 << 63) + 1  # The first request counter for the core
 
 
 class ClientCore:
-    """Invariant: each call that is not cancelled completes exactly once, by its deadline plus the driver's delay."""
+    """The client state machine, which routes and retries requests. A driver performs its I/O.
+
+    Invariant: each call that is not cancelled completes exactly once, by its deadline plus the driver's delay.
+    """
 
     def __init__(
         self,

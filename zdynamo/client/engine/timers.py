@@ -10,7 +10,10 @@ STALE_MAX = 1024  # The heap is rebuilt when it exceeds twice the active timers 
 
 
 class Timers:
-    """Invariant: no finished submission is referenced, because a large batch may have a distant deadline."""
+    """The timers of pending client calls.
+
+    Invariant: no finished submission is referenced, because a large batch may have a distant deadline.
+    """
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int]] = []  # (due time, timer ID)

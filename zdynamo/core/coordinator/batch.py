@@ -77,7 +77,7 @@ class Batch(Operation, Generic[E]):
 
 
 class Coordinator(Handler, Protocol):
-    """The state machine of reads or writes. The `Handler` methods receive only batches of one."""
+    """The interface of the read and write coordinators. Inherited methods receive only single-request batches."""
 
     def send(self, batch: Any, placement: Placement, now: Now, /) -> list[Effect]:
         """Send a complete batch to its replicas."""

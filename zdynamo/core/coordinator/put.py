@@ -90,7 +90,7 @@ class Writes(Service):
         self.batcher: Batcher[Write] = Batcher(Write, self, self._pending, self._limits, self._peer_timeouts)
 
     def begin(self, entry: WriteEntry, seen: Clock | None, placement: Placement, now: Now) -> list[Effect]:
-        """Write the entry's draft over the versions that `seen` covers, or over all local versions if it is None."""
+        """Write the entry's value over the versions that `seen` covers, or over all local versions if it is None."""
         write = self.batcher.batch_for(entry, placement)
         effects = [] if write.peers else self.batcher.flush(placement, now)  # Writes leave in order of arrival.
         refusal = None if write.entries else self._choose_replicas(write, placement)
@@ -105,7 +105,7 @@ class Writes(Service):
         return effects
 
     def write_back(self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now) -> list[Effect]:
-        """Replicate a record that was read in reaping round `round` to W replicas, without creating a version."""
+        """Replicate an existing record to W replicas. `round` is the tombstone GC round in which it was read."""
         write, effects = Write(entry), self.batcher.flush(placement, now)
         if refusal := self._choose_replicas(write, placement):
             return effects + entry.reject(refusal)
@@ -185,7 +185,7 @@ class Writes(Service):
         return self._add_version(entry, local, seen)
 
     def _add_version(self, entry: WriteEntry, local: StoredRecord, seen: Clock) -> bytes:
-        """Stage the draft under a new dot and timestamp, superseding `seen`. Return the encoded record."""
+        """Stage the new value under a new dot and timestamp, superseding `seen`. Return the encoded record."""
         dot, draft = self._dots.mint(local.birth), entry.draft
         if seen is not local.record.clock and covers(seen, dot):
             dot = self._dots.mint(0)  # Only a forged context covers a new dot. It must not supersede this write.

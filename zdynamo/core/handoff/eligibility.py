@@ -69,7 +69,7 @@ class HintEligibility(Service):
         return [Send(sender, RoundsResponse(rounds))]
 
     def on_response(self, sender: NodeId, message: RoundsResponse, placement: Placement, now: Now) -> list[Effect]:
-        """Advance to the rounds that an owner reports. Discard local records that are two or more rounds behind."""
+        """Adopt an owner's tombstone GC round numbers. Discard local records that are two or more rounds behind."""
         if len(message.rounds) != len(placement.writers) or not self._partitions.rounds_lost:
             return []
         effects: list[Effect] = []

@@ -22,7 +22,7 @@ SLICE_BYTES = 2**20
 
 
 class Quarantine:
-    """Moves records into and out of quarantine."""
+    """Moves stale records into and out of quarantine, a key range that reads do not see."""
 
     def __init__(self, store: Store, dots: Dots, tombstones: Tombstones) -> None:
         self._store = store
