@@ -147,7 +147,7 @@ def _validate(manifest: Manifest) -> None:
     if not manifest.files or not all(manifest.files.values()) or not all(map(is_safe_name, names)):
         raise ValueError("its list of files is empty or has an invalid name")
     if len(manifest.nodes) != len(manifest.files):
-        raise ValueError("it lists files of a node that is not a member")
+        raise ValueError("the manifest lists files of a node that is not a member")
     if not is_valid_layout(manifest.cluster.layout, manifest.cluster.constants):
         raise ValueError("its layout is invalid")
     if manifest_format(manifest.cluster, partial=manifest.partial) != manifest.format:

@@ -70,7 +70,7 @@ class Outgoing(Struct):
 
 
 class Turn:
-    """Runs the successive turns of one node."""
+    """Runs a node's turns: event loop iterations that each process all pending input and commit once."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

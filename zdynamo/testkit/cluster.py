@@ -237,7 +237,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         if name not in self._disks:
             raise ValueError(NO_NODE.format(name, ", ".join(self._disks)))
         if not self._servers:
-            raise ValueError("no node runs")
+            raise ValueError("no node is running: start one first")
         self.wait_until_down(name)
         return min(self._servers)
 

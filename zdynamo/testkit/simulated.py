@@ -231,7 +231,7 @@ class SimulatedCluster:
         if self._known(name) in self.simulation.nodes:
             raise ValueError(f"the node {name} is running: use leave(), or call kill() first")
         if not self.simulation.nodes:
-            raise ValueError("no node runs")
+            raise ValueError("no node is running: start one first")
         noticing = min(self.simulation.nodes)
         self.wait_until_down(name, [noticing])
         return noticing

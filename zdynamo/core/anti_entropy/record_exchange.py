@@ -47,7 +47,7 @@ class MergeCounts(Struct):
 
 
 class RecordExchange:
-    """Reads and merges for both sides of an exchange."""
+    """Scans local keys and merges a peer's records, on either side of an anti-entropy exchange."""
 
     def __init__(self, replica: Replica, throttle: Throttle, counters: dict[str, int]) -> None:
         self.replica = replica

@@ -58,7 +58,7 @@ class DirectReads(Service):
         return [Reply(client, Vote(request.request, placement.me, copy[0]))]
 
     def _read(self, key: bytes, layout: int, placement: Placement) -> tuple[tuple[int, ...], bytes] | None:
-        """Return the version and the encoded record, or None if this node may not vote."""
+        """Return the version and the encoded record, or None if the read must go through a coordinator."""
         partition = self._replica.partitions.of(key)
         if layout != placement.layout or not placement.peers[partition.number] or partition.state != "settled":
             return None

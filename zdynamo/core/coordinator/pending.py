@@ -171,7 +171,10 @@ class Pending:
         return is_future
 
     def stop_waiting(self, operation: Operation, peer: NodeId) -> bool:
-        """Stop waiting for a peer, or return False if it was not awaited. The last peer ends an answered operation."""
+        """Stop waiting for a peer, or return False if it was not awaited.
+
+        Remove the operation if its client already has a response and no other peer is awaited.
+        """
         if peer not in operation.waiting:
             return False
         operation.waiting.remove(peer)

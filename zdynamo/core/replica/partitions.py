@@ -324,7 +324,7 @@ class Partitions(dict[int, Partition]):
         return self._node_state.rounds_lost
 
     def can_store_hints(self, number: int) -> bool:
-        """Return True if this node knows the reaping round of a partition that it does not own."""
+        """Return True if this node knows an unowned partition's tombstone GC round, which hints require."""
         return not self._node_state.rounds_lost or number in self._confirmed
 
     def confirm_round(self, number: int) -> None:

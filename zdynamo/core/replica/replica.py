@@ -107,7 +107,9 @@ class Replica:
         return b"" if stored is None else stored[BIRTH_BYTES:]
 
     def read_for_peer(self, request: int, key: bytes, known: int = 0) -> ReplicaFetched:
-        """Return a key's record and whether its partition is settled. Omit the record if its digest equals `known`.
+        """Return a key's record and whether its partition is settled (owned and not recovering).
+
+        Omit the record if its digest equals `known`.
 
         A new owner responds as settled once it has copied the partition, because a coordinator may adopt the layout
         that moves reads before this node does.

@@ -65,7 +65,7 @@ class KeyHistory:
         return self._certain[write.request]
 
     def expired(self, by_ms: int) -> int:
-        """Return the puts that may have expired by the given time, for a slow writer and a fast reader."""
+        """Return the bitmask of the puts that may have expired by `by_ms`, assuming the worst clock skew."""
         latest_ms = by_ms + self._ahead_ms(by_ms) + self._skew_ms
         return self.bits(
             put.value
