@@ -145,7 +145,7 @@ def _validate(manifest: Manifest) -> None:
     """Raise ValueError if a cluster could not be restored from the manifest."""
     names = [each for node, files in manifest.files.items() for each in (node, *files)]
     if not manifest.files or not all(manifest.files.values()) or not all(map(is_safe_name, names)):
-        raise ValueError("its list of files is empty or has an invalid name")
+        raise ValueError("the list of files is empty or has an invalid name")
     if len(manifest.nodes) != len(manifest.files):
         raise ValueError("the manifest lists files of a node that is not a member")
     if not is_valid_layout(manifest.cluster.layout, manifest.cluster.constants):

@@ -128,7 +128,7 @@ class PeerLinks:
 def aged(frame: Frame, age_ms: int, *, has_waited: bool) -> Frame:
     """Subtract a frame's age from the deadlines of its forwarded requests.
 
-    If `has_waited`, admission counts the age as waiting time on this node, which is limited for writes.
+    `has_waited` means that the frame spent this time waiting on this node, and not in transit.
     """
     messages = list(frame.messages)
     for index, forward in enumerate(messages):

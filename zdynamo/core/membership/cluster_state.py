@@ -100,7 +100,7 @@ class ClusterState:
                 self._supersede(replaced)
 
     def _supersede(self, replaced: MemberRecord) -> None:
-        """Fence the replaced node. Level 1 has no epochs, so there this process only wins an `IdConflict` with it."""
+        """Fence the replaced node with a higher generation. At feature level 1, claim an earlier start instead."""
         if self.level.active >= EPOCH_LEVEL:
             self.me = replace(self.me, generation=self.me.generation + GENERATIONS_PER_EPOCH)
         else:

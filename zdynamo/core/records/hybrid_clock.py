@@ -52,7 +52,7 @@ class HybridClock:
         return time >= self._future_from
 
     def follow(self, epochs_ms: tuple[int, int] | None, now: Now) -> None:
-        """Set the earliest and the latest plausible epoch. With None, follow the system clock."""
+        """Set the bounds on the offset from monotonic time to wall time. With None, follow the system clock."""
         if epochs_ms and not self._epochs_ms:
             self._steady_epoch_ms = None  # Learning the time from peers is not a step.
         self._epochs_ms = epochs_ms

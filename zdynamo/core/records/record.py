@@ -238,7 +238,7 @@ def strip(sibling: Sibling) -> Sibling:
 
 
 def strip_expired(record: Record, wall_ms: int) -> Record:
-    """Return the record without the values that have expired by that time."""
+    """Return the record with the bodies of expired values dropped. Their versions remain."""
     return Record(record.clock, tuple(strip(each) if has_ended(each, wall_ms) else each for each in record.siblings))
 
 

@@ -61,7 +61,7 @@ class Delivery(Operation):
 
 
 class PartitionCleanup(Service):
-    """Hands off leftover records, one page of one partition at a time."""
+    """Hands off the records of partitions that this node no longer owns, one page at a time."""
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)

@@ -275,7 +275,7 @@ class Processor:
         self._log.seldom("warning", "message.unknown", {"sender": sender_id, "messages": len(unknown)})
 
     def _authorize(self, authorizer: Authorizer, client: bytes, requests: list[ClientRequest]) -> list[ClientRequest]:
-        """Return the authorized requests, and refuse the others immediately. Tokens expire by the agreed time."""
+        """Return the authorized requests, and refuse the others immediately. Token expiry uses cluster time."""
         clock = self._node.clock_monitor
         allowed, refused = authorizer.authorize(
             requests, clock.wall_ms(now()) // 1_000, is_time_known=clock.state != "measuring"

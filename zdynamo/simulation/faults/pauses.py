@@ -7,7 +7,7 @@ from zdynamo.simulation.node import PausePoint
 
 
 def pause_in_turn(faults: FaultSchedule) -> ActiveFault:
-    """Pause a node at a random point of its next turn that stores a client's write."""
+    """Pause a node at a random point of its next event loop iteration that stores a client's write."""
     name = faults.victim()
     node = faults.simulation.nodes[name]
     node.pause_before = faults.random.choice(get_args(PausePoint))
