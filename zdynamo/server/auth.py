@@ -28,7 +28,8 @@ class Authorizer:
     ) -> tuple[list[ClientRequest], list[Refused]]:
         """Return the authorized requests, and refusals for the others.
 
-        `now_s` is in seconds since 1970. Until the time is known, a token with an expiry gets a retryable refusal.
+        `now_s` is in seconds since 1970. `is_time_known` is False until the node has compared its clock with its peers.
+        Until then, a token with an expiry gets a retryable refusal.
         """
         allowed: list[ClientRequest] = []
         refused: list[Refused] = []

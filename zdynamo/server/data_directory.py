@@ -111,10 +111,10 @@ class DataDirectory:
         shutil.rmtree(self.path / DRAFT, ignore_errors=True)
 
     def save(self, membership: SavedMembership) -> None:
-        """Durably replace the saved membership, in the format of its prepared level. The store must exist.
+        """Durably replace `membership.json`, in the format of the feature level in `membership.level.prepared`.
 
-        The level falls only when a node abandons a cluster without data. The order of the steps ensures that after
-        a crash the store never declares a newer format than `membership.json`.
+        The store must exist. The level falls only when a node abandons a cluster without data. The order of the steps
+        ensures that after a crash the store never declares a newer format than `membership.json`.
 
         Raises:
             StoreFailed: A file cannot be written. Either the previous or the new membership is intact.
@@ -161,7 +161,7 @@ class DataDirectory:
         log.note("info", "data.migrated", {"rollback": str(self.path / ROLLBACK)})
 
     def _delete_rollback(self) -> None:
-        """Delete the checkpoint in the background: the calling thread must keep sending heartbeats."""
+        """Delete the pre-upgrade copy of the store in the background, so that this thread keeps sending heartbeats."""
         if (self.path / ROLLBACK).exists():
             invalidate_rollback(self.path)
             self._deletion = threading.Thread(target=shutil.rmtree, args=(self.path / ROLLBACK,), daemon=True)

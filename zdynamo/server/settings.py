@@ -13,7 +13,7 @@ from zdynamo.system.addresses import joined
 
 
 def addresses_of(config: Config) -> Addresses:
-    """Return the node's four unresolved addresses. Unset ports are numbered consecutively after the client port."""
+    """Return the client, peer, gossip and HTTP addresses. Unset ports default to the client port plus 1, 2 and 3."""
     node = config.node
     if "://" in node.host:  # inproc and ipc have no ports, so all addresses derive from the host.
         return Addresses(*(f"{node.host}-{part}" for part in ("client", "peer", "gossip", "http")))

@@ -1,4 +1,7 @@
-"""Framing on client connections: reassembles large requests, splits large responses and counts unsent bytes."""
+"""Framing on client connections: reassembles large requests, splits large responses and counts unsent bytes.
+
+Large frames are transferred in chunks called *pieces*.
+"""
 
 from collections import deque
 from contextlib import suppress
@@ -28,7 +31,7 @@ CLIENT_SOCKET = {
 
 
 class ClientLinks:
-    """Per-connection state. A ROUTER socket does not report disconnections, so unused state expires."""
+    """Partial requests and unsent responses by client. Idle state expires, because a ROUTER reports no disconnects."""
 
     def __init__(self, socket: Socket, node: Node, incomplete_bytes_max: int = INCOMPLETE_BYTES_MAX) -> None:
         self.unsent: dict[bytes, deque[tuple[zmq.MessageTracker, int]]] = {}  # Frames queued in ZeroMQ, with sizes.
@@ -42,7 +45,10 @@ class ClientLinks:
         self._incomplete_bytes_max = incomplete_bytes_max
 
     def receive(self, client: bytes, encoded: codec.Octets, now_ms: int) -> tuple[bytearray | None, int]:
-        """Acknowledge a piece. Return the frame that it completes, and the age of that frame. Raises: Malformed."""
+        """Buffer and acknowledge one chunk of a large request frame. Raises: Malformed.
+
+        Returns the reassembled frame, or None if it is incomplete, and the frame's age in milliseconds.
+        """
         piece = decode_piece(encoded)
         if not isinstance(piece, Piece):
             raise Malformed("clients do not acknowledge pieces")
@@ -70,7 +76,7 @@ class ClientLinks:
                 self._counters["answers.dropped"] += len(some)
 
     def count_sent(self) -> None:
-        """Return the bytes that ZeroMQ has sent or discarded to the response budget."""
+        """Subtract the responses that ZeroMQ has sent or discarded from each client's count of queued bytes."""
         for client, frames in list(self.unsent.items()):
             while frames and frames[0][0].done:
                 self._queued[client] -= frames.popleft()[1]
@@ -85,13 +91,16 @@ class ClientLinks:
             self._discard(client)
 
     def _discard(self, client: bytes) -> int:
-        """Remove a client's receiver, and return the number of bytes that it had buffered."""
+        """Drop a client's partly received request, and return the number of bytes freed."""
         size = self._receivers.pop(client).buffered_bytes if client in self._receivers else 0
         self._incomplete_bytes -= size
         return size
 
     def _is_full(self, client: bytes, frame: bytes) -> bool:
-        """Check the hard limits, which apply to reads whose size was unknown when the coordinator admitted them."""
+        """Return True if too many response bytes are queued to add `frame`, for this client or for all clients.
+
+        Admission control cannot prevent this, because the size of a read is unknown when it is admitted.
+        """
         queued = self._queued.get(client, 0)
         if queued >= 2 * CONNECTION_BYTES_MAX:
             return True

@@ -1,7 +1,7 @@
 """A byte limit for received messages that the process thread has not handled yet.
 
-ZeroMQ's receive queues are unlimited (see `sockets.external_socket`). If a turn cannot handle all messages, the
-rest moves into the queues of this module, which know the size and age of each message.
+ZeroMQ's receive queues are unlimited (see `sockets.external_socket`). Messages that one event-loop iteration cannot
+handle move into the queues of this module, which know the size and age of each message.
 """
 
 from collections import Counter, deque
@@ -47,7 +47,10 @@ class Intake:
         return dropped
 
     def take(self, at_most: int, arrived_at_ms: int) -> Iterator[list[zmq.Frame]]:
-        """Yield up to `at_most` messages or `BATCH_BYTES_MAX` bytes."""
+        """Dequeue and yield up to `at_most` messages, stopping once `BATCH_BYTES_MAX` bytes are reached.
+
+        Sets `extra_wait_ms` for each message to how long before `arrived_at_ms` it arrived.
+        """
         taken_bytes = 0
         for _ in range(at_most):
             if not self.queues or taken_bytes >= BATCH_BYTES_MAX:

@@ -44,7 +44,7 @@ class Channels:
         return self._end(zmq.PULL, name)
 
     def control(self, name: str) -> tuple[Socket, Socket]:
-        """Create a socket pair for stopping a pump. The second socket belongs to the pump."""
+        """Create a socket pair for stopping `receive.pump`: the sending end, then the end that it listens on."""
         return self._end(zmq.PAIR, name), self._end(zmq.PAIR, name)
 
     def close(self) -> None:
@@ -97,7 +97,7 @@ def waiting(
     at_most: int,
     receive: Callable[[Socket], list[Part]] = bytes_of,  # type: ignore[assignment]  # mypy 3737
 ) -> Generator[list[Part], None, bool]:
-    """Yield queued messages, up to `at_most` or `BATCH_BYTES_MAX` bytes. Return True if the socket was drained."""
+    """Yield queued messages until `at_most` or `BATCH_BYTES_MAX` is reached. Return True if the socket is drained."""
     size = 0
     for count in range(at_most):
         if count == 1 and not is_readable(source):  # Most messages arrive alone, and an exception is expensive.

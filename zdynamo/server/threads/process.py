@@ -55,7 +55,7 @@ STOP, END = b"stop", b"end"
 
 
 class Processor:
-    """Owns the node, its store and the socket that clients connect to."""
+    """The process thread's event loop. It owns the node's state machine, its store and the client socket."""
 
     def __init__(
         self,
@@ -261,7 +261,7 @@ class Processor:
     def _refuse_late(
         self, client: bytes, requests: list[ClientRequest], transit_ms: int, queued_ms: int
     ) -> list[ClientRequest]:
-        """Refuse the requests that became late in transit or in the intake queue, and return the others."""
+        """Refuse the requests that spent too long in transit or in the receive queue, and return the others."""
         age_ms = transit_ms + queued_ms
         spans_pause = self._polled_at_ms - age_ms <= self._node.congestion.paused_at_ms
         timely, refusals = charge_age(requests, age_ms, age_ms if spans_pause else queued_ms)

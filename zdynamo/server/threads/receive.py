@@ -18,7 +18,7 @@ def pump(source: Socket, channel: Socket, control: Socket) -> None:
 
 
 def stop(control: Socket) -> None:
-    """Signal a pump to exit. Call this from the thread that owns the other end of its control channel.
+    """Signal `pump` to return. Call this from the thread that owns the other end of its control channel.
 
     Close that end only after the pump has exited. A pump that loses its control channel may block indefinitely.
     """

@@ -51,7 +51,11 @@ class NodeFailed(Exception):
 
 
 class Router:
-    """Owns the gossip sockets. Receives `news` from the process thread, and sends it `views` and `mail`."""
+    """The thread that runs gossip and the membership state machine.
+
+    It receives events from the process thread on `news`, and sends back membership snapshots on `views` and messages
+    for peers on `mail`.
+    """
 
     def __init__(
         self,
@@ -176,7 +180,7 @@ class Router:
                     raise NodeFailed(reason, has_left=has_left)
 
     def _persist(self, state: SavedMembership) -> bool:
-        """Save the membership. Return False if it contains an unsaved vote, which must not be announced.
+        """Save the membership. Return False if a vote on a ring change is unsaved, and so must not be announced.
 
         A failed save is retried later if peers can supply the changes again. If only this node knows them, StoreFailed
         is raised.

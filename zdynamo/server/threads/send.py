@@ -1,4 +1,4 @@
-"""The send thread: a main DEALER for each peer and, once needed, a bulk DEALER. It never waits for a peer."""
+"""The send thread, which never waits for a peer. Each peer has a DEALER, and a second one for large transfers."""
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass
@@ -57,7 +57,7 @@ class Connection:
 
 
 class Sender:
-    """Owns the DEALERs. Reads peer addresses and frames from `outbox`, and reports failures on `failures`."""
+    """Sends frames to peers. Reads their addresses and the frames from `outbox`, and reports errors on `failures`."""
 
     def __init__(
         self, channels: Channels, *, process_id: bytes, resolver: NameResolver, port_keys: tuple[bytes, ...] = (b"",)
@@ -243,7 +243,7 @@ class Sender:
             offer(self._failures, [KEY_REJECTED, peer, target.address.encode()])
 
     def _send_to_non_member(self, port_key: bytes, address: str, frame: bytes) -> None:
-        """Send a frame over a temporary connection. If the name is unresolved, the next contact resends the frame."""
+        """Send a frame over a temporary connection. The frame is dropped if the host name is not resolved yet."""
         if len(self._non_members) >= NON_MEMBERS_MAX:
             self._non_members.pop(0)[0].close(0)
         try:
