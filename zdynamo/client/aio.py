@@ -137,7 +137,7 @@ class AsyncClient(BaseClient):
         return driver, future
 
     def _delivery(self) -> LoopDelivery:
-        """Return the running event loop's LoopDelivery, cached per thread."""
+        """Return the queue that passes results to the running event loop. It is cached per thread."""
         loop = asyncio.get_running_loop()
         delivery: LoopDelivery | None = getattr(_thread_local, "delivery", None)
         if delivery is None or delivery.loop is not loop:

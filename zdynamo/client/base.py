@@ -1,4 +1,4 @@
-"""The base class of all clients: settings, one driver per process, and starting and cancelling calls."""
+"""The base class of all clients: settings, one I/O thread or loop per process, and starting and cancelling calls."""
 
 import os
 import random
@@ -118,7 +118,7 @@ class BaseClient:
         return self._deadline_ms if deadline_ms is None else check_deadline(deadline_ms)
 
     def _driver(self) -> Driver:
-        """Return this process's driver, creating it on first use. If two threads race, the first wins."""
+        """Return this process's I/O thread or loop, creating it on first use. If two threads race, the first wins."""
         if self._closed:
             raise RequestError("the client is closed")
         pid = os.getpid()
@@ -133,7 +133,10 @@ class BaseClient:
         return partial(_new_core, self._addresses, self._cluster, self._hedge_after_ms)
 
     def _begin(self, submission: Submission[Any]) -> Driver:
-        """Start the submission's deadline and span, and return its driver. The caller sets the completion."""
+        """Start a call's deadline and trace span, and return the I/O thread or loop to submit it to.
+
+        The caller must set `submission.completion` before submitting it.
+        """
         driver = self._driver()
         submission.due_ms = self._now_ms() + submission.deadline_ms
         if self._tracing:
@@ -142,7 +145,7 @@ class BaseClient:
         return driver
 
     def _cancel(self, submission: Submission[Any], driver: Driver) -> None:
-        """Cancel a submission whose caller has stopped waiting."""
+        """Cancel a call or batch whose caller has stopped waiting."""
         if self._spans is not None:
             self._spans.cancel(submission)
         driver.submit(Cancelled(submission))

@@ -110,7 +110,7 @@ class Listing:
 
 
 def _decode_cursor(cursor: str) -> tuple[bytes, int, bytes]:
-    """Decode a cursor into its scope, partition and last key."""
+    """Return a cursor's scope (a hash of cluster, bucket and prefix), partition and last key."""
     if not isinstance(cursor, str):
         raise TypeError(f"the cursor must be a str from .cursor, not {type(cursor).__name__}")
     try:

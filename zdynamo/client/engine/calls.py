@@ -34,11 +34,11 @@ Completion = Callable[[Any], Callable[[], None] | None]
 
 
 def _ignore(_: Any) -> None:
-    """Do nothing. This is the default completion until a call is submitted."""
+    """Discard the outcome. This is the completion callback of a call until it is submitted."""
 
 
 class Submission(Struct, Generic[T], eq=False, kw_only=True):
-    """A unit of work that a caller submits and that has exactly one outcome."""
+    """The base class of a call and a batch. It completes with exactly one outcome: a result or a failure."""
 
     deadline_ms: int
     due_ms: int = 0  # The absolute deadline, set on submission.
@@ -116,7 +116,7 @@ class Call(Submission[T], Generic[T], eq=False):
 
 
 class Batch(Submission[T], Generic[T], eq=False):
-    """Several requests from one caller. Each becomes a call when the window has capacity."""
+    """Several requests from one caller. Each starts as a `Call` once the limit on calls in flight allows it."""
 
     requests: list[ClientRequest]
     started: int = 0  # The number of requests started so far.

@@ -73,7 +73,7 @@ FIRST_INTERNAL_REQUEST = (1 << 63) + 1  # The first request counter for the core
 
 
 class ClientCore:
-    """The client state machine, which routes and retries requests. A driver performs its I/O.
+    """The client state machine, which routes and retries requests. A `Driver` supplies its sockets and clock.
 
     Invariant: each call that is not cancelled completes exactly once, by its deadline plus the driver's delay.
     """
@@ -225,7 +225,10 @@ class ClientCore:
     def _advance_direct(
         self, call: Call[Any], read: DirectRead, result: ClientAnswer | Get | None, now_ms: int
     ) -> list[Effect]:
-        """Wait for the other vote, fall back to an ordinary get, or handle the result as the primary's response."""
+        """Continue a get that the client coordinates itself by reading from two replicas.
+
+        `result` is None to wait for the other replica, a `Get` to let a node coordinate instead, or the response.
+        """
         if result is None:
             if read.primary_vote:
                 wait_ms = min(WITNESS_WAIT_MS, call.hedge_after_ms or WITNESS_WAIT_MS, (call.due_ms - now_ms) // 4)
@@ -431,7 +434,7 @@ class ClientCore:
         return []
 
     def _finish(self, call: Call[Any], outcome: Outcome | None = None) -> list[Effect]:
-        """Complete the call with `outcome`, or by default with the verdict from its attempts."""
+        """Complete the call with `outcome`, or by default with the failure that its attempts imply."""
         del self._calls[call.id]
         self._parked.pop(call.id, None)
         self._bytes_in_flight -= len(call.request.value) if type(call.request) is Put else 0

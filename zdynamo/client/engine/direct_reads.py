@@ -1,7 +1,8 @@
 """Direct reads: the client coordinates a get with R=2 itself, in one round trip instead of two (paper 6.4).
 
-The client sends the get to one owner, the *primary*, and asks another, the *witness*, for a digest. Two equal votes are
-a quorum. In every other case the primary coordinates an ordinary get, which merges the copies and repairs them.
+The client sends the get to one owner, the *primary*, and asks another, the *witness*, for a digest. Each responds with
+a *vote*, the version of its copy. Two equal votes are a quorum. In every other case the primary coordinates an ordinary
+get, which merges the copies and repairs them.
 `core/coordinator/direct_reads.py` decides whether a node may vote.
 """
 
@@ -27,7 +28,7 @@ class InFlight(Protocol):
 
 
 class DirectRead(Struct):
-    """One direct read. Send `get` to the primary and `get_digest` to the witness."""
+    """A client-coordinated read of two replicas: `primary` receives `get`, and `witness` receives `get_digest`."""
 
     routes: Routes
     primary: Link
@@ -38,7 +39,7 @@ class DirectRead(Struct):
     witness_response: ClientAnswer | None = None
 
     def on_response(self, response: ClientAnswer) -> ClientAnswer | Get | None:
-        """Return the response to the get, or the fallback request for the primary, or None to keep waiting."""
+        """Record a replica's response. Return the result, a `Get` for `primary` to coordinate, or None to wait."""
         if response.request != self.get.request:
             self.witness_response = response
         elif type(response) is Vote:
@@ -49,7 +50,7 @@ class DirectRead(Struct):
         return self.decide() if self.primary_vote and self.witness_response else None
 
     def decide(self) -> Found | Absent | Get:
-        """Return the result if two nodes have cast equal votes, or else the fallback request for the primary."""
+        """Return the result if two replicas reported the same version, or else a `Get` for `primary` to coordinate."""
         first, second = self.primary_vote, self.witness_response
         if first is None or type(second) is not Vote or first.node == second.node:
             self.routes.suspend_direct_reads()
@@ -64,7 +65,10 @@ def paired_id(request: bytes) -> bytes:
 
 
 def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collection[InFlight]) -> DirectRead | None:
-    """Return a direct read for the first attempt of a get, or None. `in_flight` includes the get itself."""
+    """Plan a get's first attempt as a client-coordinated read, or return None if a node must coordinate it.
+
+    `primary` is the replica that returns the value. `in_flight` includes the get itself.
+    """
     if len(in_flight) > IN_FLIGHT_MAX:
         routes.suspend_direct_reads()
         return None

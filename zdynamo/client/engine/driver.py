@@ -13,7 +13,7 @@ from zdynamo.protocol.client import ClientRequest, Topology
 
 
 class Connections(Protocol):
-    """The network operations that the core's effects require."""
+    """The network operations that the client state machine needs."""
 
     may_send_pieces: bool
 
@@ -25,7 +25,7 @@ class Connections(Protocol):
 
 
 class Driver(ABC):
-    """Owns a core. Every submission completes with an outcome, or fails when the driver stops."""
+    """Performs the I/O of a `ClientCore`. Each call that is not cancelled completes, or fails at shutdown."""
 
     def __init__(self, core: ClientCore) -> None:
         self._core = core
@@ -52,7 +52,7 @@ class Driver(ABC):
         """Fail pending calls with `DriverEnded`. If `waits` is True, wait up to a few seconds for shutdown."""
 
     def _turn(self, events: list[Event], now_ms: int, connections: Connections) -> None:
-        """Step the core with all events, send the requests grouped by node, and deliver the outcomes."""
+        """Run one iteration: pass all events to the core, send its requests by node, and complete finished calls."""
         if self._due_ms is not None and self._due_ms <= now_ms:
             events.append(Tick())
         while self._inbox:

@@ -22,7 +22,7 @@ class Answered(Struct, frozen=True):
 
 
 class Progressed(Struct, frozen=True):
-    """A piece of a large request or response has been transferred."""
+    """A chunk of a large request or response has been transferred, which shows that the node is responsive."""
 
     address: str
 

@@ -11,7 +11,7 @@ KEYED = DataRequest | Explain
 
 
 class Limits:
-    """A large request waits for the topology, which states the limits and whether the nodes accept pieces."""
+    """The cluster's size limits and feature level. Until a topology reports them, large requests must wait."""
 
     def __init__(self, in_flight_bytes_max: int) -> None:
         """Set provisional limits. A value above `in_flight_bytes_max` is refused whatever the cluster accepts."""
@@ -22,14 +22,14 @@ class Limits:
         self._value_bytes_max = DIRECT_BYTES_MAX
 
     def learn(self, topology: Topology | None) -> None:
-        """Apply the cluster's limits. Without a topology, use the defaults and let the nodes check the level."""
+        """Apply the cluster's limits. Without a topology, use the defaults and assume that all features are enabled."""
         limits = (topology.limits if topology else None) or DEFAULTS
         self.level = topology.level.active if topology else NEWEST_LEVEL
         self._key_bytes_max, self._value_bytes_max = limits.key_bytes_max, limits.value_bytes_max
         self.known = True
 
     def refuses(self, request: ClientRequest) -> bool:
-        """Return True if an oversized request can be refused without waiting for the cluster's limits."""
+        """Return True if the request's `violation` is final, or False if it must wait for the cluster's limits."""
         return self.known or (isinstance(request, Put) and len(request.value) > self._in_flight_bytes_max)
 
     def violation(self, request: ClientRequest) -> str:

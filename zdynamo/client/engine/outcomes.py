@@ -42,7 +42,7 @@ NOT_STARTED = NothingSent("the deadline passed before this key of the batch was 
 
 
 class DriverEnded(Struct, frozen=True):
-    """The driver stopped before the call completed. A write may or may not have been stored."""
+    """The client closed or its I/O thread failed during the call. A write may or may not have been stored."""
 
     error: BaseException
 
@@ -70,7 +70,7 @@ def answer_of(outcome: Outcome, expected: type[T]) -> T:
 
 
 def raw_outcome(outcome: Any) -> Any:
-    """Return the outcome unchanged, or raise the error that stopped the driver."""
+    """Return the outcome unchanged, even a failure. Raise only if the client closed or its I/O thread failed."""
     if type(outcome) is DriverEnded:
         raise outcome.error
     return outcome

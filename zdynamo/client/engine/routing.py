@@ -23,7 +23,7 @@ SUSPENDED_GETS = 128  # The number of ordinary gets after a direct read has prov
 
 
 class Link(Struct, eq=False):
-    """The client's state for one node."""
+    """The client's view of one node: its connection state, its health and its unanswered requests."""
 
     address: str
     bootstrap: bool = False
@@ -46,7 +46,7 @@ class Link(Struct, eq=False):
 
 
 class Routes:
-    """The links to all known nodes, and the owners of each partition."""
+    """The client's routing table: the connection state of each known node, and the owners of each partition."""
 
     def __init__(self, bootstrap: Iterable[str]) -> None:
         self.links = {address: Link(address, bootstrap=True) for address in map(endpoint, bootstrap)}
@@ -60,7 +60,7 @@ class Routes:
         self.suspended_gets = SUSPENDED_GETS
 
     def at(self, address: str) -> Link:
-        """Return the link to an address, creating it if necessary."""
+        """Return the connection state for an address, creating it if necessary."""
         link = self.links.get(address)
         if link is None:
             link = self.links[address] = Link(address)
@@ -76,7 +76,7 @@ class Routes:
         return NoNodeReached(tuple(self.links), "; ".join(problems))
 
     def unopened(self) -> list[Link]:
-        """Return the links that need opening: bootstrap nodes, and members that are not down."""
+        """Return the nodes that the client has yet to connect to: bootstrap nodes, and members that are not down."""
         return [
             link
             for link in self.links.values()
@@ -107,7 +107,7 @@ class Routes:
         return ()
 
     def up(self) -> list[Link]:
-        """Return the connected links to members and bootstrap nodes."""
+        """Return the members and bootstrap nodes that are connected."""
         return [link for link in self.links.values() if link.up and (link.member or link.bootstrap)]
 
     def topology_source(self) -> Link | None:
@@ -130,7 +130,7 @@ class Routes:
         return any(link.bootstrap for link in reachable) and all(link.cluster == topology.cluster for link in reachable)
 
     def learn(self, topology: Topology) -> list[Link]:
-        """Apply a new topology. Remove and return the links that are no longer needed."""
+        """Apply a new topology. Remove and return the nodes whose connections are no longer needed."""
         by_id = {member.record.id: self.at(endpoint(member.record.addresses.client)) for member in topology.members}
         for link in self.links.values():
             link.member = None
@@ -154,7 +154,11 @@ class Routes:
 
 
 def _extend_run(owners: tuple[Link, ...], size: int) -> Link | None:
-    """Add a request of `size` bytes to the longest open run among the owners, or start a run. Return its owner."""
+    """Choose a healthy owner for a request of `size` bytes, or return None if there is none.
+
+    Concurrent requests go to the same owner, as a *run*, so that it can batch them. The longest run with capacity left
+    is extended. Otherwise a new run starts at the least busy owner.
+    """
     best = None
     for link in owners:
         is_open = link.outstanding and link.run_requests_left and link.run_bytes_left >= size and link.is_healthy

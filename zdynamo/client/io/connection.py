@@ -60,7 +60,7 @@ class Connection:
             raise
 
     def reset(self) -> None:
-        """Discard the transfer state, which is valid for one TCP connection."""
+        """Discard partly sent and partly received frames, which cannot continue on a new TCP connection."""
         self._sender, self._receiver = pieces.PieceSender(), pieces.PieceReceiver(ASSEMBLED_BYTES_MAX)
         self._unanswered_bytes = 0  # Sent since the node's last message.
         self._announce_at_s = 0.0
@@ -145,7 +145,10 @@ class Connection:
         return True
 
     def _on_piece(self, message: pieces.Piece | pieces.PieceAck) -> bytearray | None:
-        """Return the frame that a piece completes. An acknowledgement releases further pieces. Raises: Malformed."""
+        """Handle a chunk of a large response, and return the frame once it is complete. Raises: Malformed.
+
+        For an acknowledgement, send the next request chunks and return None.
+        """
         now = now_ms()
         if isinstance(message, pieces.Piece):
             return self._receiver.add(message, now)

@@ -31,7 +31,7 @@ from zdynamo.system.monotonic import now_ms
 
 
 class IoLoop(Driver):
-    """A driver confined to one event loop. Submissions are sent on the loop's next iteration."""
+    """Performs a client's I/O on one event loop. Submitted calls are sent on the loop's next iteration."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class LoopClient(AsyncClient):
     _direct_delivery: DirectDelivery | None = None
 
     def _driver(self) -> Driver:
-        """Return the cached driver. No process ID check is needed, because an event loop does not survive a fork."""
+        """Return the cached `IoLoop`. No process ID check is needed, because an event loop does not survive a fork."""
         if self._io is None or self._closed:
             self._io = super()._driver()
         return self._io

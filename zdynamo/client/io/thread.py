@@ -32,7 +32,7 @@ ENDED = -1  # Replaces the ID of a finished thread, because thread IDs are reuse
 
 
 class IoThread(Driver):
-    """A driver whose thread starts on the first request. It must not be used after a fork."""
+    """Performs a client's I/O on a thread that starts with the first request. It must not be used after a fork."""
 
     def __init__(
         self,
