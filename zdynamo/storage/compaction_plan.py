@@ -37,7 +37,7 @@ class KeyRange(NamedTuple):
 
 
 def split(tables: Sequence[Table], garbage: Mapping[bytes, int], range_bytes: int) -> list[KeyRange]:
-    """Cover all keys with ranges of about `range_bytes` on disk.
+    """Divide the key space into ranges of about `range_bytes` on disk. `garbage` is obsolete bytes by key prefix.
 
     Ranges end where a table of the lowest level ends, because a compaction rewrites whole tables.
     """

@@ -46,7 +46,10 @@ class RocksStore(StagingStore):
         space: FreeSpace | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Open or create the store, and mark it if it has lost writes. Raises ConfigError or StoreError."""
+        """Open or create the store. Raises ConfigError or StoreError.
+
+        If committed writes are missing, sets `LOST_WRITES_KEY` so that the node recovers them from other replicas.
+        """
         super().__init__()
         self.durability = durability
         self._folder = folder

@@ -18,7 +18,7 @@ FIELDS = struct.Struct(">QQ8s")  # Committed sequence number, fsynced sequence n
 
 
 class Watermark:
-    """The watermark file of an open store. All methods raise OSError."""
+    """A file with the store's latest sequence numbers, used to detect a truncated log. All methods raise OSError."""
 
     def __init__(self, folder: Path, boot: str) -> None:
         """Open the file. `boot` is the machine's boot ID, or empty if it is unknown."""
