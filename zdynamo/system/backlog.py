@@ -10,7 +10,7 @@ AFTER_MS = 1_000  # The backlog is assumed to be delivered within this time afte
 
 
 class Backlog:
-    """Tracks the latest pause, to bound the age of messages sent during it."""
+    """Tracks the latest stall of this process, to bound the age of messages sent during it."""
 
     def __init__(self) -> None:
         self._since_ms = 0  # When the pause began.

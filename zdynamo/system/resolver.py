@@ -51,7 +51,7 @@ def system_lookup(host: str) -> list[str]:
 
 
 class NameResolver:
-    """A caching resolver for one thread, which polls `fd` and then calls `news`. IP addresses need no lookup."""
+    """A non-blocking DNS cache for one thread, which calls `poll` when `fd` is readable."""
 
     def __init__(
         self, look_up: LookUp = system_lookup, *, source: str = "", clock: Callable[[], float] = time.monotonic
