@@ -120,7 +120,7 @@ class SimulatedBackup:
 
 
 def _is_recovered(node: SimulatedNode) -> bool:
-    """Return True if the node reports no recovering partitions."""
+    """Return True if the node has no partition whose records it is still fetching from other replicas."""
     return not node.node.counters.get("partitions.recovering", 0)
 
 

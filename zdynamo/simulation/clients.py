@@ -33,7 +33,7 @@ class RandomRoutes(Routes):
         self._anywhere = anywhere
 
     def suspend_direct_reads(self) -> None:
-        """Keep trying direct reads, so that they meet every fault."""
+        """Do nothing, so that client-coordinated reads stay enabled and are tested under every fault."""
 
     def pick(self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...] = ()) -> Link | None:
         chance = self._random.random()
@@ -95,7 +95,7 @@ class SimulatedClient(VirtualDriver):
 
 
 def outcome_of(operation: Operation, outcome: Outcome) -> OperationOutcome:
-    """Classify an outcome as a user would. Errors not listed here are documented to have written nothing."""
+    """Classify an outcome as "ok", "unknown" (a write may have been stored) or "nothing" (it had no effect)."""
     if operation.kind == "touch" and isinstance(outcome, Done) and not outcome.changed:
         return "unknown"  # The touch may have raced with another write and still been stored.
     if isinstance(outcome, Found | Absent | Done):

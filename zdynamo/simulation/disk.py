@@ -93,7 +93,7 @@ class SimulatedStore(MemoryStore):
         self.checkpoint = None
 
     def copy(self, place: str = "") -> "SimulatedStore":
-        """Return a copy of the contents, including staged changes. It keeps this store's `place` by default."""
+        """Return a copy that includes staged changes. `place` is its directory ID, by default that of this store."""
         copied = SimulatedStore(place or self.place)
         copied.durability = self.durability
         copied.watch, copied.on_replaced = self.watch, self.on_replaced

@@ -3,8 +3,8 @@
 Links model TCP connections. A stalled link buffers messages and delivers them late, or loses them if the stall outlasts
 the heartbeat timeout. A cut link loses them immediately. Each message has its own delay, which causes reordering.
 
-On a link with limited bandwidth, each connection transmits its messages one after the other. Pieces use a separate
-connection, which delivers in order unless the link is stalled.
+On a link with limited bandwidth, each connection transmits its messages one after the other. The chunks of large
+messages use a separate connection, which delivers in order unless the link is stalled.
 """
 
 from collections.abc import Callable, Iterable

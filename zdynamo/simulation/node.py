@@ -209,7 +209,7 @@ class SimulatedNode:
         self._start_commit(self._turn.before_commit())
 
     def _start_commit(self, early: Outgoing | None) -> None:
-        """Execute the effects that precede the commit, then commit immediately or after the disk's delay."""
+        """Send `early`, the messages that need not wait for the commit. Then commit, after the disk's delay if any."""
         world = self._world
         if early and self.pause_before == "send" and self._is_writing:
             self._interrupt(partial(self._start_commit, early))
@@ -262,12 +262,12 @@ class SimulatedNode:
         self._wake()
 
     def _interrupt(self, rest: Callable[[], None]) -> None:
-        """Pause inside a turn, and run the rest of the turn on resume."""
+        """Pause the node in the middle of an event-loop iteration, and call `rest` when it resumes."""
         self.pause_before, self._rest_of_turn = None, rest
         self.pause()
 
     def _finish(self) -> None:
-        """Commit the turn and execute its effects."""
+        """End an event-loop iteration: commit its writes, then send its messages and responses."""
         if self.pause_before == "commit" and self._is_writing:
             self._interrupt(self._finish)
             return

@@ -172,7 +172,7 @@ class Simulation:
         self.at(self.network.delayed_ms(), self._deliver, node, SimulatedNode.on_request, client, frame)
 
     def send(self, sender: str, target: str, frame: bytes, messages: Iterable[PeerMessage] = ()) -> None:
-        """Count `messages` and send a frame to a peer. The frame is empty if all messages are sent in pieces."""
+        """Count `messages` and send a frame to a peer. The frame is empty if `transmit` sends them all in chunks."""
         if self.on_traffic and frame:
             self.on_traffic(sender, "peer", frame)
         for message in messages:
@@ -191,7 +191,7 @@ class Simulation:
             self._deliver(sender, partial(SimulatedNode.lose_peer, full=True), target)
 
     def transmit(self, sender: str, target: str, data: bytes, *, is_bulk: bool) -> None:
-        """Send a piece, acknowledgement or frame within the link's bandwidth."""
+        """Send bytes within the link's bandwidth. `is_bulk` selects the connection for chunks of large messages."""
         self.bulk_bytes += len(data) * is_bulk
         deliver = partial(self._deliver, target, SimulatedNode.on_frame, data)
         self.network.transmit((sender, target), len(data), deliver, is_bulk=is_bulk)

@@ -1,4 +1,4 @@
-"""Starts some runs at the oldest feature level, finalizes them under faults, and checks the rules of levels."""
+"""Starts some runs with only an old release's features enabled, and finalizes their upgrade under faults."""
 
 from collections.abc import Iterator
 from random import Random
@@ -22,7 +22,7 @@ class SimulatedUpgrade:
             simulation.bootstrap_level = FeatureLevel()
 
     def begin(self, for_ms: int) -> None:
-        """Try to finalize repeatedly, from a random time until `for_ms` have passed."""
+        """If the cluster needs an upgrade, try to finalize it repeatedly, from a random time until `for_ms` pass."""
         simulation = self._simulation
         if simulation.bootstrap_level != NEWEST:
             for after_ms in range(self._random.randint(0, for_ms), for_ms, RETRY_MS):
@@ -35,7 +35,7 @@ class SimulatedUpgrade:
 
 
 def one_level(simulation: Simulation) -> Iterator[Violation]:
-    """Check that all nodes have stored the same level, and that no prepared level is still inactive."""
+    """Check that all nodes have stored the same feature level, and that no upgrade is partly finalized."""
     levels = {name: node.disk.kept.level for name, node in simulation.nodes.items()}
     if len({number for level in levels.values() for number in (level.active, level.prepared)}) > 1:
         yield Violation("one-view", f"finalizing is incomplete: {levels}")

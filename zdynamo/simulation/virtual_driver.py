@@ -29,7 +29,7 @@ VANISHED_MS = 4_000  # How long a connection to a machine without power appears 
 
 
 class VirtualDriver(Driver):
-    """Drives a client core. Calls complete, and their callbacks run, as virtual time advances."""
+    """Performs a client's I/O on the simulated network. Calls complete as virtual time advances."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class VirtualDriver(Driver):
         beside: str = "",
         routes: Callable[[Iterable[str]], Routes] = Routes,
     ) -> None:
-        """Start with the nodes in `names`. The client shares the links of node `beside`, or reaches all nodes."""
+        """Bootstrap from the nodes in `names`. In a network partition, stay on the side of node `beside`, if set."""
         id = random.getrandbits(64).to_bytes(8, "big")
         super().__init__(
             ClientCore(

@@ -35,7 +35,7 @@ class CommitLog:
                 self._commits[key].append((self._sequence, node, stored))
 
     def on_replaced(self, key: bytes, stored: bytes) -> None:
-        """Keep a record that is overwritten within its turn: no commit may ever name the request of its dot."""
+        """Remember a record overwritten before its commit. It may be the only one that maps a write to its request."""
         self._replaced[key].add(stored)
 
     def on_answer(self, answer: ClientAnswer) -> None:
@@ -66,7 +66,9 @@ class CommitLog:
 def puts_overwrite(history: History, faults: Iterable[FaultRecord]) -> Iterator[Violation]:
     """Check that no strict read returns a value after a strict put without a context has replaced it.
 
-    The caller ensures that 2W > N. The check applies until the first fault outside `TIMING_FAULTS`. It includes retried
+    Strict operations use intersecting quorums without fallbacks. The caller ensures that 2W > N.
+
+    The check applies until the first fault outside `TIMING_FAULTS`. It includes retried
     puts, but not puts that overlap another write of their key, which may leave siblings.
     """
     until_ms = min((fault.begin_ms for fault in faults if fault.name not in TIMING_FAULTS), default=history.ended_ms)

@@ -75,7 +75,7 @@ def no_lost_write(history: KeyHistory) -> Iterator[Violation]:
 def no_resurrection(history: KeyHistory) -> Iterator[Violation]:
     """Check that a value superseded by an acknowledged write or delete is absent from the final state.
 
-    If that write was strict, the value must also be absent from every later strict read.
+    If that write used a strict (not sloppy) quorum, the value must also be absent from every later strict read.
     """
     writes = (write for write in history.operations if write.is_write and write.outcome == "ok")
     superseding = sorted(filter(history.superseded_by, writes), key=lambda write: write.end_ms)
@@ -120,7 +120,7 @@ def no_needless_siblings(history: KeyHistory) -> Iterator[Violation]:
 
 
 def regular_reads(history: KeyHistory) -> Iterator[Violation]:
-    """Check that a strict read returns each earlier acknowledged strict write, unless that was replaced or expired.
+    """Check that a strict-quorum read sees each earlier acknowledged strict-quorum put, unless replaced or expired.
 
     The same applies to any read that finds nothing, because *absent* requires R recovered owners. Other reads may be
     stale, as may a read served by a node that has not yet learned that it was reverted to a snapshot.

@@ -32,7 +32,7 @@ Audit = Callable[[Simulation], Iterator[Violation]]
 
 
 class DotRegistry:
-    """Checks on every commit that a dot identifies one write, ignoring TTL changes and dropped expired values."""
+    """Checks on every commit that no dot (write ID) is reused, ignoring TTL changes and dropped expired values."""
 
     def __init__(self) -> None:
         self.violations: list[Violation] = []
@@ -61,7 +61,7 @@ class DotRegistry:
                     self.violations.append(Violation("dots-are-unique", description, place_of(key)))
 
     def has_twins(self, request: bytes) -> bool:
-        """Return True if a request was written under several dots, by several coordinators or by a rewrite."""
+        """Return True if a request was stored as several distinct writes, by several coordinators or by a rewrite."""
         return len(self._dots_by_request.get(request, ())) > 1
 
 
@@ -116,7 +116,7 @@ def settled(simulation: Simulation) -> Iterator[Violation]:
 
 
 def convergence(simulation: Simulation) -> Iterator[Violation]:
-    """Check that a partition's owners store identical records, except dead ones, which each reaps separately."""
+    """Check that a partition's owners store identical records, ignoring deleted and expired ones."""
     owning, has_ended = owners_by_partition(simulation), _dead_predicate(simulation)
     held = {
         name: {key: found for key, found in records(simulation, name) if not has_ended(key, found)}
@@ -131,7 +131,7 @@ def convergence(simulation: Simulation) -> Iterator[Violation]:
 
 
 def reaped(simulation: Simulation) -> Iterator[Violation]:
-    """Check that no dead record and no overdue entry of the tombstone index remains."""
+    """Check that tombstone GC has left no deleted or expired record, and no overdue entry in its index."""
     wall_ms, has_ended = _certainly_past_ms(simulation), _dead_predicate(simulation)
     for name, disk in sorted(simulation.disks.items()):
         for key, encoded in records(simulation, name):

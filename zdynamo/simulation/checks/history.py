@@ -56,7 +56,7 @@ class Operation(Struct, kw_only=True):
 
     @property
     def looked_ms(self) -> int:
-        """When the observation that produced the context began."""
+        """When the client obtained this write's context: the start of a read, or the end of a put. Else `begin_ms`."""
         return self.begin_ms if self.context_ms < 0 else self.context_ms
 
     @property

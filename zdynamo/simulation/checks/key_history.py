@@ -57,7 +57,7 @@ class KeyHistory:
         return None if number is None else self.puts[number]
 
     def superseded_by(self, write: Operation) -> int:
-        """Return the puts that the write has certainly superseded, directly or transitively.
+        """Return the bitmask of the puts that the write has certainly superseded, directly or transitively.
 
         A put that was still in progress when it was observed is excluded, because it may be applied again. So is a put
         that several coordinators wrote, because one of its copies may surface late.
@@ -74,7 +74,7 @@ class KeyHistory:
         )
 
     def has_certainly_expired(self, put: Operation, begin_ms: int, end_ms: int) -> bool:
-        """Return True if the put is expired throughout a read, even for a fast writer and a slow reader."""
+        """Return True if the put is expired throughout a read, even with a fast writer clock and slow reader clock."""
         if not put.ttl_ms:
             return False
         expires_ms = max(
@@ -102,7 +102,7 @@ class KeyHistory:
         return found
 
     def _expires_ms(self, put: Operation) -> int:
-        """Return the earliest expiry that a put may have. A touch counts only if it can have met no other write."""
+        """Return a put's earliest possible expiry. TTL extensions count only if the key has no other put or delete."""
         deciding = [put]
         if len(self.puts) == 1 and not self.deletes:
             deciding += [each for each in self._touches if each.outcome == "ok" and each.strict]
@@ -116,7 +116,7 @@ class KeyHistory:
         return sum(max(0, -error.offset_ms) for error in self._clock_errors if error.begin_ms <= by_ms)
 
     def _values_read_by(self, write: Operation) -> Iterator[bytes]:
-        """Yield the values that a write without a context must have read. Only a strict delete reads first."""
+        """Yield the values that a write without a context must have read. Only a strict-quorum delete has any."""
         if write.kind == "delete" and write.strict and write.vouched:
             for put in self.puts:
                 if put.begin_ms >= write.begin_ms:
@@ -137,7 +137,7 @@ class KeyHistory:
         self._seen[write.request], self._certain[write.request] = seen, certain
 
     def _possibly_superseded_by(self, write: Operation) -> int:
-        """Return the puts that a write may have replaced.
+        """Return the bitmask of the puts that a write may have replaced.
 
         These are the puts in its context, or all earlier puts if it has none. In an lww bucket, a write also hides
         every put that may have a lower timestamp.

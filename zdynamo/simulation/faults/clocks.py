@@ -61,7 +61,7 @@ def _confirm_each_other(one: ClockError, other: ClockError, tolerated_ms: int) -
 
 
 def _had_no_majority(error: ClockError, simulation: Simulation) -> bool:
-    """Return True if, during the error, its node reached no majority since starting, or any node reported a tie."""
+    """Return True if no majority could expose the wrong clock: its node had not reached one, or there was a tie."""
     at_begin: dict[str, object] = {}
     during: list[tuple[str, object]] = []
     for at_ms, node, event in simulation.notes:

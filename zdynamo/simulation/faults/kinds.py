@@ -207,7 +207,7 @@ def _slow_link(faults: FaultSchedule) -> ActiveFault:
 
 
 def _limit_bandwidth(faults: FaultSchedule) -> ActiveFault:
-    """Limit the links of one node. Its pieces are scaled down, so that the workload's small records are split."""
+    """Limit one node's bandwidth, and reduce its chunk size so that even small records are sent in chunks."""
     faults.claim("slow links")
     simulation, name = faults.simulation, faults.victim()
     bytes_per_ms, links = faults.random.choice((5, 20, 100)), simulation.nodes[name].links
@@ -244,7 +244,7 @@ def _halves(faults: FaultSchedule, bridges: int = 0) -> ActiveFault:
 
 
 def _bad_links(faults: FaultSchedule, description: str, links: set[OneWayLink]) -> ActiveFault:
-    """Cut or stall the links, chosen at random."""
+    """Either drop or delay all messages on these network links, chosen at random."""
     faults.claim("links")
     network, stalls = faults.simulation.network, faults.random.random() < 0.5
     if stalls:
@@ -318,7 +318,7 @@ def _lost_disk(faults: FaultSchedule) -> ActiveFault:
 
 
 def _stale_directory(faults: FaultSchedule) -> ActiveFault:
-    """Copy a node's disk and restore it some seconds later, if the loss budget then allows it."""
+    """Copy a node's disk and restore it some seconds later, unless that could lose an acknowledged write."""
     name = faults.victim()
     simulation = faults.simulation
     at_ms, backup = faults.backup(name)

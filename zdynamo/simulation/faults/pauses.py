@@ -1,4 +1,4 @@
-"""Faults that interrupt a turn after the node has accepted a write and before all of its effects have left."""
+"""Faults that interrupt a node after it has accepted a write and before it has sent all resulting messages."""
 
 from typing import get_args
 

@@ -39,7 +39,7 @@ class _FrozenMachine:
         faults.leaving.add(name)
 
     def replace(self) -> None:
-        """Start the replacement."""
+        """Start a new node that takes over this machine's member ID."""
         seeds = sorted(self._simulation.disks.keys() - {self._name})
         self._simulation.start(self._replacement, *seeds, replaces=self._member)
 

@@ -128,14 +128,14 @@ class FaultSchedule:
         self.simulation.at(self.simulation.time_ms + after_ms, once)
 
     def backup(self, name: str, *, snapshot: bool = False) -> tuple[int, Disk]:
-        """Copy a node's disk, either current or from the first layout. Return the copy's time and the copy."""
+        """Copy a node's disk as it is now, or sometimes as it was at bootstrap. Return that time and the copy."""
         at_ms, disk = self.simulation.time_ms, self.simulation.disks[name]
         if name in self.early and self.random.random() < EARLY_RATIO:
             at_ms, disk = self.early[name]
         return at_ms, disk.copy(snapshot=snapshot)
 
     def is_known(self, name: str) -> bool:
-        """Return True if another running node knows the named node's current generation."""
+        """Return True if another running node has learned of the named node's latest start."""
         views = {node.name: node.view for node in self.simulation.nodes.values() if node.view is not None}
         if name not in views:
             return False
@@ -151,7 +151,10 @@ class FaultSchedule:
         self._new_claims += names
 
     def victim(self, *, losing: bool = False) -> str:
-        """Claim and return a random running node. Raises FaultSkipped if none is free or `losing` is not allowed."""
+        """Reserve and return a random running node that no other fault uses. Raises FaultSkipped if there is none.
+
+        Pass `losing` if the fault destroys data. It is then also skipped if no more replicas may be lost.
+        """
         free = sorted(name for name in self.simulation.nodes if name not in self._claimed)
         if not free or (losing and not self.may_lose()):
             raise FaultSkipped
