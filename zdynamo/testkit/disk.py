@@ -6,7 +6,7 @@ from zdynamo.storage.memory import MemoryStore
 
 
 class LastingStore(MemoryStore):
-    """A memory store that keeps committed data across restarts and rejects commits after `cut_off`."""
+    """A memory store that keeps committed data across restarts. `cut_off` simulates a crash by failing commits."""
 
     durability = "always"
     durable = True

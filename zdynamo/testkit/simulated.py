@@ -258,7 +258,7 @@ class SimulatedCluster:
 
 
 def _simulation(seed: int, shape: Shape) -> Simulation:
-    """Create a simulator with the same settings as an in-process cluster of this shape."""
+    """Create a simulator with the same settings as an in-process cluster built from `shape`."""
     config = shape.config("a", "inproc://a")
     simulation = Simulation(
         seed,
