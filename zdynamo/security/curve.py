@@ -39,7 +39,7 @@ def set_curve_client(socket: Socket, port_key: bytes) -> None:
 
 
 class KeyChoice:
-    """Cycles through the candidate keys for one address."""
+    """Cycles through the encryption keys to try in handshakes with one address."""
 
     __slots__ = ("_count", "_failures", "place")
 

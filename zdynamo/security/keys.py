@@ -71,7 +71,10 @@ def write_key(path: Path) -> None:
 
 
 def read_keys(paths: Iterable[str], option: str) -> Keyring:
-    """Read key files. `PLAIN` or an empty list yields None. On failure, raise a ConfigError that names `option`."""
+    """Read key files. On failure, raise a ConfigError that names `option`.
+
+    The path "none" becomes a None entry, which allows unencrypted connections. No paths means `(None,)`.
+    """
     keys = tuple(None if path == PLAIN else _read(Path(parse_path(path)), option) for path in paths)
     if any(keys) and not zmq.has("curve"):
         raise ConfigError(f"{option} needs ZeroMQ with CURVE, which this build lacks: pip install --upgrade pyzmq")
