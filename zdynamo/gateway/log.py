@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class ProcessLog:
-    """Imports the logging library at the first event. Most gateway processes never log, and so save its memory."""
+    """A logger that imports its library at the first event, which saves memory in gateways that never log."""
 
     def __init__(self, served_by: str, settings: LogSettings | None = None) -> None:
         """Create the log. Without `settings`, the logging configuration of the process is left as it is."""

@@ -34,7 +34,7 @@ class TokenVerifier:
 
     @property
     def is_required(self) -> bool:
-        """True if the cluster has a key."""
+        """True if the gateway has a token of its own, which implies that the cluster uses authentication."""
         return self._client.has_token
 
     async def use(self, token: bytes | None) -> None:
