@@ -49,7 +49,7 @@ class Export:
         self.provider.add_span_processor(BatchSpanProcessor(self._exporter))
 
     def close(self) -> None:
-        """Flush the remaining spans, waiting at most `FLUSH_S + GIVE_UP_S`."""
+        """Flush the remaining spans, waiting at most `FLUSH_S + TIMEOUT_S`."""
         self._listener.muted = True
         ending = threading.Thread(target=self.provider.shutdown, name="spans", daemon=True)
         ending.start()
