@@ -1,4 +1,4 @@
-"""Creates a backup by placing a hold on all nodes, creating a checkpoint on each and copying the files.
+"""Creates a backup by suspending record removal on all nodes, creating a checkpoint on each and copying the files.
 
 RocksDB's data files are immutable, so files from the previous backup or an interrupted one are reused.
 """

@@ -96,7 +96,7 @@ def json_line(key: bytes) -> bytes:
 
 
 def parse_key_line(line: bytes, bucket: str) -> bytes:
-    """Return the key in a line without its line ending, or b"" for the cursor line of a listing.
+    """Return the key in a plain or JSON line, or b"" for a listing's cursor line. `line` must have no line ending.
 
     Raises:
         ValueError: The line is invalid, or a key of a named bucket would be applied to the default bucket.

@@ -56,7 +56,7 @@ def _build_directory(draft: Path, backup: Path, manifest: Manifest, node: Member
 
 
 def _swap_all(targets: list[Path]) -> None:
-    """Replace the contents of each data directory with its draft. If a step fails, undo all steps.
+    """Replace the contents of each data directory with the files restored into `DRAFT`. On failure, undo all steps.
 
     `membership.json` is removed first and installed last. A node refuses to start with records and no membership, so
     a crash cannot pair a store with the wrong identity.
