@@ -23,14 +23,17 @@ _short_request = msgspec.msgpack.Decoder(tuple[Literal[3], bytes, str])
 
 
 class AnswerAdapter:
-    """Remembers a node's recent short requests, also after the response: a retry has the same request ID."""
+    """Adapts responses for 0.1 clients, whose topology requests are *short*: they have no token field.
+
+    Short requests are remembered even after the response, because a retry has the same request ID.
+    """
 
     def __init__(self, *, short_topology: bool) -> None:
         self._short_topology = short_topology
         self._recent: OrderedDict[tuple[bytes, bytes], None] = OrderedDict()  # By client and request ID.
 
     def on_frame(self, client: bytes, frame: Octets) -> None:
-        """Record the short requests in a valid frame. Decoding hides them, because it fills in the default token."""
+        """Record the topology requests that have no token field. Decoding hides this by filling in the default."""
         if not self._short_topology:
             return
         for message in _messages.decode(frame):

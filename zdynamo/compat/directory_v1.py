@@ -99,7 +99,10 @@ def migrate_store(directory: Path, store: Store, saved: SavedMembership) -> Iter
 
 
 def _create_rollback_checkpoint(directory: Path, store: Store) -> Iterator[str]:
-    """Replace any earlier checkpoint: release 0.1 may have written to the store since it was taken."""
+    """Save a copy of the store for a downgrade, yielding each completed step.
+
+    An earlier copy is replaced, because release 0.1 may have written to the store since it was taken.
+    """
     rollback = directory / ROLLBACK
     store.make_checkpoint()
     sync_tree(directory / "checkpoint")
@@ -121,7 +124,10 @@ def invalidate_rollback(directory: Path) -> None:
 
 
 def _convert_partitions(store: Store) -> None:
-    """Merge the `round` and `doubt` keys into `partition` keys. Unfinished transfers restart from the beginning."""
+    """Merge each partition's tombstone GC counter (`round`) and recovery state (`doubt`) into a `partition` key.
+
+    Unfinished transfers restart from the beginning.
+    """
     partitions: dict[bytes, list[Any]] = defaultdict(lambda: [0])
     for number, value in _pop_keys(store, b"round"):
         partitions[number][0] = int.from_bytes(value, "big")
@@ -143,7 +149,10 @@ def _convert_layout(store: Store, saved: SavedMembership) -> None:
 
 
 def _rename_quarantined_batch(store: Store, after: bytes) -> bytes:
-    """Stage one batch of `aside` keys as `quarantine` keys. Return its last storage key, or b"" if none remain."""
+    """Stage renaming a batch of stale records from the key prefix `aside` to `quarantine`.
+
+    Returns the batch's last storage key, or b"" if no record remains.
+    """
     key, size = b"", 0
     for count, (key, value) in enumerate(_pop_keys(store, b"aside", after), 1):
         store.put(OWN_KEYS + b"quarantine" + key, value, synced=True)

@@ -31,7 +31,7 @@ def with_former_top_fields(cluster: Document, snapshot: ClusterSnapshot) -> Docu
 
 
 def moment_document(cluster: Document) -> Document:
-    """Convert the data of a `snapshot` event to the data of a `moment` event."""
+    """Convert the cluster status in a server-sent `snapshot` event to its 0.1 form, the `moment` event."""
     total = cluster["total"] and _former_load(cluster["total"])
     return cluster | {"total": total, "nodes": [_moment_node(node) for node in cluster["nodes"]]}
 
