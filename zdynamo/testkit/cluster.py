@@ -143,13 +143,13 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     def remove(self, name: str) -> None:
         """Remove a stopped node and discard its data. Other nodes take over its partitions. Raises: Refused."""
-        contact = self._remove_if_stopped(name)
+        contact = self._wait_until_removable(name)
         change_member(self.context, self.address(contact), name, "remove")
         del self._disks[name]
 
     def replace(self, name: str, by: str) -> None:
         """Replace the stopped node `name`, discarding its data, with a new node named `by`."""
-        self._remove_if_stopped(name)
+        self._wait_until_removable(name)
         self._require_unused(by)
         del self._disks[name]
         self._start(by, replace=name)
@@ -230,7 +230,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         if len(self._disks) >= NODES_MAX:
             raise ValueError(f"a test cluster can have at most {NODES_MAX} nodes")
 
-    def _remove_if_stopped(self, name: str) -> str:
+    def _wait_until_removable(self, name: str) -> str:
         """Wait until the running nodes mark `name` down, and return one of their names. Raises: NotReady."""
         if name in self._servers:
             raise ValueError(f"the node {name} is running: use leave(), or call kill() first")

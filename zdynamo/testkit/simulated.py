@@ -174,14 +174,14 @@ class SimulatedCluster:
 
     def remove(self, name: str) -> None:
         """Remove a stopped node and discard its data. Other nodes take over its partitions. Raises: Refused."""
-        contact = self._remove_if_stopped(name)
+        contact = self._wait_until_removable(name)
         self._record_fault(f"remove {name}")
         self._request_change(contact, self._id(name, seen_by=contact), "remove")
         self.simulation.lose_disk(name)
 
     def replace(self, name: str, by: str) -> None:
         """Replace the stopped node `name`, discarding its data, with a new node named `by`."""
-        self._remove_if_stopped(name)
+        self._wait_until_removable(name)
         self._require_unused(by)
         self._record_fault(f"replace {name} by {by}")
         self.simulation.lose_disk(name)
@@ -226,7 +226,7 @@ class SimulatedCluster:
         if name in self.names:
             raise ValueError(f"a node named {name} already exists: choose another name")
 
-    def _remove_if_stopped(self, name: str) -> str:
+    def _wait_until_removable(self, name: str) -> str:
         """Run until one running node marks `name` down, and return that node's name."""
         if self._known(name) in self.simulation.nodes:
             raise ValueError(f"the node {name} is running: use leave(), or call kill() first")
