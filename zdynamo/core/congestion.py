@@ -12,17 +12,17 @@ DELAY_KEPT_MS = 5_000  # A transfer delay applies for this long plus twice its o
 
 
 class TransferDelays:
-    """The time that frames sent in pieces have recently needed to and from each peer.
+    """The recent transfer times of large, chunked frames to and from each peer.
 
     Timeouts are extended by this time, so a large record is not resent while it is still in transit. A delay grows only
-    when a piece or acknowledgement arrives, so an unresponsive peer still times out.
+    when a chunk or acknowledgement arrives, so an unresponsive peer still times out.
     """
 
     def __init__(self) -> None:
         self._peaks: dict[tuple[NodeId, bool], tuple[int, int]] = {}  # Delay and expiry, by peer and direction.
 
     def observe(self, peer: NodeId, age_ms: int, now_ms: int, *, inbound: bool) -> None:
-        """Record that a frame of this age has made progress."""
+        """Record that a chunk or acknowledgement has arrived for a frame that was queued `age_ms` ago."""
         peak_ms, expires_at_ms = self._peaks.get((peer, inbound), (0, 0))
         if age_ms >= peak_ms or now_ms >= expires_at_ms:
             self._peaks[peer, inbound] = age_ms, now_ms + DELAY_KEPT_MS + 2 * age_ms
@@ -52,7 +52,7 @@ class ResponseBudget:
         return self.queued.get(connection, 0) + self.reserved.get(connection, 0) < CONNECTION_BYTES_MAX
 
     def reserve(self, connection: Hashable, size: int, total_max: int | None = None) -> bool:
-        """Reserve bytes for a response, or return False. `total_max` limits all connections together."""
+        """Reserve bytes for a response, or return False. For a large one, `total_max` limits all connections."""
         reserved = self.reserved.setdefault(connection, 0)
         fits = self.has_capacity(connection)
         if fits and total_max is not None and size > LARGE_BYTES:
@@ -65,7 +65,7 @@ class ResponseBudget:
 
 
 class Congestion:
-    """Updated by the transport and consulted by the protocol."""
+    """Transfer delays and response budgets, which the transport updates and the protocol consults."""
 
     def __init__(self) -> None:
         self.delays = TransferDelays()

@@ -43,7 +43,7 @@ class FromClients(Struct, frozen=True):
 
 
 class FromRouter(Struct, frozen=True):
-    """The router thread submitted a message to be sent over a peer stream."""
+    """The membership (router) thread submitted a message to be sent to a peer."""
 
     to: NodeId
     message: PeerMessage

@@ -205,7 +205,7 @@ class Node:
         return self._dispatcher.in_progress() | self._reaper.in_progress() | {"hints for one target": hints_max}
 
     def frame(self, to: NodeId, messages: tuple[PeerMessage, ...]) -> Frame:
-        """Wrap one turn's messages to a peer in a frame. `to` is empty for a non-member."""
+        """Wrap a batch of messages to a peer in a frame. `to` is empty for a non-member."""
         assert self.placement is not None
         view = self.placement.view
         return Frame(view.cluster, view.me.id, view.me.generation, to, self._handshakes.generation_of(to), messages)
@@ -275,7 +275,7 @@ class Node:
         return effects
 
     def _dispatch(self, sender: NodeId, message: PeerMessage, placement: Placement, now: Now) -> list[Effect]:
-        """Pass a peer's message to its handler, unless layout fencing stops the message."""
+        """Pass a peer's message to its handler, unless it is refused or deferred for its ring layout."""
         kind = type(message)
         if isinstance(message, BATCHES) and message.layout != placement.layout:  # Fence each key separately.
             indexes = range(len(message.group))

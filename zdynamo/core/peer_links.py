@@ -1,7 +1,8 @@
 """Framing between peers, shared by the server and the simulator.
 
-Each peer has a main connection for small frames and a bulk connection for pieces. Pings and acknowledgements always use
-the main connection, so they never wait behind a large record. At feature level 1 only the main connection is used.
+Each peer has a main connection for small frames and a bulk connection for *pieces* (chunks of frames). Pings and
+acknowledgements always use the main connection, so they never wait behind a large record. At feature level 1 only the
+main connection is used.
 """
 
 from collections.abc import Callable
@@ -32,7 +33,7 @@ PARTIAL_KEPT_MS = 60_000  # Without a further piece for this long, an incomplete
 
 
 class Transmission(NamedTuple):
-    """An encoded piece for the bulk connection, or an acknowledgement for the main connection."""
+    """An encoded chunk of a frame for the bulk connection, or an acknowledgement for the main connection."""
 
     peer: NodeId
     data: bytes
@@ -40,7 +41,7 @@ class Transmission(NamedTuple):
 
 
 class PeerLinks:
-    """Encodes one node's messages to its peers and reassembles the pieces that they send."""
+    """Encodes one node's messages to its peers and reassembles the frames that they send in chunks."""
 
     def __init__(self, node: Node) -> None:
         self.piece_bytes = PIECE_BYTES
@@ -77,7 +78,7 @@ class PeerLinks:
         return [encode(control)] if control else []
 
     def receive(self, encoded: codec.Octets, now_ms: int, unknown: list[bytes] | None = None) -> Frame | None:
-        """Process a piece or acknowledgement, and return the frame that it completes. Raises: Malformed."""
+        """Process a chunk or acknowledgement, and return the frame that it completes. Raises: Malformed."""
         message, placement = decode_piece(encoded), self._node.placement
         peer = message.sender
         if placement is None or peer not in placement.members:
@@ -98,7 +99,7 @@ class PeerLinks:
         return aged(codec.decode_frame(complete, unknown), receiver.age_ms, has_waited=spans_pause)
 
     def flush(self, now_ms: int) -> list[Transmission]:
-        """Return the acknowledgements and pieces to send now, and drop stalled transfers."""
+        """Return the acknowledgements and frame chunks to send now, and drop stalled transfers."""
         assert self._node.placement is not None
         me = self._node.placement.me
         ready = [Transmission(peer, each.ack(me), is_bulk=False) for peer, each in self._unacknowledged.items()]

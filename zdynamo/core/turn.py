@@ -48,7 +48,7 @@ SENT_BEFORE_COMMIT = frozenset({StoreReplica, StoreReplicas, StoreHint, FetchRep
 
 
 class Incoming(Struct):
-    """The input since the last turn. The view is applied first, because `from_router` may address its new members."""
+    """The input of one event-loop iteration. `view` is applied first, as `from_router` may address its new members."""
 
     waited_ms: int = 0  # Upper bound on the time that the input was queued.
     view: View | None = None
@@ -98,9 +98,9 @@ class Turn:
             effects += step(Tick(), now)
 
     def before_commit(self) -> Outgoing | None:
-        """Return the effects that need not wait for this turn's fsync, if any.
+        """Return the effects that need not wait for this event-loop iteration's fsync, if any.
 
-        All effects wait if the turn changes state that must be durable before use, such as a reaping round or layout.
+        All effects wait if it changes state that must be durable before use, such as the ring layout.
         """
         if not self._effects or not self._node.store.can_overlap_commit:
             return None

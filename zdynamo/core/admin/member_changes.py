@@ -21,7 +21,7 @@ class MemberChanges(Component):
         return {ChangeMember: self.on_change}
 
     def on_change(self, client: bytes, request: ChangeMember, placement: Placement, now: Now) -> list[Effect]:
-        """Pass the request to the router thread, or refuse it."""
+        """Pass a join, leave or remove request to the membership (router) thread, or refuse it."""
         reason = _refusal_reason(request, placement)
         if reason:
             return [Reply(client, Refused(request.request, reason))]

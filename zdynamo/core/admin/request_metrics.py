@@ -3,7 +3,7 @@
 A request is counted on the node that received it from the client, even if another node coordinates it. Its latency runs
 from the earliest time it could have arrived until its response is sent, including the commit.
 
-A direct read is counted on the node that votes with the result. Its fallback is counted only if it fails.
+A client-coordinated read is counted on the node that returns the value. Its fallback get is counted only if it fails.
 """
 
 from bisect import bisect_left

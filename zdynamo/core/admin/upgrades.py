@@ -21,7 +21,7 @@ class Upgrades(Component):
         return {FinalizeUpgrade: self.on_finalize}
 
     def on_finalize(self, client: bytes, request: FinalizeUpgrade, placement: Placement, now: Now) -> list[Effect]:
-        """Pass the request to the router thread, or refuse it. A repeated request succeeds and changes nothing."""
+        """Ask the membership thread to raise the feature level, or refuse. A repeated request changes nothing."""
         view, started = placement.view, Reply(client, FinalizeStarted(request.request))
         if request.level <= view.level.prepared:
             return [started]

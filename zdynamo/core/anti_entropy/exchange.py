@@ -30,7 +30,7 @@ Step = Literal["leaves", "recheck", "keys", "scan", "swap", "end"]
 
 
 class Exchange:
-    """The state machine of one exchange.
+    """The state machine that compares and repairs one partition with one peer.
 
     The steps `leaves`, `keys` and `swap` wait for a response, `recheck` waits to compare the leaves again, and `scan`
     scans local keys. Handlers return the next request to send, if any.
@@ -176,7 +176,7 @@ class Exchange:
             self._page, self._is_scanned = None, page.last
 
     def _is_dead(self, key: bytes) -> bool:
-        """Return True if the local record is absent or dead. It is then not sent to a peer that has no record."""
+        """Return True if the local record is absent, deleted or expired, so a peer without it does not need it."""
         encoded = self._records.replica.fetch(key)
         return not encoded or self._records.is_dead(key, encoded)
 

@@ -75,7 +75,7 @@ class AntiEntropy(Service):
         }
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        """Recompute the pairs after a layout change, and abort exchanges that cannot complete."""
+        """Recompute the partitions shared with each peer after a ring change, and abort impossible exchanges."""
         if before is None or before.layout != placement.layout:
             me, due_ms = placement.me, now.monotonic_ms + self._interval_ms
             owned = [number for number, owners in enumerate(placement.writers) if me in owners]

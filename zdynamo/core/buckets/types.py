@@ -32,7 +32,7 @@ class BucketType:
         return not self.visible(record, wall_ms)
 
     def dead_at_ms(self, record: Record) -> int | None:
-        """Return the wall time from which the record is dead: 0 if it is deleted, None if it never expires."""
+        """Return the wall time at which the last value expires: 0 if the key is deleted, None for never."""
         expiries = [sibling.expires_ms for sibling in self.candidates(record) if not sibling.tombstone]
         return None if expiries and min(expiries) <= 0 else max(expiries, default=0)
 

@@ -1,9 +1,9 @@
 """Batches: client requests that share one message to each replica, one response from each, and one quorum tracker.
 
-Every read and write is a batch, and a single request is a batch of one. Requests of the same step share a batch if they
-have the same owners, all of which are up, and the same quorum. An entry is *split off* into a batch of one if a replica
-returns more than a plain acknowledgement for it, a peer fails or times out, or the layout changes. Fallbacks, rewrites
-and read repair therefore only handle batches of one.
+Every read and write is a batch, and a single request is a batch of one. Requests that arrive together share a batch if
+they have the same owners, all of which are up, and the same quorum. An entry is *split off* into a batch of one if a
+replica returns more than a plain acknowledgement for it, a peer fails or times out, or the layout changes. Fallbacks,
+rewrites and read repair therefore only handle batches of one.
 """
 
 from copy import copy
@@ -63,7 +63,7 @@ class Batch(Operation, Generic[E]):
         self.deadline_at_ms = self.last_deadline_at_ms = entry.deadline_at_ms  # The earliest and latest of any entry.
 
     def split(self, index: int) -> Self:
-        """Move an entry to a batch of one with the same progress, under the number that replicas use for the entry."""
+        """Move an entry to its own batch with the same progress, under the request number that replicas use for it."""
         entry = self.entries.pop(index)
         self.requests -= 1
         self.size -= entry.size
@@ -181,7 +181,7 @@ class Batcher(Generic[B]):
     def on_failure(
         self, replica: NodeId, batch: B, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """Split a batch and report the replica's failure to each part."""
+        """Split a batch into single requests, and report the replica's failure to each."""
         effects: list[Effect] = []
         for part in self.split(batch):
             effects += self._coordinator.on_failure(replica, part, placement, now, gone=gone)
@@ -189,7 +189,7 @@ class Batcher(Generic[B]):
         return effects
 
     def on_timeout(self, batch: B, placement: Placement, now: Now) -> list[Effect]:
-        """Split a batch and time out each part."""
+        """Split a batch into single requests, and run the timeout handler of each."""
         effects: list[Effect] = []
         for part in self.split(batch):
             effects += self._coordinator.on_timeout(part, placement, now)
@@ -201,7 +201,7 @@ class Batcher(Generic[B]):
         return effects
 
     def split(self, batch: B) -> list[B]:
-        """Split off all entries. The empty batch stays pending to pass late acknowledgements to its parts."""
+        """Return one batch per entry. The emptied batch stays pending to pass late acknowledgements to them."""
         parts = [batch.split(index) for index in list(batch.entries)]
         for part in parts:
             self._pending.add_part(part, self._coordinator)

@@ -1,7 +1,8 @@
-"""The node side of direct reads, which a client coordinates by comparing the votes of two owners (paper 6.4).
+"""The node side of direct reads, which a client coordinates by comparing two owners' record digests (paper 6.4).
 
-A node votes only as a settled owner of a partition that is not moving, under the client's layout. Two equal votes are
-then the evidence that a coordinator requires for R=2. A node that cannot vote on a get coordinates it as usual.
+Each response is a *vote*. An owner votes only under the client's ring layout, and only if the partition is neither
+recovering nor moving. Two equal votes are then the evidence that a coordinator requires for R=2. A node that cannot
+vote on a get coordinates it as usual.
 """
 
 from zdynamo.core.component import Handlers
@@ -20,7 +21,7 @@ NO_VOTE = "this node cannot vote on the key: send an ordinary get"
 
 
 class DirectReads(Service):
-    """Answers direct reads from the local copy, without contacting a peer."""
+    """Answers client-coordinated reads from the local copy, without contacting a peer."""
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
@@ -30,12 +31,12 @@ class DirectReads(Service):
         return {GetDigest: self.on_get_digest}
 
     def observe_load(self, requests: int) -> None:
-        """Record the number of client requests in the current turn."""
+        """Suspend direct reads briefly if this event-loop iteration has many client requests."""
         if requests > TURN_REQUESTS_MAX:
             self._busy_until_ms = self._pending.now_ms + BUSY_MS
 
     def vote(self, entry: ReadEntry, layout: int, placement: Placement) -> Vote | None:
-        """Return a vote with the result of an admitted get, or None if the get must be coordinated."""
+        """Return the local result and its version for the client to compare, or None if the get needs a coordinator."""
         if entry.quorum.needed != 2 or self._pending.now_ms < self._busy_until_ms:
             return None
         copy = self._read(entry.key, layout, placement)
@@ -49,7 +50,7 @@ class DirectReads(Service):
         return Vote(entry.request, placement.me, version, result)
 
     def on_get_digest(self, client: bytes, request: GetDigest, placement: Placement, now: Now) -> list[Effect]:
-        """Vote without a result. Like a replica's response to a coordinator, this does not depend on the clock."""
+        """Reply with only the local record's version, for the client to compare. Clock skew does not affect this."""
         bucket, copy = request.bucket.encode(), None
         if len(bucket) <= BUCKET_BYTES_MAX and not placement.forming:
             copy = self._read(storage_key(bucket, request.key, placement.partitions), request.layout, placement)

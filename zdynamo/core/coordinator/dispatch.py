@@ -107,7 +107,7 @@ class Dispatcher(Service):
         return effects
 
     def on_fetched(self, replica: NodeId, message: ReplicaFetched, placement: Placement, now: Now) -> list[Effect]:
-        """Pass a replica's record to the waiting operation, and report a reaping round too far ahead of this node's."""
+        """Pass a replica's record to the waiting operation. Its tombstone GC round may prove the local copy stale."""
         operation = self._pending.get(message.request)
         if operation is None or operation.answer_type is not ReplicaFetched:
             return []

@@ -1,8 +1,8 @@
 """Quorum reads: query the owners, merge their records, and respond after R responses (paper 4.5).
 
 The coordinator sends the digest of its own record, so replicas that have the same record only confirm it. A replica
-more than one reaping round behind another is stale and counts as missing, because it may return values whose tombstones
-have been reaped.
+more than one tombstone GC round behind another is stale and counts as missing, because it may return values whose
+tombstones have been purged.
 
 After responding, a read *lingers* briefly for the remaining replicas. The merged record is then sent to the replicas
 that are behind (read repair).
@@ -115,7 +115,7 @@ class Reads(Service):
         return self.batcher.submit(read, entry, placement, now)
 
     def heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
-        """Read a storage key from all live writers, solely to repair them. The repair may be skipped under load."""
+        """Read a storage key from all live owners, solely to repair them. The repair may be skipped under load."""
         others = placement.writers_up[partition_of_storage_key(key)]
         if not others:
             return []
@@ -151,7 +151,7 @@ class Reads(Service):
         return effects + self._advance(read, placement, now)
 
     def _read_locally(self, read: Read, placement: Placement) -> list[Effect]:
-        """Read the local copies, which include this step's puts, and shed the gets whose responses exceed a budget."""
+        """Read the local copies, including uncommitted puts, and shed the gets whose responses exceed a budget."""
         effects: list[Effect] = []
         budget = self._pending.congestion.clients
         free_bytes = self._limits.in_flight_bytes_max - self._pending.bytes_in_flight
@@ -196,7 +196,7 @@ class Reads(Service):
         return others + fallbacks
 
     def _reserve_spares(self, read: Read, replicas: Nodes, now_ms: int) -> tuple[Nodes, Nodes]:
-        """Divide the replicas into those to query now and the spares, which requires that all owners are healthy."""
+        """Return the replicas to query now and those kept for a speculative retry. Keep none if any is unhealthy."""
         if now_ms >= self._window_ends_at_ms:
             self._window_ends_at_ms, self._full_reads = now_ms + 1_000, self._limits.full_reads_per_s
         is_full_read, self._full_reads = self._full_reads > 0, self._full_reads - len(read.entries)
@@ -244,7 +244,7 @@ class Reads(Service):
         return _query_spares(read, placement, now) + self._on_counted(replica, read, placement, now)
 
     def on_agreed(self, replica: NodeId, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Count a settled owner whose record and reaping round equal the coordinator's for all entries of a batch."""
+        """Count a fully recovered owner that matches the coordinator's records and tombstone GC rounds for a batch."""
         if replica not in read.waiting:
             return []
         if read.quorum.responses:
@@ -341,7 +341,7 @@ class Reads(Service):
         self._pending.drop(read)
 
     def in_progress(self) -> dict[str, int]:
-        """Return the numbers of lingering and repair-only reads."""
+        """Return the numbers of answered reads that still wait for replicas, and of repair-only reads."""
         return {"reads that linger": self._lingering, "reads to heal": self._healing}
 
     # Failures. These methods handle batches of one.
@@ -349,7 +349,7 @@ class Reads(Service):
     def on_failure(
         self, replica: NodeId, read: Read, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """Stop waiting for a replica. Query the spare owners, or else a fallback if `gone` is set."""
+        """Stop waiting for a replica. Query the remaining owners, or else a fallback if it is unavailable (`gone`)."""
         if replica not in read.waiting:
             return []
         read.waiting.remove(replica)
@@ -358,7 +358,7 @@ class Reads(Service):
         return effects + _query_spares(read, placement, now) + self._advance(read, placement, now)
 
     def on_timeout(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Query spares or fallbacks for slow owners, fail the read at its deadline, or finish a lingering read."""
+        """Query more replicas in place of slow owners, fail the read at its deadline, or finish an answered read."""
         unresponsive = sorted(read.waiting.difference(read.quorum.fallbacks))
         if not read.answered:
             if now.monotonic_ms >= read.deadline_at_ms:
@@ -381,12 +381,12 @@ class Reads(Service):
         return effects
 
     def restart(self, outdated: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Restart a read under a new layout, because its key is moving."""
+        """Restart a read under a new ring layout, which may have changed the key's owners."""
         self._drop(outdated)
         return self.begin(outdated.entry, placement, now)
 
     def _query_fallback(self, read: Read, placement: Placement, now: Now) -> list[Effect]:
-        """Query the next fallback in place of an unresponsive owner, unless the read is strict."""
+        """Query the next fallback in place of an unresponsive owner, unless only owners count (PR > 0)."""
         node = self._preference_list.next_fallback(read.key, placement, read.quorum.fallbacks)
         if node is None or read.quorum.is_strict:
             return []

@@ -1,8 +1,8 @@
 """Quorum listing of a bucket's keys, one page of one partition at a time.
 
-Every live owner returns the visible keys in a range, with digests, and the lists of R settled owners are compared. The
-page ends where the shortest incomplete list ends. A key with the same digest in all lists is included. Any other key is
-read from R owners and included if the merged record has a visible value.
+Every live owner returns the visible keys in a range, with digests, and the lists of R non-recovering owners are
+compared. The page ends where the shortest incomplete list ends. A key with the same digest in all lists is included.
+Any other key is read from R owners and included if the merged record has a visible value.
 """
 
 from collections.abc import Iterable
@@ -52,9 +52,9 @@ def visible_keys(
 ) -> tuple[tuple[tuple[bytes, int], ...], bytes, bool]:
     """Return the visible keys with their digests, the last key scanned, and whether the scan completed the range.
 
-    Dead records are omitted. If another replica lists such a key, the lists differ and the key is read. Only records in
-    the tombstone index are checked, except under last-write-wins, because the bucket may have had another type when
-    they were stored.
+    Deleted and expired keys are omitted. If another replica lists such a key, the lists differ and the key is read.
+    Only records in the tombstone index are checked, except under last-write-wins, because the bucket may have had
+    another type when they were stored.
     """
     tombstones = replica.tombstones.between(*range)
     tombstone = next(tombstones, NO_ENTRY)
@@ -96,7 +96,7 @@ READS_MAX = 100  # Maximum number of differing keys per page. The page ends befo
 
 
 class KnownRecord(NamedTuple):
-    """One owner's record for a key, with the owner's reaping round."""
+    """One owner's record for a key, with the owner's tombstone GC round."""
 
     round: int
     record: Record
@@ -124,7 +124,7 @@ class Listing(Operation):
 
     @property
     def has_failed(self) -> bool:
-        """True if R settled owners can no longer respond."""
+        """True if R responses from non-recovering owners are no longer possible."""
         return len(self.responses) + len(self.waiting) < self.needed
 
 
@@ -142,7 +142,7 @@ class KeyRead(Operation):
 
     @property
     def has_failed(self) -> bool:
-        """True if R settled owners can no longer respond."""
+        """True if R responses from non-recovering owners are no longer possible."""
         return len(self.responses) + len(self.waiting) < self.listing.needed
 
 
@@ -273,7 +273,7 @@ class Listings(Service):
         return [*effects, *(Send(owner, message) for owner in others)]
 
     def _list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
-        """List the visible local keys in a range. The response is empty unless this node is a settled reader."""
+        """List the visible local keys in a range, or none if the partition is recovering or not served here."""
         partition = self._replica.partitions.of(key_range.start)
         if partition.number not in placement.read_here or not partition.is_settled:
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
@@ -283,7 +283,7 @@ class Listings(Service):
     def _on_listed(
         self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Record an owner's list, and compare the lists once R settled owners have responded."""
+        """Record an owner's list, and compare the lists once R non-recovering owners have responded."""
         listing.waiting.discard(replica)
         if message.settled:
             listing.responses[replica] = message
@@ -320,7 +320,7 @@ class Listings(Service):
     def _on_fetched(
         self, replica: NodeId, message: ReplicaFetched, read: KeyRead, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Record an owner's copy of a differing key, and resolve the key once R settled owners have responded."""
+        """Record an owner's copy of a differing key, and resolve the key after R non-recovering owners respond."""
         listing = read.listing
         if listing.answered:
             return []

@@ -1,4 +1,4 @@
-"""Translation of a client's put, delete or touch into a quorum write.
+"""Translation of a client's put, delete or touch (TTL extension) into a quorum write.
 
 A touch, a conditional put and a delete without a context first read from R replicas.
 """
@@ -165,7 +165,7 @@ class Mutations(Service):
     def _read_first(
         self, write: WriteEntry, r: int, continuation: Continuation, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Read the key before a write. Only settled owners count, so that no acknowledged write is missed."""
+        """Read the key before a write. Fallbacks and recovering owners do not count, as they may lack writes."""
         read = ReadEntry(write.origin, write.request, write.key, write.deadline_at_ms, Quorum(r, r), write.bucket_type)
         read.continuation, read.may_be_stored = continuation, write.may_be_stored
         return self._reads.begin(read, placement, now)
@@ -173,7 +173,7 @@ class Mutations(Service):
     def _write_back(
         self, entry: WriteEntry, record: Record, round: int, placement: Placement, now: Now
     ) -> list[Effect]:
-        """Replicate a record that was read to W replicas, unless a tombstone may have been reaped since the read."""
+        """Replicate a record that was read to W replicas, unless a tombstone may have been purged since the read."""
         if self._replica.partitions.of(entry.key).is_stale_round(round):
             return entry.reject(Refused(entry.request, STALE_READ, retry=True))
         return self._writes.write_back(entry, record, round, placement, now)
@@ -185,7 +185,7 @@ def is_satisfied(
     """Return True if a put's condition holds for the record merged from R replicas.
 
     *absent* requires that no value is visible. *unchanged* requires that `seen` covers every sibling, and fails if the
-    record that the writer saw has been reaped. Both fail for a delayed attempt whose client has written again since.
+    record that the writer saw has been purged. Both fail for a delayed attempt whose client has written again since.
     The check is optimistic: two concurrent puts may both pass.
     """
     if any(records.is_later(old, draft) for old in record.siblings):

@@ -71,7 +71,7 @@ class WriteEntry(Entry):
 
 
 class Write(Batch[WriteEntry]):
-    """One round of replication for a batch of writes."""
+    """One attempt to replicate a batch of writes to W replicas."""
 
     answer_type = ReplicaStored
     quorum: WriteQuorum
@@ -214,7 +214,7 @@ class Writes(Service):
     def _submit(
         self, write: Write, entry: WriteEntry, encoded: bytes, placement: Placement, now: Now, round: int | None = None
     ) -> list[Effect]:
-        """Add a staged record to its batch. `round` is the reaping round it was read in, by default the local one."""
+        """Add a staged record to its batch. `round` is the tombstone GC round of its read, or else the current one."""
         if round is None:
             round = self._replica.partitions[entry.key[0] << 8 | entry.key[1]].round
         entry.unsent, entry.size = BatchedRecord(round, entry.key, encoded), len(encoded) + ENTRY_BYTES
@@ -314,7 +314,7 @@ class Writes(Service):
     def on_failure(
         self, replica: NodeId, write: Write, placement: Placement, now: Now, *, gone: bool = False
     ) -> list[Effect]:
-        """Stop waiting for a replica. If `gone` is set, use a fallback or store a hint locally."""
+        """Stop waiting for a replica. If it is unavailable (`gone`), use a fallback or store a hint locally."""
         if (replica in write.revoked and not write.answered) or not self._pending.stop_waiting(write, replica):
             return []
         effects: list[Effect] = []
@@ -346,7 +346,7 @@ class Writes(Service):
         return effects
 
     def on_stale_round(self, replica: NodeId, write: Write, placement: Placement, now: Now) -> list[Effect]:
-        """Resend the current local copy, once, to a replica that refused the write for a stale reaping round.
+        """Resend the current local copy, once, to a replica that refused the write for a stale tombstone GC round.
 
         If this node was more than one round behind, its stale copy is now quarantined, so only its own writes are sent.
         """

@@ -63,7 +63,7 @@ class WriteQuorum(Struct):
 class ReadQuorum(Struct):
     """Counts the responses to a read.
 
-    *Absent* requires R owners that are settled for the partition, even if some responses contain a tombstone. A
+    *Absent* requires R owners that are not recovering the partition, even if some responses contain a tombstone. A
     recovering owner may have lost the last write, and a fallback may never have received it. An empty response from
     either counts only if another replica returned a value and no owner is still within its timeout.
     """

@@ -1,4 +1,4 @@
-"""Recovers the reaping rounds that a node must know before it may store hints (paper 4.6).
+"""Recovers the tombstone GC round numbers that a node must know before it may store hints (paper 4.6).
 
 A node with a lost disk or a stale data directory, or a replacement node, would accept writes under an obsolete round,
 and every owner would reject them. It therefore requests the rounds from the owners. One owner that knows its round is
@@ -21,7 +21,7 @@ UNKNOWN_ROUND = -1  # Reported if this node does not own the partition or may ha
 
 
 class HintEligibility(Service):
-    """Requests the rounds of other nodes' partitions, and reports the rounds of this node's partitions."""
+    """Learns the tombstone GC rounds that this node needs to store hints, and reports its own rounds to peers."""
 
     def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
         super().__init__(context)
@@ -33,11 +33,11 @@ class HintEligibility(Service):
         return {RoundsRequest: self.on_request, RoundsResponse: self.on_response}
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        """Retry immediately if rounds are missing, because more owners may now be reachable."""
+        """Retry immediately if tombstone GC rounds are missing, because more owners may now be reachable."""
         self._timer.set(now.monotonic_ms if self._partitions.rounds_lost else NEVER)
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
-        """Request the missing rounds from the reachable owners."""
+        """Request the missing tombstone GC round numbers from the reachable owners."""
         unknown = self._unknown(placement)
         if not unknown:
             if self._partitions.rounds_lost:
@@ -59,7 +59,7 @@ class HintEligibility(Service):
         return effects
 
     def on_request(self, sender: NodeId, message: RoundsRequest, placement: Placement, now: Now) -> list[Effect]:
-        """Respond with the known rounds of the partitions that this node owns."""
+        """Respond with the known tombstone GC rounds of the partitions that this node owns."""
         rounds = tuple(
             partition.round
             if placement.me in owners and (partition := self._partitions[number]).knows_round
@@ -82,7 +82,7 @@ class HintEligibility(Service):
         return effects
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        """Yield an operator notice while missing rounds prevent this node from storing hints."""
+        """Yield an operator notice while unknown tombstone GC rounds prevent this node from storing hints."""
         unknown = self._unknown(placement)
         if not unknown:
             return
@@ -94,7 +94,7 @@ class HintEligibility(Service):
         )
 
     def _unknown(self, placement: Placement) -> list[int]:
-        """Return the partitions of other owners whose round is still unknown."""
+        """Return the partitions of other owners whose tombstone GC round is still unknown."""
         if not self._partitions.rounds_lost:
             return []
         return [

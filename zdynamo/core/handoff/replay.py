@@ -72,7 +72,7 @@ class Handoff(Service):
         self._timer.set(now.monotonic_ms if self._hints.backlogs else NEVER)
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
-        """Retarget outdated hints, and fill the window of each reachable target."""
+        """Redirect hints whose target no longer owns the key, and send more hints to each reachable target."""
         if not self._hints.backlogs:
             return []
         self._update_ages(now)

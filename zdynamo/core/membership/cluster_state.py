@@ -111,7 +111,7 @@ class ClusterState:
         return is_replaced(self.me.generation, by=claim.generation) and not self.is_rejoining
 
     def adopt_layout(self, layout: Layout | None) -> bool:
-        """Adopt `layout` and clear the vote if the layout is valid and newer. Return True if it was adopted."""
+        """Adopt a valid, newer ring layout and reset the Paxos acceptor state. Return True if it was adopted."""
         known = self.layout.number if self.layout else 0
         if (
             layout is None
@@ -143,7 +143,7 @@ class ClusterState:
         return claim != me and is_valid_record(claim, me) and (claim.version >= me.version or later_start)
 
     def refute(self, claim: MemberRecord) -> list[LogEvent]:
-        """Raise this node's record above `claim`. A later generation proves that the data directory is stale."""
+        """Catch up with the version in `claim`, a record of this node. A later start in it proves the data stale."""
         me, generation = self.me, self.me.generation
         events: list[LogEvent] = []
         if claim.process_id != me.process_id and claim.generation >= generation:  # a clock would prove nothing

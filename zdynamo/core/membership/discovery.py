@@ -61,7 +61,7 @@ class Discovery:
         self._listens_until_ms = now_ms + timing.listen_ms
 
     def on_greeting(self, address: str, own_cluster: str, now_ms: int) -> list[MembershipEffect]:
-        """Query the seeds after a node of another cluster greeted this address, and that node too if it may count."""
+        """Query the seeds after a handshake from another cluster. Query its sender too if no seed has data."""
         self._listens_until_ms = now_ms + self._timing.listen_ms
         addresses = (*self.seeds, address) if self._are_seeds_empty(own_cluster) else self.seeds
         return [QuerySeed(each) for each in dict.fromkeys(addresses)]
@@ -95,7 +95,7 @@ class Discovery:
         self._occupied_at_ms, self._occupied_ms = None, 0
 
     def may_bootstrap(self, now_ms: int) -> bool:
-        """Return True if this node may create a cluster: no other has greeted it lately, or the operator insists."""
+        """Return True if this node may create a cluster: no other contacted it lately, or the operator insists."""
         if not self._bootstraps or self._occupied_at_ms is not None:
             return False
         return self._profile.found or now_ms >= self._listens_until_ms

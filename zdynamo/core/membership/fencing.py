@@ -1,4 +1,4 @@
-"""The messages with which a fenced node stops. A removed or replaced node persists its message and never restarts."""
+"""The error messages with which a removed, replaced or duplicate node stops."""
 
 from zdynamo.protocol.cluster import MemberRecord
 

@@ -174,7 +174,7 @@ class LayoutPaxos:
         return self._promise(sender, message, forgot=False)
 
     def _promise(self, sender: NodeId, message: LayoutPrepare, *, forgot: bool) -> list[MembershipEffect]:
-        """Promise to reject lower ballots, and report this node's vote and the recalls that it knows."""
+        """Promise to reject lower ballots. Report the accepted layout and the voters known to have lost state."""
         cluster = self._cluster
         if message.ballot > cluster.vote.promised:
             cluster.vote = replace(cluster.vote, promised=message.ballot)
@@ -188,7 +188,10 @@ class LayoutPaxos:
     def _complete_recall(
         self, number: int, promised: Ballot, voted: Ballot, layout: Layout | None
     ) -> list[MembershipEffect]:
-        """Complete a recall. A lost vote can concern at most the next number, or peers would know a later layout."""
+        """Persist the Paxos acceptor state recovered from the other voters.
+
+        A lost vote can concern at most the next layout number, or peers would know a later layout.
+        """
         cluster = self._cluster
         cluster.votes_forgotten_to = min(cluster.votes_forgotten_to, number + 1)
         recalls = _add_recalls(cluster.vote.recalls, self._recalls)

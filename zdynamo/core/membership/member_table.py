@@ -94,12 +94,12 @@ class MemberTable:
 
 
 def _rank(record: MemberRecord) -> tuple[object, ...]:
-    """Return a sort key for the records of one member. Removal outranks any epoch, and an epoch any version."""
+    """Return a sort key for the records of one member: by removal, then number of replacements, then version."""
     return record.status == "removed", epoch_of(record.generation), _summary(record)
 
 
 def _summary(record: MemberRecord) -> tuple[bool, int, int, int, str, str]:
-    """Return the fields that order records within an epoch. The table digest covers them, so they must not change.
+    """Return the fields that order a member's records. The table digest covers them, so they must not change.
 
     If two processes announce the same version, the earlier one wins, and the later one learns that it is a stale copy.
     """

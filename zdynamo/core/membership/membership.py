@@ -82,7 +82,7 @@ class Membership:
         self._exchange_due_ms = now.monotonic_ms + timing.exchange_ms
 
     def start(self, now: Now) -> list[MembershipEffect]:
-        """Resume the saved membership, unless the node has none or is fenced."""
+        """Resume the saved membership, unless the node has none or was removed or replaced."""
         cluster = self.cluster
         if not cluster.id:
             return [Persist(cluster.saved)]
@@ -154,7 +154,7 @@ class Membership:
         return self._join(address, decided, now_ms) if isinstance(decided, Join) else decided
 
     def _merge_topology(self, topology: Topology, now_ms: int) -> list[MembershipEffect]:
-        """Merge a topology of this node's cluster, unless a fenced node reported it."""
+        """Merge a topology of this node's cluster, unless a removed or replaced node reported it."""
         records = [member.record for member in topology.members]
         if any(self.cluster.table.is_fenced(record) for record in records if record.id == topology.answered_by):
             return []
@@ -188,7 +188,7 @@ class Membership:
         return QuerySeed(address, "" if self.cluster.is_forming else self.cluster.id)
 
     def _on_foreign_message(self, message: object, now_ms: int) -> list[MembershipEffect]:
-        """Pass a greeting from another cluster to discovery, if this node has no data yet."""
+        """Pass a handshake from another cluster to discovery, if this node has no data yet."""
         mine = self._profile.addresses.client
         if (
             isinstance(message, Hello)
@@ -225,7 +225,7 @@ class Membership:
         return [*effects, *self._gossiper.catch_up(message.id, now_ms)] if differs else effects
 
     def _on_message(self, sender: NodeId, message: object, now_ms: int) -> list[MembershipEffect]:
-        """Handle a message from a peer, or from the process thread if `sender` is this node."""
+        """Handle a message from a peer, or from the local request-processing thread if `sender` is this node."""
         detector, is_local = self.detector, sender == self.cluster.me.id
         match message:
             case Hello():
@@ -301,7 +301,7 @@ class Membership:
         return effects
 
     def _on_own_record(self, claim: MemberRecord, now_ms: int) -> list[MembershipEffect]:
-        """Handle a record with this node's ID: stop if it fences this node, and refute it if it is wrong."""
+        """Handle a record with this node's ID: stop if the node was removed or replaced, or refute a wrong record."""
         cluster = self.cluster
         if claim.status == "removed" and is_valid_record(claim, cluster.me):
             return self._stop_as_removed()

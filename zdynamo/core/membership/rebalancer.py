@@ -123,7 +123,7 @@ class Rebalancer:
         return [each.id for each in others if self._has_finished_leaving(each) and self._state(each.id) == "down"]
 
     def _has_finished_leaving(self, member: MemberRecord) -> bool:
-        """Return True if the member is leaving, and the layout is at rest and no longer includes it."""
+        """Return True if the member is leaving, no partition is moving, and the layout no longer includes it."""
         layout = self._layout
         return (
             member.status == "leaving"
@@ -153,7 +153,7 @@ class Rebalancer:
         return self._poll(now_ms) + (self._query_progress(pending, now_ms) if pending else [])
 
     def _is_balanced(self) -> bool:
-        """Return True if the layout needs no change, and no member is leaving or stuck."""
+        """Return True if the layout needs no change, and no member is leaving or unable to receive partitions."""
         layout = self._layout
         return (
             layout.step == "rest"
@@ -164,7 +164,7 @@ class Rebalancer:
         )
 
     def _poll(self, now_ms: int) -> list[MembershipEffect]:
-        """Ask stuck and retained members whether their obstacle still applies."""
+        """Ask the members that cannot receive partitions, or cannot leave yet, whether that still applies."""
         members = self._obstacles.stuck.union(record.id for record in self._retained)
         if not members or now_ms < self._poll_due_ms:
             return []
@@ -244,7 +244,7 @@ class Rebalancer:
         return tuple(record.in_layout for record in eligible if record.status == "member" or record in self._retained)
 
     def _plan_change(self, desired: tuple[LayoutMember, ...]) -> Layout:
-        """Return the first layout of the change, without the moves that depend on a stuck member."""
+        """Return the first layout of the change, without the moves that depend on a full or stalled member."""
         stuck = self._obstacles.stuck
         plan = change_to(desired, self._layout, self._cluster.constants, away=stuck.union(self._down_since_ms))
         blocked = _moves_involving(ring_of(plan), stuck, self._obstacles.stalled)

@@ -2,7 +2,7 @@
 
 Every ping measures one peer's clock. The time that a majority of the members share is the *agreed time*. A node keeps
 the agreed time on its monotonic clock, so a wrong system clock never decides an expiry, even while peers are down.
-Clocks are compared as epochs, which `records/hybrid_clock.py` defines.
+Clocks are compared as *epochs*: a wall clock's reading minus this node's monotonic clock.
 """
 
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ NORMAL_STATES = frozenset({"measuring", "confirmed", "alone"})  # Changes betwee
 
 
 class Sample(NamedTuple):
-    """One measurement of a clock. Its true epoch is within `error_ms`, half the round trip, of `epoch_ms`."""
+    """A wall clock's offset from the local monotonic clock, accurate to `error_ms` (half the round trip)."""
 
     epoch_ms: int
     error_ms: int = 0
@@ -67,11 +67,11 @@ class ClockMonitor(Component):
         return {Ping: self.on_ping, Pong: self.on_pong}
 
     def wall_ms(self, now: Now) -> int:
-        """Return the agreed time, or the system time if there is none."""
+        """Return the wall time that a majority of the members agreed on, or else the system time."""
         return now.wall_ms if self._agreed is None else now.monotonic_ms + self._agreed.epoch_ms
 
     def is_last_resort(self, request: DataRequest, placement: Placement) -> bool:
-        """Return True if a skewed node must serve a forwarded request, by the agreed time, as the only live owner."""
+        """Return True if this node's clock is skewed but it must serve the request, because no other owner is up."""
         if self.state != "skewed":
             return False
         bucket = request.bucket.encode()[:BUCKET_BYTES_MAX]  # Admission refuses a longer name afterwards.

@@ -122,7 +122,7 @@ class Handshakes(Component):
     def _accept_without_handshake(
         self, frame: Frame, placement: Placement, now_ms: int
     ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
-        """Accept a frame only if it contains a valid Hello and its sender is not fenced."""
+        """Accept a frame only if it contains a valid Hello and its sender was not removed or replaced."""
         sender, handshake = frame.sender, self._by_peer.get(frame.sender)
         hello = next((message for message in frame.messages if isinstance(message, Hello)), None)
         if sender in placement.view.removed or is_replaced(frame.sender_generation, by=self.generation_of(sender)):

@@ -35,14 +35,17 @@ class Dots:
         return birth > self._first
 
     def mint(self, birth: int) -> Dot:
-        """Return the next dot for a copy with this birth. If the birth is 0 or an earlier actor's, assign a new one."""
+        """Return a new write ID. `birth` is the counter of this process's first write to the key.
+
+        If `birth` is 0 or was assigned by an earlier process, this write counts as the first.
+        """
         if self._next >= self._look_at:
             self._look()
         counter = self._next = self._next + 1
         return (self.actor, birth if birth > self._first else counter, counter)
 
     def _look(self) -> None:
-        """Stage another block when half of the last one is used."""
+        """Reserve another block of counters when half of the last one is used."""
         if self._store.commits > self._staged_in >= 0:
             self._staged_in = -1
         kept = self._reserved if self._staged_in < 0 else self._reserved - BLOCK

@@ -176,7 +176,7 @@ def write(record: Record, seen: Clock, sibling: Sibling) -> Record:
 
 
 def carrying(sibling: Sibling, covered: Iterable[Sibling | SiblingSummary]) -> Sibling:
-    """Return the sibling with the `gone` request IDs of the superseded siblings added to its own.
+    """Return the sibling with the retried-request IDs (`gone`) of the siblings that it supersedes added to its own.
 
     An attempt whose coordinator crashed can reappear when that node returns, long after this write superseded another
     attempt of the same request. The IDs keep it from being mistaken for a new value.
@@ -197,7 +197,7 @@ def written_by(record: Record, request: bytes) -> Sibling | None:
 
 
 def current(record: Record) -> tuple[Sibling, ...]:
-    """Return the siblings, excluding twins of superseded writes.
+    """Return the siblings, excluding duplicates left by retries of a request that has been overwritten.
 
     If attempts of several requests superseded each other in a cycle, all are kept, so at least one sibling remains.
     """
@@ -228,12 +228,12 @@ def has_ended(sibling: Sibling, wall_ms: int) -> bool:
 
 
 def is_deleted(record: Record) -> bool:
-    """Return True if only deletes remain. A stripped value is not a delete: `touch` may have extended another copy."""
+    """Return True if only deletes remain. An expired value is not one: another copy's TTL may have been extended."""
     return all(sibling.tombstone and not sibling.expires_ms for sibling in current(record))
 
 
 def strip(sibling: Sibling) -> Sibling:
-    """Return the sibling without its value."""
+    """Return the sibling as a tombstone that keeps its version and expiry time."""
     return msgspec.structs.replace(sibling, tombstone=True, content_type="", value=b"")
 
 
@@ -258,7 +258,7 @@ def last_written(record: Record) -> Sibling:
 
 
 def _longest(one: Sibling, same: Sibling) -> Sibling:
-    """Return the copy of a sibling that expires later. On a tie, prefer a stripped copy."""
+    """Return the copy of a sibling that expires later. On a tie, prefer one whose value was dropped."""
     if one.expires_ms == same.expires_ms:
         return same if same.tombstone else one
     return same if one.expires_ms and (not same.expires_ms or same.expires_ms > one.expires_ms) else one
@@ -276,7 +276,7 @@ def _reached(start: bytes, covered: dict[bytes, set[bytes]]) -> set[bytes]:
 
 
 def _raised(entries: tuple[Dot, ...], dot: Dot) -> tuple[Dot, ...]:
-    """Return the entries advanced to `dot`, which must be the highest dot of its actor and birth."""
+    """Return the version vector with the entry for `dot`'s writer set to `dot`, which must be its highest."""
     if len(entries) == 1 and entries[0][0] == dot[0] and entries[0][1] == dot[1]:
         return (dot,)
     for place, entry in enumerate(entries):
@@ -286,7 +286,7 @@ def _raised(entries: tuple[Dot, ...], dot: Dot) -> tuple[Dot, ...]:
 
 
 def _clock(entries: Iterable[Dot], cloud: Iterable[Dot]) -> Clock:
-    """Return the canonical clock for these dots, in which cloud dots are folded into entries where possible."""
+    """Return the canonical clock for these dots, folding the individual dots in `cloud` into entries if possible."""
     highest = {(entry[0], entry[1]): entry for entry in sorted(entries)}  # One entry per actor and birth.
     if not cloud:
         return Clock(tuple(highest.values()))

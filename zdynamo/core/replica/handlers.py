@@ -151,7 +151,7 @@ class ReplicaHandlers(Component):
 
 
 def _agrees(response: ReplicaFetched | ReplicaRefused, entry: BatchedKey) -> bool:
-    """Return True if this replica is settled, in the same round, and has the same record or likewise none."""
+    """Return True if this replica is not recovering, and matches the coordinator's record and tombstone GC round."""
     if type(response) is not ReplicaFetched or not response.settled or response.round != entry.round:
         return False
     return response.same or not (response.record or entry.known)

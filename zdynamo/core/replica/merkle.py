@@ -3,9 +3,9 @@
 A tree has two levels: a row of leaves, and a root that is their hash. A leaf is the sum of its records' hashes, so a
 write updates the leaf without reading other records.
 
-A record with only tombstones is excluded: it may be reaped at any time, and the reaper replicates it to all owners. An
-expired value is included until it is removed, as is a value hidden by a later tombstone in an `lww` bucket. Inclusion
-depends only on the record, so owners with different bucket tables have identical trees.
+A record with only tombstones is excluded: it may be purged at any time, and tombstone GC replicates it to all owners.
+An expired value is included until it is removed, as is a value hidden by a later tombstone in an `lww` bucket.
+Inclusion depends only on the record, so owners with different bucket tables have identical trees.
 
 After startup, an incremental scan builds the trees. A write to a key that was already scanned updates the tree, and any
 other write is included when the scan reaches it.

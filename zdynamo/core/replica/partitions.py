@@ -1,8 +1,8 @@
-"""The local state of each partition: its ownership, recovery state and reaping round.
+"""The local state of each partition: its ownership, recovery state and tombstone GC round.
 
 An owner may be missing writes after a lost disk, a power cut, or a start from a stale copy. The partition then recovers
 by fetching pages from the other owners. A copy known to be stale is quarantined first, because it may contain values
-whose tombstones have been reaped. `CHANGES` lists the transitions between these states:
+whose tombstones have been purged. `CHANGES` lists the transitions between these states:
 
 settled       The copy is trusted: a missing record means that the key is absent.
 comparing     Records are fetched from the other owners and merged.
@@ -14,7 +14,7 @@ restoring     Too few owners had a trusted copy, so the stale copy is being merg
 A non-owner may store hinted records, which can also be stale. A former owner keeps its leftover records until the
 owners confirm that they have them.
 
-A node that may have lost its reaping rounds accepts no hints for a partition until an owner reports the round, because
+A node that may have lost its GC rounds accepts no hints for a partition until an owner reports the round, because
 all owners would refuse records accepted under an old round.
 """
 
@@ -106,7 +106,7 @@ class Partition:
         return self.state == "settled" or (self.state == "comparing" and self.reason == POWER_CUT)
 
     def own(self) -> None:
-        """Mark this node as an owner. Any leftover records become part of its copy again."""
+        """Mark this node as an owner. Records left from an earlier ownership become part of its copy again."""
         self.owned = True
         if self.left_over:
             self.clear_leftovers()
@@ -117,7 +117,7 @@ class Partition:
         self._save()
 
     def clear_leftovers(self) -> None:
-        """Record that no leftover records remain to be handed off."""
+        """Record that no records remain from when this node owned the partition."""
         self.left_over = False
         self._save()
 
@@ -127,12 +127,12 @@ class Partition:
         self.start_recovery(TAKES_OVER)
 
     def continue_takeover(self, layout: int) -> None:
-        """Continue a takeover under the next layout, keeping the progress of its transfers."""
+        """Continue copying a newly assigned partition under the next layout, keeping the progress so far."""
         self.taken_under = layout
         self._save()
 
     def complete_takeover(self) -> None:
-        """Complete the takeover, which makes this node a regular owner."""
+        """Mark this node as a regular owner of a partition that was newly assigned to it."""
         self.taken_under = 0
         self._save()
 
@@ -151,16 +151,16 @@ class Partition:
         self._save()
 
     def begin_round(self, round: int) -> None:
-        """Advance to `round` if it is later than the current round. The commit fsyncs the change."""
+        """Advance to tombstone GC round `round` if it is later than the current one. The commit fsyncs the change."""
         if round > self.round:
             self.round = round
             self._save(synced=True)
 
     def is_stale_round(self, round: int) -> bool:
-        """Return True if a record that was read or written in `round` is too old to be stored.
+        """Return True if a record that was read or written in tombstone GC round `round` is too old to be stored.
 
         An owner begins a round only after all owners have begun the previous one. A record from before the previous
-        round may therefore predate a tombstone that has been reaped.
+        round may therefore predate a tombstone that has been purged.
         """
         return round + 1 < self.round
 
@@ -174,7 +174,7 @@ class Partition:
         self._save()
 
     def quarantine(self, round: int, reason: str) -> None:
-        """Start quarantining the local copy as stale, even if an older copy is already in quarantine."""
+        """Start setting the local copy aside, because a peer's tombstone GC `round` proves it stale."""
         self._reset_transfers(reason)
         if self.state != "quarantining":
             self._transition("quarantining")
@@ -300,7 +300,7 @@ class Partitions(dict[int, Partition]):
     def _update_takeover(
         self, partition: Partition, was_owned: bool, placement: Placement, before: Placement | None
     ) -> None:
-        """Start, continue or complete the takeover of an owned partition, as the new layout requires."""
+        """Start, continue or complete the copying of a newly assigned partition, as the new layout requires."""
         started_in = partition.taken_under
         if placement.takes_over(partition.number):
             if before and started_in == before.layout and placement.continues_move(partition.number, before):
@@ -320,7 +320,7 @@ class Partitions(dict[int, Partition]):
 
     @property
     def rounds_lost(self) -> bool:
-        """True if the rounds of some unowned partitions may be unknown, which prevents storing hints for them."""
+        """True if tombstone GC rounds of unowned partitions may be unknown, which prevents storing their hints."""
         return self._node_state.rounds_lost
 
     def can_store_hints(self, number: int) -> bool:
@@ -328,11 +328,11 @@ class Partitions(dict[int, Partition]):
         return not self._node_state.rounds_lost or number in self._confirmed
 
     def confirm_round(self, number: int) -> None:
-        """Record that an owner has reported the partition's round and that this node has adopted it."""
+        """Record that an owner has reported the partition's tombstone GC round and that this node has adopted it."""
         self._confirmed.add(number)
 
     def mark_rounds(self, *, lost: bool) -> None:
-        """Mark the saved rounds as possibly stale, or as known once owners have reported them all."""
+        """Mark the saved tombstone GC rounds as possibly stale, or as known once owners have reported them all."""
         self._node_state.rounds_lost = lost
         self._confirmed.clear()
         self._save()
@@ -342,7 +342,7 @@ class Partitions(dict[int, Partition]):
 
 
 def reassign_to_cluster(store: Store, cluster: str) -> None:
-    """Stage the reassignment of the saved layout and round state to `cluster`."""
+    """Stage the reassignment of the saved partition ownership to `cluster`."""
     found = store.get(LAYOUT_KEY)
     state = msgpack.decode(found, type=_NodeState) if found else _NodeState()
     state.cluster = cluster

@@ -1,11 +1,11 @@
 """Quarantine for the records of a partition whose local copy was found to be stale.
 
-Tombstones may have been reaped since the copy was made, so its records must not be returned, merged or sent. They are
+Tombstones may have been purged since the copy was made, so its records must not be returned, merged or sent. They are
 moved under `OWN_KEYS` in batches, or individually when a key is accessed first. A record that only this process has
 written is not part of the stale copy, and stays in place.
 
 A stale copy may itself contain an older quarantine, into which its records are then merged. Each entry stores the
-reaping round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
+tombstone GC round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
 """
 
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
@@ -69,7 +69,7 @@ class Quarantine:
         return batch
 
     def _move(self, partition: Partition, key: bytes) -> None:
-        """Move a copy into quarantine, unless it was already moved in this round."""
+        """Move a copy into quarantine, unless it was already moved in this tombstone GC round."""
         round = partition.told_round.to_bytes(ROUND_BYTES, "big")
         moved = self._store.get(KEY + key) or b""
         if moved.startswith(round):
@@ -95,6 +95,6 @@ class Quarantine:
 
 
 def _merged(before: bytes, stored: bytes) -> bytes:
-    """Merge two quarantined copies of one key. The birth is ignored when the result is restored."""
+    """Merge two quarantined copies of one key. The node-local header is ignored when the result is restored."""
     both = merge(decode_record(before[BIRTH_BYTES:]), decode_record(stored[BIRTH_BYTES:]))
     return stored[:BIRTH_BYTES] + encode_record(both)

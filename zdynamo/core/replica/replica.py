@@ -67,7 +67,7 @@ class Replica:
     ) -> None:
         """Load the replica. `loss` is the reason why writes may be missing (see `StartupCheck`), or empty.
 
-        The timers wake the hinted handoff and the reaper when they have work.
+        The timers wake the hinted handoff and tombstone GC when they have work.
         """
         self.store = store
         self.partitions = Partitions(store, loss=loss)
@@ -122,7 +122,7 @@ class Replica:
         return ReplicaFetched(request, settled, partition.round, record)
 
     def read_as_coordinator(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
-        """Return the local response to a read coordinated here, or None if this node is no reader and has no hint."""
+        """Return the local response to a read, or None if this node neither serves the key nor has a hint for it."""
         partition = self.partitions[key[0] << 8 | key[1]]
         if partition.number in placement.read_here:
             return self.read_for_peer(0, key)
@@ -151,7 +151,7 @@ class Replica:
         return encoded
 
     def drop(self, key: bytes) -> None:
-        """Stage the removal of a record and its node-local metadata."""
+        """Stage the removal of a record from the store, the Merkle tree and the tombstone index. Hints remain."""
         tree = self.partitions.of(key).tree
         local = self.load(key)
         if tree is not None:
@@ -171,7 +171,7 @@ class Replica:
     def merge(
         self, request: int, key: bytes, encoded: bytes, round: int, known: Mapping[bytes, bytes] | None = None
     ) -> ReplicaStored | ReplicaRefused:
-        """Stage the merge of a record, read or written in the given reaping round, with the local copy.
+        """Stage the merge of a record, read or written in the given tombstone GC round, with the local copy.
 
         A future timestamp is accepted: the write may have been acknowledged while all clocks were ahead. `known` is a
         recent result of `copies` that covers the key, and saves a lookup.

@@ -33,10 +33,10 @@ class _SavedSession(Struct, array_like=True):
 
 
 class StartupCheck:
-    """Checks the session that the previous process saved, and maintains the session of this process."""
+    """Detects lost writes from the run metadata that the previous process saved, and saves that of this process."""
 
     def __init__(self, store: Store, *, generation: int, machine: str, place: str, had_data: bool) -> None:
-        """Check for data loss and stage the new session.
+        """Check for data loss and stage this process's run metadata.
 
         `generation` is the last one that the membership saved. `machine` (the boot ID) and `place` (the store's
         location) are empty if unknown.
@@ -89,14 +89,14 @@ class StartupCheck:
 
 
 def trust(store: Store) -> None:
-    """Stage a session that makes the next process treat the store as complete, even in another location."""
+    """Mark the store so that the next process treats it as complete, even in another location. The caller commits."""
     session = _load_session(store)
     session.clean, session.place = True, ""
     store.put(KEY, msgpack.encode(session), synced=True)
 
 
 def distrust(store: Store) -> None:
-    """Stage a session that makes the next process treat the store as a stale copy."""
+    """Mark the store so that the next process treats it as a stale copy. The caller commits."""
     store.put(KEY, msgpack.encode(_SavedSession()), synced=True)
 
 

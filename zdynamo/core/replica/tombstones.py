@@ -1,4 +1,4 @@
-"""The reaper's stored index of records that are *dead* (have no visible value) or will expire.
+"""Tombstone GC's stored index of records that are *dead* (have no visible value) or will expire.
 
 Every dead record has an entry. An entry may be stale, so the record is read again before any action.
 
@@ -27,7 +27,7 @@ class Tombstones:
     """The tombstone index, and the set of partitions with new entries."""
 
     def __init__(self, store: Store, buckets: Buckets, *, timer: Timer) -> None:
-        """Find the partitions that have entries. `timer` wakes the reaper."""
+        """Find the partitions that have entries. `timer` wakes tombstone GC."""
         self._store = store
         self._timer = timer
         self._buckets = buckets
@@ -40,7 +40,7 @@ class Tombstones:
         self.expiring = dict.fromkeys(self.dirty, 0)  # By partition, a wall time before which no value expires.
 
     def add(self, key: bytes, record: Record) -> None:
-        """Stage an entry for a record that is being stored, if it is dead or will expire."""
+        """Stage an entry for a record that is being stored, if it is deleted or has an expiry time."""
         due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
         if due_ms is not None:
             self._stage(key, due_ms)
@@ -53,7 +53,7 @@ class Tombstones:
                 self._stage(key, due_ms)
 
     def on_owned(self, partition: int) -> None:
-        """Wake the reaper if a newly owned partition already has entries."""
+        """Wake tombstone GC if a newly owned partition already has entries."""
         if next(self.entries(partition, b""), None) is not None:
             self.dirty.add(partition)
             self._timer.by(0)

@@ -32,9 +32,9 @@ def first_layout(members: Iterable[LayoutMember], constants: Constants, number: 
 def change_to(
     desired: Iterable[LayoutMember], layout: Layout, constants: Constants, away: Collection[NodeId] = ()
 ) -> Layout:
-    """Return the layout that starts moving ownership to `desired`, given a layout at rest.
+    """Return the layout that starts moving ownership to `desired`, given one in which no partition is moving.
 
-    If no data has to move, the result is already at rest. Previous owners remain members, because they may still store
+    If no data has to move, the result is final. Previous owners remain members, because they may still store
     records. `away` lists the members that cannot receive partitions now.
     """
     ordered = tuple(sorted(desired))
@@ -50,7 +50,7 @@ def change_to(
 
 
 def with_reads_moved(layout: Layout) -> Layout:
-    """Advance from *taking* to *leaving*, in which the new owners serve reads."""
+    """Return the next layout of a rebalance: new owners serve reads, and old owners still receive writes."""
     pairs = list(zip(layout.places, layout.others, strict=True))
     readers = tuple(other or places for places, other in pairs)
     others = tuple(places if other else () for places, other in pairs)
@@ -72,7 +72,7 @@ def roll_back(partitions: Collection[int], layout: Layout, number: int = 0) -> L
 
 
 def without(is_gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
-    """Return the next layout, at rest, without the members selected by `is_gone`. They must own no partitions."""
+    """Return the next layout, with no moves and without the `is_gone` members, which must own no partitions."""
     kept = [index for index, member in enumerate(layout.members) if not is_gone(member.id)]
     index_of = {before: index for index, before in enumerate(kept)}
     members = tuple(layout.members[index] for index in kept)

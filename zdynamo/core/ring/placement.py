@@ -82,7 +82,7 @@ class Placement:
         )
 
     def _pairs(self, partition: int) -> list[tuple[NodeId, NodeId]]:
-        """Return (old owner, replacement) pairs for a partition in the *taking* step."""
+        """Return (old owner, replacement) pairs for a partition that new owners are copying."""
         old, new = set(self.readers[partition]), set(self.changing.get(partition, ()))
         return list(zip(sorted(old - new), sorted(new - old), strict=False))
 

@@ -1,1 +1,1 @@
-"""Reaping: removes tombstones and expired values once every owner has stored them."""
+"""Tombstone GC (*reaping*): removes tombstones and expired values once every owner has stored them."""

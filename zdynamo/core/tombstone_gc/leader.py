@@ -1,9 +1,9 @@
-"""Reaps dead (deleted or expired) records after proving that no version they supersede remains (paper 4.4).
+"""Purges dead (deleted or expired) records after proving that no version they supersede remains (paper 4.4).
 
 An owner leads a *pass* over the dead records of one partition:
 
 1. Every owner confirms that it stores exactly these records, and every other member of the layout confirms that it
-   stores nothing under their keys. Each reports its reaping round.
+   stores nothing under their keys. Each reports its *round*, a per-partition counter sent with every record.
 2. All members advance to two rounds above the highest reported one. Every member persists each round before any member
    starts the next.
 3. The owners remove the records that are unchanged. The leader removes its copies last.
@@ -46,7 +46,7 @@ TIMEOUT_MS = 5_000  # Timeout of each step of a pass.
 
 
 class Pass(Struct, kw_only=True):
-    """A pass that this node leads."""
+    """One attempt, led by this node, to purge a batch of a partition's deleted or expired records."""
 
     number: int
     partition: int
@@ -64,7 +64,7 @@ class Pass(Struct, kw_only=True):
 
 
 class Reaper(Service):
-    """Leads reaping passes, at most one per partition, and participates in the passes of other nodes."""
+    """Runs tombstone GC: leads at most one pass per partition, and participates in the passes of other nodes."""
 
     def __init__(
         self, context: NodeContext, timer: Timer, heal: Heal, on_peer_round: OnPeerRound, random: Randomness
@@ -139,7 +139,7 @@ class Reaper(Service):
         return effects
 
     def pending_reason(self, key: bytes, now: Now) -> str:
-        """Return a human-readable reason why the dead record under `key` has not been reaped yet."""
+        """Return a human-readable reason why the deleted or expired record under `key` has not been purged yet."""
         partition = partition_of_storage_key(key)
         if partition in self._passes:
             return "a reaping pass is in progress"
@@ -150,7 +150,7 @@ class Reaper(Service):
         return f"{sweep.reason}{'; ' if sweep.reason else ''}next pass in {seconds} s"
 
     def on_message(self, sender: NodeId, message: PassMessage, placement: Placement, now: Now) -> list[Effect]:
-        """Handle another leader's request, or a response in a pass that this node leads."""
+        """Handle a tombstone GC message: another node's request, or a response to this node's."""
         effects = self._handlers[type(message)](sender, message, placement, now)
         self._set_timer()
         return effects
@@ -200,7 +200,7 @@ class Reaper(Service):
         return sum(len(current.items) for current in self._passes.values())
 
     def _begin_pass(self, partition: int, work: Work, placement: Placement, now: Now) -> list[Effect]:
-        """Start a pass over the partition's next dead records, unless there are none or reaping is blocked."""
+        """Start purging the partition's next deleted or expired records, unless there are none or GC is blocked."""
         sweep = self._schedule.postpone(partition, placement, now.monotonic_ms)
         if partition in self._passes:
             return []
@@ -236,7 +236,7 @@ class Reaper(Service):
         return [Send(node, ask) for node in others]
 
     def _finish_confirmation(self, current: Pass, placement: Placement, now: Now) -> list[Effect]:
-        """Complete phase 1: repair the unconfirmed records, and continue with the others."""
+        """Repair the tombstones that some member did not confirm, and continue to purge the others."""
         sweep = self._schedule.of(current.partition)
         if sweep is not None:
             sweep.failed = False
@@ -259,7 +259,7 @@ class Reaper(Service):
         return effects + self._next_round(current, placement, now)
 
     def _next_round(self, current: Pass, placement: Placement, now: Now) -> list[Effect]:
-        """Advance the participants in the lowest round by one. Start the removal once all have reached the target."""
+        """Advance the members in the lowest GC round by one. Purge the records once all have reached the target."""
         partition, me = self._partitions[current.partition], placement.me
         while not current.waiting:
             current.rounds[me] = partition.round
@@ -282,21 +282,21 @@ class Reaper(Service):
         return [Send(owner, reap) for owner in current.owners if owner in current.waiting]
 
     def _finish_removal(self, current: Pass, placement: Placement, now: Now) -> list[Effect]:
-        """Complete phase 3: remove the leader's copy of each record that no other owner kept."""
+        """End a tombstone GC pass by removing the local copy of each record that no other owner kept."""
         removed = tuple(item for index, item in enumerate(current.items) if index not in current.excluded)
         self._participant.remove(current.partition, removed)
         reason = f"{len(current.excluded)} records changed during the pass" if current.excluded else ""
         return self._end(current, reason, placement, now)
 
     def _wait(self, step: Step, current: Pass, now: Now) -> None:
-        """Enter `step` and restart the timeout of the pass."""
+        """Enter `step` and restart the timeout of the tombstone GC pass."""
         current.step, current.due_ms = step, now.monotonic_ms + TIMEOUT_MS
         self._passes[current.partition] = self._passes.pop(current.partition)
 
     def _expecting(
         self, step: Step, sender: NodeId, message: ReapHeld | RoundBegun | Reaped, placement: Placement, now: Now
     ) -> Pass | None:
-        """Return the pass that expects this response, or None. If the pass is blocked, fail it and return None."""
+        """Return the tombstone GC pass that expects this response, or None. A blocked pass fails and yields None."""
         current = self._passes.get(message.partition)
         if not current or (current.number, current.step) != (message.request, step) or sender not in current.waiting:
             return None
@@ -327,7 +327,7 @@ class Reaper(Service):
         return []
 
     def _obstacle(self, partition: int, placement: Placement) -> str:
-        """Return the reason why this node cannot lead a pass over the partition now, or an empty string."""
+        """Return the reason why this node cannot run tombstone GC on the partition now, or an empty string."""
         owners = placement.writers[partition] if partition < len(placement.writers) else ()
         if placement.me not in owners:
             return "this node does not own the partition"

@@ -1,6 +1,6 @@
-"""The participant's side of a reaping pass: confirms records, advances rounds and removes records.
+"""The participant's side of a tombstone GC pass (see `leader.py`): confirms tombstones and then removes them.
 
-A fallback does not own the partition, but may have a hint that a dead record supersedes. It reports whether it stores
+A fallback does not own the partition, but may have a hint that a tombstone supersedes. It reports whether it stores
 the key, and advances its round like an owner so that it rejects older records afterwards.
 
 Confirmations are kept only in memory. If a participant restarts before it persists the target round, the pass fails.
@@ -30,14 +30,14 @@ Item = tuple[bytes, int]  # storage key, digest of the record
 
 
 class Confirmation(NamedTuple):
-    """This node's participation in one pass."""
+    """Records that this node has checked its copies for one tombstone GC request."""
 
     request: int
     hint_count: int  # The partition's `Hints.additions` at confirmation. A later hint invalidates the confirmation.
 
 
 class Participant(Service):
-    """Handles the requests of leaders, and tracks each leader's current pass per partition."""
+    """Handles tombstone GC requests from the owners that lead it, tracking the latest per leader and partition."""
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
@@ -85,7 +85,7 @@ class Participant(Service):
         return [Send(sender, Reaped(message.request, number, kept))]
 
     def remove(self, number: int, items: tuple[Item, ...]) -> tuple[int, ...]:
-        """Stage the removal of each item that is unchanged and dead. Return the indexes of the items that remain."""
+        """Stage the removal of each unchanged, deleted or expired record. Return the indexes of those that remain."""
         kept = []
         for index, item in enumerate(items):
             if self.has_dead_record(number, item):
@@ -96,7 +96,7 @@ class Participant(Service):
         return tuple(kept)
 
     def has_dead_record(self, number: int, item: Item) -> bool:
-        """Return True if this node stores exactly this record, and it is dead even allowing for clock skew."""
+        """Return True if this node stores exactly this record, and it is deleted or has expired on every node."""
         key, digest = item
         if not is_in_partition(number, key):
             return False

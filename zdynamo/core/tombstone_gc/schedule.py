@@ -1,4 +1,4 @@
-"""Schedules the sweeps of each partition's tombstone index, and scans the index for dead records in bounded steps."""
+"""Schedules sweeps, which scan a partition's tombstone index for deleted or expired records in bounded steps."""
 
 from heapq import heapify, heappop, heappush
 from itertools import islice
@@ -51,7 +51,7 @@ class Sweep(Struct, kw_only=True):
 
 
 class TombstoneSchedule:
-    """The sweep of each partition.
+    """Decides when each partition's tombstone index is next scanned (swept).
 
     The first owner in the preference list sweeps first. Pending sweeps are in a heap. A postponed sweep keeps its
     entry, and is requeued when that entry comes due.
@@ -77,7 +77,7 @@ class TombstoneSchedule:
 
     @property
     def fresh_due_ms(self) -> int:
-        """When to call `schedule_fresh` next."""
+        """When to next schedule the partitions that have new tombstones."""
         return self._fresh_at_ms if self._fresh else NEVER
 
     @property
@@ -164,7 +164,7 @@ KEYS_AFTER_FAILURE = 8  # Keys per pass after a failure, which keeps retries che
 
 
 class Work(Struct):
-    """The work done in the current step."""
+    """The index entries, bytes and keys that tombstone GC has processed in the current timer step."""
 
     entries: int = 0
     bytes: int = 0
@@ -176,7 +176,7 @@ class Work(Struct):
 
 
 def dead_records(replica: Replica, partition: int, sweep: Sweep, work: Work, safe_wall_ms: int) -> tuple[Item, ...]:
-    """Return the partition's next batch of dead records, and correct any outdated index entries found.
+    """Return the partition's next batch of deleted or expired records, and correct any outdated index entries found.
 
     `safe_wall_ms` is the expiry cutoff, which every node's clock has passed.
     """

@@ -1,7 +1,7 @@
-"""Drop the bodies of expired values that cannot be reaped yet.
+"""Drop the bodies of expired values that cannot be purged yet.
 
-Reaping needs every member, so expired values would fill the disks while one is down. Stripping is local and needs no
-proof: the version stays and still supersedes older ones, and a copy that `touch` has extended wins every merge.
+Tombstone GC needs every member, so expired values would fill the disks while one is down. Stripping is local and needs
+no proof: the version stays and still supersedes older ones, and a copy that `touch` has extended wins every merge.
 """
 
 from zdynamo.core.records.record import strip_expired
@@ -19,7 +19,7 @@ BYTES_PER_MS = 128 * 2**10
 
 
 class Stripper:
-    """Sweeps the tombstone index in bounded steps. It covers owned partitions, hints and leftovers."""
+    """Drops the bodies of expired values in bounded steps, whether or not this node owns their partitions."""
 
     def __init__(self, replica: Replica, counters: dict[str, int]) -> None:
         self._replica = replica
@@ -39,7 +39,7 @@ class Stripper:
         self._is_enabled = placement.level >= STRIPPING_LEVEL
 
     def step(self, placement: Placement, now_ms: int) -> None:
-        """Strip one batch of expired values, unless the clock is unconfirmed or the disk is full."""
+        """Drop one batch of expired value bodies, unless no majority confirms the clock or the disk is full."""
         replica = self._replica
         # All nodes sweep at the same wall time with the same cutoff, so anti-entropy rarely sees their copies differ.
         phase_ms = replica.safe_wall_ms % SWEEP_MS

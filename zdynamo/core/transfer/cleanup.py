@@ -91,7 +91,7 @@ class PartitionCleanup(Service):
         return [number for number, partition in self._partitions.items() if partition.left_over]
 
     def pending_handoffs(self, placement: Placement) -> list[int]:
-        """Return the partitions that this node leaves without a successor and has not yet handed off."""
+        """Return the partitions still to hand off because this node leaves them and no new owner replaces it."""
         return [number for number in placement.relinquished if number not in self._handed_off]
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
@@ -268,7 +268,7 @@ class PartitionCleanup(Service):
         return {name: count for name, count in gauges.items() if count}
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        """Yield an operator notice while leftover partitions remain."""
+        """Yield an operator notice while records remain in partitions that this node no longer owns."""
         if count := len(self.leftovers()):
             yield f"handing off leftover records of {count} partitions that this node does not own"
 

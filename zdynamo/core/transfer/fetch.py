@@ -8,9 +8,9 @@ A new owner starts empty and fetches the partition in the same way, but a transf
 Only pages sent under the layout that assigns the partition, or a later one, count: from then on, all writes also go to
 the new owners.
 
-An owner whose reaping round is more than one behind a peer's has a stale replica. Its records are quarantined, and then
-dropped after the transfers, or restored if too few other owners are settled. The threshold depends on each bucket's W,
-so a partition may be partly dropped and partly restored.
+An owner whose tombstone GC round is more than one behind a peer's has a stale replica. Its records are quarantined, and
+then dropped after the transfers, or restored if too few other owners are settled. The threshold depends on each
+bucket's W, so a partition may be partly dropped and partly restored.
 """
 
 from collections import deque
@@ -96,7 +96,7 @@ class PartitionTransfers(Service):
         return [LogEvent("partitions.recovering", {"count": self._owned, "reason": reason}, "warning")]
 
     def on_peer_round(self, sender: NodeId, number: int, round: int, placement: Placement) -> list[Effect]:
-        """Quarantine the partition as stale if a peer's reaping round is at least two ahead of the local one."""
+        """Quarantine the partition as stale if a peer's tombstone GC round is at least two ahead of this node's."""
         if not 0 <= number < len(placement.writers):
             return []
         partition = self._partitions[number]
@@ -226,7 +226,7 @@ class PartitionTransfers(Service):
         return effects
 
     def _choose_source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
-        """Choose the next source. Prefer the predecessor, then a transfer in progress, then a settled owner."""
+        """Choose an owner to copy from: the one being replaced, else one in progress, else one not recovering."""
         candidates = []
         before = placement.predecessor(partition.number) if partition.taken_under else None
         for peer in placement.readers[partition.number]:
@@ -262,7 +262,7 @@ class PartitionTransfers(Service):
         return False if all(partition.transfer_from(each).whole for each in owners if each != placement.me) else None
 
     def _is_enough(self, partition: Partition, placement: Placement, w: int, *, is_stale: bool = False) -> bool:
-        """Return True if the transfers from settled owners include every write that `w` replicas acknowledged.
+        """Return True if the transfers from non-recovering owners include every write that `w` replicas acknowledged.
 
         With `is_stale`, check only that the sources have the quarantined writes. A source then counts even if this node
         skipped some of its records, or if it lost later writes in a power failure.

@@ -102,7 +102,7 @@ class PageMerger(Service):
         return skipped, False
 
     def _is_obsolete(self, key: bytes, encoded: bytes) -> bool:
-        """Return True if a record has expired by a confirmed clock and supersedes no local copy."""
+        """Return True if a record has no local copy, and is deleted or has expired by a majority-confirmed clock."""
         replica = self._replica
         at_ms = replica.safe_wall_ms if replica.clock.is_confirmed else 0
         return not replica.fetch(key) and replica.is_dead(key, decode_record(encoded), at_ms=at_ms)

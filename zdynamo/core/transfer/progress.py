@@ -80,7 +80,7 @@ class LayoutProgress(Service):
         return [Send(sender, self._measure(placement, now))]
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        """Return a gauge for each obstacle that currently applies."""
+        """Return a gauge for each condition that currently blocks rebalancing."""
         progress = self._measure(placement, now)
         obstacles = {
             "rebalance.lacks_space": progress.lacks_space,
@@ -90,7 +90,7 @@ class LayoutProgress(Service):
         return {name: 1 for name, applies in obstacles.items() if applies}
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        """Yield the cause and the remedy of each obstacle."""
+        """Yield the cause and the remedy of each condition that blocks rebalancing."""
         progress, view = self._measure(placement, now), placement.view
         if progress.lacks_space:
             required = self._space.required_bytes

@@ -92,7 +92,7 @@ class FailureDetector:
 
     @property
     def may_process_be_paused(self) -> bool:
-        """True if the process thread has sent nothing since a suspicion began, and so may itself be paused."""
+        """True if the local thread that carries pings has been silent since a suspicion began, so may be paused."""
         suspicions = [each.suspicion for each in self._active.values() if each.suspicion is not None]
         return any(self.process_active_at_ms <= suspicion.since_ms for suspicion in suspicions)
 
@@ -187,7 +187,7 @@ class FailureDetector:
         return changes + sends
 
     def _activate(self, member: NodeId) -> Liveness:
-        """Return a member's `Liveness` for a call that may end its dormancy."""
+        """Return a member's `Liveness`, and include the member in the next `tick`."""
         return self._active.setdefault(member, self._members[member])
 
     def _check_in_rotation(self, now_ms: int) -> None:

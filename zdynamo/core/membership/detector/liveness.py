@@ -70,7 +70,7 @@ class Liveness:
             self._arrivals, self._seen_at_ms = ArrivalWindow(self._timing.heartbeat_ms), now_ms
 
     def check(self, now_ms: int) -> None:
-        """Start pinging the member if it is dormant."""
+        """Resume pinging the member if it is dormant (presumed alive and not monitored)."""
         if self.is_dormant:
             self.is_dormant = False
             self._pong_at_ms = self._ping_due_ms = now_ms
