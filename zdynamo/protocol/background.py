@@ -1,4 +1,4 @@
-"""Peer messages for background work: partition transfers, tombstone reaping and anti-entropy."""
+"""Peer messages for background work: partition transfers, tombstone GC and anti-entropy."""
 
 from msgspec import Struct
 
@@ -29,7 +29,7 @@ class PartitionPage(Struct, array_like=True, tag=14, frozen=True):
 
 
 class ReapAsk(Struct, array_like=True, tag=15, frozen=True):
-    """Ask whether the receiver stores exactly these dead records. This is phase 1 of a reaping pass."""
+    """Tombstone GC phase 1: ask whether the receiver stores exactly these deleted or expired records."""
 
     request: int
     partition: int
@@ -39,7 +39,7 @@ class ReapAsk(Struct, array_like=True, tag=15, frozen=True):
 
 
 class ReapHeld(Struct, array_like=True, tag=16, frozen=True):
-    """The response to `ReapAsk`."""
+    """The response to `ReapAsk`, listing the tombstones that the sender cannot confirm."""
 
     request: int
     partition: int
@@ -49,7 +49,7 @@ class ReapHeld(Struct, array_like=True, tag=16, frozen=True):
 
 
 class BeginRound(Struct, array_like=True, tag=17, frozen=True):
-    """Advance the partition to this reaping round, if the receiver is in the preceding one. This is phase 2."""
+    """Tombstone GC phase 2: advance the partition's round counter by one, to fence off older records in flight."""
 
     request: int
     partition: int
@@ -58,7 +58,7 @@ class BeginRound(Struct, array_like=True, tag=17, frozen=True):
 
 
 class RoundBegun(Struct, array_like=True, tag=18, frozen=True):
-    """The response to `BeginRound`, with the round that the sender has persisted."""
+    """The response to `BeginRound`, with the tombstone GC round that the sender has persisted."""
 
     request: int
     partition: int
@@ -67,9 +67,9 @@ class RoundBegun(Struct, array_like=True, tag=18, frozen=True):
 
 
 class Reap(Struct, array_like=True, tag=19, frozen=True):
-    """Remove these dead records if they are unchanged.
+    """Tombstone GC phase 3: remove these deleted or expired records if they are unchanged.
 
-    This is phase 3. Every owner confirmed the records before round `round - 1` began.
+    Every owner confirmed the records before round `round - 1` began.
     """
 
     request: int
@@ -80,7 +80,7 @@ class Reap(Struct, array_like=True, tag=19, frozen=True):
 
 
 class Reaped(Struct, array_like=True, tag=20, frozen=True):
-    """The response to `Reap`."""
+    """The response to `Reap`, listing the tombstones that the sender did not remove."""
 
     request: int
     partition: int
@@ -150,7 +150,7 @@ class RecordsSwapped(Struct, array_like=True, tag=35, frozen=True):
 
 
 class CompareRecords(Struct, array_like=True, tag=44, frozen=True):
-    """Ask an owner which of the sender's leftover records have no identical, durable copy there."""
+    """Ask an owner which of these records it lacks an identical, durable copy of, before a former owner drops them."""
 
     request: int
     partition: int

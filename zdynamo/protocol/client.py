@@ -42,7 +42,7 @@ class Get(Struct, array_like=True, tag=0, frozen=True):
 
 
 class GetDigest(Struct, array_like=True, tag=14, frozen=True):
-    """Ask the second owner of a direct read for a `Vote` without a result."""
+    """Request only a key's version from the second owner in a client-coordinated (direct) read."""
 
     request: RequestId
     cluster: str
@@ -239,7 +239,7 @@ class Absent(Struct, array_like=True, tag=1, frozen=True):
 
 
 class Vote(Struct, array_like=True, tag=18, frozen=True):
-    """One owner's copy in a direct read. Its result is valid only if another node reports the same version."""
+    """One owner's copy in a client-coordinated read. Its result counts only if another node has the same version."""
 
     request: RequestId
     node: NodeId

@@ -19,5 +19,5 @@ def starts_of(generation: int) -> int:
 
 
 def is_replaced(generation: int, *, by: int) -> bool:
-    """Return True if `generation` belongs to an earlier epoch than generation `by` of the same member."""
+    """Return True if a member's node was replaced between `generation` and generation `by`."""
     return epoch_of(generation) < epoch_of(by)

@@ -33,7 +33,7 @@ NEWEST = FeatureLevel(NEWEST_LEVEL, NEWEST_LEVEL)
 
 
 def level_of(message: Struct) -> int:
-    """Return the lowest feature level at which the message may be sent."""
+    """Return the lowest feature level at which a peer or gossip message may be sent."""
     return MESSAGE_LEVELS.get(type(message).__name__, OLDEST_LEVEL)
 
 

@@ -93,7 +93,7 @@ class Forwarded(Struct, array_like=True, tag=7, frozen=True):
 
 
 class StoreReplica(Struct, array_like=True, tag=8, frozen=True):
-    """Merge this record into the receiver's replica. `deadline_ms` is used only for tracing."""
+    """Merge this record into the receiver's replica. `deadline_ms` limits only the wait for a newer ring layout."""
 
     request: int
     deadline_ms: int
@@ -116,7 +116,7 @@ class ReplicaStored(Struct, array_like=True, tag=9, frozen=True):
     """The record is merged and as durable as configured."""
 
     request: int
-    beyond: tuple[Dot, ...] = ()  # Clock entries for the stored writes that the record does not supersede.
+    beyond: tuple[Dot, ...] = ()  # The merged clock's entries, if siblings remain that the writer may overwrite.
     has_future: bool = False  # One of those uncovered siblings has a future timestamp.
     siblings: tuple[SiblingSummary, ...] = ()  # with `beyond`, all siblings after the merge; release 0.2 omits them
 
@@ -132,7 +132,10 @@ class FetchReplica(Struct, array_like=True, tag=10, frozen=True):
 
 
 class ReplicaFetched(Struct, array_like=True, tag=11, frozen=True):
-    """The response to `FetchReplica`. An empty record proves absence only if `settled` is true and `same` is false."""
+    """The response to `FetchReplica`.
+
+    An empty record proves absence only if the sender is a non-recovering owner (`settled`) and `same` is false.
+    """
 
     request: int
     settled: bool

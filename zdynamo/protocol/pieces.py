@@ -45,7 +45,7 @@ class Piece(Struct, array_like=True, tag=0, frozen=True):
 
 
 class PieceAck(Struct, array_like=True, tag=1, frozen=True):
-    """Confirms that the pieces of a burst up to `sequence` are no longer in flight."""
+    """Acknowledges the frame chunks up to `sequence`. `burst` is copied from the latest chunk."""
 
     sender: str
     burst: Count
@@ -68,7 +68,7 @@ def decode_piece(encoded: Octets) -> Piece | PieceAck:
 
 
 def split(frame: bytes, piece_bytes: int) -> list[bytes]:
-    """Return all pieces of a frame at once, for a receiver that does not acknowledge them."""
+    """Cut a frame into encoded chunks all at once, for a receiver that does not acknowledge them."""
     return [
         encode_piece(Piece("", 0, sequence, 0, 0, len(frame), offset, frame[offset : offset + piece_bytes]))
         for sequence, offset in enumerate(range(0, len(frame), piece_bytes))
@@ -96,7 +96,7 @@ class _SentPiece(NamedTuple):
 
 
 class PieceSender:
-    """The frames for one connection, released piece by piece as the receiver acknowledges them."""
+    """The frames for one connection, sent in chunks as the receiver acknowledges them."""
 
     def __init__(self, sender: str = "") -> None:
         self.backlog_bytes = 0  # Total size of the frames that are not completely acknowledged.
@@ -117,7 +117,7 @@ class PieceSender:
         self.backlog_bytes += len(frame)
 
     def release(self, now_ms: int, piece_bytes: int = PIECE_BYTES) -> list[bytes]:
-        """Return the encoded pieces that fit in the window now."""
+        """Return the encoded frame chunks that fit in the send window now."""
         pieces = []
         while self.queue:
             frame, queued_at_ms, expires_at_ms = self.queue[0]
