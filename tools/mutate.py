@@ -53,7 +53,7 @@ class Options(msgspec.Struct):
 
 
 class Mutation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A rule and the text replacement that breaks it."""
+    """A correctness rule, a source edit that breaks it, and the tests that should then fail."""
 
     name: str
     rule: str  # one sentence

@@ -54,7 +54,7 @@ Executables = Annotated[Sequence[str], "one executable per version", {"action": 
 
 
 class Peer(Struct):
-    """A baseline system that may be installed."""
+    """Another database to compare zdynamo with, and how to find and start it."""
 
     title: str
     programs: tuple[str, ...]  # Alternative executable names.
@@ -77,7 +77,7 @@ class Installation(Struct):
 
 
 class Row(Struct):
-    """One system's results, as medians over its rounds."""
+    """One system's results for one workload. Errors are summed over the rounds, and other figures are medians."""
 
     op: str
     in_flight: int

@@ -40,7 +40,7 @@ class Options(Struct):
 
 
 class Row(Struct):
-    """One operation at one number of calls in flight."""
+    """Single-key and batched throughput for one operation at one concurrency level."""
 
     op: str
     in_flight: int
@@ -52,7 +52,7 @@ class Row(Struct):
 
 
 class Comparison(Struct):
-    """The results of a run."""
+    """The batch size, value size and results of a run. `holds` is True if no request failed."""
 
     keys_a_call: int
     value_bytes: int

@@ -1,6 +1,6 @@
 """Measure the CPU cost of merging, writing and encoding a record, and of one put or get in the core.
 
-The row "put: its versions alone" covers decoding the stored record and creating the dot, timestamp, new record and
+The row "put: its versions alone" covers decoding the stored record and creating the write ID, timestamp, record and
 context. The coordinator and replica rows cover all work in the core. For a put, the coordinator also does admission,
 the local read, encoding, replication to two owners, their acknowledgements and the client response. A replica merges
 the record into its stored copy. Requests arrive in batches of 64, as under load.
@@ -139,7 +139,7 @@ def _metrics_update() -> Callable[[], object]:
 
 
 def _put_versioning(encoded: bytes, draft: Sibling) -> Callable[[], bytes]:
-    """Return an action that decodes a record and creates a put's dot, timestamp, new record and context."""
+    """Return an action that does a put's versioning: decode the record, add a version and encode its context."""
     store, clock = MemoryStore(), HybridClock()
     dots = Dots(store, 1 << 60)
     clock.look(Now(1_000, WALL_MS))
@@ -212,7 +212,7 @@ class _CorePair:
         return _request(self._number)
 
     def _step(self, node: Node, event: Event) -> tuple[list[Effect], float]:
-        """Handle one event and return its effects and the CPU seconds used."""
+        """Handle one event and commit. Return the node's outputs, such as messages, and the CPU seconds used."""
         start = process_time()
         effects = node.step(event, self._now)
         node.store.commit()

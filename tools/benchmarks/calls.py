@@ -118,7 +118,7 @@ def _count_calls(counter: CallCounter, client: Client, operations: int, subtract
 
 
 def _roles(client: Client) -> dict[str, str]:
-    """Map thread names to their roles for KEY. An otherwise idle client sends to the key's first owner."""
+    """Map thread names to labels such as "coordinator: send". The first owner of KEY is assumed to coordinate."""
     names = {member.record.id: member.record.name for member in client.members()}
     roles = {threading.current_thread().name: "client: caller", "zdynamo-client": "client: I/O"}
     for index, owner in enumerate(client.explain(KEY).owners):

@@ -47,7 +47,7 @@ class Options(Struct):
 
 
 class Replica:
-    """One node's dictionary, and the requests that wait for their second copy."""
+    """One node's key-value dictionary, and the requests that still await acknowledgements from other nodes."""
 
     def __init__(self, me: int) -> None:
         self.others = [node for node in range(REPLICAS) if node != me]

@@ -34,7 +34,7 @@ class Options(Struct):
 
 
 class Row(Struct):
-    """One operation's results, as medians over its rounds."""
+    """One operation's median throughput without (`alone`) and with (`watched`) a dashboard and metrics scrapes."""
 
     op: str
     alone_ops_s: float
@@ -80,7 +80,7 @@ def run(options: Options) -> list[Row]:
 
 
 def _row(op: str, alone: list[float], watched: list[float]) -> Row:
-    """Summarize the rounds. The loss is the median over adjacent pairs of rounds, because machine speed drifts."""
+    """Summarize ops/s without and with monitoring. The loss compares adjacent rounds, because machine speed drifts."""
     lost = statistics.median(1 - now / before for before, now in zip(alone, watched, strict=True))
     return Row(op, round(statistics.median(alone)), round(statistics.median(watched)), round(100 * lost, 1))
 

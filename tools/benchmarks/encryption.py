@@ -52,7 +52,7 @@ CASES = (Case(100, 64, 10_000, 1.15), Case(100 * 2**10, 8, 200, 2.2))
 
 
 class Row(Struct):
-    """One operation with values of one size."""
+    """CPU time with and without encryption, for one operation and value size."""
 
     op: str
     value_bytes: int
@@ -69,7 +69,7 @@ class Result(CheckedResult):
 
 @contextmanager
 def cpu_meter(cluster: KillableCluster, token: str, case: Case, seconds: float) -> Iterator[Meter]:
-    """Fill the cluster and yield a function that measures it."""
+    """Fill the cluster. Yield a function that runs "put" or "get" and returns node CPU microseconds per request."""
 
     def measure(op: str) -> float:
         before = sum(node.sample().cpu_s for node in nodes)

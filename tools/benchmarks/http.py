@@ -89,7 +89,7 @@ class Connection(asyncio.Protocol):
 
 
 class HttpLoad:
-    """One run against one node."""
+    """Sends closed-loop HTTP load to one node for a fixed time and records the latencies."""
 
     def __init__(self, port: int, connections: int, seconds: float) -> None:
         self.numbers = count()
@@ -169,7 +169,6 @@ def measure(cluster: LocalCluster, options: Options) -> dict[str, Any]:
 
 
 def cpu_seconds(process: psutil.Process) -> float:
-    """Return the process's CPU time in seconds."""
     times = process.cpu_times()
     return float(times.user + times.system)
 

@@ -41,7 +41,7 @@ PLOTS = {"engines": "engines.svg", "sizes": "sizes.svg", "bare": "ceiling.svg"}
 
 
 class Section(Struct, omit_defaults=True):
-    """The saved results of one section, and how they were measured."""
+    """The saved results for one section of the benchmarks page, and how they were measured."""
 
     environment: str
     rounds: int
@@ -59,7 +59,10 @@ class Section(Struct, omit_defaults=True):
 
 
 def write_page(sections: dict[str, Section], folder: Path) -> Path:
-    """Write the page and its plots, and return the page's path. A section states its method only if that differs."""
+    """Write benchmarks.md and its plots to `folder`, and return the page's path.
+
+    The introduction states the most common measurement settings. Only sections with other settings state their own.
+    """
     method = mode([section.method for section in sections.values()] or [""])
     blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
     for name in filter(sections.__contains__, ["peers", *TABLES]):

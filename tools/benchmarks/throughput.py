@@ -1,6 +1,6 @@
 """Compare the put and get throughput of three nodes with bare pyzmq (`tools/bench.py ceiling`) in alternating rounds.
 
-`make bench` runs this tool. Use an otherwise idle machine.
+`make bench` includes this comparison. Use an otherwise idle machine.
 
     tools/bench.py throughput
     tools/bench.py throughput --in-flight 64 256 --seconds 5 --json
@@ -36,7 +36,7 @@ class Options(Struct):
 
 
 class Row(Struct):
-    """The median round of one operation with one number of requests in flight."""
+    """The median round for one operation and concurrency level, compared with bare pyzmq (the ceiling)."""
 
     op: str
     in_flight: int

@@ -10,7 +10,7 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
     tools/chaos.py --list
     tools/chaos.py --kills 3 --seed 7 --json
     tools/chaos.py --nodes 5 --history history.jsonl
-    tools/chaos.py --check history.jsonl    the verdict on an earlier run
+    tools/chaos.py --check history.jsonl    check the history of an earlier run
 
 With --storage memory, a killed node loses its data. Until the node recovers, only the other replicas have that data.
 
@@ -81,7 +81,7 @@ def run(options: Options) -> Verdict:
 
 
 def record_history(options: Options) -> list[Line]:
-    """Run the plan and return its history."""
+    """Run the fault plan and return the recorded operations, faults and final values."""
     name, plan = load_plan(options)
     if any(kind.needs == "mounts" for kind in plan.kinds()) and not may_mount():
         reexec_in_mount_namespace()
@@ -94,7 +94,7 @@ def record_history(options: Options) -> list[Line]:
 
 
 def _open_history(path: Path) -> IO[bytes]:
-    """Open the file for the history. Raises: PlanError."""
+    """Open the --history file for writing. Raises: PlanError."""
     try:
         return path.open("wb")
     except OSError as error:

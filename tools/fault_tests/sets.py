@@ -57,7 +57,7 @@ class Verdict(Struct):
 
 
 class Adder(threading.Thread):
-    """One client that adds its share of the elements."""
+    """A client thread that adds elements to the shared sets and records which additions were acknowledged."""
 
     def __init__(self, number: int, options: Options, addresses: list[str]) -> None:
         super().__init__(name=f"adder-{number}", daemon=True)
@@ -113,7 +113,7 @@ def run(options: Options) -> Verdict:
 
 
 def check_sets(client: Client, options: Options, adders: list[Adder], verdict: Verdict) -> None:
-    """Read every set from all its replicas, and compare."""
+    """Read every set from all its replicas, and record missing and unexpected elements in `verdict`."""
     found: set[tuple[str, str]] = set()
     for number in range(options.sets):
         key = f"set-{number}"

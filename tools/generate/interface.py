@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Print the public interface of zdynamo as sorted facts, one per line.
+"""Print the public interface of zdynamo for compatibility tests, one fact (a name, flag or field) per line.
 
     tools/generate/interface.py                                             # this checkout
     tools/generate/interface.py --release 0.2 > tests/compat/interface/0.2.txt

@@ -256,7 +256,7 @@ def blocks() -> dict[str, str]:
 
 
 def section(kind: type, common_fields: int = 0) -> str:
-    """Render the table of a struct, without the leading fields that the page describes once."""
+    """Render a struct's fields as a Markdown table, omitting the first `common_fields`, which messages share."""
     tag = kind.__struct_config__.tag  # type: ignore[attr-defined]
     title = f"### {kind.__name__}" + (f": {tag}" if tag is not None else "")
     lines = [title, "", inspect.getdoc(kind) or "", "", "| Index | Field | Type | Default | Notes |", "|---" * 5 + "|"]
@@ -298,7 +298,7 @@ def kind_of(hint: Any) -> str:
 
 
 def parts(messages: Iterable[type]) -> list[type]:
-    """Return the distinct untagged structs nested in the messages, in source order."""
+    """Return the distinct structs that are nested in the messages but are not messages themselves, in source order."""
     known = {name: kind for module in (cluster, statistics, client) for name, kind in vars(module).items()}
     found: dict[str, type] = {}
     waiting = list(messages)

@@ -14,7 +14,7 @@ MODULE_PREFIX = re.compile(r"\b(?:\w+\.)+(?=[A-Z])")
 
 
 class Reference(griffe.Extension):  # type: ignore[misc, unused-ignore]  # Only the docs extra installs Griffe.
-    """Adds the information that static analysis misses."""
+    """Adds what Griffe's static analysis misses: struct definitions, generated methods and field comments."""
 
     def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
         """Show the definition of protocol structs, and the methods that `Client` builds at import time."""

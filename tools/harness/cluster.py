@@ -115,7 +115,7 @@ def states_at(child: Child) -> dict[str, str]:
 
 
 def layout_at(child: Child) -> Layout | None:
-    """Return the node's layout, or None if the request fails."""
+    """Return the partition assignment that the node reports, or None if the request fails."""
     try:
         return topology_of(child.address, deadline_ms=500).layout
     except RequestError:
@@ -150,7 +150,10 @@ def description_of(child: Child) -> NodeDescription | None:
 
 
 def has_recovered(child: Child, *, after_loss: bool = False) -> bool:
-    """Return True if no partition of the node is recovering. With `after_loss`, a recovery must have occurred."""
+    """Return True if the node responds and has no lost data left to copy from other replicas.
+
+    With `after_loss`, return False until the node has begun a recovery.
+    """
     status = description_of(child)
     return status is not None and status.counters.get("partitions.recovering", None if after_loss else 0) == 0
 

@@ -1,7 +1,7 @@
 """Simulated members that connect to one real node over separate connections.
 
 They send the messages of an idle cluster at the usual rates: heartbeats, pings with clock readings, member tables and
-ZeroMQ heartbeats. They own no data and mirror the node's view.
+ZeroMQ heartbeats. They own no data and echo the node's member table and partition assignment.
 """
 
 import os
@@ -121,7 +121,7 @@ class Crowd:
         return [turn % count for turn in range(done, self._rounds[kind])]
 
     def _greet(self, index: int, heard: int) -> None:
-        """Send a Hello. `heard` is the node's generation if this member has received its Hello, otherwise 0."""
+        """Send a member's handshake. `heard` is the restart number from the real node's handshake, or 0 before it."""
         me, node, constants = self._members[index], self._node, self._topology.constants
         hello = Hello(OLDEST_LEVEL, NEWEST_LEVEL, me, constants, heard, node.addresses.client)
         self._send(index, hello)

@@ -36,7 +36,7 @@ class Observer:
             self.watch(name, address)
 
     def watch(self, name: str, address: str) -> None:
-        """Observe one more node."""
+        """Connect to a node so that it can be queried by `name`."""
         dealer = self._dealers[name] = self._context.socket(zmq.DEALER)
         dealer.linger = 0
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # Do not queue requests for a disconnected node.

@@ -56,7 +56,7 @@ def main(version: str) -> None:
 
 
 def write_values(client: Client) -> None:
-    """Write every kind of value, and delete keys whose reaping advances the rounds of their partitions."""
+    """Write every kind of value, then delete some keys and wait until their tombstones are garbage-collected."""
     for key in [*(f"key-{number}" for number in range(32)), *DELETED, *REAPED]:
         client.put(key, {"name": key}, w=3)
     client.put("bytes", b"\x00\xff", w=3)
@@ -72,7 +72,7 @@ def write_values(client: Client) -> None:
 
 
 def write_during_outage(client: Client) -> None:
-    """Leave hints for the stopped node, and tombstones that cannot be reaped without it."""
+    """Create hints for the stopped node, and tombstones that cannot be garbage-collected while it is down."""
     for number in range(16):
         client.put(f"hinted-{number}", number, w=3)
     for key in DELETED:
@@ -80,7 +80,7 @@ def write_during_outage(client: Client) -> None:
 
 
 def describe(client: Client) -> dict[str, Any]:
-    """Return the release's own account of the data, which later releases must reproduce."""
+    """Return the values, owners, hint counts and other state that later releases must find in this data."""
     listing = client.keys(bucket="default")
     next(listing)
     explained = [client.explain(key) for key in REAPED]

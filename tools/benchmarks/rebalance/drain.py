@@ -99,7 +99,7 @@ def throughput(load: LoadGenerator, seconds: float, result: Result) -> float:
 
 
 def record_errors(measured: Measurement, result: Result) -> Measurement:
-    """Add the errors of a measurement to the verdict."""
+    """Add the measurement's error counts to `result`, and return the measurement."""
     for kind, errors in measured.errors.items():
         result.errors[kind] = result.errors.get(kind, 0) + errors
     return measured

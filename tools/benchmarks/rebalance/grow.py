@@ -105,7 +105,7 @@ def _join(cluster: KillableCluster, name: str) -> Child:
 
 
 def _is_done(cluster: KillableCluster) -> bool:
-    """Return True if all running nodes see each other as the owners, and none stores an unowned partition."""
+    """Return True if rebalancing onto exactly the running nodes is complete and former owners have cleaned up."""
     running = [child for child in cluster.children if child.ended is None]
     statuses = [description_of(child) for child in running]
     if any(each is None or each.counters.get("partitions.left_over") for each in statuses):

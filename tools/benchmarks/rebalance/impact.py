@@ -48,7 +48,7 @@ class ImpactResult(CheckedResult, kw_only=True):
     kept: dict[str, float] = {}  # Fraction of the baseline throughput, by operation.
 
     def check_throughput(self, baseline: Service, minimum: float = THROUGHPUT_SHARE_MIN) -> None:
-        """Set `kept`, and report a problem for each operation whose fraction is below `minimum`."""
+        """Store each operation's fraction of the baseline throughput in `kept`. Record a problem below `minimum`."""
         for op, ops_s in self.during.ops_s.items():
             self.kept[op] = ops_s / (baseline.ops_s[op] or 1.0)
             if self.kept[op] < minimum:

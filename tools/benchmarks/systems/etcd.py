@@ -1,4 +1,4 @@
-"""etcd, three members: a put is done when two have it on disk, a get is linearizable. All requests go to the leader."""
+"""A three-member etcd cluster. Puts wait for fsync on two members, gets are linearizable, and both go to the leader."""
 
 import json
 from base64 import b64decode, b64encode

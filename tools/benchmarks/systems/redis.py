@@ -1,4 +1,4 @@
-"""Redis or Valkey, a primary with two replicas, all in memory: a put is done when a replica has it as well.
+"""An in-memory Redis or Valkey primary with two replicas. A put completes when one replica acknowledges it.
 
 Each batch of puts is followed by one `WAIT`, which confirms the whole batch. Gets go to the primary.
 """

@@ -35,7 +35,7 @@ class SystemFailed(ZdynamoError):
 
 
 class Workload(Struct, frozen=True):
-    """One row of the comparison."""
+    """An operation mix, concurrency level and client type to measure on each system."""
 
     op: str  # "put", "get" or "mixed".
     in_flight: int
@@ -104,7 +104,7 @@ class Connection(ABC):
 
 
 class Baseline:
-    """A closed-loop load generator for a baseline system."""
+    """A closed-loop load generator for a system that zdynamo is compared with, such as Redis or etcd."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class Baseline:
     def _run(
         self, connections: list[Connection], workload: Workload, seconds: float, total: float = inf
     ) -> tuple[list[float], int]:
-        """Send requests until either limit is reached, then wait for the remaining responses."""
+        """Send for `seconds` or until `total` requests are sent. Return the latencies and the number of errors."""
         requests, end = self._requests[workload.op], time.perf_counter() + seconds
         idle = dict.fromkeys(connections, workload.in_flight // len(connections))  # Requests that each may start.
         latencies: list[float] = []

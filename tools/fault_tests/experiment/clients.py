@@ -12,7 +12,7 @@ from zdynamo.protocol.codec import decode_requests
 
 
 class LoadClient:
-    """A client that several workers share."""
+    """A client that several load threads share. It records which writes were retried."""
 
     def __init__(self, name: str, addresses: list[str], deadline_ms: int, source: str = "") -> None:
         """Connect from the host `source`. If `source` is empty, the operating system chooses the address."""
@@ -33,7 +33,7 @@ class LoadClient:
 
 
 def clients_of(cluster: ChaosCluster, deadline_ms: int) -> list[LoadClient]:
-    """Create the experiment's clients, each with its own source address if the cluster uses the relay."""
+    """Create the experiment's clients. With network faults, each has its own source address to identify its links."""
     network = cluster.network
     return [
         LoadClient(name, cluster.addresses, deadline_ms, network.client(name) if cluster.has_relay else "")

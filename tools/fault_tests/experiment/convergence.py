@@ -41,7 +41,10 @@ class ReplicaComparison:
         return time.monotonic() - self._started
 
     def wait(self, pending: Callable[[], T], until_s: float) -> T:
-        """Poll `pending` until its result is zero or empty, but not None, or until `until_s`. Return that result."""
+        """Poll `pending` until it returns a false value other than None, or `elapsed_s` reaches `until_s`.
+
+        Return the last result.
+        """
         while ((left := pending()) or left is None) and self.elapsed_s < until_s:
             time.sleep(PAUSE_SECONDS)
         return left
@@ -105,7 +108,7 @@ def converge(
 def describe_difference(client: Client, key: Key) -> str:
     """Describe how the key's replicas differ, or return "" if they are in sync.
 
-    Replicas that store only tombstones count as in sync, because they reap at different times.
+    Replicas that store only tombstones count as in sync, because they remove them at different times.
     """
     try:
         explained = client.explain(key[1], key[0], deadline_ms=DEADLINE_MS)
@@ -125,7 +128,7 @@ def describe_difference(client: Client, key: Key) -> str:
 
 
 def read_all_replicas(client: Client, key: Key, quorum: int) -> FinalValues | UnreadableKey:
-    """Read a key from all its owners."""
+    """Read a key with R = `quorum`, which should be N. Return UnreadableKey if every attempt fails."""
     for left in reversed(range(READ_ATTEMPTS)):
         try:
             found = client.get(key[1], bucket=key[0], r=quorum, deadline_ms=DEADLINE_MS)

@@ -26,7 +26,7 @@ class HistoryDamaged(WrongUsage):
 
 
 class Header(Struct, tag="header"):
-    """The plan and the seed of an experiment."""
+    """The first line of a history: the plan's name, seed, cluster size, and convergence and latency limits."""
 
     plan: str
     seed: int
@@ -111,7 +111,7 @@ class LoadSpan(Struct, tag="load"):
 
 
 class BackupSpan(Struct, tag="backup"):
-    """The interval in which all nodes created their checkpoints."""
+    """The interval in which `zdynamo backup` ran."""
 
     from_ms: float
     until_ms: float
@@ -223,7 +223,7 @@ def written_keys(lines: Iterable[Line]) -> list[tuple[str, str]]:
 
 
 def check_complete(lines: Sequence[Line]) -> None:
-    """Raise HistoryDamaged if the history lacks a line that the verdict requires."""
+    """Raise HistoryDamaged if the history lacks a line that the checks need, such as a written key's final values."""
     kinds = {type(line) for line in lines}
     missing = [name for kind, name in REQUIRED_LINES.items() if kind not in kinds]
     if RebalanceSpan in kinds and UnownedData not in kinds:

@@ -57,7 +57,7 @@ class OperationMix(Struct, forbid_unknown_fields=True):
 
 
 class LoadPlan(Struct, forbid_unknown_fields=True):
-    """The load, from the beginning of a run to its end."""
+    """The client workload of an experiment: threads, rate, keys and operation mix."""
 
     workers: Annotated[int, Meta(ge=1, le=200)] = 8  # threads
     clients: Annotated[int, Meta(ge=1, le=50)] = 2  # Shared by the workers. Each client has its own connections.
@@ -73,7 +73,7 @@ class LoadPlan(Struct, forbid_unknown_fields=True):
 
 
 class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
-    """An experiment. Each step consists of a quiet period, faults and recovery."""
+    """The settings of a chaos experiment. Each of its steps consists of a quiet period, faults and recovery."""
 
     about: str = ""
     nodes: Annotated[int, Meta(ge=1, le=26)] = 3

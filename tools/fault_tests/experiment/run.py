@@ -43,7 +43,7 @@ STRICT_SETTINGS = {"pr": 2, "pw": 2}
 
 
 class Experiment:
-    """Carries out the steps of a plan on a cluster."""
+    """Runs a plan on a cluster: repeatedly injects faults, clears them and waits for recovery."""
 
     def __init__(
         self, plan: Plan, seed: int, folder: Path, cluster: ChaosCluster, recorder: Recorder, progress: Progress
@@ -254,7 +254,7 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
 
 
 def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
-    """Create a cluster with the relay, clocks and mounts that the plan's faults require."""
+    """Create a cluster with the TCP relay, adjustable clocks and resizable disks that the plan's faults require."""
     needs = {kind.needs for kind in plan.kinds() if kind.needs}
     return ChaosCluster(
         nodes=plan.nodes,

@@ -1,7 +1,7 @@
 """Load threads that put, get and delete keys and record each operation and its outcome.
 
 Strict workers use a bucket with pr=2 and pw=2, the others one with the defaults. Keys named `register` and `set` are
-shared by all workers of a bucket, others have one writer. No value is ever put twice.
+shared by all workers of a bucket, others have one writer. Every put has a unique value.
 """
 
 import math
@@ -41,7 +41,7 @@ class Observation(NamedTuple):
 
 
 class Worker(threading.Thread):
-    """A thread that makes one call after the other; its client may be shared."""
+    """A load thread that runs and records one operation at a time. Workers may share a client."""
 
     def __init__(
         self, number: int, client: LoadClient, recorder: Recorder, load: LoadPlan, seed: int, strict: bool
@@ -198,7 +198,6 @@ class Worker(threading.Thread):
         return answer, call
 
     def _pad(self, value: str) -> bytes:
-        """Pad a value to the configured size."""
         return value.encode().ljust(self._load.value_bytes, PADDING)
 
 

@@ -147,7 +147,7 @@ class ChaosCluster(KillableCluster):
             child.process.stdin.close()
 
     def restart_exited(self) -> list[str]:
-        """Restart nodes that have exited, and return `exits()`."""
+        """Restart nodes that exited without leaving the cluster. Return and clear the recorded exit descriptions."""
         for name in self.names:
             if self._check_exit(name):
                 self.restart_node(name)
@@ -199,7 +199,7 @@ class ChaosCluster(KillableCluster):
         resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
 
     def has_recovered(self) -> bool:
-        """Return True if every node responds and no partition is recovering."""
+        """Return True if every node responds and none is still copying lost data from other replicas."""
         return self._total(lambda status: status.counters.get("partitions.recovering", 0)) == 0
 
     def count_hints(self) -> int | None:

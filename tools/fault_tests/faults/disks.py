@@ -12,7 +12,7 @@ Amounts = Annotated[list[Annotated[int, Meta(ge=0)]], Meta(min_length=1)]
 
 
 class FullDisk(Fault):
-    """The disk of a node is full, or nearly."""
+    """Shrinks a node's disk until little or no space is free."""
 
     needs: ClassVar[Facility | None] = "mounts"
     may_crash_node: ClassVar[bool] = True

@@ -28,7 +28,7 @@ class ActiveFault(Struct):
 
 
 class Targets(Struct):
-    """Victim selection for the faults of one step."""
+    """Chooses the nodes for concurrent faults, so that no node is the victim of two."""
 
     cluster: ChaosCluster
     rng: random.Random

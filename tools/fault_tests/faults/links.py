@@ -92,7 +92,7 @@ class Bridge(Halves):
 
 
 class SlowLinks(LinkFault):
-    """All links of a node are slow, both ways."""
+    """Adds latency, jitter and an optional bandwidth limit to all links of a node, in both directions."""
 
     latency_ms: tuple[NonNegative, NonNegative] = (20.0, 200.0)
     jitter_ms: NonNegative = 20.0

@@ -52,7 +52,7 @@ ClockOffset = Annotated[float, Meta(gt=0, le=1e11)]  # Milliseconds, up to about
 
 
 class ClockShift(Fault):
-    """The wall clock of a node is wrong, ahead or behind."""
+    """Shifts a node's wall clock forward or backward until the fault ends."""
 
     needs: ClassVar[Facility | None] = "clocks"
 

@@ -19,7 +19,7 @@ UNSHARE_SECONDS = 5.0
 
 
 class SmallDisks:
-    """The disks of all nodes. Remaining mounts disappear with the process's mount namespace."""
+    """One resizable tmpfs per node. Remaining mounts disappear with the process's mount namespace."""
 
     def __init__(self) -> None:
         self._folders: dict[str, Path] = {}

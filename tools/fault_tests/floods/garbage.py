@@ -51,7 +51,7 @@ class GarbageVerdict(CheckedResult):
     sent: dict[str, int]  # by port
     malformed_sent: int  # to client and peer ports
     malformed_counted: int
-    gossip_logged: int  # Log lines about malformed gossip, which the router thread does not count.
+    gossip_logged: int  # Log lines about malformed gossip.
     nodes: list[NodeUnderGarbage]
 
 

@@ -102,7 +102,7 @@ def overload(cluster: KillableCluster, plan: OverloadPlan) -> OverloadVerdict:
 
 
 def _start(stack: ExitStack, topology: Topology, rate: float, plan: OverloadPlan) -> Connection:
-    """Start a generator, which `stack` stops, and return the pipe on which it reports."""
+    """Start a load process, which `stack` stops, and return the pipe on which it reports its counts."""
     reader, writer = multiprocessing.Pipe(duplex=False)
     with writer:
         stack.enter_context(background_process(generate, topology, rate, plan.seconds, plan.batch, writer))
@@ -110,7 +110,7 @@ def _start(stack: ExitStack, topology: Topology, rate: float, plan: OverloadPlan
 
 
 def _flood(pipes: list[Connection], plan: OverloadPlan, nodes: list[NodeProcess]) -> int:
-    """Sample the nodes until the last request is sent. Return the number of samples per node."""
+    """Sample the nodes' CPU and memory until the load processes finish sending. Return the samples taken per node."""
     deadline = time.monotonic() + plan.seconds + TIMEOUT_SECONDS
     for node in nodes:
         node.sample()
@@ -136,7 +136,7 @@ def _probe(client: Client) -> float:
 
 
 def _recover(client: Client, limit_ms: float) -> float:
-    """Return the seconds until the first of NORMAL_IN_A_ROW consecutive normal probes, or infinity on timeout."""
+    """Return the seconds until a run of NORMAL_IN_A_ROW probes within `limit_ms` begins, or infinity on timeout."""
     started = time.monotonic()
     row: deque[float] = deque(maxlen=NORMAL_IN_A_ROW)
     while time.monotonic() < started + TIMEOUT_SECONDS:

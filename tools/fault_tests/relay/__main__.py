@@ -212,7 +212,7 @@ class RelayServer:
         self._watch(flow.sink)
 
     def _on_send_error(self, flow: Flow) -> None:
-        """Reset the connection after its sink fails, or close it later if the return path is cut or stalled."""
+        """Reset the connection after a failed send, or close it later if the return path is cut or stalled."""
         back = flow.sink.incoming
         back.ended = True
         flow.queue.clear()

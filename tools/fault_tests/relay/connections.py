@@ -55,7 +55,7 @@ class Endpoint:
 
 
 class Connection:
-    """Two sockets and two flows. While `deferred` is set, a cut has delayed connecting the far socket."""
+    """A relayed connection from a caller (`near`) to a node (`far`). While `deferred`, `far` is not yet connected."""
 
     def __init__(self, near: socket.socket, forward: Impairment, back: Impairment) -> None:
         self.near = Endpoint(near)

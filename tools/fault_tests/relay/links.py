@@ -41,7 +41,7 @@ class ImpairedLink(Struct, frozen=True):
 
 
 class ForwardedPort(Struct, frozen=True):
-    """A port of a node: the address at which the relay listens for it, and the node's own."""
+    """A forwarding rule: the relay listens on `address` and connects to the node at `target`."""
 
     node: str
     address: str
@@ -49,7 +49,7 @@ class ForwardedPort(Struct, frozen=True):
 
 
 class Setup(Struct, frozen=True):
-    """The argument of the relay process."""
+    """The relay's startup configuration: the ports to forward and the names of the connecting hosts."""
 
     ports: list[ForwardedPort]
     sources: dict[str, str]  # Node or client name, by source host.
