@@ -24,7 +24,7 @@ def member_document(member: MemberView) -> dict[str, Any]:
 
 
 def layout_document(topology: Topology) -> dict[str, Any]:
-    """Return the layout. Each partition's owners are indices into `ids`, in order of preference."""
+    """Return the partition assignment. Each partition's owners are indices into `ids`, in order of preference."""
     layout = topology.layout
     return {
         "layout": topology.layout.number,
@@ -65,7 +65,7 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
 
 
 def agreement(snapshot: ClusterSnapshot) -> dict[str, bool]:
-    """Return, for the member table, layout and bucket settings, whether all responding nodes agree."""
+    """Return whether all responding nodes agree on the members, partition assignment and bucket settings, by topic."""
     digests = [node.statistics.digests for node in snapshot.descriptions.values()]
     return {name: len({getattr(each, name) for each in digests}) < 2 for name in Digests.__struct_fields__}
 

@@ -140,6 +140,6 @@ def _sibling(sibling: SiblingState) -> SiblingSummary:
 
 
 def _dot(dot: Dot) -> str:
-    """Format a dot as ACTOR.BIRTH.COUNTER."""
+    """Format a write's unique ID (its dot) as ACTOR.BIRTH.COUNTER."""
     actor, birth, counter = dot
     return f"{actor:016x}.{birth}.{counter}"

@@ -19,7 +19,7 @@ def partitions_owned(table: Owners) -> Counter[NodeId]:
 
 
 def target_owners(topology: Topology) -> list[LayoutMember]:
-    """Return the target owners: nodes with the status "member" that are alive or already own data."""
+    """Return the nodes that should own data: those with the status "member" that are alive or already own some."""
     current = topology.layout.voters
     return sorted(
         each.record.in_layout
@@ -34,7 +34,7 @@ def leaving_members(topology: Topology) -> set[NodeId]:
 
 
 def needs_rebalance(topology: Topology) -> bool:
-    """Return True if the target owners, their zones or their weights differ from the current layout."""
+    """Return True if the nodes that should own data, their zones or their weights differ from the current owners'."""
     current = topology.layout.voters
     owning = [member for member in topology.layout.members if member.id in current]
     return not topology.is_forming and target_owners(topology) != owning

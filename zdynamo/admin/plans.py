@@ -14,7 +14,7 @@ from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 
 
 class Distribution(Struct):
-    """The redundancy and balance of a layout."""
+    """The redundancy and balance of an assignment of partitions to nodes."""
 
     copies: int  # Minimum number of replicas of any partition.
     zones: int  # Minimum number of zones that any partition spans.

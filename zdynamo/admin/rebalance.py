@@ -50,7 +50,7 @@ def _obstacle(node: NodeId, snapshot: ClusterSnapshot) -> str:
 
 
 def _required_voters(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """Return all owners if too few are alive to agree on the next layout, and an empty set otherwise."""
+    """Return all owners if too few are alive to agree on the next partition assignment, or else an empty set."""
     layout = snapshot.topology.layout
     return set() if layout.may_change(_alive(snapshot), snapshot.topology.removed) else layout.voters
 
@@ -172,7 +172,7 @@ def _stage(topology: Topology) -> Stage | None:
 
 
 def _receivers(topology: Topology) -> set[NodeId]:
-    """Return the nodes that are receiving partitions or, before transfers start, the target owners that have none."""
+    """Return the nodes that are receiving partitions or, before transfers start, those due to receive their first."""
     before, after = owners_before_and_after(topology.layout)
     if before == after:
         return {member.id for member in target_owners(topology)}.difference(*before)

@@ -74,7 +74,7 @@ def _below_quorum(table: Owners, available: set[NodeId], needed: int) -> Iterabl
 
 
 def _stale_nodes(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """Return the nodes that may lack writes, because they are recovering or have undelivered hints."""
+    """Return the nodes that may lack writes: they are recovering lost data, or other nodes hold hints for them."""
     reported = snapshot.descriptions
     recovering = {node for node, each in reported.items() if each.counters.get("partitions.recovering", 0)}
     return recovering | {hints.target for each in reported.values() for hints in each.hints if hints.count}

@@ -16,7 +16,7 @@ DOWN = "down"  # The error recorded for a down member, which is not queried.
 
 
 class ClusterSnapshot(NamedTuple):
-    """The state of the cluster. Each member has either a description or an error."""
+    """The topology and, for each member, either its status (`descriptions`) or the reason that it is missing."""
 
     topology: Topology
     descriptions: dict[NodeId, NodeDescription]
@@ -27,7 +27,7 @@ class ClusterSnapshot(NamedTuple):
         return by_name(self.topology)
 
     def notices(self, members: Iterable[MemberView]) -> list[str]:
-        """Return the members' operator notices, and the errors of unresponsive members that are not marked down."""
+        """Return the warnings that the members report, and the errors of unresponsive members not marked down."""
         lines = []
         for member in members:
             id, name = member.record.id, member.record.name
@@ -54,7 +54,7 @@ def snapshot_of(topology: Topology, responses: Iterable[NodeDescription | str]) 
 
 
 def keep_descriptions(before: ClusterSnapshot | None, after: ClusterSnapshot) -> ClusterSnapshot:
-    """Return `after` with missing descriptions filled in from `before`, so that the next rates span the gap."""
+    """Return `after` with unresponsive nodes' statuses taken from `before`, as a base for computing later rates."""
     return after._replace(descriptions=(before.descriptions if before else {}) | after.descriptions)
 
 

@@ -1,4 +1,4 @@
-"""The progress of a rolling upgrade, computed from the descriptions of all members."""
+"""The progress of a rolling upgrade, computed from the status of all members."""
 
 from typing import Any
 
@@ -43,7 +43,7 @@ def find_obstacles(snapshot: ClusterSnapshot) -> list[str]:
 
 
 def members_below_newest(snapshot: ClusterSnapshot) -> list[str]:
-    """Return the names of the members that are not known to use the newest level."""
+    """Return the names of the members that are not known to have enabled this release's features."""
     active = {node.id for node in snapshot.descriptions.values() if node.level.active >= NEWEST_LEVEL}
     return [member.record.name for member in snapshot.members if member.record.id not in active]
 
