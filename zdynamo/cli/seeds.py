@@ -23,7 +23,7 @@ def first_seed(text: str, today: date) -> int:
 
 
 def run_plans(plans: list[RunPlan], jobs: int) -> Iterator[tuple[RunResult, float]]:
-    """Run the plans in up to `jobs` processes, and yield (result, CPU seconds) pairs in order."""
+    """Run one simulation per plan in up to `jobs` processes, and yield (result, CPU seconds) pairs in order."""
     jobs = min(jobs, len(plans))
     if jobs == 1:
         yield from map(_timed, plans)

@@ -60,7 +60,7 @@ def dump(
 async def write_keys(
     client: "LoopClient", bucket: str, prefix: bytes, after: str, *, throttle: bool, r: int = 0
 ) -> int:
-    """Print the keys and return their number. Before raising RequestError, report the cursor to resume from."""
+    """Print keys and values as JSON Lines and return the count. On RequestError, print a resume cursor and re-raise."""
     import asyncio
 
     from zdynamo.backup.jsonl import escape_for_terminal, format_line

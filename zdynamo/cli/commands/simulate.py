@@ -145,7 +145,7 @@ def _report_failures(failed: "list[RunResult]", fault_names: list[str] | None) -
 
 
 def _command(plan: "RunPlan", fault_names: list[str] | None) -> str:
-    """Return the shell command that reproduces the plan."""
+    """Return the shell command that reproduces a simulation run."""
     command = f"zdynamo simulate --seed {plan.seed} --seeds 1 --seconds {plan.seconds:g}"
     if plan.nodes:
         command += f" --nodes {plan.nodes}"

@@ -133,7 +133,7 @@ def lines(before: ClusterSnapshot | None, after: ClusterSnapshot, width: int | N
 
 
 def _notices(snapshot: ClusterSnapshot) -> list[str]:
-    """Return the lines below the table, with rebalance progress and notices."""
+    """Return the lines below the table: rebalance progress and the nodes' warnings."""
     change = current_rebalance(snapshot)
     return [
         one_line(line)

@@ -76,7 +76,7 @@ def finalize(
 
 
 def _start(snapshot: ClusterSnapshot, timeout_ms: int) -> None:
-    """Send the request to the node that reported the topology. Raise Refused if the cluster is not ready."""
+    """Ask the node that reported the topology to finalize the upgrade. Raise Refused if the cluster is not ready."""
     from zdynamo.admin.rpc import ask
 
     if obstacles := find_obstacles(snapshot):
