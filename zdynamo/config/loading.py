@@ -139,7 +139,7 @@ def _resembles_setting(name: str) -> bool:
 
 
 def _override(name: str, section: str, key: str, value: Any) -> Override:
-    """Return an override with the value converted to the setting's type, or raise ConfigError."""
+    """Return the arguments as a tuple, with `value` converted to the setting's type. Raises: ConfigError."""
     try:
         return name, section, key, msgspec.convert(_normalize(name, section, key, value), kinds(section)[key])
     except msgspec.ValidationError as error:
