@@ -1,1 +1,1 @@
-"""Local clusters and load generation, for commands, tools and tests."""
+"""Local clusters, load generation and checks of merge functions, for commands, tools and tests."""

@@ -57,7 +57,7 @@ class Session(Struct):
 
 
 class PendingRequest(Struct):
-    """A request that has been sent to `link`."""
+    """A request that awaits its response. `link` is the connection to the node that received it."""
 
     request: Get | Put
     started: float
@@ -204,7 +204,10 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             self._on_result(pending, response, now)
 
     def _on_result(self, pending: PendingRequest, result: ClientAnswer | Get | None, now: float) -> None:
-        """Finish a request, unless `result` is the fallback of a direct read. None means that it timed out."""
+        """Record a request's result, where None is a timeout.
+
+        If `result` is a Get, reading directly from two replicas was inconclusive: send that Get to a coordinator.
+        """
         if type(result) is Get:
             pending.direct = None
             self._outbox[pending.link].append(result)
@@ -219,7 +222,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             self._errors[f"{name}: {reason}" if reason else name] += 1
 
     def _expire(self, now: float) -> None:
-        """Stop waiting for witnesses, and abandon the requests that are past their deadline."""
+        """Stop waiting for the second replica of direct reads, and abandon requests that are past their deadline."""
         for pending in list(self._pending.values()):
             if pending.direct and pending.direct.primary_vote:
                 self._on_result(pending, pending.direct.decide(), now)

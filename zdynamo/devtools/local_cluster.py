@@ -37,7 +37,7 @@ STOP_SECONDS = 10.0  # Grace period before SIGKILL.
 
 
 class ClusterFailed(ZdynamoError):
-    """The cluster on this machine could not be started."""
+    """A local cluster failed to start, to reach an expected state or to complete an operation."""
 
 
 class Child:

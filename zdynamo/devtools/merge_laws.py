@@ -34,7 +34,7 @@ LAWS: dict[str, tuple[Term, Term]] = {  # Both terms must be equal for all value
 
 
 class Verdict(NamedTuple):
-    """Whether one law holds."""
+    """Whether a merge function satisfies one law, such as commutativity, with a counterexample if it does not."""
 
     law: str
     says: str
