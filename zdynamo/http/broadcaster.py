@@ -138,7 +138,7 @@ class Broadcaster:
             await asyncio.sleep(due_s - loop.time())
 
     def _update_events(self, after: ClusterSnapshot) -> bytes:
-        """Build the events for a snapshot. Return the `layout` event if the layout changed, or else empty bytes."""
+        """Build a snapshot's events. Return the `layout` event if partition ownership changed, or else empty bytes."""
         before = self._snapshot
         document = cluster_document(before, after, _wall_ms())
         self._event = _event("snapshot", document) + _event("moment", moment_document(document))

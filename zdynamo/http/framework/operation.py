@@ -38,7 +38,7 @@ class Answer(NamedTuple):
 
 
 class Operation(NamedTuple):
-    """One method of one path. GET serves HEAD as well."""
+    """The declaration of one HTTP method on one path: handler, inputs and responses. GET also serves HEAD."""
 
     method: str
     path: str  # `{name}` marks a path parameter.

@@ -85,7 +85,7 @@ class Request:
 
     @property
     def context(self) -> bytes | None:
-        """The decoded Zdynamo-Context header, or None if it is absent. Raises: Problem."""
+        """The causal context from the Zdynamo-Context header, or None if it is absent. Raises: Problem."""
         encoded = self.header(CONTEXT)
         return None if encoded is None else parse_context(encoded, "Zdynamo-Context")
 

@@ -27,7 +27,10 @@ READ_ANSWERS = {304: Answer("The value still has this ETag."), **WRITE_ANSWERS}
 
 
 def entity_tag(context: str, sibling_count: int = 1, *, is_converted: bool = False) -> str:
-    """Return an ETag. It counts siblings because a merged value changes when one expires, but its context does not."""
+    """Return the ETag for an encoded causal context. `is_converted` marks a value that is sent converted to JSON.
+
+    The tag counts siblings because a merged value changes when a sibling expires, but its context does not.
+    """
     return f'"{context}.{sibling_count}{"j" if is_converted else ""}"'
 
 

@@ -83,7 +83,7 @@ async def ready(request: Request) -> Response:
 
 
 async def _describe_node(request: Request) -> tuple[Topology, NodeDescription]:
-    """Fetch the topology and status of the parent node, or of any node in a gateway. Raises: RequestError."""
+    """Fetch the topology and status of this process's node. A gateway asks any node. Raises: RequestError."""
     topology, node = await topology_at(request.client, request.state.node, TIMEOUT_MS)
     return topology, await request.client.node_status(node, deadline_ms=TIMEOUT_MS)
 
