@@ -49,7 +49,7 @@ def is_merge_function(function: object) -> bool:
 
 
 def load_merge_function(reference: str) -> MergeFunction:
-    """Import `MODULE:FUNCTION`. Raise MergeFunctionError if that fails or the function is not marked."""
+    """Import `MODULE:FUNCTION`. Raise MergeFunctionError if that fails or it lacks the `merge_function` decorator."""
     function = load_function(reference)
     if not is_merge_function(function):
         raise MergeFunctionError(f"{reference} is not marked with @zdynamo.merge_function: add the decorator")
@@ -57,7 +57,7 @@ def load_merge_function(reference: str) -> MergeFunction:
 
 
 def load_function(reference: str) -> MergeFunction:
-    """Import `MODULE:FUNCTION` without checking its mark, or raise MergeFunctionError."""
+    """Import `MODULE:FUNCTION` without requiring the `merge_function` decorator, or raise MergeFunctionError."""
     module_name, path = parse_reference(reference)
     try:
         found: Any = importlib.import_module(module_name)
