@@ -83,7 +83,7 @@ def parse_list(*texts: str) -> list[str]:
 
 
 def parse_names(*texts: str) -> list[str]:
-    """Split lists of names, and also keep each text: the name of a token or bucket may contain commas and spaces."""
+    """Return each text both whole and split at commas, because a token or bucket name may itself contain commas."""
     return list(dict.fromkeys([*texts, *parse_list(*texts)]))
 
 
