@@ -26,7 +26,7 @@ class StoreDamaged(StoreError):
 
 
 class CheckpointFailed(StoreError):
-    """A checkpoint could not be created or read. The store remains usable."""
+    """A snapshot of a node's store, used for backups, could not be created or read. The store remains usable."""
 
 
 class Malformed(ZdynamoError):
@@ -34,7 +34,7 @@ class Malformed(ZdynamoError):
 
 
 class MergeFunctionError(ZdynamoError):
-    """A merge function cannot be imported, is not marked, or failed. The message names the function."""
+    """A merge function cannot be imported, lacks `@merge_function`, or failed. The message names the function."""
 
 
 class BackupError(ZdynamoError):

@@ -1,4 +1,4 @@
-"""The client protocol under the module and class names of 0.1."""
+"""The client protocol's messages under their old names, for programs written against release 0.1."""
 
 from zdynamo.protocol import statistics
 from zdynamo.protocol.client import *  # noqa: F403 - a re-export
