@@ -4,6 +4,7 @@ import signal
 import subprocess
 import sys
 import threading
+from contextlib import closing
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -14,7 +15,7 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 from zdynamo import Client, errors
 from zdynamo.client.api import operations
 from zdynamo.client.io.completions import GRACE_MS, wait_for_outcome
-from zdynamo.client.io.futures import CallFuture
+from zdynamo.client.io.futures import CallFuture, FutureQueue
 from zdynamo.protocol.client import Get
 
 PROGRAM = Path(__file__).with_name("interrupted_program.py")
@@ -76,6 +77,25 @@ def test_a_future_left_locked_blocks_no_other(cluster):
         node.holds = lambda _: False
 
         assert not behind.result()
+
+
+def test_the_queue_is_not_idle_while_a_worker_examines_a_locked_future():
+    future, checks = CallFuture(10_000), SimpleQueue()
+    acquire = future._condition.acquire
+
+    def contended(blocking):
+        future._condition.acquire = acquire
+        checks.put(futures.check_workers())
+        return False
+
+    future._condition.acquire = contended
+    with closing(FutureQueue()) as futures:
+        futures.put(future, str, 1)
+
+        assert checks.get(timeout=10) is not None
+        wait_until(lambda: futures.check_workers() is None)
+        assert future.result() == "1"
+    futures.join(10)
 
 
 def test_a_callback_can_wait_for_other_futures_of_its_client(cluster):

@@ -220,6 +220,13 @@ def test_a_write_that_definitely_failed_is_retried_with_backoff():
     assert run.pauses == [5.0, 10.0, 20.0]
 
 
+def test_the_backoff_does_not_overflow():
+    run = update(lambda count: count + 1, failing(Register(1), [QuorumNotMet(ID, 2, 1)] * 1_100))
+
+    assert run.finish() == 2
+    assert set(run.pauses[5:]) == {160.0}
+
+
 def test_a_write_with_an_unknown_outcome_is_not_repeated():
     register = Register(1)
     calls = []

@@ -168,7 +168,7 @@ class Update:
             raise errors.MergeFunctionError(f"the update was written, but merging failed: {reason}") from error
 
     def _pause(self) -> Pause:
-        longest_ms = min(PAUSE_MAX_MS, PAUSE_MS * 2**self._pauses)
+        longest_ms = min(PAUSE_MAX_MS, PAUSE_MS * 2 ** min(self._pauses, 10))
         self._pauses += 1
         return Pause(min(self._jitter() * longest_ms, max(0, self._left_ms)))
 

@@ -92,6 +92,7 @@ class FutureQueue:
         self._arrived: SimpleQueue[Arrival | None] = SimpleQueue()
         self._workers: list[Worker] = []  # The last worker is active. The others were blocked.
         self._locked: deque[Arrival] = deque()  # Locked futures to retry.
+        self._waiting: set[CallFuture] = set()  # Futures in either queue, or moving between them.
         self._check_at_s = 0.0
         self._closed = False
 
@@ -99,11 +100,12 @@ class FutureQueue:
         if self._closed or is_finalizing() or not (self._workers or self._begin()):
             complete(future, read, outcome)  # No worker is available.
         else:
+            self._waiting.add(future)
             self._arrived.put((future, read, outcome))
 
     def check_workers(self) -> int | None:
         """Replace the worker if it is blocked. Return the milliseconds until the next check, or None if idle."""
-        if self._arrived.empty() and not self._locked:
+        if not self._waiting:
             return None
         now_s = monotonic()
         if now_s >= self._check_at_s:
@@ -146,9 +148,12 @@ class FutureQueue:
                 return
             future = arrived[0]
             if future.is_locked:
-                if not future.is_over:
+                if future.is_over:
+                    self._waiting.discard(future)
+                else:
                     self._locked.append(arrived)
                 continue
+            self._waiting.discard(future)
             worker.busy_since_s = monotonic()
             complete(*arrived)
             worker.busy_since_s = IDLE
