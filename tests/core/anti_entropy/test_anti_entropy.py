@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, request_id, responses, sent, view
+from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, layout_owned_by, request_id, responses, sent, view
 from support.records import merged, record, sibling
 from xxhash import xxh3_64_intdigest
 
@@ -395,6 +395,17 @@ def test_a_rejected_record_remains_a_known_difference() -> None:
     described = node.describe()
     assert described.counters["compare.known"] == described.counters["compare.refused"] == 1
     assert described.notices == ("1 partition differs from b, known for 0 s: anti-entropy is repairing the replicas",)
+
+
+def test_a_difference_is_cleared_when_the_partition_is_no_longer_shared() -> None:
+    node = AntiEntropyNode(holds={KEY: VALUE})
+    run_to_record_swap(node, peer_of(node, {}))
+    assert "differs" in str(node.describe().notices)
+
+    node.step(ViewChanged(view(others="bcd", number=2, layout=layout_owned_by(*["acd"] * PARTITIONS, number=2))))
+    node.waits(0)
+
+    assert "differs" not in str(node.describe().notices)
 
 
 def test_a_partition_that_recovers_ends_the_comparison() -> None:

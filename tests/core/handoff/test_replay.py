@@ -58,6 +58,20 @@ def test_a_fallback_deletes_a_delivered_record() -> None:
     assert node.next_due_ms is None or node.advance(RETRY_MS) == []
 
 
+@pytest.mark.parametrize("timer_fires", [True, False])
+def test_a_new_backlog_does_not_inherit_the_age_of_a_delivered_one(timer_fires: bool) -> None:
+    node = fallback_with_hints()
+    replayed = replayed_hints(node.advance(0))
+    node.advance(RETRY_MS)
+    acknowledge(node, replayed)
+    if timer_fires:
+        node.advance(RETRY_MS)
+
+    node.store_hint(node.others[0])
+
+    assert [backlog.held_ms for backlog in node.describe().hints] == [0]
+
+
 def test_a_record_is_kept_until_its_last_target_has_it() -> None:
     node = NodeOfFive(owning=False)
     first, second = node.others[:2]

@@ -121,7 +121,7 @@ class Exchanges(Service):
     def _after_step(
         self, exchange: Exchange, message: PeerMessage | None, placement: Placement, now: Now
     ) -> list[Effect]:
-        if exchange.differs:
+        if exchange.differs and is_shared(exchange.peer, exchange.partition, placement):
             self._found_at_ms.setdefault((exchange.peer, exchange.partition), now.monotonic_ms)
         if exchange.has_ended:
             self._finish(exchange, placement, now)

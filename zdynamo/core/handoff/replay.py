@@ -69,13 +69,14 @@ class Handoff(Service):
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if before is None or before.layout != placement.layout:
             self._retarget_cursor = "", b""
+        self._update_ages(now)
         self._timer.set(now.monotonic_ms if self._hints.backlogs else NEVER)
 
     def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
         """Redirect hints whose target no longer owns the key, and send more hints to each reachable target."""
+        self._update_ages(now)
         if not self._hints.backlogs:
             return []
-        self._update_ages(now)
         pause_ms = self._throttle.pause_ms(now.monotonic_ms)
         self._timer.set(now.monotonic_ms + (pause_ms or RETRY_MS))
         if pause_ms:
@@ -114,6 +115,7 @@ class Handoff(Service):
         if target in self._hints.backlogs:
             return []
         self._replays.pop(target, None)
+        self._update_ages(now)
         return [LogEvent("hints.replayed", {"member": placement.name_of(target)})]
 
     def on_failure(
