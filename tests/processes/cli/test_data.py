@@ -190,6 +190,15 @@ def test_deleting_a_prefix_reports_the_key_count_first(cluster: Local) -> None:
     assert cluster.json("delete", "--all", "--bucket", "tidy", "--yes") == {"deleted": 1}
 
 
+@pytest.mark.parametrize(
+    ("arguments", "warns"), [(["--all", "-w", "3"], True), (["--prefix", "p", "-r", "1"], True), (["--all"], False)]
+)
+def test_deleting_a_prefix_warns_about_ignored_quorums(cluster: Local, arguments: list[str], warns: bool) -> None:
+    done = cluster.run("delete", *arguments, "--bucket", "unused")
+
+    assert (done.returncode, b"-r and -w are ignored" in done.stderr) == (0, warns)
+
+
 @pytest.mark.parametrize("arguments", [[], ["k", "--all"], ["--prefix", ""], ["--all", "--context", "x"]])
 def test_ambiguous_delete_arguments_are_a_usage_error(cluster: Local, arguments: list[str]) -> None:
     assert failed(cluster.run("delete", *arguments), 2)

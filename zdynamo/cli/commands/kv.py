@@ -190,6 +190,8 @@ def delete(
         )
     if context is not None and (not key or key == FROM_INPUT):
         raise typer.BadParameter("a context applies to one key: omit it when deleting several", param_hint="--context")
+    if not key and (r or w):
+        note("-r and -w are ignored with --prefix and --all: to apply them, pipe `zdynamo keys` to `zdynamo delete -`")
     read_context = _parse_context(context, "--context", "omit --context to delete unconditionally")
     with connect(nodes, timeout_ms) as client:
         if not key or key == FROM_INPUT:
