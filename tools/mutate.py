@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Annotated, Literal
 
 import msgspec
-from harness.runner import run_tool
+from harness.runner import exit_with_list, run_tool
 
 from zdynamo.console import WrongUsage, note, progress_bar, show_table
 
@@ -179,8 +179,8 @@ def run(options: Options) -> Results:
     if not mutations:
         raise WrongUsage(f"no mutation name contains {' or '.join(options.words)}: see --list")
     if options.list:
-        show_table(["MUTATION", "GUARANTEE", "RULE"], [(each.name, each.promise, each.rule) for each in mutations])
-        sys.exit()
+        rows = [(each.name, each.promise, each.rule) for each in mutations]
+        exit_with_list(options, ["MUTATION", "GUARANTEE", "RULE"], rows)
     if not options.no_check:  # A failure under a mutation is meaningful only if the test passes without it.
         with copy_trees(1) as (tree,), progress_bar(SUITE):
             outcome, reason = run_tests(sorted({test for each in mutations for test in each.tests}), tree)

@@ -66,10 +66,14 @@ def measure(engine: str, options: Options) -> Row:
     return Row(engine, options.keys, idle / MIB, full / MIB, (full - idle) / options.keys, disk, growth)
 
 
+def batch_keys(options: Options, start: int) -> list[str]:
+    return [f"key-{number:012d}" for number in range(start, min(start + BATCH_SIZE, options.keys))]
+
+
 def put(client: Client, options: Options, start: int) -> None:
-    """Put BATCH_SIZE keys numbered from `start`. Raises: ZdynamoError if any put fails."""
+    """Put a batch of keys numbered from `start`. Raises: ZdynamoError if any put fails."""
     value = os.urandom(options.value_bytes)
-    responses = client.put_many({f"key-{number:012d}": value for number in range(start, start + BATCH_SIZE)}, w=1)
+    responses = client.put_many(dict.fromkeys(batch_keys(options, start), value), w=1)
     for response in responses.values():
         if isinstance(response, ZdynamoError):
             raise response
@@ -83,8 +87,8 @@ def growth_percent(client: Client, node: NodeProcess, options: Options) -> float
     start = 0
     while (now := time.monotonic()) < started + seconds:
         put(client, options, start)
-        client.get_many([f"key-{number:012d}" for number in range(start, start + BATCH_SIZE)], r=1)
-        start = (start + BATCH_SIZE) % options.keys
+        client.get_many(batch_keys(options, start), r=1)
+        start = min(start + BATCH_SIZE, options.keys) % options.keys
         if now >= next_sample:
             samples.append(node.sample().rss_bytes)
             next_sample = now + seconds / SAMPLES

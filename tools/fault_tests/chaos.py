@@ -22,13 +22,12 @@ Convergence is first measured without reads, from hint counts, Merkle trees and 
 Further fault tests, each with its own --help: tools/chaos.py sets, detection and flood.
 """
 
-import sys
 from contextlib import ExitStack
 from pathlib import Path
 from typing import IO, Annotated, Literal
 
 from harness.cluster import run_folder
-from harness.runner import Seed, random_seed, replay_command
+from harness.runner import Seed, exit_with_list, random_seed, replay_command
 from msgspec import Struct, field
 
 from fault_tests.experiment import plan as plans
@@ -37,7 +36,7 @@ from fault_tests.experiment.plan import Plan, PlanError
 from fault_tests.experiment.run import run_plan
 from fault_tests.experiment.verdict import Verdict, judge, show
 from fault_tests.faults.tmpfs import may_mount, reexec_in_mount_namespace
-from zdynamo.console import note, progress_bar, show_table
+from zdynamo.console import note, progress_bar
 
 __all__ = ["Options", "run", "show"]
 
@@ -73,8 +72,8 @@ def load_plan(options: Options) -> tuple[str, Plan]:
 
 def run(options: Options) -> Verdict:
     if options.list:
-        show_table(["PLAN", "DESCRIPTION"], [(path.stem, plans.load(path).about) for path in plans.all_files()])
-        sys.exit()
+        rows = [(path.stem, plans.load(path).about) for path in plans.all_files()]
+        exit_with_list(options, ["PLAN", "DESCRIPTION"], rows)
     lines = read(options.check) if options.check else record_history(options)
     check_complete(lines)
     return judge(lines)

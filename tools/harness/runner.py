@@ -27,7 +27,7 @@ from typing import Annotated, Any, Literal, NoReturn, TypeVar, Union, get_args, 
 from msgspec import Struct, to_builtins
 from msgspec.structs import FieldInfo, asdict, fields
 
-from zdynamo.console import DONE, FAILED, INTERRUPTED, USAGE, WrongUsage, note, show_json
+from zdynamo.console import DONE, FAILED, INTERRUPTED, USAGE, WrongUsage, note, show_json, show_table
 from zdynamo.errors import ZdynamoError
 from zdynamo.system.processes import end_as_interrupted
 
@@ -88,6 +88,16 @@ def run_tool(
         if hasattr(result, "holds"):
             print("all checks passed" if result.holds else "FAILED")
     return getattr(result, "exit_status", DONE if getattr(result, "holds", True) else FAILED)
+
+
+def exit_with_list(options: Struct, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> NoReturn:
+    """Print the output of --list as a table, or as JSON if --json was passed, and exit."""
+    _, as_json = parse_options(type(options), sys.argv[1:])
+    if as_json:
+        show_json([dict(zip(map(str.lower, columns), row, strict=True)) for row in rows])
+    else:
+        show_table(columns, rows)
+    sys.exit()
 
 
 def to_document(result: object) -> Any:

@@ -82,10 +82,10 @@ def run(options: Options) -> Result:
             record_errors(writer.measure("put", IN_FLIGHT, requests=options.keys), result)
         result.held_most = count_hints(cluster, victim)
         result.memory_most_mib = memory_mib(cluster)
+        cluster.restart(victim)  # Handoff starts as soon as the peers see the node.
+        cluster.wait_ready(READY_SECONDS)  # A load generator connects only to live nodes.
         with load_generator(cluster) as load:
-            cluster.restart(victim)  # Handoff starts as soon as the peers see the node.
             drain(cluster, victim, load, result)
-            cluster.wait_ready(READY_SECONDS)
             result.after = throughput(load, options.seconds, result)
         result.missing = count_missing(victim, options.keys)
     return result
@@ -107,7 +107,7 @@ def record_errors(measured: Measurement, result: Result) -> Measurement:
 
 def drain(cluster: KillableCluster, victim: Child, load: LoadGenerator, result: Result) -> None:
     started = time.monotonic()
-    while count_hints(cluster, victim):
+    while not result.during or count_hints(cluster, victim):
         if time.monotonic() - started > DRAIN_SECONDS:
             result.errors["not drained in time"] = 1
             break
