@@ -10,7 +10,7 @@ from fault_tests.experiment.history import LoadSpan, Recorder, written_keys
 from fault_tests.experiment.plan import LoadPlan
 from fault_tests.experiment.verdict import Verdict, judge
 from fault_tests.experiment.workers import working
-from harness.cluster import kill, states_at, wait_until
+from harness.cluster import kill, node_status, states_at, wait_until
 from support.processes import Nodes, sees_all_alive, terminate
 
 from zdynamo.client import Client
@@ -82,8 +82,11 @@ def test_a_killed_node_stops_service_for_less_than_a_second(nodes: Nodes) -> Non
     assert verdict.longest_without_service_of_one_worker_s < WITHOUT_SERVICE_SECONDS_MAX
 
 
-def test_a_killed_node_keeps_its_data(nodes: Nodes) -> None:
+@pytest.mark.parametrize("durability", ["interval", "always"])
+def test_a_killed_node_keeps_its_data(nodes: Nodes, monkeypatch: pytest.MonkeyPatch, durability: str) -> None:
+    monkeypatch.setenv("ZDYNAMO_STORAGE_DURABILITY", durability)
     trio = nodes.trio()
+    assert {node_status(node).durability for node in trio} == {durability}
     with Client(trio[0].address) as client:
         for number in range(ENOUGH):
             client.put(f"key-{number}", number, w=3)
