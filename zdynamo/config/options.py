@@ -85,7 +85,7 @@ class ClusterSettings(Section):
     cluster."""
 
     bootstrap: bool = False
-    """Bootstrap a cluster immediately, without listening for an existing cluster that knows this address."""
+    """Bootstrap a cluster without listening for an existing one, if this node has no seeds or is the first seed."""
 
     found: bool = False
     """Former name of `bootstrap`. Setting either to true has the same effect."""

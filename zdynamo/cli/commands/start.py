@@ -66,7 +66,8 @@ Seeds = Annotated[
 Data = Annotated[Text, Option("--data", metavar="DIR", help="The data directory. Default: data.")]
 Memory = Annotated[bool, Option("--memory", help="Keep records in memory only.")]
 Bootstrap = Annotated[
-    bool, Option("--bootstrap", "--found", help="Bootstrap a cluster without listening for an existing one.")
+    bool,
+    Option("--bootstrap", "--found", help="Bootstrap a cluster immediately, unless the first seed is another node."),
 ]
 Replace = Annotated[
     Text, Option("--replace", metavar="MEMBER", help="The name, address or ID of a dead member to replace.")
