@@ -135,5 +135,5 @@ def _read_with_timeout(descriptor: int, writer_wait_s: float) -> Iterator[bytes]
             elif is_ready:
                 return
             else:
-                raise ValueError("a pipe without a writer")
-    raise ValueError(f"a pipe that was not closed within {PIPE_WAIT_S} s")
+                raise ValueError("the file is a pipe without a writer")
+    raise ValueError(f"the file is a pipe that was not closed within {PIPE_WAIT_S} s")

@@ -46,7 +46,7 @@ class ClusterKey:
         self._signing = _derive(secret, b"zdynamo tokens")
 
     def signature_of(self, body: bytes) -> bytes:
-        """Return the keyed BLAKE2b authentication code of `body`, which has `SIGNATURE_BYTES` bytes."""
+        """Return the keyed BLAKE2b authentication code of `body`. The code is `SIGNATURE_BYTES` long."""
         return _hash(body, key=self._signing, digest_size=SIGNATURE_BYTES)
 
     def has_signed(self, body: bytes, signature: bytes) -> bool:

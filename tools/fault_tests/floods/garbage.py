@@ -168,7 +168,7 @@ class GarbageFlood:
             pub.bind(f"tcp://{record.addresses.gossip}")
             for _ in others:
                 if not pub.poll(int(READY_SECONDS * 1000)):
-                    raise ClusterFailed("a node does not subscribe to the address of a killed member")
+                    raise ClusterFailed("timed out waiting for all nodes to reconnect to the killed node's gossip port")
                 pub.recv()
             for frame in islice(gossip_frames(topology, self._rng), frames):
                 pub.send(frame)

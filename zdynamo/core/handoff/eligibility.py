@@ -21,7 +21,7 @@ UNKNOWN_ROUND = -1  # Reported if this node does not own the partition or may ha
 
 
 class HintEligibility(Service):
-    """Learns the tombstone GC rounds that this node needs to store hints, and reports its own rounds to peers."""
+    """Requests and serves tombstone GC round numbers. A node cannot store a partition's hints without its number."""
 
     def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
         super().__init__(context)

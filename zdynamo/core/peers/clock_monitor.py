@@ -158,7 +158,10 @@ class ClockMonitor(Component):
         return gauges | {"clock.offset_ms": abs(self._offset_ms)}
 
     def _decide(self, own: Sample, peers: list[Sample], placement: Placement) -> tuple[ClockState, list[Sample]]:
-        """Compare this clock with the majority's. Return its state and the plausible clocks ([]: the system clock)."""
+        """Compare this node's clock with the majority's. Return its state and the clocks that may be correct.
+
+        An empty list means that the node follows its own system clock.
+        """
         voters = len(placement.members) - sum(sample is None for sample in self._samples.values())
         if voters == 1:
             self._agreed = None

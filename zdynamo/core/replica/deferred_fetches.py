@@ -17,7 +17,10 @@ Dispatch = Callable[[NodeId, FetchReplica, Placement, Now], list[Effect]]
 
 
 class DeferredFetches:
-    """A deferred request is dispatched as if it had just arrived, so deferring is equivalent to network delay."""
+    """Queues each peer's read requests while the connection to that peer is congested.
+
+    A deferred request is dispatched as if it had just arrived, so deferring is equivalent to network delay.
+    """
 
     def __init__(self, budget: ResponseBudget, timer: Timer, dispatch: Dispatch) -> None:
         self.budget = budget

@@ -58,7 +58,10 @@ class TombstoneSchedule:
     """
 
     def __init__(self, fresh: set[int], random: Randomness, *, interval_ms: int) -> None:
-        """Consume partitions with new entries from `fresh`, and wait at least `interval_ms` between sweeps."""
+        """Create a schedule that waits at least `interval_ms` between sweeps of a partition's tombstone index.
+
+        The caller adds partitions with new index entries to `fresh`. Each is removed when its sweep is scheduled.
+        """
         self._fresh = fresh
         self._fresh_at_ms = 0  # When to consume `fresh` next.
         self._random = random
