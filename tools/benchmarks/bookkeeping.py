@@ -198,11 +198,12 @@ class _CorePair:
     ) -> None:
         """Pass one batch of requests through the coordinator and the replica, and add the CPU time to `cpu_s`."""
         effects, coordinator_s = self._step(self._coordinator, FromClients([(b"client", requests)]))
-        agreed, replica_s = self._step(self._replica, _frame("a", "b", _messages_to(effects, "b", kind)))
+        peers = [peer for peer in "bc" if _messages_to(effects, peer, kind)]  # Most gets query only one peer.
+        agreed, replica_s = self._step(self._replica, _frame("a", "b", _messages_to(effects, peers[0], kind)))
         responses = _messages_to(agreed, "a", ReplicasAgreed)
-        for peer in "bc":
+        for peer in peers:
             done, seconds = self._step(self._coordinator, _frame(peer, "a", responses))
-            assert len(done) == (len(requests) if peer == "b" else 0)
+            assert len(done) == (len(requests) if peer == peers[0] else 0)
             coordinator_s += seconds
         cpu_s[f"{op}: at the coordinator"] += coordinator_s
         cpu_s[f"{op}: at a replica"] += replica_s
