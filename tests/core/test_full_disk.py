@@ -39,12 +39,12 @@ from zdynamo.simulation.disk import SimulatedStore
 NEWER = record_of(sibling(3))
 
 
-def node_with(room: DiskSpace, held: bytes = VALUE) -> LoneNode:
+def node_with(disk_space: DiskSpace, held: bytes = VALUE) -> LoneNode:
     """Return an owner with a record under `KEY`. Its store fails the test on a write without free space."""
     node = LoneNode(store=SimulatedStore())
     node.receive("b", StoreReplica(0, 1000, 1, 0, KEY, held))
     node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), held))
-    node.store.room = room
+    node.store.disk_space = disk_space
     return node
 
 
@@ -57,18 +57,18 @@ def context_of(node: LoneNode) -> bytes:
 # Clients
 
 
-@pytest.mark.parametrize("room", ["little", "none"])
-def test_a_put_is_rejected_as_retryable_on_another_node(room: DiskSpace) -> None:
+@pytest.mark.parametrize("disk_space", ["little", "none"])
+def test_a_put_is_rejected_as_retryable_on_another_node(disk_space: DiskSpace) -> None:
     refused = Refused(request_id(1), NEARLY_FULL, retry=True)
 
-    assert node_with(room).submit(put(1)) == [Reply(b"client", refused)]
-    assert node_with(room).receive("b", Forward(7, 1000, 1, put(1))) == [Send("b", Forwarded(7, refused))]
+    assert node_with(disk_space).submit(put(1)) == [Reply(b"client", refused)]
+    assert node_with(disk_space).receive("b", Forward(7, 1000, 1, put(1))) == [Send("b", Forwarded(7, refused))]
 
 
-@pytest.mark.parametrize(("room", "answer"), [("little", Done), ("none", Refused)])
-def test_deletes_use_the_reserve_while_there_is_any(room: DiskSpace, answer: type[ClientAnswer]) -> None:
+@pytest.mark.parametrize(("disk_space", "answer"), [("little", Done), ("none", Refused)])
+def test_deletes_use_the_reserve_while_there_is_any(disk_space: DiskSpace, answer: type[ClientAnswer]) -> None:
     """Otherwise a full disk could never be emptied."""
-    node = node_with(room)
+    node = node_with(disk_space)
 
     effects = node.submit(delete(1, w=1, context=context_of(node)))
 
@@ -76,9 +76,9 @@ def test_deletes_use_the_reserve_while_there_is_any(room: DiskSpace, answer: typ
     assert bool(sent(effects, StoreReplica)) == (answer is Done)
 
 
-@pytest.mark.parametrize("room", ["little", "none"])
-def test_reads_are_answered(room: DiskSpace) -> None:
-    assert context_of(node_with(room))
+@pytest.mark.parametrize("disk_space", ["little", "none"])
+def test_reads_are_answered(disk_space: DiskSpace) -> None:
+    assert context_of(node_with(disk_space))
 
 
 def test_a_delete_is_rejected_if_the_disk_fills_before_its_write_phase() -> None:
@@ -86,7 +86,7 @@ def test_a_delete_is_rejected_if_the_disk_fills_before_its_write_phase() -> None
     asked = node.submit(delete(1))
     ((to, fetch), *_) = sent(asked, FetchReplica)
 
-    node.store.room = "none"
+    node.store.disk_space = "none"
     effects = node.receive(to, ReplicaFetched(fetch.request, True, 0, VALUE))  # type: ignore[attr-defined]
 
     assert effects == [Reply(b"client", Refused(request_id(1), FULL, retry=True))]
@@ -96,7 +96,7 @@ def test_a_put_has_an_unknown_outcome_if_the_disk_fills_before_its_rewrite() -> 
     node = node_with("enough")
     ((to, store), *_) = sent(node.submit(put(1)), StoreReplica)
 
-    node.store.room = "none"
+    node.store.disk_space = "none"
     effects = node.receive(to, ReplicaStored(store.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
 
     assert effects == [Reply(b"client", OutcomeUnknown(request_id(1), 2, 2))]
@@ -106,7 +106,7 @@ def test_puts_are_accepted_when_space_returns() -> None:
     node = node_with("none")
     node.submit(put(1))
 
-    node.store.room = "enough"
+    node.store.disk_space = "enough"
 
     assert len(sent(node.submit(put(2)), StoreReplica)) == 2
 
@@ -116,7 +116,7 @@ def test_puts_are_accepted_when_space_returns() -> None:
 
 @pytest.mark.parametrize("kind", [StoreReplica, ReplayHint, StoreHint])
 @pytest.mark.parametrize(
-    ("room", "encoded", "taken"),
+    ("disk_space", "encoded", "taken"),
     [
         ("little", NEWER, False),
         ("little", TOMBSTONE, True),
@@ -126,9 +126,9 @@ def test_puts_are_accepted_when_space_returns() -> None:
     ],
 )
 def test_only_tombstones_from_peers_use_the_reserve(
-    kind: type[StoreReplica | ReplayHint | StoreHint], room: DiskSpace, encoded: bytes, taken: bool
+    kind: type[StoreReplica | ReplayHint | StoreHint], disk_space: DiskSpace, encoded: bytes, taken: bool
 ) -> None:
-    node = node_with(room)
+    node = node_with(disk_space)
     layout = () if kind is ReplayHint else (1,)
     targets = (("c",),) if kind is StoreHint else ()
 
@@ -209,7 +209,7 @@ def page_of(asked: FetchPartition, *records: tuple[bytes, bytes]) -> PartitionPa
 def test_no_partition_is_fetched_while_the_disk_is_full() -> None:
     node, peer, asked, key = recovering()
 
-    node.store.room = "none"
+    node.store.disk_space = "none"
     effects = node.receive(peer, page_of(asked, (key, VALUE)))
     for _ in range(10):
         node.monotonic_ms += RETRY_MS
@@ -221,7 +221,7 @@ def test_no_partition_is_fetched_while_the_disk_is_full() -> None:
 def test_a_complete_partition_settles_despite_low_space() -> None:
     """Otherwise an owner restarted with a nearly full disk would block reaping, the only way to free space."""
     node = LoneNode(view(took_over=True), store=SimulatedStore())
-    node.store.room = "little"
+    node.store.disk_space = "little"
 
     effects = node.step(Tick())
     while asked := sent(effects, FetchPartition):
@@ -231,14 +231,14 @@ def test_a_complete_partition_settles_despite_low_space() -> None:
     assert not node.node.replica.partitions.recovering
 
 
-@pytest.mark.parametrize("room", ["little", "none"])
-def test_a_transfer_without_space_skips_no_record_and_other_partitions_continue(room: DiskSpace) -> None:
+@pytest.mark.parametrize("disk_space", ["little", "none"])
+def test_a_transfer_without_space_skips_no_record_and_other_partitions_continue(disk_space: DiskSpace) -> None:
     """Otherwise the partition would settle without the skipped records."""
     node, peer, first, key = recovering()
 
-    node.store.room = room
+    node.store.disk_space = disk_space
     node.receive(peer, page_of(first, (key, VALUE)))
-    node.store.room = "enough"
+    node.store.disk_space = "enough"
     pages = []
     for _ in range(3 * PARTITIONS):
         node.monotonic_ms += RETRY_MS
@@ -249,7 +249,7 @@ def test_a_transfer_without_space_skips_no_record_and_other_partitions_continue(
             pages.append((to, fetch.partition, fetch.after))
             effects = node.receive(to, page_of(fetch, *[(key, VALUE)] * (fetch.partition == first.partition)))
 
-    assert (pages[0][1] != first.partition) == (room == "little")
+    assert (pages[0][1] != first.partition) == (disk_space == "little")
     assert (peer, first.partition, b"") in pages
     assert node.record(key) == VALUE
 
@@ -257,7 +257,7 @@ def test_a_transfer_without_space_skips_no_record_and_other_partitions_continue(
 def test_a_transfer_without_space_skips_expired_records() -> None:
     """Otherwise, with all disks full of expired values, no owner could settle and reaping would never start."""
     node, peer, asked, key = recovering()
-    node.store.room = "little"
+    node.store.disk_space = "little"
     node.confirm_clock()
     expired = record_of(sibling(1, expires_ms=WALL_MS - 3_600_000))
 

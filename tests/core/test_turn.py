@@ -111,7 +111,7 @@ def test_the_log_reports_when_the_disk_fills_and_recovers() -> None:
     turn, noted = Turn(node.node), []
 
     rooms: list[DiskSpace] = ["enough", "little", "little", "none", "enough"]
-    for node.store.room in rooms:
+    for node.store.disk_space in rooms:
         turn.begin(Incoming(), node.now)
         noted.append([event.name for event in turn.end().to_log])
 

@@ -47,7 +47,7 @@ def events_of(path: Path) -> set[Event]:
             found.add(Event(text(node.args[0]), level))
         if (
             isinstance(node.func, ast.Attribute)
-            and node.func.attr in ("note", "seldom", "change")
+            and node.func.attr in ("note", "throttled", "change")
             and len(node.args) > 1
         ):
             found.add(Event(text(node.args[1]), text(node.args[0])))

@@ -255,10 +255,10 @@ def test_a_wiped_owner_is_not_trusted_while_its_disk_is_full() -> None:
 
     simulation.start("b", "c")
     simulation.run_until(lambda: bool(simulation.nodes["b"].membership.cluster.id), 10_000)
-    simulation.disks["b"].store.room = "none"
+    simulation.disks["b"].store.disk_space = "none"
     simulation.run(3_000)
     while_full = [get(simulation, name, b"late", pr=2) for name in "bc"]
-    simulation.disks["b"].store.room = "enough"
+    simulation.disks["b"].store.disk_space = "enough"
     simulation.run(3_000)
     with_room = get(simulation, "c", b"late", pr=2)
     simulation.network.heal()

@@ -27,9 +27,9 @@ def test_externally_caused_events_are_logged_once_per_second_with_a_suppressed_c
     log = RecordingLog()
 
     for size in range(5):
-        log.seldom("warning", "frame.malformed", {"bytes": size})
+        log.throttled("warning", "frame.malformed", {"bytes": size})
     log.now += 1
-    log.seldom("warning", "frame.malformed", {"bytes": 9})
+    log.throttled("warning", "frame.malformed", {"bytes": 9})
 
     assert log.lines == [
         ("warning", "frame.malformed", {"bytes": 0}),
@@ -40,8 +40,8 @@ def test_externally_caused_events_are_logged_once_per_second_with_a_suppressed_c
 def test_rate_limits_are_per_event_name() -> None:
     log = RecordingLog()
 
-    log.seldom("warning", "frame.malformed", {})
-    log.seldom("warning", "request.malformed", {})
+    log.throttled("warning", "frame.malformed", {})
+    log.throttled("warning", "request.malformed", {})
 
     assert [name for _, name, _ in log.lines] == ["frame.malformed", "request.malformed"]
 
@@ -49,7 +49,7 @@ def test_rate_limits_are_per_event_name() -> None:
 def test_the_last_suppressed_event_is_logged_later() -> None:
     log = RecordingLog()
     for size in range(3):
-        log.seldom("warning", "frame.malformed", {"bytes": size})
+        log.throttled("warning", "frame.malformed", {"bytes": size})
     log.catch_up()
     too_early = len(log.lines)
 

@@ -190,9 +190,9 @@ def test_a_node_with_a_full_disk_rejects_writes_and_keeps_running() -> None:
         with RawClient(context, "inproc://a-client") as client:
             eventually(client.topology)
             client.ask(put(b"k", b"v"))
-            store.room = "none"
+            store.disk_space = "none"
             refused, found = client.ask(put(b"k", b"later")), client.ask(get(b"k"))
-            store.room = "enough"
+            store.disk_space = "enough"
             done = client.ask(put(b"k", b"after"))
         server.stop()
 

@@ -79,10 +79,10 @@ def test_a_resumed_node_processes_queued_messages() -> None:
     assert (early, [type(answer) for answer in answers]) == ([], [Done])
 
 
-@pytest.mark.parametrize("room", ["little", "none"])
-def test_a_full_disk_rejects_a_write_without_storing_it(room: DiskSpace) -> None:
+@pytest.mark.parametrize("disk_space", ["little", "none"])
+def test_a_full_disk_rejects_a_write_without_storing_it(disk_space: DiskSpace) -> None:
     simulation = cluster()
-    simulation.disks["a"].store.room = room
+    simulation.disks["a"].store.disk_space = disk_space
 
     refused = send_request(simulation, "a", Put(request_id(), "", 2_000, "default", KEY, b"v", ""))
 

@@ -130,7 +130,7 @@ def test_an_empty_commit_and_sync_succeed(store: Store) -> None:
     store.sync()
 
     assert kept(store) == []
-    assert store.room == "enough"
+    assert store.disk_space == "enough"
 
 
 @given(
@@ -340,7 +340,7 @@ def test_only_the_disk_engine_reports_sizes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("free", "room"),
+    ("free", "disk_space"),
     [
         (256 * MIB, "enough"),
         (256 * MIB - 1, "little"),
@@ -348,25 +348,27 @@ def test_only_the_disk_engine_reports_sizes(tmp_path: Path) -> None:
         (WRITE_FREE_MIN - 1, "none"),
     ],
 )
-def test_low_free_space_is_reported_but_does_not_block_commits(tmp_path: Path, free: int, room: DiskSpace) -> None:
+def test_low_free_space_is_reported_but_does_not_block_commits(
+    tmp_path: Path, free: int, disk_space: DiskSpace
+) -> None:
     store = on_disk(tmp_path / "store", disk_free_min=256 * MIB, space=FreeSpace(lambda: free))
-    reported = store.room
+    reported = store.disk_space
 
     store.put(b"own", b"key")
     store.commit()
 
-    assert (reported, kept(store)) == (room, [(b"own", b"key")])
+    assert (reported, kept(store)) == (disk_space, [(b"own", b"key")])
     store.close()
 
 
 def test_a_commit_that_uses_the_last_free_space_is_detected_immediately(tmp_path: Path) -> None:
     store = on_disk(tmp_path / "store", disk_free_min=100 * MIB, space=FreeSpace(lambda: 101 * MIB))
     store.put(b"key", bytes(2 * MIB))
-    before = store.room
+    before = store.disk_space
 
     store.commit()
 
-    assert (before, store.room) == ("enough", "little")
+    assert (before, store.disk_space) == ("enough", "little")
     store.close()
 
 
@@ -378,7 +380,7 @@ def test_a_disk_filled_by_another_process_is_detected_without_writes(tmp_path: P
     free[0] = 10 * MIB
     store.commit()
 
-    assert store.room == "none"
+    assert store.disk_space == "none"
     store.close()
 
 

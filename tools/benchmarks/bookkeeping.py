@@ -142,7 +142,7 @@ def _put_versioning(encoded: bytes, draft: Sibling) -> Callable[[], bytes]:
     """Return an action that does a put's versioning: decode the record, add a version and encode its context."""
     store, clock = MemoryStore(), HybridClock()
     dots = Dots(store, 1 << 60)
-    clock.look(Now(1_000, WALL_MS))
+    clock.update(Now(1_000, WALL_MS))
 
     def put() -> bytes:
         stored = decode_record(encoded)

@@ -105,7 +105,7 @@ class Node:
         self.placement: Placement | None = None  # None until the node has joined a cluster.
         self.limits = limits
         self._clock = HybridClock(limits.clock_skew_ms)
-        self._clock.look(now)
+        self._clock.update(now)
         self.clock_monitor = ClockMonitor(self._clock)
         self._startup = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
         self._handshakes = Handshakes(self.counters)
@@ -186,7 +186,7 @@ class Node:
             for budget in (self.congestion.clients, self.congestion.peers):
                 if budget.reserved:
                     budget.begin_turn()
-            if self._clock.look(now) and self.placement:
+            if self._clock.update(now) and self.placement:
                 return self.clock_monitor.evaluate(self.placement, now) + self._steps[type(event)](event, now)
         return self._steps[type(event)](event, now)
 
@@ -287,7 +287,7 @@ class Node:
             stopped = self._fence.intercept(sender, message, placement, now)  # type: ignore[arg-type]
             if stopped is not None:
                 return stopped
-        handlers = self._handlers if self.store.room != "none" else self._handlers_when_full
+        handlers = self._handlers if self.store.disk_space != "none" else self._handlers_when_full
         return handlers[kind](sender, message, placement, now)
 
     def _on_hello(self, sender: NodeId, message: peer.Hello, placement: Placement, now: Now) -> list[Effect]:

@@ -30,7 +30,7 @@ class Store(Protocol):
     engine: str  # "memory" or "rocksdb"
     durability: str  # "always", "interval" or "never"
     durable: bool  # If false, no data outlives the process, so a restart is equivalent to a lost disk.
-    room: DiskSpace  # Free disk space as of the last commit or sync.
+    disk_space: DiskSpace  # Free disk space as of the last commit or sync.
     commits: int  # Number of commits so far. Writes staged before the last one are as durable as configured.
     # Obsolete bytes by two-byte key prefix. Code that replaces or deletes a record adds the size of the old value,
     # which the engine does not know without a read. The engine subtracts the bytes that it has reclaimed.

@@ -120,10 +120,10 @@ class Turn:
         """Commit and return the remaining effects. Raises: StoreFailed, after which the node must stop."""
         self._node.store.commit()
         effects, self._effects = self._effects, []
-        room = self._node.store.room
-        if room != self._disk_space:
-            self._disk_space = room
-            effects.append(_disk_space_event(room))
+        disk_space = self._node.store.disk_space
+        if disk_space != self._disk_space:
+            self._disk_space = disk_space
+            effects.append(_disk_space_event(disk_space))
         return _by_recipient(effects) if effects else Outgoing(effects)
 
 
@@ -145,8 +145,8 @@ def _by_recipient(effects: list[Effect]) -> Outgoing:
     return out
 
 
-def _disk_space_event(room: DiskSpace) -> LogEvent:
+def _disk_space_event(disk_space: DiskSpace) -> LogEvent:
     """Return the log event for a change in free disk space."""
-    if room == "enough":
+    if disk_space == "enough":
         return LogEvent("store.has_room", {})
-    return LogEvent("store.full", {}, "error") if room == "none" else LogEvent("store.nearly_full", {}, "warning")
+    return LogEvent("store.full", {}, "error") if disk_space == "none" else LogEvent("store.nearly_full", {}, "warning")

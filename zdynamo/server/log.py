@@ -74,7 +74,7 @@ class Log:
         else:
             self._lost = 0
 
-    def seldom(self, level: str, name: str, fields: dict[str, object]) -> None:
+    def throttled(self, level: str, name: str, fields: dict[str, object]) -> None:
         """Log an event at most once per `REPEAT_S`. Use this for events that untrusted senders can trigger."""
         self.change(level, name, fields, burst=1)
 

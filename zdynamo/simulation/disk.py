@@ -32,7 +32,7 @@ class SimulatedStore(MemoryStore):
         self._unsynced: list[dict[bytes, bytes | None]] = []  # The undo log of each commit since the last fsync.
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
-        assert self.room != "none" or key >= OWN_KEYS, "a record was stored on a full disk"
+        assert self.disk_space != "none" or key >= OWN_KEYS, "a record was stored on a full disk"
         if self.on_replaced and (replaced := self._staged.get(key)):
             self.on_replaced(key, replaced)
         super().put(key, value, synced=synced)

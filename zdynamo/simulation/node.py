@@ -369,7 +369,7 @@ class SimulatedNode:
         for effect in effects:
             match effect:
                 case Persist(saved):
-                    waits = self.disk.store.room == "none" and saved.can_defer_save(self.disk.kept)
+                    waits = self.disk.store.disk_space == "none" and saved.can_defer_save(self.disk.kept)
                     kept = not waits or saved.vote == self.disk.kept.vote
                     if not waits:
                         self.disk.kept = saved

@@ -98,7 +98,7 @@ class Compactor:
 
     def _share(self, now_s: float) -> float:
         """Return the share of garbage from which a range is worth compacting."""
-        if self._store.room != "enough":
+        if self._store.disk_space != "enough":
             return NEARLY_FULL_SHARE
         return BUSY_SHARE if now_s < self._busy_until_s else IDLE_SHARE
 

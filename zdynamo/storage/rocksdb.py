@@ -111,14 +111,14 @@ class RocksStore(StagingStore):
 
     def begin_checkpoint(self) -> None:
         """Start a background flush, so that `make_checkpoint` does not block while the memtables are written."""
-        if self.room != "none":
+        if self.disk_space != "none":
             with contextlib.suppress(Exception):  # `make_checkpoint` reports the error.
                 self._database.flush(wait=False)
 
     def make_checkpoint(self) -> tuple[CheckpointFile, ...]:
         """Create a checkpoint that hard-links the immutable tables, and return its files. Raises CheckpointFailed."""
         self.drop_checkpoint()
-        if self.room == "none":  # A failed flush stops RocksDB permanently.
+        if self.disk_space == "none":  # A failed flush stops RocksDB permanently.
             raise CheckpointFailed(f"the disk of {self._folder} is too full for a checkpoint: free some space")
         try:
             Checkpoint(self._database).create_checkpoint(str(self._checkpoint))
@@ -185,7 +185,7 @@ class RocksStore(StagingStore):
 
     def _check_free_space(self) -> None:
         left = self._space.left()
-        self.room = "none" if left < WRITE_FREE_MIN else "little" if left < self._disk_free_min else "enough"
+        self.disk_space = "none" if left < WRITE_FREE_MIN else "little" if left < self._disk_free_min else "enough"
 
     def _fsync(self) -> None:
         try:

@@ -15,7 +15,7 @@ class StagingStore(ABC):
     durability: str
 
     def __init__(self) -> None:
-        self.room: DiskSpace = "enough"
+        self.disk_space: DiskSpace = "enough"
         self.commits = 0
         self.garbage = defaultdict[bytes, int](int)
         self.compaction = CompactionStatus()

@@ -823,7 +823,7 @@ def test_a_repair_on_a_single_node_completes_immediately() -> None:
 
 def test_a_repair_fails_if_a_replica_has_no_space_for_a_record():
     node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
-    other.store.room = "little"
+    other.store.disk_space = "little"
     run = begun(node).run
 
     node.receive("b", message_to(other.receive("a", run_to_record_swap(node, other)), "a"))

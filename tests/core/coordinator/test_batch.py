@@ -436,7 +436,7 @@ def test_requests_are_not_batched_when_an_owner_is_lost() -> None:
 
 def test_a_full_disk_rejects_batched_puts() -> None:
     node = LoneNode()
-    node.store.room = "little"
+    node.store.disk_space = "little"
 
     assert response_types(node.submit(*puts(b"one", b"two"))) == {1: Refused, 2: Refused}
 

@@ -140,7 +140,7 @@ def test_the_context_of_a_touch_covers_nothing() -> None:
 def test_a_nearly_full_disk_rejects_a_touch() -> None:
     node = LoneNode()
     node.submit(put(1, w=1))
-    node.store.room = "little"
+    node.store.disk_space = "little"
 
     (refused,) = responses(node.submit(touch(2, ttl_ms=0, r=1, w=1)))
 

@@ -21,7 +21,7 @@ class Peer:
         self.off_ms = off_ms
 
     def looks(self, true_ms: int) -> HybridClock:
-        self.clock.look(Now(true_ms, WALL_MS + true_ms + self.off_ms))
+        self.clock.update(Now(true_ms, WALL_MS + true_ms + self.off_ms))
         return self.clock
 
     def mints(self, true_ms: int, above: int = 0) -> int:

@@ -31,7 +31,7 @@ class ReplicaWithTrees:
     def __init__(self, store: MemoryStore | None = None, owned: range = range(PARTITIONS)) -> None:
         self.store = store or MemoryStore()
         limits, timers, clock = NodeLimits(), Timers(), HybridClock()
-        clock.look(Now(0, WALL_MS))
+        clock.update(Now(0, WALL_MS))
         self.replica = Replica(
             self.store, dots=Dots(self.store, 1), clock=clock, buckets=Buckets((), limits), limits=limits, loss="",
             handoff_timer=timers.add(), reaping_timer=timers.add(),

@@ -91,20 +91,20 @@ def test_of_two_concurrent_leaves_one_waits_until_a_node_joins():
 def test_a_joiner_whose_disk_fills_is_skipped_until_it_has_space():
     simulation = filled("abc")
     begin_join(simulation, "d")
-    simulation.disks["d"].store.room = "little"
+    simulation.disks["d"].store.disk_space = "little"
 
     simulation.start("e", "a")
     simulation.run_until(lambda: owners(simulation) == "abce", 20_000)
 
     assert "too little disk space" in notices(simulation, "d")
-    simulation.disks["d"].store.room = "enough"
+    simulation.disks["d"].store.disk_space = "enough"
     simulation.run_until(lambda: all_own(simulation))
     assert has_all_keys(simulation)
 
 
 def test_a_leave_that_needs_a_full_owner_does_not_block_a_join():
     simulation = filled("abcd")
-    simulation.disks["b"].store.room = "little"
+    simulation.disks["b"].store.disk_space = "little"
     send_request(simulation, "a", change(simulation, "leave", "d"))
     simulation.run(5_000)
 

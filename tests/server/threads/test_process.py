@@ -129,7 +129,7 @@ def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
     real_clock = time.clock_gettime_ns
 
     class BlockingLog(Log):
-        def seldom(self, level, name, fields):
+        def throttled(self, level, name, fields):
             monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: real_clock(clock) + 60 * 10**9)
 
     with leak_checked_context() as context:

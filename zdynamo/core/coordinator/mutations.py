@@ -67,7 +67,7 @@ class Mutations(Service):
     ) -> list[Effect]:
         self._counters["puts"] += 1
         request = message.request
-        if self._replica.store.room != "enough":
+        if self._replica.store.disk_space != "enough":
             return entry.reject(Refused(request, NEARLY_FULL, retry=True))
         if reason := self._buckets.against(message.bucket, now.monotonic_ms):
             return entry.reject(Refused(request, reason))
@@ -136,7 +136,7 @@ class Mutations(Service):
     ) -> list[Effect]:
         """Read from R replicas and extend the TTL on W. The siblings keep their dots, so contexts remain valid."""
         self._counters["touches"] += 1
-        if self._replica.store.room != "enough":
+        if self._replica.store.disk_space != "enough":
             return entry.reject(Refused(message.request, NEARLY_FULL, retry=True))
         if message.ttl_ms < 0 and not bucket.expiry_ms:
             return entry.reject(Refused(message.request, NO_EXPIRY))

@@ -120,7 +120,7 @@ class Writes(Service):
     def _choose_replicas(self, write: Write, placement: Placement) -> DataAnswer | None:
         """Select the available owners and fallbacks for the rest. Return an error if the write cannot proceed."""
         entry, me = write.entry, placement.me
-        if self._replica.store.room == "none":  # The disk may have filled up since the request arrived.
+        if self._replica.store.disk_space == "none":  # The disk may have filled up since the request arrived.
             return Refused(entry.request, FULL, retry=True)
         partition = entry.key[0] << 8 | entry.key[1]
         owners, peers = placement.writers[partition], placement.peers[partition]

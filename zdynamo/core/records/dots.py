@@ -26,7 +26,7 @@ class Dots:
         self._next = int.from_bytes(store.get(COUNTER_KEY) or b"", "big")
         self._first = self._next  # Births up to this value belong to earlier actors.
         self._reserved = self._next
-        self._look_at = self._next  # The counter at which the reservation must be checked again.
+        self._check_at = self._next  # The counter at which the reservation must be checked again.
         self._staged_in = -1  # The commit count when the last block was staged, or -1 once it is committed.
         self._reserve()
 
@@ -39,12 +39,12 @@ class Dots:
 
         If `birth` is 0 or was assigned by an earlier process, this write counts as the first.
         """
-        if self._next >= self._look_at:
-            self._look()
+        if self._next >= self._check_at:
+            self._check_reservation()
         counter = self._next = self._next + 1
         return (self.actor, birth if birth > self._first else counter, counter)
 
-    def _look(self) -> None:
+    def _check_reservation(self) -> None:
         """Reserve another block of counters when half of the last one is used."""
         if self._store.commits > self._staged_in >= 0:
             self._staged_in = -1
@@ -53,7 +53,7 @@ class Dots:
         half = self._reserved - BLOCK // 2
         if self._next >= half and self._staged_in < 0:
             self._reserve()
-        self._look_at = min(kept, half) if self._next < half else kept
+        self._check_at = min(kept, half) if self._next < half else kept
 
     def _reserve(self) -> None:
         self._reserved += BLOCK

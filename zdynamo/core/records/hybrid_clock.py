@@ -19,7 +19,7 @@ class HybridClock:
     """
 
     def __init__(self, skew_ms: int = 500) -> None:
-        """Create a clock that may differ from its peers by `skew_ms`. Call `look` before any other method."""
+        """Create a clock that may differ from its peers by `skew_ms`. Call `update` before any other method."""
         self.skew_ms = skew_ms
         self.is_confirmed = False  # A majority of the members has vouched for this node's time.
         self.wall_ms = 0  # The earliest plausible time. Reads decide expiry by it.
@@ -56,9 +56,9 @@ class HybridClock:
         if epochs_ms and not self._epochs_ms:
             self._steady_epoch_ms = None  # Learning the time from peers is not a step.
         self._epochs_ms = epochs_ms
-        self.look(now)
+        self.update(now)
 
-    def look(self, now: Now) -> bool:
+    def update(self, now: Now) -> bool:
         """Update the wall times. Return True if the system clock was stepped since the last call."""
         monotonic_ms = now.monotonic_ms
         system_ms = now.wall_ms - monotonic_ms

@@ -35,7 +35,7 @@ class Quarantine:
         Return False if the disk is too full for the move. The stored record must not be used in that case.
         """
         if key > partition.quarantined_to:
-            if self._store.room == "none":
+            if self._store.disk_space == "none":
                 return False
             self._move(partition, key)
         return True

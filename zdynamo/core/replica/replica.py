@@ -198,7 +198,7 @@ class Replica:
         local = EMPTY if stored is None else decode_stored(local_encoded)
         merged = merge(local, record)
         if merged is not local:
-            disk_space = self.store.room
+            disk_space = self.store.disk_space
             if disk_space == "none" or (
                 disk_space == "little" and not all(sibling.tombstone for sibling in record.siblings)
             ):

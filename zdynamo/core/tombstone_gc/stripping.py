@@ -44,9 +44,9 @@ class Stripper:
         # All nodes sweep at the same wall time with the same cutoff, so anti-entropy rarely sees their copies differ.
         phase_ms = replica.safe_wall_ms % SWEEP_MS
         self._step_at_ms = now_ms + SWEEP_MS - phase_ms
-        if not replica.clock.is_confirmed or replica.store.room == "none":
+        if not replica.clock.is_confirmed or replica.store.disk_space == "none":
             return
-        is_urgent = placement.down or replica.store.room == "little"
+        is_urgent = placement.down or replica.store.disk_space == "little"
         cutoff_ms = replica.safe_wall_ms - phase_ms - (0 if is_urgent else OVERDUE_MS)
         if not self._partitions:
             self._partitions = sorted(number for number, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)

@@ -155,7 +155,7 @@ class PartitionTransfers(Service):
             effects += events
             if should_pause:
                 self._back_off(sender, now)
-                if message.last or self._store.room == "little":
+                if message.last or self._store.disk_space == "little":
                     self._queue.rotate(-1)  # A partition that cannot complete must not block the others.
         return effects + self._advance(placement, now)
 
@@ -192,7 +192,7 @@ class PartitionTransfers(Service):
             self._back_off(self._request.peer, now)
             self._request = None
         pause_ms = max(self._throttle.pause_ms(now_ms), self._paused_until_ms - now_ms) if self._queue else 0
-        space = self._store.room
+        space = self._store.disk_space
         if self._queue and space == "none":
             pause_ms = RETRY_MS
         if pause_ms:

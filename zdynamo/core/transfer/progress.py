@@ -108,7 +108,9 @@ class LayoutProgress(Service):
         store, receiving = self._store, self._transfers.taking_over
         pending, leftovers = receiving + len(self._cleanup.pending_handoffs(placement)), len(self._cleanup.leftovers())
         hints = sum(each.count for each in self._replica.hints.backlogs.values())
-        lacks_space = self._space.update(*store.sizes(), is_low=store.room != "enough", is_receiving=receiving > 0)
+        lacks_space = self._space.update(
+            *store.sizes(), is_low=store.disk_space != "enough", is_receiving=receiving > 0
+        )
         is_stalled = self._stall.update(
             now.monotonic_ms,
             layout=placement.layout,

@@ -55,7 +55,7 @@ class ConnectionLimit:
             finally:
                 connection.detach()
         reason = f"too few of the {files_max()} file descriptors are free: {FILE_LIMIT_REMEDY}"
-        self._log.seldom("warning", "connections.refused", {"port": self._port, "reason": reason})
+        self._log.throttled("warning", "connections.refused", {"port": self._port, "reason": reason})
 
 
 def connection_limits(clients: Socket, nodes: list[Socket], log: Log) -> list[ConnectionLimit]:

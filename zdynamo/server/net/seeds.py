@@ -70,7 +70,7 @@ class Seeds:
             try:
                 answers = codec.decode_answers(parts[-1])
             except Malformed:
-                self._log.seldom("warning", "seed.malformed", {"seed": address, "bytes": len(parts[-1])})
+                self._log.throttled("warning", "seed.malformed", {"seed": address, "bytes": len(parts[-1])})
                 continue
             yield from ((address, answer) for answer in answers if isinstance(answer, Topology | Refused))
 

@@ -183,7 +183,7 @@ class Processor:
     def _read_failures(self, incoming: Incoming) -> None:
         for parts in self._readiness.take(self._failures, FRAMES_MAX):
             if parts[0] == send.KEY_REJECTED:
-                self._log.seldom("warning", "peer.turned_away", {"address": parts[2].decode()})
+                self._log.throttled("warning", "peer.turned_away", {"address": parts[2].decode()})
                 continue
             full = parts[0] == send.FULL
             if full:
@@ -207,7 +207,7 @@ class Processor:
                 self._node.counters["frames.malformed"] += 1
                 sender_id = parts[0].bytes.decode("utf-8", "backslashreplace")[:64]
                 fields: dict[str, object] = {"sender": sender_id, "bytes": len(parts[-1])}
-                self._log.seldom("warning", "frame.malformed", fields)
+                self._log.throttled("warning", "frame.malformed", fields)
                 continue
             if frame is None:
                 continue
@@ -237,7 +237,7 @@ class Processor:
                 requests = codec.decode_requests(frame, unknown)
             except Malformed:
                 self._node.counters["requests.malformed"] += 1
-                self._log.seldom("warning", "request.malformed", {"sender": client.hex(), "bytes": len(parts[-1])})
+                self._log.throttled("warning", "request.malformed", {"sender": client.hex(), "bytes": len(parts[-1])})
                 continue
             if unknown:
                 self._count_unknown("requests.unknown", client.hex(), unknown)
@@ -272,7 +272,7 @@ class Processor:
 
     def _count_unknown(self, counter: str, sender_id: str, unknown: list[bytes]) -> None:
         self._node.counters[counter] += len(unknown)
-        self._log.seldom("warning", "message.unknown", {"sender": sender_id, "messages": len(unknown)})
+        self._log.throttled("warning", "message.unknown", {"sender": sender_id, "messages": len(unknown)})
 
     def _authorize(self, authorizer: Authorizer, client: bytes, requests: list[ClientRequest]) -> list[ClientRequest]:
         """Return the authorized requests, and refuse the others immediately. Token expiry uses cluster time."""
@@ -283,7 +283,7 @@ class Processor:
         if refused:
             self._node.counters["requests.denied"] += len(refused)
             fields: dict[str, object] = {"client": client.hex(), "reason": refused[-1].reason}
-            self._log.seldom("warning", "request.denied", fields)
+            self._log.throttled("warning", "request.denied", fields)
             self._respond({client: [*refused]})
         return allowed
 

@@ -134,7 +134,7 @@ class Router:
                 self._send_mail([b"gossip.unknown", b"1"])
                 continue
             except Malformed:
-                self._log.seldom("warning", "gossip.malformed", {"bytes": len(parts[-1])})
+                self._log.throttled("warning", "gossip.malformed", {"bytes": len(parts[-1])})
                 self._send_mail([b"gossip.malformed", b"1"])
                 continue
             self._step(message)
@@ -190,7 +190,7 @@ class Router:
         except StoreFailed as failure:
             if self._saved is None or not state.can_defer_save(self._saved):
                 raise
-            self._log.seldom("error", "membership.not_saved", {"reason": str(failure)})
+            self._log.throttled("error", "membership.not_saved", {"reason": str(failure)})
             self._unsaved, self._save_retry_at_ms = state, now().monotonic_ms + SAVE_RETRY_MS
             return state.vote == self._saved.vote
         self._saved, self._unsaved = state, None

@@ -79,7 +79,7 @@ def _outage(faults: FaultSchedule) -> ActiveFault:
 
 def _restart(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim()
-    if faults.simulation.disks[name].store.room != "enough":
+    if faults.simulation.disks[name].store.disk_space != "enough":
         raise FaultSkipped
     faults.down.add(name)
     faults.simulation.stop(name)
@@ -271,9 +271,9 @@ def _slow_disk(faults: FaultSchedule) -> ActiveFault:
 def _full_disk(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim()
     store, nearly = faults.simulation.disks[name].store, faults.random.random() < 0.3
-    store.room = "little" if nearly else "none"
+    store.disk_space = "little" if nearly else "none"
     return ActiveFault(
-        f"{name}{', nearly' * nearly}", faults.span(500, 6_000), partial(setattr, store, "room", "enough")
+        f"{name}{', nearly' * nearly}", faults.span(500, 6_000), partial(setattr, store, "disk_space", "enough")
     )
 
 
@@ -311,8 +311,8 @@ def _lost_disk(faults: FaultSchedule) -> ActiveFault:
         faults.up(name)
         if full:  # Fill the disk only after the node has started.
             store = simulation.disks[name].store
-            store.room = "none"
-            faults.later(faults.span(500, 3_000), partial(setattr, store, "room", "enough"))
+            store.disk_space = "none"
+            faults.later(faults.span(500, 3_000), partial(setattr, store, "disk_space", "enough"))
 
     return ActiveFault(f"{name}{', and the new disk is full' * full}", faults.span(50, 6_000), end)
 
