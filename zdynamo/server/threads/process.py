@@ -103,7 +103,8 @@ class Processor:
         try:
             while not self._ended:
                 self._run_turn()
-                self._report_if_drained()
+                if self._stop_at_ms is not None:
+                    self._report_if_drained(self._stop_at_ms)
             self._node.mark_clean_stop()
             self._node.store.commit()
             self._node.store.sync()
@@ -118,12 +119,12 @@ class Processor:
                 self._node.stopping = True
                 self._stop_at_ms = now().monotonic_ms + DRAIN_MS
 
-    def _report_if_drained(self) -> None:
+    def _report_if_drained(self, stop_at_ms: int) -> None:
         """After a `STOP` command, notify the server once the node is idle or `DRAIN_MS` has passed.
 
         The thread continues to read and refuse new requests, so that the receive thread never blocks.
         """
-        if self._stop_at_ms is not None and (self._node.idle or now().monotonic_ms >= self._stop_at_ms):
+        if self._node.idle or now().monotonic_ms >= stop_at_ms:
             self._stop_at_ms = None
             offer(self._drained, [b""])
 

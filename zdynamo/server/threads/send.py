@@ -11,9 +11,9 @@ import zmq
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.security.curve import HANDSHAKE_FAILED as FAILED
 from zdynamo.security.curve import KeyChoice, is_key_rejected, set_curve_client
-from zdynamo.server.clock import now
 from zdynamo.server.net.sockets import KEY_RETRY_MS, connect, external_socket
 from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness, Socket, frames_of, offer
+from zdynamo.system import monotonic
 from zdynamo.system.connections import HEARTBEATS, set_options
 from zdynamo.system.resolver import NameResolver
 
@@ -96,7 +96,7 @@ class Sender:
         """Run one event-loop iteration. Return False if the outbox is closed."""
         timeout_ms = NON_MEMBER_TIMEOUT_MS if self._non_members else None
         if self._recheck_at_ms is not None:
-            timeout_ms = max(0, self._recheck_at_ms - now().monotonic_ms)
+            timeout_ms = max(0, self._recheck_at_ms - monotonic.now_ms())
         for ready in self._readiness.wait(timeout_ms):
             if isinstance(ready, int):
                 self._resolver.poll()
@@ -107,7 +107,7 @@ class Sender:
             if not parts[0].bytes:
                 return False
             self._handle(parts)
-        now_ms = now().monotonic_ms
+        now_ms = monotonic.now_ms()
         if self._recheck_at_ms is not None and now_ms >= self._recheck_at_ms:
             self._connect()
         while self._non_members and self._non_members[0][1] <= now_ms:
@@ -179,7 +179,7 @@ class Sender:
             endpoint = known[0] if known else ""
             if connection is None or (connection.target, connection.endpoint) != (target, endpoint):
                 complete &= self._replace(peer, target, endpoint)
-        self._recheck_at_ms = None if complete and not self._resolver.in_use else now().monotonic_ms + RECHECK_MS
+        self._recheck_at_ms = None if complete and not self._resolver.in_use else monotonic.now_ms() + RECHECK_MS
 
     def _replace(self, peer: bytes, target: PeerAddress, endpoint: str) -> bool:
         """Open or replace the connection to a peer. Return False if no descriptor is available."""
@@ -238,7 +238,7 @@ class Sender:
             return
         if peer in self._connections:
             self._disconnect(peer)
-        self._recheck_at_ms = now().monotonic_ms + KEY_RETRY_MS
+        self._recheck_at_ms = monotonic.now_ms() + KEY_RETRY_MS
         if choice.is_first_failed_cycle:
             offer(self._failures, [KEY_REJECTED, peer, target.address.encode()])
 
@@ -258,7 +258,7 @@ class Sender:
         except zmq.Again:
             dealer.close(0)
             return
-        self._non_members.append((dealer, now().monotonic_ms + NON_MEMBER_TIMEOUT_MS))
+        self._non_members.append((dealer, monotonic.now_ms() + NON_MEMBER_TIMEOUT_MS))
 
     def _close(self) -> None:
         for peer in list(self._connections):
