@@ -26,8 +26,8 @@ def test_page_is_rendered_from_saved_results_including_their_errors(tmp_path, pe
 
     result = report.run(report.Options(render=True, folder=tmp_path))
 
-    assert "|Workload |zdynamo |etcd 3.4 |Ratio|" in page.read_text()
-    assert "|put-async:64 |1,000 (9.5), 3 errors |2,000 (7) |0.50|" in page.read_text()
+    assert "| Workload | zdynamo | etcd 3.4 | Ratio |" in page.read_text()
+    assert "| put-async:64 | 1,000 (9.5), 3 errors | 2,000 (7) | 0.50 |" in page.read_text()
     assert not result.holds
 
 
@@ -51,4 +51,4 @@ def test_separate_runs_keep_their_methods_and_the_comparison_comes_first(tmp_pat
     introduction, comparison, workloads = (tmp_path / "benchmarks.md").read_text().split("\n## ")
     assert "2 rounds of 0.1 s" in introduction
     assert "5 rounds of 2 s" in comparison
-    assert "|Workload |A |B |C|" in workloads
+    assert "| Workload | A | B | C |" in workloads

@@ -109,5 +109,5 @@ def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
 
 
 def _table(header: list[str], rows: Iterable[list[str]]) -> str:
-    first, *rest = ("|" + " |".join(row) + "|" for row in [header, *rows])
+    first, *rest = ("| " + " | ".join(row) + " |" for row in [header, *rows])
     return "\n".join([first, "|---|" + "--:|" * (len(header) - 1), *rest])
