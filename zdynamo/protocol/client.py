@@ -8,7 +8,17 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from zdynamo.protocol.cluster import Bucket, CheckpointFile, Constants, Dot, Layout, MemberView, NodeId
+from zdynamo.protocol.cluster import (
+    Bucket,
+    CheckpointFile,
+    ClusterBucket,
+    Consistency,
+    Constants,
+    Dot,
+    Layout,
+    MemberView,
+    NodeId,
+)
 from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 from zdynamo.protocol.statistics import HintsHeld, Statistics
 
@@ -16,6 +26,7 @@ RequestId = Annotated[bytes, Meta(min_length=16, max_length=16)]  # 8 random byt
 CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
+ANY_VERSION = -1
 
 
 class ClientLimits(Struct, array_like=True, frozen=True):
@@ -72,6 +83,7 @@ class Put(Struct, array_like=True, tag=1, frozen=True):
     token: bytes = b""
     started_at_ms: int = 0  # on a retry, the Unix time at which the call started; 0 if unknown
     elapsed_ms: int = 0  # on a retry, the time since the call started
+    issued_ms: int = 0  # as in `Mutate`; required in a linearizable bucket
 
 
 class Delete(Struct, array_like=True, tag=2, frozen=True):
@@ -88,6 +100,7 @@ class Delete(Struct, array_like=True, tag=2, frozen=True):
     w: int = 0
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
+    issued_ms: int = 0  # as in `Put`
 
 
 class Touch(Struct, array_like=True, tag=11, frozen=True):
@@ -104,6 +117,47 @@ class Touch(Struct, array_like=True, tag=11, frozen=True):
     r: int = 0
     w: int = 0
     trace: bytes = b""  # as in `Get`
+    token: bytes = b""
+    issued_ms: int = 0  # as in `Put`
+
+
+class Mutate(Struct, array_like=True, tag=15, frozen=True):
+    """Change a key of a linearizable bucket atomically and at most once. Requires feature level 2."""
+
+    request: RequestId
+    cluster: str
+    deadline_ms: int
+    bucket: str
+    key: bytes
+    operation: Literal["put", "delete", "touch", "increment", "append"]
+    issued_ms: int = 0  # the Unix time of the first attempt, identical in every attempt
+    version: int = ANY_VERSION  # apply only if the key has this version; 0 requires an absent key, and -1 accepts any
+    value: bytes = b""  # for `put` and `append`
+    content_type: str = ""
+    by: int = 0  # for `increment`
+    ttl_ms: int = -1  # as in `Put`; `increment` and `append` apply it only if they create the key
+    expires_ms: int = 0  # if not 0, the Unix time at which the value of a `put` expires, in place of `ttl_ms`
+    is_lease: bool = False  # add the allowed clock skew to the TTL, so that no node expires the value early
+    attempt: int = 1
+    trace: bytes = b""  # as in `Get`
+    token: bytes = b""
+
+
+class ChangeBucket(Struct, array_like=True, tag=16, frozen=True):
+    """Create a bucket or change its settings on all nodes. A nil field is left unchanged. Requires feature level 2."""
+
+    request: RequestId
+    cluster: str
+    deadline_ms: int
+    bucket: str
+    action: Literal["create", "set"]
+    consistency: Consistency = "eventual"  # only for `create`
+    r: int | None = None
+    w: int | None = None
+    pr: int | None = None
+    pw: int | None = None
+    expiry_ms: int | None = None
+    conflict: str | None = None
     token: bytes = b""
 
 
@@ -257,6 +311,36 @@ class Done(Struct, array_like=True, tag=2, frozen=True):
     request: RequestId
     context: bytes
     changed: bool = True
+
+
+class Mutated(Struct, array_like=True, tag=19, frozen=True):
+    """A majority of the key's owners has stored the result of a `Mutate`."""
+
+    request: RequestId
+    version: int  # the key's version afterwards, or 0 if the key is absent
+    result: int  # the new value after `increment`, the length after `append`, and otherwise 1 if a value was affected
+
+
+class WrongType(Struct, array_like=True, tag=20, frozen=True):
+    """An `increment` or `append` does not apply to the stored value. No attempt of the request changes the key."""
+
+    request: RequestId
+    reason: str
+
+
+class Stale(Struct, array_like=True, tag=21, frozen=True):
+    """This attempt was not executed, because its `issued_ms` is too old to rule out a duplicate, or in the future."""
+
+    request: RequestId
+    issued_ms: int  # a time that the key accepts now
+
+
+class BucketChanged(Struct, array_like=True, tag=22, frozen=True):
+    """The cluster has agreed on the bucket's settings, and the bucket is active."""
+
+    request: RequestId
+    bucket: ClusterBucket
+    created: bool  # false if the bucket already existed
 
 
 class QuorumNotMet(Struct, array_like=True, tag=3, frozen=True):
@@ -456,7 +540,7 @@ class CompactionProgress(Struct, array_like=True, tag=17, frozen=True):
     error: str  # why a range was not compacted, or empty
 
 
-WriteRequest = Put | Delete | Touch
+WriteRequest = Put | Delete | Touch | Mutate
 DataRequest = Get | WriteRequest
 CheckpointRequest = Checkpoint | ReadCheckpoint
 ClientRequest = (
@@ -471,6 +555,7 @@ ClientRequest = (
     | FinalizeUpgrade
     | Compact
     | GetDigest
+    | ChangeBucket
 )
 ClientAnswer = (
     Found
@@ -492,4 +577,8 @@ ClientAnswer = (
     | FinalizeStarted
     | CompactionProgress
     | Vote
+    | Mutated
+    | WrongType
+    | Stale
+    | BucketChanged
 )

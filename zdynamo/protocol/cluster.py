@@ -65,6 +65,29 @@ class LayoutMember(Struct, array_like=True, frozen=True, order=True):
     weight: int
 
 
+class Bucket(Struct, array_like=True, frozen=True):
+    """The settings of a bucket. A quorum of 0 or an empty string selects the default."""
+
+    name: str
+    r: int = 0
+    w: int = 0
+    pr: int = 0
+    pw: int = 0
+    expiry_ms: int = 0  # the default TTL; if 0, values never expire
+    conflict: str = "siblings"  # or "lww", or "merge:MODULE:FUNCTION"
+
+
+Consistency = Literal["eventual", "linearizable"]
+
+
+class ClusterBucket(Struct, array_like=True, frozen=True):
+    """A bucket whose settings the cluster has agreed on. They replace the bucket's section in configuration files."""
+
+    settings: Bucket
+    consistency: Consistency = "eventual"
+    state: Literal["creating", "active"] = "active"  # a bucket refuses requests while it is being created
+
+
 Owners = tuple[tuple[NodeId, ...], ...]  # by partition
 
 # At "rest", no partition moves. During "taking", the new owners copy data while the old owners serve reads. During
@@ -83,6 +106,8 @@ class Layout(Struct, array_like=True, frozen=True):
     places: tuple[tuple[int, ...], ...]  # per partition, its owners' indexes in `members`; the first coordinates
     # An entry is empty if its partition is not moving.
     others: tuple[tuple[int, ...], ...] = ()  # like `places`, for the incoming or outgoing owners; empty at rest
+    buckets: tuple[ClusterBucket, ...] = ()  # sorted by name
+    incarnations: tuple[tuple[NodeId, int], ...] = ()  # the store of each member that may vote in linearizable buckets
 
     @property
     def owners(self) -> Owners:
@@ -144,18 +169,6 @@ class MemberView(Struct, array_like=True, frozen=True):
     record: MemberRecord
     state: MemberState
     phi: float  # the suspicion level: -log10 of the probability that a heartbeat will still arrive
-
-
-class Bucket(Struct, array_like=True, frozen=True):
-    """The settings of a bucket. A quorum of 0 or an empty string selects the default."""
-
-    name: str
-    r: int = 0
-    w: int = 0
-    pr: int = 0
-    pw: int = 0
-    expiry_ms: int = 0  # the default TTL; if 0, values never expire
-    conflict: str = "siblings"  # or "lww", or "merge:MODULE:FUNCTION"
 
 
 class CheckpointFile(Struct, array_like=True, frozen=True):

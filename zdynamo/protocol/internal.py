@@ -50,6 +50,12 @@ class PrepareLevel(Struct, array_like=True, tag=-1, frozen=True):
     level: int
 
 
+class Readmit(Struct, array_like=True, tag=-2, frozen=True):
+    """Sent by the process thread to its router to request a layout that names this incarnation of the node's store."""
+
+    incarnation: int
+
+
 MembershipMessage = (
     Hello
     | Pong
@@ -59,6 +65,7 @@ MembershipMessage = (
     | IndirectPong
     | PathLost
     | PrepareLevel
+    | Readmit
     | LayoutOutdated
     | PaxosMessage
     | LayoutStatusResponse

@@ -11,11 +11,14 @@ from zdynamo.protocol.client import (
     DataRequest,
     Done,
     Found,
+    Mutated,
     OutcomeUnknown,
     Overloaded,
     QuorumNotMet,
     Refused,
     ReplicaState,
+    Stale,
+    WrongType,
 )
 from zdynamo.protocol.cluster import Constants, Dot, Layout, MemberRecord, NodeId
 from zdynamo.protocol.layouts import LayoutMessage
@@ -82,7 +85,19 @@ class Forward(Struct, array_like=True, tag=6, frozen=True):
     message: DataRequest
 
 
-DataAnswer = Found | Absent | Done | QuorumNotMet | OutcomeUnknown | Overloaded | Refused | ConditionFailed
+DataAnswer = (
+    Found
+    | Absent
+    | Done
+    | QuorumNotMet
+    | OutcomeUnknown
+    | Overloaded
+    | Refused
+    | ConditionFailed
+    | Mutated
+    | WrongType
+    | Stale
+)
 
 
 class Forwarded(Struct, array_like=True, tag=7, frozen=True):

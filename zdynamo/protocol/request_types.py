@@ -5,7 +5,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from zdynamo.protocol import client
-from zdynamo.protocol.levels import DIRECT_READS_LEVEL, OLDEST_LEVEL, level_required
+from zdynamo.protocol.levels import BUCKETS_LEVEL, DIRECT_READS_LEVEL, OLDEST_LEVEL, level_required
 
 
 class RequestType(NamedTuple):
@@ -27,6 +27,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.Put: RequestType("put", "write", (client.Done,), serves_data=True),
     client.Delete: RequestType("delete", "write", (client.Done,), serves_data=True),
     client.Touch: RequestType("touch", "write", (client.Done,), serves_data=True),
+    client.Mutate: RequestType("mutate", "write", (client.Mutated,), serves_data=True, level=BUCKETS_LEVEL),
     client.ListKeys: RequestType("list", "read", (client.KeysListed,), serves_data=True),
     client.GetDigest: RequestType("get_digest", "read", (client.Vote,), level=DIRECT_READS_LEVEL),
     client.Explain: RequestType("explain", "read", (client.Explained,)),
@@ -37,6 +38,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.Repair: RequestType("repair", "write all", (client.RepairProgress,)),
     client.ChangeMember: RequestType("change_member", "write all", (client.MemberChanged,)),
     client.FinalizeUpgrade: RequestType("finalize_upgrade", "write all", (client.FinalizeStarted,)),
+    client.ChangeBucket: RequestType("change_bucket", "write all", (client.BucketChanged,), level=BUCKETS_LEVEL),
     client.Compact: RequestType("compact", "write all", (client.CompactionProgress,), level=2),
 }
 
@@ -48,6 +50,9 @@ OUTCOME_NAMES: dict[type, str] = {
     client.Found: "found",
     client.Absent: "absent",
     client.Done: "done",
+    client.Mutated: "done",
+    client.WrongType: "wrong_type",
+    client.Stale: "stale",
     client.KeysListed: "listed",
     client.ConditionFailed: "condition_failed",
     client.QuorumNotMet: "quorum_not_met",
