@@ -28,7 +28,9 @@ from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import TreeBuilder
 from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.replica.quarantine import Quarantine
+from zdynamo.core.replica.startup_check import POWER_CUT
 from zdynamo.core.replica.tombstones import Tombstones
+from zdynamo.core.replica.votes import Votes
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import Store
@@ -71,6 +73,7 @@ class Replica:
         """
         self.store = store
         self.partitions = Partitions(store, loss=loss)
+        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=loss not in ("", POWER_CUT))
         self.tombstones = Tombstones(store, buckets, timer=reaping_timer)
         self.quarantine = Quarantine(store, dots, self.tombstones)
         self.trees = TreeBuilder(store, self.tombstones.on_scanned)

@@ -84,8 +84,10 @@ class PartitionTransfers(Service):
             self._owned = sum(placement.me in owners for owners in placement.writers)
             self._layout, self._request = placement.layout, None  # A page of the previous layout is invalid.
             reason = self._replica.adopt(placement, before)
+        self._replica.votes.adopt(placement, before)
         if self._startup_check.record_stale_report(view.old_copy):
             reason = OLD_FOLDER
+            self._replica.votes.reincarnate()
             self._partitions.recover_owned(reason)
             self._partitions.mark_rounds(lost=True)
         if self._request is not None and placement.is_down(self._request.peer):
@@ -105,7 +107,9 @@ class PartitionTransfers(Service):
         if placement.me not in placement.layout_members or sender not in placement.layout_members:
             return []
         partition.begin_round(round)
-        if next(self._store.scan(*partition_range(number)), None) is None:  # There is nothing to quarantine.
+        has_records = next(self._store.scan(*partition_range(number)), None) is not None
+        self._replica.votes.on_round_jump(number, placement, has_records=has_records)
+        if not has_records:  # There is nothing to quarantine.
             if partition.state == "comparing":
                 partition.start_recovery(partition.reason)  # Earlier transfers may be outdated.
             if partition.state == "comparing" or not partition.owned:

@@ -1,0 +1,90 @@
+"""The *register*: the record of a key in a linearizable bucket.
+
+A register is stored as an ordinary `Record` with one sibling, whose dot and only clock entry are `(0, 0, stamp)`.
+Merging therefore keeps the highest stamp, and Merkle trees, transfers and backups carry registers unchanged. All other
+fields are inside the sibling's value, so that no background job acts on a register's expiry time.
+
+A *stamp* is `term << 20 | sequence`. Versions are drawn from the same sequence, so they increase even after a key is
+deleted and reaped.
+"""
+
+import msgspec
+from msgspec import Struct
+
+from zdynamo.core.records.record import Clock, Record, Sibling, decode_stored, encode_record
+from zdynamo.errors import Malformed
+
+SEQUENCE_BITS = 20
+TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can represent them exactly.
+RECEIPT_MS = 60_000  # How long a register remembers a request, and therefore how long its tombstone is kept.
+TIME_BYTES = 8  # A receipt starts with its request's `issued_ms`, big-endian, so that receipts sort by time.
+
+
+class Register(Struct, array_like=True):
+    """The state of a key. The default instance stands for a key without a record."""
+
+    stamp: int = 0
+    version: int = 0  # Zero if the key has no value.
+    written_ms: int = 0
+    expires_ms: int = 0  # Wall time. If zero, the value never expires.
+    horizon_ms: int = 0  # A request issued by this time may have been applied even if it has no receipt.
+    receipts: list[bytes] = []  # The results of recent write requests, sorted.
+    content_type: str = ""
+    value: bytes = b""
+
+    @property
+    def term(self) -> int:
+        return self.stamp >> SEQUENCE_BITS
+
+    @property
+    def last_issued_ms(self) -> int:
+        """The latest `issued_ms` of any request that the register may have applied."""
+        return max(self.horizon_ms, issued_ms_of(self.receipts[-1]) if self.receipts else 0)
+
+    def has_expired(self, wall_ms: int) -> bool:
+        return 0 < self.expires_ms <= wall_ms
+
+    def clear(self) -> None:
+        """Remove the value and keep the receipts."""
+        self.version = self.written_ms = self.expires_ms = 0
+        self.content_type, self.value = "", b""
+
+
+_encoder = msgspec.msgpack.Encoder()
+_decoder = msgspec.msgpack.Decoder(Register)
+
+
+def issued_ms_of(receipt: bytes) -> int:
+    return int.from_bytes(receipt[:TIME_BYTES], "big")
+
+
+def stamp_of(record: Record) -> int:
+    """Return a register's stamp, or 0 for an empty or ordinary record."""
+    entries = record.clock.entries
+    return entries[0][2] if entries and not (entries[0][0] or entries[0][1]) else 0
+
+
+def register_in(record: Record) -> Register:
+    """Return the register in a record, or an empty register for an empty or ordinary record. Raises: Malformed."""
+    stamp = stamp_of(record)
+    if not stamp:
+        return Register()
+    try:
+        register = _decoder.decode(record.siblings[0].value)
+    except (msgspec.DecodeError, UnicodeDecodeError, IndexError) as error:
+        raise Malformed(f"the register is damaged: {error}") from None
+    if register.stamp != stamp or not 0 < register.term <= TERM_MAX or len(record.clock.entries) > 1:
+        raise Malformed("the register has an invalid stamp")
+    return register
+
+
+def decode_register(encoded: bytes) -> Register:
+    """Decode an encoded record as a register. `b""` is a key without a record. Raises: Malformed."""
+    return register_in(decode_stored(encoded)) if encoded else Register()
+
+
+def encode_register(register: Register) -> bytes:
+    """Encode a register as a record."""
+    dot = (0, 0, register.stamp)
+    sibling = Sibling(dot, 0, 0, not register.version, "", _encoder.encode(register), b"")
+    return encode_record(Record(Clock((dot,)), (sibling,)))

@@ -1,0 +1,170 @@
+"""The durable state that decides whether, and for which terms, this node votes in linearizable buckets.
+
+An owner votes in a partition if both conditions hold:
+
+- The layout names the *incarnation* of its store. A store that may have lost a vote draws a new incarnation. The layout
+  that names it has a new number, which ends every round that counted the lost vote.
+- Its copy is *complete*: the owner has caught up from a majority of voters (`linearizable/catch_up.py`) and has voted
+  ever since. An incoming owner votes before it is complete, because rounds then also need a majority of the old owners.
+
+Every change is fsynced regardless of the durability setting, so a power cut does not affect voting.
+"""
+
+from collections import Counter, defaultdict
+
+from msgspec import Struct, msgpack
+
+from zdynamo.core.records.register import Register
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.store import OWN_KEYS, Store
+from zdynamo.keyspace import PREFIX_BYTES
+
+VOTER_KEY = OWN_KEYS + b"incarnation"
+PARTITION_KEY = OWN_KEYS + b"promise"  # Followed by the partition number.
+
+
+class PartitionVote(Struct, array_like=True):
+    """The acceptor state of one partition."""
+
+    promised: int = 0  # No lower term is accepted.
+    horizon_ms: int = 0  # The latest `issued_ms` that a reaped register may have applied.
+    majority: int = 0  # The majority size under which the copy is complete, or 0 if the copy is incomplete.
+
+
+class _Voter(Struct, array_like=True):
+    incarnation: int
+    layout: int = 0  # The last layout applied to the partitions.
+
+
+def majority_of(owners: tuple[str, ...]) -> int:
+    return len(owners) // 2 + 1
+
+
+class Votes:
+    """This node's promises and its right to vote. Nothing is stored until a linearizable bucket exists."""
+
+    def __init__(self, store: Store, *, nonce: int, has_lost_votes: bool) -> None:
+        """Load the state. `nonce` is random for each process, and seeds new incarnations."""
+        self._store = store
+        self._nonce = nonce
+        self._partitions: defaultdict[int, PartitionVote] = defaultdict(PartitionVote)
+        self._placement: Placement | None = None  # Set while the layout has a linearizable bucket.
+        self._is_active = False  # A linearizable bucket has finished its creation.
+        self._is_admitted = False
+        self.round_jumps: Counter[int] = Counter()  # By partition. A jump invalidates a catch-up in progress.
+        for key, encoded in store.scan(PARTITION_KEY, PARTITION_KEY + b"\xff"):
+            self._partitions[int.from_bytes(key[-PREFIX_BYTES:], "big")] = msgpack.decode(encoded, type=PartitionVote)
+        saved = store.get(VOTER_KEY)
+        self._voter = msgpack.decode(saved, type=_Voter) if saved else self._draw_incarnation()
+        if saved and has_lost_votes:
+            self.reincarnate()
+
+    @property
+    def incarnation(self) -> int:
+        return self._voter.incarnation
+
+    def promised(self, partition: int) -> int:
+        return self._partitions[partition].promised
+
+    def horizon_ms(self, partition: int) -> int:
+        return self._partitions[partition].horizon_ms
+
+    def is_admitted(self, placement: Placement) -> bool:
+        """Return True if the layout names this store's incarnation."""
+        return (placement.me, self.incarnation) in placement.view.layout.incarnations
+
+    def can_vote(self, partition: int, placement: Placement) -> bool:
+        if not (self._is_admitted and placement.view.is_verified):
+            return False
+        if partition in placement.read_here:
+            return self._partitions[partition].majority > 0
+        return placement.takes_over(partition)
+
+    def incomplete(self, placement: Placement) -> list[int]:
+        """Return the partitions in which this node must catch up."""
+        if not self._is_active:
+            return []
+        owned = (number for number in range(placement.partitions) if _is_acceptor(number, placement))
+        return [number for number in owned if not self._partitions[number].majority]
+
+    def promise(self, partition: int, term: int) -> None:
+        """Promise to accept no term below `term`."""
+        if term > self._partitions[partition].promised:
+            self._partitions[partition].promised = term
+            self._save(partition)
+
+    def raise_horizon(self, partition: int, horizon_ms: int) -> None:
+        if horizon_ms > self._partitions[partition].horizon_ms:
+            self._partitions[partition].horizon_ms = horizon_ms
+            self._save(partition)
+
+    def complete(self, partition: int, placement: Placement) -> None:
+        """Record that the local copy has every register, promise and horizon that a majority has."""
+        self._mark(partition, majority_of(placement.readers[partition]))
+
+    def can_reap(self, partition: int, register: Register, placement: Placement) -> bool:
+        """Return True if this node may confirm a register for reaping.
+
+        A tombstone from an earlier term may be uncommitted even if every owner has a copy, and a later proposal could
+        then restore the value.
+        """
+        is_current = register.term == self.promised(partition)
+        return not register.version and is_current and self.can_vote(partition, placement)
+
+    def adopt(self, placement: Placement, before: Placement | None) -> None:
+        """Apply a view's layout."""
+        states = {bucket.state for bucket in placement.view.layout.buckets if bucket.consistency == "linearizable"}
+        self._placement = placement if states else None
+        self._is_active = "active" in states
+        self._is_admitted = self._is_active and self.is_admitted(placement)
+        if not states or self._voter.layout == placement.layout:
+            return
+        for number in range(placement.partitions):
+            self._mark(number, self._majority_under(number, placement, before))
+        self._voter.layout = placement.layout
+        self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
+
+    def on_round_jump(self, partition: int, placement: Placement, *, has_records: bool) -> None:
+        """Handle proof that the local copy missed a whole tombstone GC pass. The caller quarantines its records."""
+        self.round_jumps[partition] += 1
+        if self._partitions[partition].majority or (has_records and self.can_vote(partition, placement)):
+            self.reincarnate()
+
+    def reincarnate(self) -> None:
+        """Stop voting until the node has been readmitted and has caught up, because votes may have been lost."""
+        self._voter, self._is_admitted = self._draw_incarnation(), False
+        for number in self._partitions:
+            self._mark(number, 0)
+        if self._store.get(VOTER_KEY) is not None:
+            self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
+        if self._placement:
+            self.adopt(self._placement, None)
+
+    def _majority_under(self, number: int, placement: Placement, before: Placement | None) -> int:
+        """Return `PartitionVote.majority` under a new layout."""
+        saved, majority = self._partitions[number].majority, majority_of(placement.readers[number])
+        if not _is_acceptor(number, placement):
+            return 0
+        if not self._is_active:  # No register exists yet, and activation will name the current incarnation.
+            return majority
+        if placement.takes_over(number) and not (before and placement.continues_move(number, before)):
+            return 0
+        # A smaller majority, after a forced removal, need not overlap the majorities that accepted earlier writes.
+        return majority if self._is_admitted and 0 < saved <= majority else 0
+
+    def _draw_incarnation(self) -> _Voter:
+        self._nonce += 1
+        return _Voter(self._nonce % 2**62 + 1)
+
+    def _mark(self, partition: int, majority: int) -> None:
+        if majority != self._partitions[partition].majority:
+            self._partitions[partition].majority = majority
+            self._save(partition)
+
+    def _save(self, partition: int) -> None:
+        key = PARTITION_KEY + partition.to_bytes(PREFIX_BYTES, "big")
+        self._store.put(key, msgpack.encode(self._partitions[partition]), synced=True)
+
+
+def _is_acceptor(partition: int, placement: Placement) -> bool:
+    return partition in placement.read_here or placement.takes_over(partition)
