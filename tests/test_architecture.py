@@ -54,7 +54,7 @@ ALLOWED = name_sets({
 })  # fmt: skip
 ALLOWED_IN_CORE = name_sets({
     "events": "",
-    "ring": "",
+    "ring": "buckets",
     "settings": "",
     "store": "",
     "timers": "",
@@ -62,7 +62,7 @@ ALLOWED_IN_CORE = name_sets({
     "throttle": "",
     "component": "events ring",
     "buckets": "records settings",
-    "membership": "events ring settings",
+    "membership": "buckets events ring settings",
     "records": "events store",
     "peers": "component events membership records ring",
     "replica": "buckets component congestion events records ring settings store throttle timers",

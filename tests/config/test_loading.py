@@ -200,7 +200,7 @@ def test_an_invalid_bucket_is_named_in_a_one_line_error(tmp_path: Path, text: st
     assert str(caught.value) == line.format(
         path=path,
         form="MODULE:FUNCTION, such as zdynamo.merge:union",
-        rules="r, w, pr, pw, expiry_ms, conflict",
+        rules="r, w, pr, pw, expiry_ms, conflict, consistency",
         sections="[node], [cluster], [quorum], [storage], [repair], [membership], [limits], [log], [tracing], "
         "[security], [compat], [buckets.NAME]",
     )

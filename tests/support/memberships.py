@@ -29,7 +29,6 @@ class LoneMembership:
         *,
         seeds: tuple[str, ...] = (),
         min_members: int = 1,
-        buckets_digest: int = 0,
         random_seed: int = 1,
         partitions: int = 16,
         n: int = 3,
@@ -38,7 +37,6 @@ class LoneMembership:
         self.ms = 1_000
         profile = Profile(
             name="a", addresses=Addresses("a:1", "a:2", "a:3", ""), zone="", weight=1, seeds=seeds, found=not seeds,
-            buckets_digest=buckets_digest, quorums=((2, 2),),
             constants=Constants(partitions, n, HASH_VERSION, min_members),
         )  # fmt: skip
         self.membership = Membership(

@@ -4,10 +4,11 @@ import ipaddress
 import json
 from collections.abc import Iterator
 
-from zdynamo.config.options import BUCKETS, BUCKETS_MAX, BucketSettings, Config, NodeSettings
+from zdynamo.config.options import BUCKETS, BucketSettings, Config, NodeSettings
 from zdynamo.errors import MergeFunctionError
-from zdynamo.keyspace import BUCKET_BYTES_MAX
+from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
 from zdynamo.merge.marking import FORM, parse_reference
+from zdynamo.protocol.cluster import BUCKETS_MAX
 from zdynamo.security.keys import PLAIN
 from zdynamo.system.addresses import bare
 
@@ -97,6 +98,11 @@ def _port_problems(node: NodeSettings) -> Iterator[str]:
 def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> Iterator[str]:
     if not 0 < len(name.encode()) <= BUCKET_BYTES_MAX:
         yield f"[{table}]: a bucket name must have 1 to {BUCKET_BYTES_MAX} bytes"
+    if rules.consistency == "linearizable":
+        if name == DEFAULT_BUCKET:
+            yield f"[{table}] cannot be linearizable: choose another name"
+        if rules != BucketSettings(expiry_ms=rules.expiry_ms, consistency="linearizable"):
+            yield f"[{table}] is linearizable, and accepts only expiry_ms: remove r, w, pr, pw and conflict"
     for key in ("r", "w", "pr", "pw"):
         yield from _quorum_problems(f"{table}.{key}", getattr(rules, key), n)
     mode, _, function = rules.conflict.partition(":")

@@ -12,10 +12,10 @@ from msgspec import Meta, Struct, field
 
 from zdynamo.keyspace import PARTITIONS_MAX
 from zdynamo.protocol.client import TTL_MS_MAX
+from zdynamo.protocol.cluster import Bucket, ClusterBucket, Consistency
 from zdynamo.system.addresses import CLIENT_PORT
 
 BUCKETS = "buckets"  # The only section with nested tables: [buckets.NAME].
-BUCKETS_MAX = 1000
 
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Copies = Annotated[int, Meta(ge=1, le=16)]
@@ -232,7 +232,7 @@ class LimitSettings(Section):
     """Maximum bytes of hints stored for each unavailable member."""
 
     buckets: Literal["any", "named"] = "any"
-    """Buckets that accept values. `named` allows only `default` and buckets with a [buckets.NAME] table, so that a
+    """Buckets that accept values. `named` allows only `default` and created or configured buckets, so that a
     misspelt name cannot store values under the wrong settings."""
 
     background_bytes_per_s: Annotated[int, Meta(ge=1024)] = 32 * 2**20
@@ -293,7 +293,8 @@ class CompatSettings(Section):
 
 
 class BucketSettings(Section):
-    """Per-bucket overrides of the cluster defaults. They must be the same on every node."""
+    """Per-bucket overrides of the cluster defaults. They must be the same on every node. Settings from `zdynamo
+    bucket create` or `set` replace the whole section."""
 
     r: Annotated[int, Meta(ge=0, le=16, examples=[2])] = 0
     """Read quorum (R). If zero, `quorum.r` applies."""
@@ -314,6 +315,15 @@ class BucketSettings(Section):
     """Conflict resolution for concurrent writes. `siblings` returns all values to the reader. `lww` keeps the write
     with the latest timestamp, and discards and counts the others. `merge:MODULE:FUNCTION` returns the result of that
     function, which clients must be able to import and which must pass `zdynamo check-merge`."""
+
+    consistency: Consistency = "eventual"
+    """With `linearizable`, the node creates the bucket in the cluster, and refuses its requests until then. Such a
+    bucket must start empty, and accepts no other setting than `expiry_ms`."""
+
+    def to_section(self, name: str) -> Bucket | ClusterBucket:
+        """Return the settings in the form that the core uses."""
+        settings = Bucket(name, self.r, self.w, self.pr, self.pw, self.expiry_ms, self.conflict)
+        return settings if self.consistency == "eventual" else ClusterBucket(settings, self.consistency, "creating")
 
 
 class Config(Section):

@@ -8,6 +8,8 @@ from typing import Any, get_args
 
 from msgspec.structs import replace
 
+from zdynamo.core.admin.bucket_changes import BucketChanges
+from zdynamo.core.admin.bucket_surveys import BucketReports
 from zdynamo.core.admin.checkpoints import Checkpoints
 from zdynamo.core.admin.compaction import Compaction
 from zdynamo.core.admin.explain import Explanations
@@ -15,7 +17,7 @@ from zdynamo.core.admin.member_changes import MemberChanges
 from zdynamo.core.admin.status import Status
 from zdynamo.core.admin.upgrades import Upgrades
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
-from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.catalog import Buckets, Section
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import Congestion
 from zdynamo.core.context import NodeContext
@@ -62,7 +64,7 @@ from zdynamo.core.transfer.progress import LayoutProgress
 from zdynamo.protocol import layouts, peer
 from zdynamo.protocol.background import PartitionPage, PassMessage, RecordsSwapped, SwapRecords
 from zdynamo.protocol.client import NOT_JOINED, ClientRequest, DataRequest, DescribeNode, Refused
-from zdynamo.protocol.cluster import Bucket, NodeId
+from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import MembershipMessage
 from zdynamo.protocol.peer import Frame, PeerMessage
 from zdynamo.protocol.request_types import REQUEST_TYPES, REQUESTS_WITH_DEADLINE
@@ -88,7 +90,7 @@ class Node:
         generation: int = 0,
         machine_boot: str = "",
         place: str = "",
-        buckets: tuple[Bucket, ...] = (),
+        buckets: tuple[Section, ...] = (),
     ) -> None:
         """Create a node. Commit the store before the first step and before the membership saves a new generation.
 
@@ -111,7 +113,8 @@ class Node:
         self._handshakes = Handshakes(self.counters)
         self._fence = Fence()
         self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
-        self._components = self._build_components(Buckets(buckets, limits), random, now)
+        self.buckets = Buckets(buckets, limits)
+        self._components = self._build_components(self.buckets, random, now)
         self._steps = self._steps_by_event()
         self._handlers: Handlers = {peer.Forward: self._on_forward, peer.Hello: self._on_hello}
         self._handlers |= dict.fromkeys(TO_ROUTER, self._to_router)
@@ -154,6 +157,8 @@ class Node:
             Compaction(context),
             Explanations(context, self._reaper.pending_reason),
             MemberChanges(),
+            bucket_reports := BucketReports(context),
+            BucketChanges(context, bucket_reports),
             *request_path,
         ]
         status = Status(context, components, handoff.describe, now)
@@ -213,6 +218,7 @@ class Node:
     def _on_view(self, event: ViewChanged, now: Now) -> list[Effect]:
         before, view = self.placement, event.view
         placement = self.placement = Placement(view, before)
+        self.buckets.follow(view.layout)
         effects: list[Effect] = []
         for component in self._components:
             effects += component.on_view(placement, before, now) or ()

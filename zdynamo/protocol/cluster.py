@@ -78,6 +78,7 @@ class Bucket(Struct, array_like=True, frozen=True):
 
 
 Consistency = Literal["eventual", "linearizable"]
+BUCKETS_MAX = 1000  # In a layout, and in a configuration file.
 
 
 class ClusterBucket(Struct, array_like=True, frozen=True):
@@ -86,6 +87,11 @@ class ClusterBucket(Struct, array_like=True, frozen=True):
     settings: Bucket
     consistency: Consistency = "eventual"
     state: Literal["creating", "active"] = "active"  # a bucket refuses requests while it is being created
+    creator: int = 0  # a hash of the ID of the request that created the bucket, by which a retry recognizes it
+
+    @property
+    def name(self) -> str:
+        return self.settings.name
 
 
 Owners = tuple[tuple[NodeId, ...], ...]  # by partition
@@ -108,6 +114,7 @@ class Layout(Struct, array_like=True, frozen=True):
     others: tuple[tuple[int, ...], ...] = ()  # like `places`, for the incoming or outgoing owners; empty at rest
     buckets: tuple[ClusterBucket, ...] = ()  # sorted by name
     incarnations: tuple[tuple[NodeId, int], ...] = ()  # the store of each member that may vote in linearizable buckets
+    amendments: int = 0  # the number of consecutive layouts, up to this one, that changed only the two fields above
 
     @property
     def owners(self) -> Owners:
@@ -123,6 +130,10 @@ class Layout(Struct, array_like=True, frozen=True):
     def voters(self) -> set[NodeId]:
         """The nodes that serve reads, and therefore vote on the next layout."""
         return {owner for owners in self.owners for owner in owners}
+
+    def has_linearizable(self, *states: str) -> bool:
+        """Return True if a linearizable bucket is in one of these states."""
+        return any(bucket.consistency == "linearizable" and bucket.state in states for bucket in self.buckets)
 
     def may_change(self, there: Set[NodeId], removed: Collection[NodeId] = ()) -> bool:
         """Return True if the nodes in `there` can decide the next layout."""

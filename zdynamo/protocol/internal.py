@@ -4,7 +4,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from zdynamo.protocol.cluster import Constants, Layout, MemberRecord, MemberView, NodeId
+from zdynamo.protocol.cluster import ClusterBucket, Constants, Layout, MemberRecord, MemberView, NodeId
 from zdynamo.protocol.layouts import LayoutStatusResponse, MemberStatusChange, PaxosMessage
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.peer import Hello, IndirectPing, IndirectPong, Pong, Refusal, Table
@@ -57,6 +57,14 @@ class Readmit(Struct, array_like=True, tag=-2, frozen=True):
     incarnation: int
 
 
+class AmendLayout(Struct, array_like=True, tag=-3, frozen=True):
+    """Sent by the process thread to its router to request these fields in the layout that follows layout `number`."""
+
+    number: int
+    buckets: tuple[ClusterBucket, ...]
+    incarnations: tuple[tuple[NodeId, int], ...]
+
+
 MembershipMessage = (
     Hello
     | Pong
@@ -67,6 +75,7 @@ MembershipMessage = (
     | PathLost
     | PrepareLevel
     | Readmit
+    | AmendLayout
     | LayoutOutdated
     | PaxosMessage
     | LayoutStatusResponse

@@ -3,7 +3,7 @@
 Each layout number is decided by one instance of Paxos (Lamport, Paxos Made Simple, 2001).
 """
 
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -87,6 +87,24 @@ class MemberStatusChange(Struct, array_like=True, tag=46, frozen=True):
     keeps_replicas: bool = False  # The member may leave only if N owners remain.
 
 
+class BucketStatusRequest(Struct, array_like=True, tag=70, frozen=True):
+    """Request a member's layout number and, if it equals `number`, whether the member stores records of a bucket."""
+
+    request: bytes
+    number: int
+    bucket: str  # If empty, only the layout number is requested.
+
+
+class BucketStatusResponse(Struct, array_like=True, tag=71, frozen=True):
+    """A member's report under its current layout."""
+
+    request: bytes
+    number: int
+    incarnation: int  # The incarnation of the sender's store.
+    records: Literal["unknown", "none", "some"]
+
+
 TO_ROUTER = (LayoutPrepare, LayoutPromise, LayoutAccept, LayoutAccepted, LayoutStatusResponse, MemberStatusChange)
 PaxosMessage = LayoutPrepare | LayoutPromise | LayoutAccept | LayoutAccepted
-LayoutMessage = PaxosMessage | LayoutStatusRequest | LayoutStatusResponse | MemberStatusChange
+BucketMessage = BucketStatusRequest | BucketStatusResponse
+LayoutMessage = PaxosMessage | BucketMessage | LayoutStatusRequest | LayoutStatusResponse | MemberStatusChange

@@ -3,11 +3,11 @@
 import msgspec
 
 from zdynamo.config.options import Config
-from zdynamo.core.buckets.catalog import Buckets, table_digest
+from zdynamo.core.buckets.catalog import Section
 from zdynamo.core.membership.discovery import constants_for
 from zdynamo.core.membership.events import Profile
 from zdynamo.core.settings import MembershipTiming, NodeLimits
-from zdynamo.protocol.cluster import Addresses, Bucket
+from zdynamo.protocol.cluster import Addresses
 from zdynamo.security.keys import Keyring, read_keys
 from zdynamo.system.addresses import joined
 
@@ -31,8 +31,8 @@ def profile_of(config: Config, name: str, addresses: Addresses) -> Profile:
         seeds=tuple(cluster.seeds),
         found=cluster.bootstrap or cluster.found,
         replaces=cluster.replace,
-        buckets_digest=table_digest(buckets_of(config)),
-        quorums=tuple((each.r, each.w) for each in Buckets(buckets_of(config), limits_of(config)).rules),
+        buckets=buckets_of(config),
+        limits=limits_of(config),
         auto_join=cluster.auto_join,
         constants=constants_for(
             partitions=cluster.partitions, n=cluster.n, min_members=cluster.min_members, seeds=cluster.seeds
@@ -40,8 +40,8 @@ def profile_of(config: Config, name: str, addresses: Addresses) -> Profile:
     )
 
 
-def buckets_of(config: Config) -> tuple[Bucket, ...]:
-    return tuple(Bucket(name, **msgspec.to_builtins(rules)) for name, rules in config.buckets.items())
+def buckets_of(config: Config) -> tuple[Section, ...]:
+    return tuple(rules.to_section(name) for name, rules in config.buckets.items())
 
 
 def limits_of(config: Config) -> NodeLimits:

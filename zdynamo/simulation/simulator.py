@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
 
-from zdynamo.core.buckets.catalog import Buckets, table_digest
+from zdynamo.core.buckets.catalog import Section
 from zdynamo.core.events import LogEvent, Now
 from zdynamo.core.membership.discovery import constants_for
 from zdynamo.core.membership.events import Profile
 from zdynamo.core.settings import MembershipTiming, NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster
-from zdynamo.protocol.cluster import Addresses, Bucket, NodeId
+from zdynamo.protocol.cluster import Addresses, NodeId
 from zdynamo.protocol.gossip import Gossip
 from zdynamo.protocol.levels import NEWEST, level_of
 from zdynamo.protocol.peer import Forward, PeerMessage
@@ -51,8 +51,8 @@ class Simulation:
         self._replaces: dict[str, str] = {}  # The `cluster.replace` setting of each node.
         self.weights: dict[str, int] = {}  # Applied when a node starts. The default is 1.
         self.zones: dict[str, str] = {}  # Applied when a node starts.
-        self.buckets: tuple[Bucket, ...] = ()  # Bucket settings, applied when a node starts.
-        self.other_buckets: dict[str, tuple[Bucket, ...]] = {}  # Overrides of `buckets`, by node name.
+        self.buckets: tuple[Section, ...] = ()  # Bucket settings, applied when a node starts.
+        self.other_buckets: dict[str, tuple[Section, ...]] = {}  # Overrides of `buckets`, by node name.
         self.nodes: dict[str, SimulatedNode] = {}
         self.disks: dict[str, Disk] = {}
         self.make_disk: Callable[[str], Disk] = lambda name: Disk()
@@ -90,7 +90,7 @@ class Simulation:
         node.start()
         return node
 
-    def buckets_of(self, name: str) -> tuple[Bucket, ...]:
+    def buckets_of(self, name: str) -> tuple[Section, ...]:
         return self.other_buckets.get(name, self.buckets)
 
     def kill(self, name: str) -> None:
@@ -251,18 +251,17 @@ class Simulation:
 
 def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: bool, replaces: str) -> Profile:
     addresses = Addresses(f"{name}:client", f"{name}:peer", f"{name}:gossip", "")
-    rules = Buckets(simulation.buckets_of(name), simulation.limits).rules
     return Profile(
         name=name,
         addresses=addresses,
         zone=simulation.zones.get(name, ""),
         weight=simulation.weights.get(name, 1),
-        quorums=tuple((each.r, each.w) for each in rules),
         seeds=seeds,
         found=found,
         replaces=replaces,
         bootstrap_level=simulation.bootstrap_level,
-        buckets_digest=table_digest(simulation.buckets_of(name)),
+        buckets=simulation.buckets_of(name),
+        limits=simulation.limits,
         constants=constants_for(
             partitions=simulation.partitions, n=simulation.n, min_members=simulation.min_members, seeds=seeds
         ),

@@ -10,7 +10,7 @@ import msgspec
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Refused as RequestRefused
 from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
-from zdynamo.protocol.cluster import Bucket, NodeId
+from zdynamo.protocol.cluster import NodeId
 from zdynamo.simulation.checks.cluster_invariants import all_own
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.testkit.shape import Shape
@@ -267,7 +267,7 @@ def _simulation(seed: int, shape: Shape) -> Simulation:
         min_members=shape.nodes,
         limits=NodeLimits(r=config.quorum.r, w=config.quorum.w, **msgspec.to_builtins(config.limits)),
     )
-    simulation.buckets = tuple(Bucket(name, **msgspec.to_builtins(rules)) for name, rules in config.buckets.items())
+    simulation.buckets = tuple(rules.to_section(name) for name, rules in config.buckets.items())
     return simulation
 
 

@@ -20,7 +20,7 @@ from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.gossip import Heartbeat
 from zdynamo.simulation.simulator import Simulation
 
-UNKNOWN, MINE, OTHER = 0, 1, 2  # digests of tables
+UNKNOWN, MINE, OTHER = 0, table_digest(()), 2  # digests of tables
 FIELDS = {"member": "b", "id": "b", "address": "b:client"}
 BUCKETS_DIFFER = LogEvent("buckets.differ", {**FIELDS, "remedy": BUCKETS_REMEDY}, "warning")
 VIEWS_DIFFER = LogEvent("views.differ", {**FIELDS, "remedy": VIEWS_REMEDY}, "warning")
@@ -29,8 +29,8 @@ VIEWS_DIFFER = LogEvent("views.differ", {**FIELDS, "remedy": VIEWS_REMEDY}, "war
 class MembershipWithPeer(LoneMembership):
     """A membership that includes member `b`."""
 
-    def __init__(self, buckets_digest: int = MINE) -> None:
-        super().__init__(buckets_digest=buckets_digest)
+    def __init__(self) -> None:
+        super().__init__()
         self.joins(1)
 
     def joins(self, generation: int) -> None:
@@ -136,9 +136,9 @@ def test_a_restart_with_matching_buckets_clears_the_flag() -> None:
     assert a.view.buckets_differ == ()
 
 
-@pytest.mark.parametrize(("mine", "theirs"), [(MINE, MINE), (MINE, UNKNOWN), (UNKNOWN, OTHER)])
-def test_equal_or_unknown_bucket_digests_are_not_a_difference(mine: int, theirs: int) -> None:
-    a = MembershipWithPeer(mine)
+@pytest.mark.parametrize("theirs", [MINE, UNKNOWN])
+def test_equal_or_unknown_bucket_digests_are_not_a_difference(theirs: int) -> None:
+    a = MembershipWithPeer()
 
     assert a.hears_of_buckets(theirs) == []
 

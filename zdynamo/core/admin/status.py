@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterator, Sequence
 
 from zdynamo import __version__
 from zdynamo.core.admin.request_metrics import BOUNDS_US, DurationRecorder, RequestStatistics
-from zdynamo.core.buckets.catalog import table_digest
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
@@ -48,7 +47,7 @@ class Status(Service):
             counters |= component.statistics(placement, now)
         notices = tuple(notice for component in self._components for notice in component.notices(placement, now))
         sizes = StoreSizes(self._replica.keys, *store.sizes())
-        digests = Digests(view.table_digest, view.layout.digest, table_digest(self._buckets.table))
+        digests = Digests(view.table_digest, view.layout.digest, self._buckets.digest)
         statistics = Statistics(
             self._limits.r, self._limits.w, BOUNDS_US, self.requests.requests(), self.turns.histogram(), sizes, digests,
             view.buckets_differ, view.views_differ,

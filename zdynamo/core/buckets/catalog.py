@@ -8,24 +8,60 @@ from msgspec.structs import replace
 
 from zdynamo.core.buckets.types import SIBLINGS, BucketType, type_of
 from zdynamo.core.settings import NodeLimits
-from zdynamo.keyspace import DEFAULT_BUCKET, split_storage_key
-from zdynamo.protocol.cluster import Bucket
+from zdynamo.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, split_storage_key
+from zdynamo.protocol.cluster import Bucket, ClusterBucket, Layout
 
 UNCONFIGURED_MAX = 8  # Maximum number of unconfigured bucket names to remember.
 REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
 
 
-class Buckets:
-    """The bucket table of this node, with the cluster's defaults filled in."""
+# A `[buckets.NAME]` section. A section that declares a linearizable bucket is a `ClusterBucket` in state `creating`.
+Section = Bucket | ClusterBucket
 
-    def __init__(self, table: Iterable[Bucket], limits: NodeLimits) -> None:
-        self.table = tuple(sorted(table, key=lambda bucket: bucket.name))
+
+class Buckets:
+    """The buckets of the layout and of this node's configuration file, with the cluster's defaults filled in.
+
+    An entry in the layout replaces the whole section of the same name.
+    """
+
+    def __init__(self, sections: Iterable[Section], limits: NodeLimits) -> None:
+        self._sections = {each.name: ClusterBucket(each) if isinstance(each, Bucket) else each for each in sections}
         self._limits = limits
-        self._settings = {bucket.name: self._with_defaults(bucket) for bucket in self.table}
         self._default = self._with_defaults(Bucket(""))
-        self._names = {DEFAULT_BUCKET, *self._settings}
         self._unconfigured: dict[str, int] = {}  # Time of the last put to each unconfigured bucket, oldest first.
+        self._apply(())
+
+    def follow(self, layout: Layout) -> None:
+        """Adopt the buckets of a layout."""
+        if layout.buckets is not self._followed and layout.buckets != self._followed:
+            self._apply(layout.buckets)
+        self._followed = layout.buckets
+
+    def _apply(self, entries: tuple[ClusterBucket, ...]) -> None:
+        self._followed = entries
+        self.entries = {entry.name: entry for entry in entries}  # The buckets of the layout.
+        definitions = self._definitions = dict(sorted((self._sections | self.entries).items()))
+        self.table = tuple(each.settings for each in definitions.values())
+        self.linearizable = frozenset(name for name, each in definitions.items() if each.consistency == "linearizable")
+        self.awaited = tuple(name for name, each in definitions.items() if each.state == "creating")
+        self.digest = table_digest(each for name, each in self._sections.items() if name not in self.entries)
+        self._linearizable_names = frozenset(name.encode() for name in self.linearizable)
+        self._settings = {bucket.name: self._with_defaults(bucket) for bucket in self.table}
+        self._names = {DEFAULT_BUCKET, *self._settings}
         self._types = {bucket.name.encode(): type_of(bucket) for bucket in self.table}
+
+    def definition(self, name: str) -> ClusterBucket | None:
+        """Return a bucket's entry in the layout, or else its section."""
+        return self._definitions.get(name)
+
+    def unavailable(self, name: str) -> str:
+        """Return the reason why a bucket refuses all requests for now, or an empty string."""
+        return f"bucket {name!r} is being created: retry, or see zdynamo status" if name in self.awaited else ""
+
+    def is_linearizable_key(self, key: bytes) -> bool:
+        """Return True if a storage key belongs to a linearizable bucket, even one that is still being created."""
+        return key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]] in self._linearizable_names
 
     def of(self, name: str) -> Bucket:
         """Return a bucket's settings. `r` and `w` are never 0."""
@@ -42,14 +78,14 @@ class Buckets:
     def against(self, name: str, now_ms: int) -> str:
         """Return the reason why a bucket refuses puts, or "" if it accepts them.
 
-        If any buckets are configured, remember an unconfigured name for `notices`, because it may be a typo.
+        If the file configures any buckets, remember an unconfigured name for `notices`, because it may be a typo.
         """
         if name in self._names:
             return ""
         if self._limits.buckets == "named":
             known = ", ".join(sorted(self._names))
-            return f"there is no bucket {name}: use one of {known}, or add [buckets.{name}] to the configuration"
-        if self.table:
+            return f"there is no bucket {name}: use one of {known}, or run zdynamo bucket create {name}"
+        if self._sections:
             self._unconfigured.pop(name, None)
             self._unconfigured[name] = now_ms
             if len(self._unconfigured) > UNCONFIGURED_MAX:
@@ -57,15 +93,24 @@ class Buckets:
         return ""
 
     def notices(self, now_ms: int) -> list[str]:
-        """Return a notice for operators if unconfigured buckets were written recently."""
-        recent = [name for name, put_ms in self._unconfigured.items() if now_ms - put_ms < REMEMBERED_MS]
-        notice = f"recent writes used unconfigured buckets: {', '.join(sorted(recent))} (check the names in [buckets])"
-        return [notice] if recent else []
+        """Return notices for operators about recent writes to unconfigured buckets, and about overridden sections."""
+        recent = {name for name, put_ms in self._unconfigured.items() if now_ms - put_ms < REMEMBERED_MS} - self._names
+        overridden = [
+            name
+            for name, section in self._sections.items()
+            if (entry := self.entries.get(name))
+            and (entry.settings, entry.consistency) != (section.settings, section.consistency)
+        ]
+        notices = (
+            (recent, "recent writes used unconfigured buckets: {} (check the names in [buckets])"),
+            (overridden, "the cluster's settings override the configuration of buckets: {} (remove their sections)"),
+        )
+        return [notice.format(", ".join(sorted(names))) for names, notice in notices if names]
 
     @property
     def rules(self) -> tuple[Bucket, ...]:
-        """The default settings, under an empty name, followed by those of each configured bucket."""
-        return (self._default, *self._settings.values())
+        """The default settings, under an empty name, followed by those of each eventually consistent bucket."""
+        return (self._default, *(each for name, each in self._settings.items() if name not in self.linearizable))
 
     @property
     def w_min(self) -> int:
@@ -77,6 +122,10 @@ class Buckets:
         return replace(bucket, r=max(r, bucket.pr), w=max(w, bucket.pw))
 
 
-def table_digest(table: Iterable[Bucket]) -> int:
-    """Return a 64-bit hash with which nodes compare their bucket tables."""
+def table_digest(sections: Iterable[Section]) -> int:
+    """Return a 64-bit hash with which nodes compare their sections. Release 0.2 computes the same hash."""
+    table = (
+        each.settings if isinstance(each, ClusterBucket) and each.consistency == "eventual" else each
+        for each in sections
+    )
     return xxhash.xxh3_64_intdigest(msgpack.encode(sorted(table, key=lambda bucket: bucket.name)))

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.events import LogEvent, Now, Randomness
 from zdynamo.core.membership.events import Profile, SavedMembership, SavedVote
 from zdynamo.core.membership.member_table import MemberTable
@@ -30,6 +31,7 @@ class ClusterState:
         self.fenced = saved.fenced
         self.is_rejoining = saved.is_rejoining
         self.keeps_replicas = saved.keeps_replicas
+        self._buckets = Buckets(profile.buckets, profile.limits)
         self._replaces = profile.replaces
         self._bootstrap_level = profile.bootstrap_level
         me = saved.node or random_id(random)
@@ -53,6 +55,12 @@ class ClusterState:
         """The current layout. The node must have joined a cluster."""
         assert self.layout is not None
         return self.layout
+
+    @property
+    def buckets(self) -> Buckets:
+        """The bucket settings under the current layout."""
+        self._buckets.follow(self.joined_layout)
+        return self._buckets
 
     @property
     def others(self) -> list[MemberRecord]:

@@ -3,7 +3,9 @@
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zdynamo.core.buckets.catalog import Section
 from zdynamo.core.events import LogEvent, Send, Tick, ToRouter
+from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip
@@ -22,8 +24,8 @@ class Profile(Struct, frozen=True, kw_only=True):
     seeds: tuple[str, ...]
     found: bool
     replaces: str = ""  # The name, address or ID of the dead member that this node replaces.
-    buckets_digest: int = 0  # The digest of the bucket settings. Zero disables the comparison with other members.
-    quorums: tuple[tuple[int, int], ...] = ()  # R and W of all buckets
+    buckets: tuple[Section, ...] = ()
+    limits: NodeLimits = NodeLimits()  # Provides the default quorums of buckets.
     auto_join: bool = True  # If true, the node receives partitions without waiting for an operator.
     bootstrap_level: FeatureLevel = NEWEST  # The level of a cluster that this node creates.
     constants: Constants  # Used to bootstrap a cluster, or checked against the cluster that the node joins.

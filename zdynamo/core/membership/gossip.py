@@ -20,14 +20,11 @@ CATCH_UPS_MAX = 8  # Maximum catch-up exchanges in that interval. A few suffice,
 class Gossiper:
     """Builds gossip messages from this node's cluster state and failure detector."""
 
-    def __init__(
-        self, cluster: ClusterState, detector: FailureDetector, buckets_digest: int, heartbeat_ms: int, now_ms: int
-    ) -> None:
+    def __init__(self, cluster: ClusterState, detector: FailureDetector, heartbeat_ms: int, now_ms: int) -> None:
         self.heartbeat_due_ms = now_ms
         self._cluster = cluster
         self._detector = detector
         self._heartbeat_ms = heartbeat_ms
-        self._buckets_digest = buckets_digest
         self._heartbeat_at_ms = now_ms - HEARTBEAT_GAP_MIN_MS
         self._reported_suspects: set[NodeId] = set()  # The suspects and the incarnation in the last heartbeat.
         self._reported_incarnation = 0
@@ -56,7 +53,7 @@ class Gossiper:
         self._reported_suspects = {member for member, _ in detector.suspects}
         self._reported_incarnation = detector.incarnation
         heartbeat = Heartbeat(
-            cluster.id, cluster.me.id, cluster.me.process_id, *cluster.digests, self._buckets_digest,
+            cluster.id, cluster.me.id, cluster.me.process_id, *cluster.digests, cluster.buckets.digest,
             detector.incarnation, detector.suspects, detector.health.stalled_ms(now_ms), cluster.level,
         )  # fmt: skip
         return [self._address(heartbeat, now_ms)]

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from msgspec.structs import asdict, replace
 
 from zdynamo.core.events import LogEvent, Now, Randomness, Send, Tick, ToRouter
+from zdynamo.core.membership.amendments import Amendments
 from zdynamo.core.membership.cluster_state import ClusterState, random_id
 from zdynamo.core.membership.detector.failure_detector import FailureDetector, Findings
 from zdynamo.core.membership.discovery import Discovery, Join
@@ -36,7 +37,7 @@ from zdynamo.core.settings import MembershipTiming
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import Layout, MemberRecord, NodeId
 from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
-from zdynamo.protocol.internal import LayoutOutdated, PathLost, PrepareLevel, View
+from zdynamo.protocol.internal import AmendLayout, LayoutOutdated, PathLost, PrepareLevel, Readmit, View
 from zdynamo.protocol.layouts import (
     LayoutAccept,
     LayoutAccepted,
@@ -65,14 +66,13 @@ class Membership:
         self._random = random
         self.cluster = ClusterState(saved, profile, random, now)
         self.detector = FailureDetector(timing, random, now.monotonic_ms)
-        self._gossiper = Gossiper(
-            self.cluster, self.detector, profile.buckets_digest, timing.heartbeat_ms, now.monotonic_ms
-        )
+        self._gossiper = Gossiper(self.cluster, self.detector, timing.heartbeat_ms, now.monotonic_ms)
         self._discovery = Discovery(profile, timing, now.monotonic_ms)
         self._id_conflict = IdConflict()
         self._listens_until_ms = now.monotonic_ms + timing.listen_ms if saved.cluster else 0
         self._paxos = LayoutPaxos(self.cluster)
-        self._rebalancer = Rebalancer(self.cluster, self._paxos, self.detector, profile.quorums, now.monotonic_ms)
+        self._rebalancer = Rebalancer(self.cluster, self._paxos, self.detector, now.monotonic_ms)
+        self._amendments = Amendments(self.cluster, self._paxos, random)
         self._upgrade = LevelUpgrade(self.cluster)
         self._leaves_at_ms: int | None = None
         self._views = Divergence("views", VIEWS_REMEDY, VIEWS_GRACE_MS)
@@ -114,7 +114,9 @@ class Membership:
         if not self.cluster.id:
             return self._ticked_at_ms + JOINING_MS
         due_ms = min(self._gossiper.heartbeat_due_ms, self.detector.next_due_ms, self._ticked_at_ms + TICK_MAX_MS)
-        return due_ms if self._rebalancer.next_due_ms is None else min(due_ms, self._rebalancer.next_due_ms)
+        for proposal_due_ms in (self._rebalancer.next_due_ms, self._amendments.next_due_ms):
+            due_ms = due_ms if proposal_due_ms is None else min(due_ms, proposal_due_ms)
+        return due_ms
 
     def view(self, now_ms: int) -> View:
         cluster = self.cluster
@@ -215,9 +217,10 @@ class Membership:
         differs = (message.table_digest, message.layout_digest) != self.cluster.digests
         is_monitored = self.detector.is_monitored(record.id)  # Occasional heartbeats cannot show a lasting difference.
         events = [self._views.on_heartbeat(record, differs=differs and is_monitored, now_ms=now_ms)]
-        if record.process_id == message.process_id:  # Ignore the member's earlier or later processes.
-            mine, theirs = self._profile.buckets_digest, message.buckets_digest
-            events.append(self._buckets.on_heartbeat(record, differs=0 != mine != theirs != 0, now_ms=now_ms))
+        # Ignore the member's earlier or later processes, and other layouts, which may override other sections.
+        if record.process_id == message.process_id and message.layout_digest == self.cluster.joined_layout.digest:
+            has_other_buckets = message.buckets_digest not in (0, self.cluster.buckets.digest)
+            events.append(self._buckets.on_heartbeat(record, differs=has_other_buckets, now_ms=now_ms))
         if any(events):
             effects += [*filter(None, events), self._new_view(now_ms)]
         if self.cluster.table.may_be_stale(message.id):
@@ -232,6 +235,10 @@ class Membership:
                 return self._adopt_level(message.level, now_ms) + self._merge([message.member], None, now_ms)
             case PrepareLevel(level) if is_local:
                 return self._adopt_level(FeatureLevel(prepared=level), now_ms)
+            case AmendLayout() if is_local:
+                return self._adopt_decided(self._amendments.on_request(message, now_ms), now_ms)
+            case Readmit(incarnation) if is_local:
+                return self._adopt_decided(self._amendments.on_readmit(incarnation, now_ms), now_ms)
             case Refusal() if record := self.cluster.table.get(sender):
                 return [self._query_seed(record.addresses.client)]  # The topology shows whether this node is fenced.
             case Table():
@@ -292,7 +299,7 @@ class Membership:
         effects = [effect for record in records if record.id == me for effect in self._on_own_record(record, now_ms)]
         newer = cluster.adopt_layout(layout)
         if newer:
-            self._rebalancer.on_layout_change(now_ms)
+            self._on_layout_change(now_ms)
         if newer or updates:
             effects += self._announce(updates, now_ms)
         for record in updates:
@@ -361,6 +368,7 @@ class Membership:
         for member in self._rebalancer.departed():
             effects += self._remove(member, now_ms)
         effects += self._paxos.tick(now_ms)
+        effects += self._adopt_decided(self._amendments.tick(now_ms), now_ms)
         return effects + self._adopt_decided(self._rebalancer.tick(now_ms), now_ms)
 
     def _leave(self, now_ms: int) -> list[MembershipEffect]:
@@ -403,7 +411,7 @@ class Membership:
         cluster, decided = self.cluster, self._paxos.decided
         if decided is None or not cluster.adopt_layout(decided):
             return effects
-        self._rebalancer.on_layout_change(now_ms)
+        self._on_layout_change(now_ms)
         fields: dict[str, object] = {"number": decided.number, "step": decided.step, "members": len(decided.members)}
         announcements = [
             LogEvent("layout.decided", fields),
@@ -411,6 +419,10 @@ class Membership:
             *self._gossiper.exchange_with_all(now_ms),
         ]
         return effects + announcements
+
+    def _on_layout_change(self, now_ms: int) -> None:
+        self._rebalancer.on_layout_change(now_ms)
+        self._amendments.on_layout_change(now_ms)
 
     def _new_view(self, now_ms: int) -> NewView:
         cluster = self.cluster

@@ -6,8 +6,6 @@ nothing: the member table records the goal, and the layout records the progress.
 Paxos decides each layout.
 """
 
-from collections.abc import Sequence
-
 from zdynamo.core.events import Send
 from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.detector.failure_detector import FailureDetector
@@ -64,22 +62,15 @@ PROPOSE_MS = 1_000  # The interval between proposals of an undecided layout.
 TAKEOVER_MS = 5_000  # Time without progress after which the next owner takes over.
 ROLLBACK_MS = 60_000  # How long a receiving node may be down before its transfers are rolled back.
 
-Quorums = Sequence[tuple[int, int]]  # R and W of each bucket
-
 
 class Rebalancer:
     """Plans a layout change, and proposes each step once its preconditions are met."""
 
-    def __init__(
-        self, cluster: ClusterState, paxos: LayoutPaxos, detector: FailureDetector, quorums: Quorums, now_ms: int
-    ) -> None:
+    def __init__(self, cluster: ClusterState, paxos: LayoutPaxos, detector: FailureDetector, now_ms: int) -> None:
         self.is_idle = False  # Nothing can become due until the next view, for which the caller resets this flag.
         self._cluster = cluster
         self._paxos = paxos
         self._detector = detector
-        n = cluster.constants.n
-        self._w_min = min((w for _, w in quorums), default=n)
-        self._quorums = [(r, w) for r, w in quorums if r + w > n]  # Only these guarantee fresh reads.
         self._reports: dict[NodeId, LayoutStatusResponse] = {}  # Progress reports under the current layout.
         self._down_since_ms: dict[NodeId, int] = {}
         self._obstacles = Obstacles()
@@ -98,7 +89,9 @@ class Rebalancer:
         """Discard the progress reports and the plan of the previous layout."""
         self._reports.clear()
         self._plan, self._satisfied = None, ()
-        self._progress_ms = self._query_due_ms = self._propose_due_ms = now_ms
+        self._query_due_ms = self._propose_due_ms = now_ms
+        if not self._layout.amendments:
+            self._progress_ms = now_ms
 
     def on_member_change(self, member: NodeId) -> None:
         """Discard the member's reports, which may come from a previous process or request."""
@@ -301,12 +294,12 @@ class Rebalancer:
 
     def _moves_losing_quorum(self, ring: Ring) -> set[int]:
         """Return the moving partitions whose old owners can reach a write quorum but whose new owners cannot."""
-        down = self._down_since_ms.keys()
+        down, w_min = self._down_since_ms.keys(), self._cluster.buckets.w_min
         partitions = set()
         for partition, new in ring.changing.items():
             old = ring.owners[partition]
-            w = min(self._w_min, len(new))
-            if len(set(new) - down) < w and len(set(old) - down) >= min(self._w_min, len(old)):
+            w = min(w_min, len(new))
+            if len(set(new) - down) < w and len(set(old) - down) >= min(w_min, len(old)):
                 partitions.add(partition)
         return partitions
 
@@ -314,11 +307,13 @@ class Rebalancer:
         """Complete the change once no stale read quorum can form among old owners that are unaware of it."""
         ring, waits_for = ring_of(layout), set[NodeId]()
         members = {record.id for record in self._cluster.table.members}  # Removed members serve no reads.
+        n = self._cluster.constants.n
+        quorums = {(each.r, each.w) for each in self._cluster.buckets.rules if each.r + each.w > n}  # Fresh reads.
         for partition, before in ring.changing.items():
             unaware = {owner for owner in before if owner in members and owner not in self._reports}
             left = unaware.difference(ring.owners[partition])
             replicas = len(ring.owners[partition])
-            for r, w in self._quorums:
+            for r, w in quorums:
                 if len(unaware) >= min(r, len(before)) and (left or min(r, replicas) + min(w, replicas) <= replicas):
                     waits_for |= unaware
         return self._unless_waiting(at_rest(layout), waits_for)

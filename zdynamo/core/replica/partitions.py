@@ -303,7 +303,10 @@ class Partitions(dict[int, Partition]):
         """Start, continue or complete the copying of a newly assigned partition, as the new layout requires."""
         started_in = partition.taken_under
         if placement.takes_over(partition.number):
-            if before and started_in == before.layout and placement.continues_move(partition.number, before):
+            is_amended = placement.owners_since <= started_in < placement.layout
+            if is_amended or (
+                before and started_in == before.layout and placement.continues_move(partition.number, before)
+            ):
                 partition.continue_takeover(placement.layout)
             elif started_in != placement.layout:
                 partition.take_over(placement.layout)

@@ -5,6 +5,8 @@ Ownership changes in three steps, so that read and write quorums with R + W > N 
 taking    New owners copy the data and receive all writes. The old owners serve reads.
 leaving   New owners have all data and serve reads. Old owners still receive writes, for nodes on the previous layout.
 rest      All nodes know the new owners. The old owners hand off their remaining records.
+
+Every transition keeps the buckets and incarnations. An *amendment* changes only those, in any step.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -12,9 +14,11 @@ from itertools import pairwise
 
 import msgspec
 import xxhash
+from msgspec.structs import replace
 
+from zdynamo.core.buckets.validation import is_valid_table
 from zdynamo.core.ring.assignment import next_owners
-from zdynamo.protocol.cluster import FIRST, Constants, Layout, LayoutMember, LayoutStep, NodeId
+from zdynamo.protocol.cluster import FIRST, ClusterBucket, Constants, Layout, LayoutMember, LayoutStep, NodeId
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -45,8 +49,8 @@ def change_to(
     new = tuple(tuple(index_of[ordered[index].id] for index in places) for places in chosen)
     others = tuple(() if set(new[index]) == set(places) else new[index] for index, places in enumerate(old))
     if not any(others):
-        return build_layout(layout.number + 1, "rest", members, new)
-    return build_layout(layout.number + 1, "taking", members, old, others)
+        return _successor(layout, "rest", members, new)
+    return _successor(layout, "taking", members, old, others)
 
 
 def with_reads_moved(layout: Layout) -> Layout:
@@ -54,21 +58,20 @@ def with_reads_moved(layout: Layout) -> Layout:
     pairs = list(zip(layout.places, layout.others, strict=True))
     readers = tuple(other or places for places, other in pairs)
     others = tuple(places if other else () for places, other in pairs)
-    return build_layout(layout.number + 1, "leaving", layout.members, readers, others)
+    return _successor(layout, "leaving", layout.members, readers, others)
 
 
 def at_rest(layout: Layout) -> Layout:
     """Return the final ring layout of a rebalance, keeping only the owners that serve reads."""
-    return build_layout(layout.number + 1, "rest", layout.members, layout.places)
+    return _successor(layout, "rest", layout.members, layout.places)
 
 
 def roll_back(partitions: Collection[int], layout: Layout, number: int = 0) -> Layout:
     """Return the layout without the moves of these partitions. By default it has the next number."""
     others = tuple(() if index in partitions else new for index, new in enumerate(layout.others))
-    number = number or layout.number + 1
     if not any(others):
-        return build_layout(number, "rest", layout.members, layout.places)
-    return build_layout(number, "taking", layout.members, layout.places, others)
+        return _successor(layout, "rest", layout.members, layout.places, number=number)
+    return _successor(layout, "taking", layout.members, layout.places, others, number=number)
 
 
 def without(is_gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
@@ -77,7 +80,15 @@ def without(is_gone: Callable[[NodeId], bool], layout: Layout) -> Layout:
     index_of = {before: index for index, before in enumerate(kept)}
     members = tuple(layout.members[index] for index in kept)
     table = tuple(tuple(index_of[index] for index in places) for places in layout.places)
-    return build_layout(layout.number + 1, "rest", members, table)
+    return _successor(layout, "rest", members, table)
+
+
+def amended(layout: Layout, buckets: tuple[ClusterBucket, ...], incarnations: tuple[tuple[NodeId, int], ...]) -> Layout:
+    """Return the next layout, with the same owners and step."""
+    number, amendments = layout.number + 1, layout.amendments + 1
+    return _with_digest(
+        replace(layout, number=number, buckets=buckets, incarnations=incarnations, amendments=amendments)
+    )
 
 
 def is_valid_layout(layout: Layout, constants: Constants) -> bool:
@@ -95,16 +106,42 @@ def is_valid_layout(layout: Layout, constants: Constants) -> bool:
         and all(places and _are_distinct(places, len(ids), constants.n) for places in layout.places)
         and all(_are_distinct(places, len(ids), constants.n) for places in others)
         and (layout.step == "rest") == (not any(others))
-        and layout == build_layout(layout.number, layout.step, layout.members, layout.places, layout.others)
+        and is_valid_table(layout.buckets, constants.n)
+        and [node for node, _ in layout.incarnations] == sorted(dict(layout.incarnations).keys() & ids)
+        and 0 <= layout.amendments < layout.number
+        and layout == _with_digest(layout)
     )
 
 
 def build_layout(
     number: int, step: LayoutStep, members: tuple[LayoutMember, ...], places: Table, others: Table = ()
 ) -> Layout:
-    """Build a layout and compute its digest."""
-    digest = xxhash.xxh3_64_intdigest(_encode((number, step, members, places, others)))
-    return Layout(number, digest, step, members, places, others)
+    """Build a layout without buckets, and compute its digest."""
+    return _with_digest(Layout(number, 0, step, members, places, others))
+
+
+def _successor(
+    layout: Layout,
+    step: LayoutStep,
+    members: tuple[LayoutMember, ...],
+    places: Table,
+    others: Table = (),
+    *,
+    number: int = 0,
+) -> Layout:
+    """Build the next layout, with the same buckets and the incarnations of the remaining members."""
+    ids = {member.id for member in members}
+    incarnations = tuple(entry for entry in layout.incarnations if entry[0] in ids)
+    return _with_digest(
+        Layout(number or layout.number + 1, 0, step, members, places, others, layout.buckets, incarnations)
+    )
+
+
+def _with_digest(layout: Layout) -> Layout:
+    """Compute the digest. While the fields of feature level 2 are unused, it equals the digest of release 0.2."""
+    fields = layout.number, layout.step, layout.members, layout.places, layout.others
+    added = layout.buckets, layout.incarnations, layout.amendments
+    return replace(layout, digest=xxhash.xxh3_64_intdigest(_encode((*fields, *added) if any(added) else fields)))
 
 
 def _are_distinct(places: tuple[int, ...], members: int, replicas: int) -> bool:

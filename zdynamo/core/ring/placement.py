@@ -30,6 +30,7 @@ class Placement:
         layout = view.layout
         ring = self._ring = ring_of(layout)
         self.layout = layout.number
+        self.owners_since = layout.number - layout.amendments  # The first layout with these owners and this step.
         self.step = layout.step
         self.layout_members = tuple(member.id for member in layout.members)
         self.changing = ring.changing  # The other replica set of each moving partition.
@@ -46,8 +47,8 @@ class Placement:
 
     @property
     def is_first(self) -> bool:
-        """True if no earlier layout accepted data."""
-        return self.layout <= (FIRST if self.view.constants.min_members <= 1 else FIRST + 1)
+        """True if no earlier owners accepted data."""
+        return self.owners_since <= (FIRST if self.view.constants.min_members <= 1 else FIRST + 1)
 
     def takes_over(self, partition: int) -> bool:
         """Return True if this node must copy the partition before it serves reads for it."""
@@ -107,9 +108,9 @@ class Placement:
         """Return the oldest acceptable layout number for each partition.
 
         A fence advances only when its partition moves. A node that skipped a layout cannot know which partitions moved,
-        so it advances all fences.
+        so it advances all fences. An amendment moves no partition.
         """
-        if before is not None and before.layout == self.layout:
+        if before is not None and before.layout >= self.owners_since:
             return before.fences
         if before is None or before.layout + 1 != self.layout:
             return (self.layout,) * self.partitions

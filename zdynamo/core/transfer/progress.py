@@ -106,6 +106,7 @@ class LayoutProgress(Service):
 
     def _measure(self, placement: Placement, now: Now) -> LayoutStatusResponse:
         store, receiving = self._store, self._transfers.taking_over
+        receiving += sum(map(placement.takes_over, self._replica.votes.incomplete(placement)))
         pending, leftovers = receiving + len(self._cleanup.pending_handoffs(placement)), len(self._cleanup.leftovers())
         hints = sum(each.count for each in self._replica.hints.backlogs.values())
         lacks_space = self._space.update(
@@ -113,7 +114,7 @@ class LayoutProgress(Service):
         )
         is_stalled = self._stall.update(
             now.monotonic_ms,
-            layout=placement.layout,
+            layout=placement.owners_since,
             remaining=pending + leftovers,
             done=self._counters.get("transfers.records", 0) + self._cleanup.pages_completed,
             skipped=self._counters.get("transfers.skipped", 0),

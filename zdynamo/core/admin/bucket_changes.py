@@ -1,0 +1,294 @@
+"""Creates buckets and changes their settings, by amending the layout (`membership/amendments.py`).
+
+A change derives its next step from the current layout, so any node can resume the creation of a bucket:
+
+1. A linearizable bucket is surveyed first (`bucket_surveys.py`), so that a creation that must fail blocks no writes.
+2. The entry is proposed. A linearizable bucket enters the layout as `creating`.
+3. A `creating` bucket is surveyed again, and is then proposed as `active`, or removed.
+4. The client receives its response once the live members have adopted the layout, and can then use any of them.
+"""
+
+from collections.abc import Iterator
+
+import xxhash
+from msgspec import Struct
+from msgspec.structs import replace
+
+from zdynamo.core.admin.bucket_surveys import BucketReports, Survey, all_members
+from zdynamo.core.buckets.requests import creator_of, is_superseded, requested_entry
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS, WRITE_WAIT_MS_MAX
+from zdynamo.core.events import Effect, LogEvent, Now, Reply, Send, ToRouter
+from zdynamo.core.peers.fencing import outdated
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.timers import NEVER
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, OutcomeUnknown, Overloaded, Refused
+from zdynamo.protocol.cluster import BUCKETS_MAX, Bucket, ClusterBucket, NodeId
+from zdynamo.protocol.internal import AmendLayout
+from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
+from zdynamo.protocol.levels import BUCKETS_LEVEL, level_required
+
+CHANGES_MAX = 32  # Changes in progress. Further requests are shed, and the node's own changes wait.
+POLL_MS = 20  # The interval at which changes in progress are advanced.
+QUERY_MS = 100  # The interval between queries to a member that has not reported.
+CREATION_MS = 30_000  # A creation that lacks reports for this long is cancelled.
+TAKEOVER_MS = 1_000  # Members start an unattended creation one after another, at this interval.
+RETRY_MS = 5_000  # The interval between attempts to create a bucket that the configuration file declares.
+
+
+class Change(Struct):
+    """A request in progress."""
+
+    client: bytes | None  # None if the node itself creates the bucket.
+    request: ChangeBucket
+    due_ms: int
+    at_arrival: Bucket  # The bucket's settings when the request arrived.
+    survey: Survey | None = None
+    obstacle: str = ""  # What the change is waiting for.
+    is_proposed: bool = False  # The change may take effect even if this node abandons it.
+    cancellation: str = ""  # The response if the `creating` entry that this request waits for disappears.
+    result: ClusterBucket | None = None  # The active entry that satisfies the request.
+
+
+class Edit(Struct, frozen=True):
+    """A step that requires an amendment."""
+
+    entry: ClusterBucket | None  # None removes the entry.
+    incarnations: tuple[tuple[NodeId, int], ...] = ()  # If not empty, replaces those of the layout.
+
+
+Response = BucketChanged | Refused | OutcomeUnknown
+Step = Response | Edit | None  # None means that the change waits.
+
+
+class BucketChanges(Service):
+    """Serves `zdynamo bucket create` and `set`, and completes the creations that no client is waiting for."""
+
+    def __init__(self, context: NodeContext, reports: BucketReports) -> None:
+        super().__init__(context)
+        self._reports = reports
+        self._timer = context.timers.add(self._advance_all)
+        self._changes: dict[bytes, Change] = {}  # By request ID.
+        self._creating_since_ms: dict[str, int] = {}
+        self._unattended_due_ms: dict[str, int] = {}  # When this node starts to create each unavailable bucket.
+        self._failures: dict[str, str] = {}  # Why this node last failed to create each unavailable bucket.
+
+    def handlers(self) -> Handlers:
+        return {ChangeBucket: self.on_change, BucketStatusResponse: self.on_report}
+
+    def on_change(
+        self, client: bytes, request: ChangeBucket, due_ms: int, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Start a change, or direct the response of a change in progress to its latest attempt."""
+        if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # It might undo a later change.
+            return [Reply(client, Refused(request.request, LATE, retry=True))]
+        if change := self._changes.get(request.request):
+            change.client, change.due_ms = client, due_ms
+        elif len(self._changes) >= CHANGES_MAX:
+            return [Reply(client, Overloaded(request.request, RETRY_AFTER_MS))]
+        else:
+            self._changes[request.request] = Change(client, request, due_ms, self._settings(request.bucket))
+        self._timer.by(now.monotonic_ms)
+        return []
+
+    def on_report(self, sender: NodeId, report: BucketStatusResponse, placement: Placement, now: Now) -> list[Effect]:
+        change = self._changes.get(report.request)
+        if change and change.survey:
+            change.survey.on_report(sender, report)
+            self._timer.by(now.monotonic_ms)
+        return [outdated(sender, placement)] if report.number > placement.layout else []
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        """Track the buckets that await creation, and advance the changes in progress."""
+        now_ms, entries, awaited = now.monotonic_ms, self._buckets.entries, self._buckets.awaited
+        since_ms, due_ms = self._creating_since_ms, self._unattended_due_ms
+        self._creating_since_ms = {name: since_ms.get(name, now_ms) for name in awaited if name in entries}
+        start_ms = now_ms + TAKEOVER_MS * sum(node < placement.me for node in placement.members.keys() - placement.down)
+        self._unattended_due_ms = {
+            name: due_ms.get(name, start_ms + TAKEOVER_MS * (name in entries)) for name in awaited
+        }
+        self._failures = {name: reason for name, reason in self._failures.items() if name in awaited}
+        if awaited or self._changes:
+            self._timer.by(now_ms)
+
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        for name in self._buckets.awaited[:CHANGES_MAX]:
+            obstacles = (each.obstacle for each in self._changes.values() if each.request.bucket == name)
+            reason = self._failures.get(name) or next(obstacles, "")
+            yield f"bucket {name!r} is being created and refuses requests" + (f": {reason}" if reason else "")
+
+    def _settings(self, name: str) -> Bucket:
+        definition = self._buckets.definition(name)
+        return definition.settings if definition else Bucket(name)
+
+    def _advance_all(self, placement: Placement, now: Now) -> list[Effect]:
+        """Advance every change, and request one amendment for all of them."""
+        now_ms, effects = now.monotonic_ms, list[Effect]()
+        self._start_unattended(now_ms)
+        edits: dict[str, Edit] = {}
+        capacity = BUCKETS_MAX - len(self._buckets.entries)
+        for change in list(self._changes.values()):
+            name, step = change.request.bucket, self._next_step(change, placement, now_ms)
+            if now_ms >= change.due_ms and not isinstance(step, Response):
+                step = _at_deadline(change, placement)
+            if isinstance(step, Response):
+                effects += self._finish(change, step, now_ms)
+            elif step is None:
+                effects += _query(change.survey, placement, now_ms)
+            elif name not in edits and (capacity > 0 or name in self._buckets.entries):
+                capacity -= name not in self._buckets.entries
+                edits[name], change.is_proposed = step, True
+        self._timer.by(now_ms + POLL_MS if self._changes else min(self._unattended_due_ms.values(), default=NEVER))
+        return [*effects, self._amendment(edits, placement)] if edits else effects
+
+    def _start_unattended(self, now_ms: int) -> None:
+        """Start to create the buckets that the configuration file declares, or whose creator may have failed."""
+        for name, due_ms in self._unattended_due_ms.items():
+            if due_ms <= now_ms and len(self._changes) < CHANGES_MAX // 2:
+                settings, id = self._settings(name), xxhash.xxh3_128_digest(name.encode())
+                request = ChangeBucket(id, "", 0, name, "create", "linearizable", expiry_ms=settings.expiry_ms)
+                self._changes.setdefault(id, Change(None, request, NEVER, settings))
+                self._unattended_due_ms[name] = now_ms + RETRY_MS
+
+    def _next_step(self, change: Change, placement: Placement, now_ms: int) -> Step:
+        request, current = change.request, self._buckets.entries.get(change.request.bucket)
+        if change.result and change.is_proposed:
+            return self._confirm(change, change.result, placement)
+        if current is None and change.cancellation:
+            return Refused(request.request, change.cancellation)
+        entry = requested_entry(request, self._buckets, placement.view.constants.n)
+        if isinstance(entry, str):
+            return Refused(request.request, entry)
+        if current and current.state == "creating":
+            return self._activate(change, current, placement, now_ms)
+        if request.action == "set" and is_superseded(request, change.at_arrival, self._settings(request.bucket)):
+            reason = f"another request changed bucket {request.bucket!r} at the same time: check zdynamo bucket list"
+            return Refused(request.request, reason)
+        change.result = entry if entry == current else None
+        exists = entry == current and request.action == "create"
+        if not (exists or change.is_proposed) and (reason := _cluster_obstacle(placement)):
+            return Refused(request.request, reason, retry=True)
+        if entry == current:
+            return self._confirm(change, entry, placement)
+        if current is None and len(self._buckets.entries) >= BUCKETS_MAX:
+            return Refused(request.request, f"the cluster already has {BUCKETS_MAX} buckets: use an existing bucket")
+        return self._check_empty(change, entry, placement) if entry.state == "creating" else Edit(entry)
+
+    def _check_empty(self, change: Change, entry: ClusterBucket, placement: Placement) -> Step:
+        """Add a `creating` entry once every member has reported that the bucket is empty."""
+        down = placement.names_of_down(sorted(all_members(placement)))
+        if down and not change.is_proposed:
+            reason = f"all members must be up to create a linearizable bucket: start or remove {down}"
+            return Refused(change.request.request, reason)
+        survey = self._survey(change, entry.name, placement)
+        if survey.occupied:
+            return Refused(change.request.request, _not_empty(survey, placement))
+        return Edit(entry) if _is_complete(survey, change, placement) else None
+
+    def _activate(self, change: Change, entry: ClusterBucket, placement: Placement, now_ms: int) -> Step:
+        """Activate a `creating` entry once every member has reported that the bucket is empty, or cancel it."""
+        survey = self._survey(change, entry.name, placement)
+        change.cancellation = change.cancellation or f"the creation of bucket {entry.name!r} was cancelled: try again"
+        if survey.occupied:
+            change.cancellation = _not_empty(survey, placement)
+            return Edit(None)
+        if _is_complete(survey, change, placement):
+            is_first = not placement.view.layout.has_linearizable("active")  # Later, only readmission names a store.
+            members = [node for node in placement.layout_members if is_first and node in survey.reports]
+            incarnations = tuple((node, survey.reports[node].incarnation) for node in members)
+            return Edit(replace(entry, state="active"), incarnations)
+        if now_ms - self._creating_since_ms[entry.name] >= CREATION_MS:
+            change.cancellation = f"the creation of bucket {entry.name!r} was cancelled: {change.obstacle}"
+            return Edit(None)
+        change.is_proposed = True  # Another node may complete the creation.
+        return None
+
+    def _confirm(self, change: Change, entry: ClusterBucket, placement: Placement) -> Step:
+        """Respond once the live members have this node's layout, which also shows that the layout is current."""
+        missing = self._survey(change, "", placement).missing
+        if all(placement.is_down(node) or node in placement.suspects for node in missing):
+            return _changed(change.request, entry)
+        return None
+
+    def _survey(self, change: Change, bucket: str, placement: Placement) -> Survey:
+        """Return the change's survey under the current layout. If `bucket` is empty, members only report the layout."""
+        request = BucketStatusRequest(change.request.request, placement.layout, bucket)
+        if change.survey is None or change.survey.request != request:
+            change.survey = Survey(request, all_members(placement))
+        survey = change.survey
+        survey.members = sorted(all_members(placement))
+        if placement.me not in survey.reports:
+            survey.on_report(placement.me, self._reports.report(request, placement))
+        return survey
+
+    def _finish(self, change: Change, response: Response, now_ms: int) -> list[Effect]:
+        del self._changes[change.request.request]
+        name = change.request.bucket
+        if change.client is not None:
+            return [Reply(change.client, response)]
+        if not isinstance(response, Refused) or name not in self._unattended_due_ms:
+            return []
+        if response.retry:
+            self._unattended_due_ms[name] = now_ms + QUERY_MS
+        is_new, self._failures[name] = self._failures.get(name) != response.reason, response.reason
+        fields: dict[str, object] = {"bucket": name, "reason": response.reason}
+        return [LogEvent("bucket.not_created", fields, "warning")] if is_new and not response.retry else []
+
+    def _amendment(self, edits: dict[str, Edit], placement: Placement) -> Effect:
+        entries = self._buckets.entries | {name: edit.entry for name, edit in edits.items()}
+        buckets = tuple(entry for name in sorted(entries) if (entry := entries[name]))
+        named = (edit.incarnations for edit in edits.values() if edit.incarnations)
+        amendment = AmendLayout(placement.layout, buckets, next(named, placement.view.layout.incarnations))
+        return ToRouter(placement.view.cluster, placement.me, amendment)
+
+
+def _cluster_obstacle(placement: Placement) -> str:
+    """Return the reason why this node cannot amend the layout now, or an empty string."""
+    layout = placement.view.layout
+    if placement.level < BUCKETS_LEVEL:
+        return level_required("creating a bucket", BUCKETS_LEVEL)
+    if placement.forming or layout.may_change(placement.members.keys() - placement.down, placement.view.removed):
+        return placement.forming
+    down = placement.names_of_down(sorted(layout.voters))
+    return f"a majority of the owners must be up to change a bucket; down: {down}"
+
+
+def _is_complete(survey: Survey, change: Change, placement: Placement) -> bool:
+    """Return True if every member has reported and no partition is moving. Otherwise record the obstacle."""
+    if placement.step != "rest":
+        change.obstacle = "partitions are being rebalanced: wait until zdynamo status shows no change in progress"
+    elif missing := survey.missing:
+        change.obstacle = f"no report from {placement.names(missing)}: wait until every member is up and has recovered"
+    else:
+        change.obstacle = ""
+    return not change.obstacle
+
+
+def _query(survey: Survey | None, placement: Placement, now_ms: int) -> list[Effect]:
+    if survey is None or now_ms < survey.query_due_ms:
+        return []
+    survey.query_due_ms = now_ms + (QUERY_MS if survey.request.bucket else POLL_MS)
+    return [
+        Send(node, survey.request) for node in survey.missing if node != placement.me and not placement.is_down(node)
+    ]
+
+
+def _not_empty(survey: Survey, placement: Placement) -> str:
+    return (
+        f"bucket {survey.request.bucket!r} already has records on {placement.names(survey.occupied)}, and a "
+        "linearizable bucket must start empty: choose another name"
+    )
+
+
+def _changed(request: ChangeBucket, entry: ClusterBucket) -> BucketChanged:
+    return BucketChanged(request.request, replace(entry, creator=0), entry.creator == creator_of(request))
+
+
+def _at_deadline(change: Change, placement: Placement) -> Response:
+    request, voters = change.request, placement.view.layout.voters
+    if change.result:
+        return _changed(request, change.result)
+    if change.is_proposed:
+        return OutcomeUnknown(request.request, len(voters) // 2 + 1, 0)
+    return Refused(request.request, change.obstacle or "other bucket changes are in progress: try again")

@@ -1,0 +1,56 @@
+"""The effect of a `ChangeBucket` request on a bucket's entry in the layout."""
+
+import xxhash
+from msgspec.structs import replace
+
+from zdynamo.core.buckets.catalog import Buckets
+from zdynamo.core.buckets.validation import settings_error
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import ChangeBucket
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+
+SETTINGS = Bucket.__struct_fields__[1:]
+
+
+def creator_of(request: ChangeBucket) -> int:
+    """Return the `ClusterBucket.creator` of a bucket that this request creates."""
+    return xxhash.xxh32_intdigest(request.request) or 1
+
+
+def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterBucket | str:
+    """Return the entry that satisfies the request, which may be the current one, or the reason to refuse it."""
+    current = buckets.definition(request.bucket)
+    if request.action == "set":
+        if current is None and request.bucket != DEFAULT_BUCKET:
+            return f"bucket {request.bucket!r} has no settings to change: create it with zdynamo bucket create"
+        current = current or ClusterBucket(Bucket(DEFAULT_BUCKET))
+        entry = replace(current, settings=replace(current.settings, **_changes(request)))
+        return settings_error(entry, n) or entry
+    state = "creating" if request.consistency == "linearizable" else "active"
+    entry = ClusterBucket(Bucket(request.bucket, **_changes(request)), request.consistency, state, creator_of(request))
+    if reason := settings_error(entry, n) or (current and _creation_conflict(entry, current)):
+        return reason
+    return buckets.entries.get(request.bucket, entry)
+
+
+def is_superseded(request: ChangeBucket, at_arrival: Bucket, current: Bucket) -> bool:
+    """Return True if another request has changed one of the requested settings since this request arrived."""
+    return any(
+        getattr(current, name) not in (value, getattr(at_arrival, name)) for name, value in _changes(request).items()
+    )
+
+
+def _changes(request: ChangeBucket) -> dict[str, object]:
+    return {name: value for name in SETTINGS if (value := getattr(request, name)) is not None}
+
+
+def _creation_conflict(entry: ClusterBucket, current: ClusterBucket) -> str:
+    exists = f"bucket {entry.name!r} already exists with"
+    if entry.consistency != current.consistency:
+        return f"{exists} {current.consistency} consistency, which cannot change: choose another name"
+    differences = ", ".join(
+        f"{name}={value}"
+        for name in SETTINGS
+        if (value := getattr(current.settings, name)) != getattr(entry.settings, name)
+    )
+    return f"{exists} other settings ({differences}): change them with zdynamo bucket set" if differences else ""
