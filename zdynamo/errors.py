@@ -42,7 +42,18 @@ class BackupError(ZdynamoError):
 
 
 class RequestError(ZdynamoError):
-    """The base class of errors from requests to the cluster."""
+    """The base class of errors from requests to the cluster.
+
+    If `may_be_applied` is false, the request changed nothing and never will. If it is true, the write may have been
+    applied or may still be applied, so repeat it only if applying it twice is harmless.
+    """
+
+    may_be_applied: bool = False
+
+    def __init__(self, *args: object, may_be_applied: bool | None = None) -> None:
+        super().__init__(*args)
+        if may_be_applied is not None:
+            self.may_be_applied = may_be_applied
 
 
 class QuorumNotMet(RequestError):
@@ -56,18 +67,22 @@ class QuorumNotMet(RequestError):
 
 
 class ConditionFailed(RequestError):
-    """A conditional put failed its check against R replicas, and nothing was written.
+    """The condition of a write was not met, and nothing was written.
 
-    `context` is the causal context of the versions that were found.
+    `context` is the context of the values that were found. In a linearizable bucket, `version` is the version that was
+    found, or 0 if the key was absent. In other buckets it is None.
     """
 
-    def __init__(self, context: bytes) -> None:
+    def __init__(self, context: bytes, *, version: int | None = None) -> None:
         super().__init__("the condition failed, so nothing was written: read the key again before retrying")
         self.context = context
+        self.version = version
 
 
 class OutcomeUnknown(RequestError):
     """A write may or may not be stored. Only `got` of the `needed` replicas acknowledged it in time."""
+
+    may_be_applied = True
 
     def __init__(self, needed: int, got: int) -> None:
         known = f"{got} of {needed} replicas confirmed the write in time"
@@ -78,7 +93,9 @@ class OutcomeUnknown(RequestError):
 
 
 class DeadlineExceeded(RequestError):
-    """No node responded before the deadline. A write may have been stored, unless the message states otherwise."""
+    """No node responded before the deadline. `may_be_applied` is true if a write may have been stored."""
+
+    may_be_applied = True
 
 
 class Overloaded(RequestError):
@@ -108,6 +125,18 @@ class NotAllowed(Refused):
     def __init__(self, reason: str, *, unknown: bool) -> None:
         super().__init__(reason)
         self.unknown = unknown
+
+
+class WrongType(Refused):
+    """The stored value has the wrong type for `increment` or `append`, or the result would overflow 64 bits."""
+
+
+class LockTimeout(RequestError):
+    """A lock was still held when `wait_ms` had passed."""
+
+
+class LockLost(RequestError):
+    """The lease of a lock expired, or its key was changed. Another client may have acquired the lock."""
 
 
 class Unreachable(RequestError):

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import zmq
 from harness.cluster import wait_until
+from msgspec.structs import replace
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client, errors
@@ -64,9 +65,11 @@ def test_options_reach_the_node_and_defaults_are_left_to_it(cluster):
         client.get("k")
 
         put, get, delete, plain = node.data_requests()
-        assert put == Put(put.request, "one", put.deadline_ms, "b", b"k", b"v", "", 1, b"c", 1, 2)
+        assert replace(put, issued_ms=0) == Put(put.request, "one", put.deadline_ms, "b", b"k", b"v", "", 1, b"c", 1, 2)
         assert get == Get(get.request, "one", get.deadline_ms, "b", b"k", 1, 2)
-        assert delete == Delete(delete.request, "one", delete.deadline_ms, "b", b"k", 1, b"c", 1, 2)
+        assert replace(delete, issued_ms=0) == Delete(
+            delete.request, "one", delete.deadline_ms, "b", b"k", 1, b"c", 1, 2
+        )
         assert plain == Get(plain.request, "one", plain.deadline_ms, "default", b"k", 0, 0)
         assert 80 <= min(put.deadline_ms, get.deadline_ms, delete.deadline_ms) <= 90
 

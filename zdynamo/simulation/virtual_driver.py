@@ -74,7 +74,7 @@ class VirtualDriver(Driver):
 
     def close(self, *, waits: bool = True) -> None:
         self._closed = True
-        self._end(DriverEnded(RequestError(CLOSED)))
+        self._end(DriverEnded(RequestError(CLOSED, may_be_applied=True)))
 
     def connect(self, address: str) -> None:
         self._up[name_of(address)] = None

@@ -169,7 +169,7 @@ def test_requests_unsent_at_the_deadline_end_as_overloaded():
 
     [complete] = [effect for effect in core.step(Tick(), 1_000) if isinstance(effect, Complete)]
 
-    assert complete == Complete(many, [DeadlinePassed(1_000, 1, "")] * WINDOW + [NOT_STARTED] * 2)
+    assert complete == Complete(many, [DeadlinePassed(1_000, 1, "", is_read=True)] * WINDOW + [NOT_STARTED] * 2)
     assert core.in_flight == 0
 
 

@@ -13,6 +13,7 @@ from zdynamo.client.engine.direct_reads import DirectRead
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
 from zdynamo.client.engine.routing import Link
 from zdynamo.protocol.client import (
+    ChangeBucket,
     ClientRequest,
     ConditionFailed,
     OutcomeUnknown,
@@ -20,6 +21,9 @@ from zdynamo.protocol.client import (
     Put,
     QuorumNotMet,
     Refused,
+    Stale,
+    WriteRequest,
+    WrongType,
 )
 from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES, REQUESTS_WITH_DEADLINE
 
@@ -27,7 +31,7 @@ MARGIN_MS = 50  # A node's deadline is shortened by 10%, up to this much, so tha
 NODE_DEADLINE_MS_MAX = 60_000  # The longest deadline that a node accepts. The client enforces longer ones.
 
 T = TypeVar("T")
-Failure = QuorumNotMet | OutcomeUnknown | Overloaded | Refused | ConditionFailed
+Failure = QuorumNotMet | OutcomeUnknown | Overloaded | Refused | ConditionFailed | WrongType | Stale
 
 # Receives the outcome on the driver's thread. May return an event-loop wake-up, called once per driver iteration.
 Completion = Callable[[Any], Callable[[], None] | None]
@@ -64,17 +68,18 @@ class Call(Submission[T], Generic[T], eq=False):
     link: Link | None = None  # The target of the latest attempt. None while waiting for a node or a retry.
     tried: list[Link] = []  # The distinct targets of earlier attempts, most recent last.
     direct: DirectRead | None = None  # Set while the first attempt of a get is a direct read.
+    issued_ms: int = 0  # The Unix time of a write's first attempt. It changes only together with `id`.
     attempts: int = 0
     attempts_open: int = 0
     timeout_ms: int = 0
     hedge_after_ms: int = 0  # The delay before the single hedged request. Zero if disabled or already used.
     backoffs: int = 0
-    has_retried_quorum: bool = False  # True after the single immediate retry that follows a missed quorum.
+    has_retried_immediately: bool = False  # Only one retry after a missed quorum or `Stale` has no delay.
     last: Failure | None = None
 
     @property
     def is_write(self) -> bool:
-        return REQUEST_TYPES[type(self.request)].permission == "write"
+        return isinstance(self.request, WriteRequest | ChangeBucket)
 
     def detach(self) -> None:
         """Detach the call from its current node and record that node as tried."""
@@ -82,8 +87,8 @@ class Call(Submission[T], Generic[T], eq=False):
         self.tried = [*(link for link in self.tried if link is not self.link), self.link]
         self.link = self.direct = None
 
-    def message(self, cluster: str, now_ms: int, wall_ms: Callable[[], int] | None) -> ClientRequest:
-        """Return the message for the next attempt. Only the retry of a put reads the wall clock."""
+    def message(self, cluster: str, now_ms: int, wall_ms: Callable[[], int] | None, attempt: int) -> ClientRequest:
+        """Return the message for the next attempt. A write reports `attempt` as its attempt number."""
         request = self.request
         if type(request) not in REQUESTS_WITH_DEADLINE:
             return replace(request, request=self.id, cluster=cluster)
@@ -92,8 +97,15 @@ class Call(Submission[T], Generic[T], eq=False):
         if self.attempts_open > 1 and type(request) is Put and wall_ms:
             elapsed_ms = now_ms - (self.due_ms - self.deadline_ms)
             request = replace(request, started_at_ms=wall_ms() - elapsed_ms, elapsed_ms=elapsed_ms)
-        if self.is_write:
-            return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms, attempt=self.attempts_open)
+        if isinstance(request, WriteRequest):
+            return replace(
+                request,
+                request=self.id,
+                cluster=cluster,
+                deadline_ms=left_ms,
+                attempt=attempt,
+                issued_ms=self.issued_ms,
+            )
         return replace(request, request=self.id, cluster=cluster, deadline_ms=left_ms)
 
     def failure_outcome(self, unreached: NoNodeReached | None) -> Outcome:
@@ -109,10 +121,11 @@ class Call(Submission[T], Generic[T], eq=False):
             return last
         if isinstance(last, QuorumNotMet | OutcomeUnknown):
             return OutcomeUnknown(self.id, last.needed, last.got)
-        if isinstance(last, ConditionFailed):
+        if isinstance(last, ConditionFailed | Stale):
             return OutcomeUnknown(self.id, 1, 0)
         detail = last.reason if isinstance(last, Refused) else OUTCOME_NAMES.get(type(last), "").replace("_", " ")
-        return DeadlinePassed(self.deadline_ms, self.attempts, detail)
+        is_read = self.attempts > 0 and not REQUEST_TYPES[type(self.request)].permission.startswith("write")
+        return DeadlinePassed(self.deadline_ms, self.attempts, detail, is_read)
 
 
 class Batch(Submission[T], Generic[T], eq=False):

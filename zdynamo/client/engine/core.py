@@ -5,6 +5,9 @@
 `Overloaded` and retryable `Refused` responses are retried on another node after a delay, until the deadline.
 `QuorumNotMet` and `OutcomeUnknown` are retried once, immediately, on another node. `ConditionFailed` is not retried. A
 write with an unanswered earlier attempt is never reported as a definite failure.
+
+A linearizable bucket applies each request ID at most once, so there `QuorumNotMet` and `OutcomeUnknown` are retried
+until the deadline, and a failed condition is the outcome of every attempt.
 """
 
 from collections.abc import Callable, Iterable
@@ -27,28 +30,35 @@ from zdynamo.client.engine.events import (
     Send,
     Tick,
 )
-from zdynamo.client.engine.limits import Limits
+from zdynamo.client.engine.limits import Limits, ValueRequest
 from zdynamo.client.engine.outcomes import FULL, NOT_STARTED, NoNodeReached, Outcome
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.engine.timers import Timers
 from zdynamo.client.engine.window import Window, collect
 from zdynamo.protocol.client import (
     OTHER_CLUSTER,
+    Absent,
     ClientAnswer,
     ClientRequest,
+    ConditionFailed,
+    DataRequest,
     DescribeCluster,
     DescribeNode,
+    Done,
     Found,
     Get,
     OutcomeUnknown,
     Overloaded,
-    Put,
     QuorumNotMet,
     Refused,
+    Stale,
     Topology,
     Vote,
+    WriteRequest,
+    WrongType,
 )
 from zdynamo.protocol.levels import PIECES_LEVEL
+from zdynamo.protocol.linearizable import FORMAT, version_in
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import REQUEST_TYPES, SUCCESS_RESPONSES
 from zdynamo.system.addresses import endpoint
@@ -68,7 +78,11 @@ SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is res
 HEDGED_SHARE = 0.1  # Maximum fraction of gets that are hedged, to limit the extra load on an overloaded cluster.
 HEDGE_BUDGET_MAX = 10.0
 RETRY_MS_MIN = 5  # Minimum remaining time for a retry.
+# A linearizable request that every node has refused is not retried in the last tenth of its deadline, up to this long.
+# A retry that cannot be answered in time would turn a definite failure into an unknown outcome.
+REFUSED_RETRY_MS_MIN = 250
 
+WITH_CONTEXT = Found | Absent | Done | ConditionFailed
 FIRST_INTERNAL_REQUEST = (1 << 63) + 1  # The first request counter for the core's internal requests.
 
 
@@ -92,12 +106,13 @@ class ClientCore:
     ) -> None:
         """Create a core. See `BaseClient` for `cluster` and `hedge_after_ms`.
 
-        `client` is 8 random bytes, unique to this core. `wall_ms` returns the Unix time, which lets a retried put
-        replace the values written before its call.
+        `client` is 8 random bytes, unique to this core. `wall_ms` returns the Unix time, which dates every write and
+        lets a retried put replace the values written before its call.
         """
         assert len(client) == 8, f"a client id has 8 bytes, not {len(client)}"
         self._client = client
         self._wall_ms = wall_ms
+        self._clock_offset_ms = 0  # Added to the wall clock for `issued_ms`. Learned from `Stale` responses.
         self._cluster = cluster
         self._is_pinned = bool(cluster)
         self._identified_at_ms = -REFRESH_SOON_MS
@@ -141,6 +156,11 @@ class ClientCore:
         return self._routes.topology
 
     @property
+    def newest_topology(self) -> Topology | None:
+        """The topology with the highest layout number, or None before the first."""
+        return self._routes.newest_topology
+
+    @property
     def next_request(self) -> bytes:
         """The request id of the next call."""
         return self._client + self._number.to_bytes(8, "big")
@@ -168,18 +188,19 @@ class ClientCore:
 
     def _has_capacity(self, request: ClientRequest, in_flight_max: int) -> bool:
         """Return True if the request can start. A value that can never fit is admitted, to be refused promptly."""
-        size, bytes_max = len(request.value) if type(request) is Put else 0, self._in_flight_bytes_max
+        size, bytes_max = len(request.value) if isinstance(request, ValueRequest) else 0, self._in_flight_bytes_max
         return len(self._calls) < in_flight_max and (self._bytes_in_flight + size <= bytes_max or size > bytes_max)
 
     def _begin(self, call: Call[Any], now_ms: int) -> list[Effect]:
         request = call.request
         call.id, self._number = self.next_request, self._number + 1
         call.timeout_ms = max(RESPONSE_TIMEOUT_MS, min(call.deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE)
-        if type(request) is Get and 0 < self._hedge_after_ms < call.timeout_ms and not call.bound_to:
+        may_hedge = type(request) is Get and not call.bound_to and request.bucket not in self._routes.linearizable
+        if may_hedge and 0 < self._hedge_after_ms < call.timeout_ms:
             call.hedge_after_ms = self._hedge_after_ms
             self._hedge_budget = min(HEDGE_BUDGET_MAX, self._hedge_budget + HEDGED_SHARE)
         self._calls[call.id] = call
-        self._bytes_in_flight += len(request.value) if type(request) is Put else 0
+        self._bytes_in_flight += len(request.value) if isinstance(request, ValueRequest) else 0
         if REQUEST_TYPES[type(request)].level > self._limits.level and self._limits.known:
             self._limits.known = False  # The upgrade may have been finalized since the last topology.
             return self._refresh(now_ms) + self._route(call, now_ms)
@@ -215,12 +236,20 @@ class ClientCore:
             return self._on_topology(answer, call, now_ms)
         if type(answer) is Found and answer.siblings:
             self._routes.last_read_bytes = len(answer.siblings[0].value)
+        if call and isinstance(answer, WITH_CONTEXT) and answer.context[:1] == FORMAT:
+            self._on_versioned_response(call)
         if type(answer) in SUCCESS_RESPONSES:
             return self._finish(call, answer) if call else []
         if get is None and not self._limits.known and isinstance(answer, Refused) and not answer.retry:
             self._limits.learn(None)  # The topology was refused. Send the calls that wait for it, to report the reason.
             return self._route_parked(now_ms)
         return self._on_failure(call, link, cast("Failure", answer), now_ms) if call else []
+
+    def _on_versioned_response(self, call: Call[Any]) -> None:
+        """Learn from a response that the call's bucket is linearizable, before any topology reports the bucket."""
+        if isinstance(call.request, DataRequest) and call.request.bucket not in self._routes.linearizable:
+            self._routes.linearizable.add(call.request.bucket)
+            self._refresh_at_ms = -1
 
     def _advance_direct(
         self, call: Call[Any], read: DirectRead, result: ClientAnswer | Get | None, now_ms: int
@@ -338,10 +367,15 @@ class ClientCore:
         return self._attempt(call, link, now_ms)
 
     def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
+        if not call.attempts and self._wall_ms and isinstance(call.request, WriteRequest):
+            call.issued_ms = self._wall_ms() + self._clock_offset_ms
         call.attempts += 1
         call.attempts_open += 1
         link.outstanding[call.id] = now_ms
-        return Send(link.address, call.message(self._cluster, now_ms, self._wall_ms))
+        # Refused attempts count in a linearizable bucket. Otherwise the next owner would forward the retry back.
+        is_counted = call.attempts > 1 and self._routes.is_linearizable(call.request)
+        attempt = call.attempts if is_counted else call.attempts_open
+        return Send(link.address, call.message(self._cluster, now_ms, self._wall_ms, attempt))
 
     def _hedge(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
         """Send the get to a second node. The first success wins, and an error from the second node is ignored."""
@@ -367,7 +401,7 @@ class ClientCore:
             link.is_unresponsive = True
             # A liveness probe.
             effects.append(Send(link.address, DescribeNode(self._internal_request_id(), self._cluster)))
-        if type(call.request) is Put and len(call.request.value) > DIRECT_BYTES_MAX:
+        if isinstance(call.request, ValueRequest) and len(call.request.value) > DIRECT_BYTES_MAX:
             should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
         else:
             should_move = (
@@ -383,13 +417,24 @@ class ClientCore:
         return effects
 
     def _on_failure(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
+        if type(answer) is WrongType or (type(answer) is ConditionFailed and version_in(answer.context) is not None):
+            return self._finish(call, answer)  # The key has recorded this result for all attempts.
+        if link is not call.link and call.id not in link.outstanding:
+            return []  # A repeated or late response must not be counted as the refusal of another attempt.
+        sent_at_ms = link.outstanding.get(call.id, now_ms)
         if not call.bound_to:
             link.outstanding.pop(call.id, None)
         call.last = answer
         if not isinstance(answer, OutcomeUnknown):
             call.attempts_open -= 1
+        if type(answer) is Stale and self._wall_ms:
+            self._clock_offset_ms = answer.issued_ms + (now_ms - sent_at_ms) // 2 - self._wall_ms()
         if call.link is not link:
             return []  # An earlier attempt failed. The latest attempt decides the outcome.
+        return self._retry_or_finish(call, link, answer, now_ms)
+
+    def _retry_or_finish(self, call: Call[Any], link: Link, answer: Failure, now_ms: int) -> list[Effect]:
+        is_linearizable = self._routes.is_linearizable(call.request)
         match answer:
             case Refused(retry=True):
                 return self._refresh_soon(now_ms) + self._back_off(call, now_ms)
@@ -397,20 +442,52 @@ class ClientCore:
                 if call.backoffs < OTHER_CLUSTER_RETRIES:
                     return self._identify_nodes(now_ms) + self._back_off(call, now_ms)
             case Overloaded(retry_after_ms=retry_after_ms):
-                return self._retry_later(call, max(BACKOFF_MS, retry_after_ms), now_ms)
+                effects = self._retry_later(call, max(BACKOFF_MS, retry_after_ms), now_ms)
+                if is_linearizable:  # Return to the same owner, because a second proposer would add to the load.
+                    call.tried = [other for other in call.tried if other is not link]
+                return effects
+            case QuorumNotMet() | OutcomeUnknown() if is_linearizable:
+                return self._refresh_soon(now_ms) + self._retry_promptly(call, now_ms)
             case QuorumNotMet() | OutcomeUnknown():
                 return self._retry_elsewhere(call, link, now_ms)
+            case Stale() if not call.attempts_open:
+                return self._reissue(call, now_ms)
         return self._finish(call)
+
+    def _retry_promptly(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Retry a call immediately the first time, and after a growing delay from then on."""
+        if call.has_retried_immediately:
+            return self._back_off(call, now_ms)
+        call.has_retried_immediately = True
+        return self._route(call, now_ms) if self._has_time(call, now_ms) else self._finish(call)
+
+    def _reissue(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        """Restart a write that no node has applied. A new `issued_ms` requires a new request ID."""
+        self._on_versioned_response(call)
+        del self._calls[call.id]
+        if call.bound_to:
+            call.bound_to.outstanding.pop(call.id, None)
+        call.id, call.attempts = self._internal_request_id(), 0
+        self._calls[call.id] = call
+        call.link, call.tried = None, []
+        return self._retry_promptly(call, now_ms)
+
+    def _has_time(self, call: Call[Any], retry_at_ms: int) -> bool:
+        """Return True if enough of the deadline remains for a retry at this time."""
+        needed_ms = RETRY_MS_MIN
+        if not call.attempts_open and self._routes.is_linearizable(call.request):
+            needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
+        return call.due_ms - retry_at_ms >= needed_ms
 
     def _retry_elsewhere(self, call: Call[Any], failed: Link, now_ms: int) -> list[Effect]:
         """Retry once on another node, which may reach replicas that `failed` could not."""
-        if call.has_retried_quorum or call.due_ms - now_ms < RETRY_MS_MIN:
+        if call.has_retried_immediately or not self._has_time(call, now_ms):
             return self._finish(call)
         call.detach()
         other = self._routes.pick(call.request, call.tried)
         if other is None or other is failed or not other.is_healthy:
             return self._finish(call)
-        call.has_retried_quorum = True
+        call.has_retried_immediately = True
         return self._refresh_soon(now_ms) + self._route(call, now_ms)
 
     def _back_off(self, call: Call[Any], now_ms: int) -> list[Effect]:
@@ -427,9 +504,10 @@ class ClientCore:
         return [Send(link.address, DescribeCluster(self._internal_request_id(), "")) for link in links]
 
     def _retry_later(self, call: Call[Any], delay_ms: int, now_ms: int) -> list[Effect]:
-        if now_ms + delay_ms > call.due_ms - RETRY_MS_MIN:
+        if not self._has_time(call, now_ms + delay_ms):
             return self._finish(call)
-        call.detach()
+        if call.link:
+            call.detach()
         self.timers.wake(call, now_ms + delay_ms)
         return []
 
@@ -437,7 +515,7 @@ class ClientCore:
         """Complete the call with `outcome`, or by default with the failure that its attempts imply."""
         del self._calls[call.id]
         self._parked.pop(call.id, None)
-        self._bytes_in_flight -= len(call.request.value) if type(call.request) is Put else 0
+        self._bytes_in_flight -= len(call.request.value) if isinstance(call.request, ValueRequest) else 0
         self.timers.forget(call)
         for link in (*call.tried, call.link, call.bound_to):  # An unsent call may be registered on `bound_to`.
             if link is not None:

@@ -69,6 +69,8 @@ def begin_direct_read(routes: Routes, get: Get, primary: Link, in_flight: Collec
 
     `primary` is the replica that returns the value. `in_flight` includes the get itself.
     """
+    if get.bucket in routes.linearizable:
+        return None
     if len(in_flight) > IN_FLIGHT_MAX:
         routes.suspend_direct_reads()
         return None

@@ -39,6 +39,11 @@ class Driver(ABC):
         return self._core.topology
 
     @property
+    def newest_topology(self) -> Topology | None:
+        """The topology with the highest layout number, which has the newest bucket settings."""
+        return self._core.newest_topology
+
+    @property
     def pending(self) -> int:
         """The number of unfinished calls and batches."""
         return len(self._pending)

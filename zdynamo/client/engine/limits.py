@@ -1,6 +1,6 @@
 """The cluster's size limits and feature level, which the client checks before sending a request."""
 
-from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, ListKeys, Put, Topology
+from zdynamo.protocol.client import ClientLimits, ClientRequest, DataRequest, Explain, ListKeys, Mutate, Put, Topology
 from zdynamo.protocol.levels import NEWEST_LEVEL, OLDEST_LEVEL
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 from zdynamo.protocol.request_types import REQUEST_TYPES
@@ -8,6 +8,7 @@ from zdynamo.protocol.request_types import REQUEST_TYPES
 DEFAULTS = ClientLimits(key_bytes_max=4096, value_bytes_max=8 * 2**20)  # Used if the cluster reports no limits.
 
 KEYED = DataRequest | Explain
+ValueRequest = Put | Mutate  # The requests whose `value` counts against the byte limits.
 
 
 class Limits:
@@ -30,7 +31,7 @@ class Limits:
 
     def refuses(self, request: ClientRequest) -> bool:
         """Return True if the request's `violation` is final, or False if it must wait for the cluster's limits."""
-        return self.known or (isinstance(request, Put) and len(request.value) > self._in_flight_bytes_max)
+        return self.known or (isinstance(request, ValueRequest) and len(request.value) > self._in_flight_bytes_max)
 
     def violation(self, request: ClientRequest) -> str:
         """Return an error message if the request exceeds a limit, or an empty string."""
@@ -42,7 +43,9 @@ class Limits:
             return ""
         if len(request.key) > self._key_bytes_max:
             return f"the key has {len(request.key)} bytes: use 1 to {self._key_bytes_max}"
-        if type(request) is Put and len(request.value) > min(self._value_bytes_max, self._in_flight_bytes_max):
+        if isinstance(request, ValueRequest) and len(request.value) > min(
+            self._value_bytes_max, self._in_flight_bytes_max
+        ):
             bytes_max = (
                 min(self._value_bytes_max, self._in_flight_bytes_max) if self.known else self._in_flight_bytes_max
             )

@@ -6,9 +6,11 @@ from msgspec import Struct
 
 from zdynamo import errors
 from zdynamo.protocol import client as messages
+from zdynamo.protocol.linearizable import version_in
 
 RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
 CLOSED = "the client is closed; a write in flight may or may not have been stored"
+STALE = "the write was not applied because newer writes of the key kept overtaking it: retry with a longer deadline"
 
 T = TypeVar("T")
 
@@ -19,6 +21,7 @@ class DeadlinePassed(Struct, frozen=True):
     deadline_ms: int
     attempts: int
     last: str  # A summary of the last response, if any.
+    is_read: bool = False
 
 
 class NoNodeReached(Struct, frozen=True):
@@ -82,7 +85,11 @@ def fail(outcome: Outcome) -> NoReturn:
         case messages.QuorumNotMet(needed=needed, got=got, reason=reason):
             raise errors.QuorumNotMet(needed, got, reason)
         case messages.ConditionFailed(context=context):
-            raise errors.ConditionFailed(context)
+            raise errors.ConditionFailed(context, version=version_in(context))
+        case messages.WrongType(reason=reason):
+            raise errors.WrongType(reason)
+        case messages.Stale():
+            raise errors.Refused(STALE, retry=True)
         case messages.OutcomeUnknown(needed=needed, got=got):
             raise errors.OutcomeUnknown(needed, got)
         case messages.Overloaded(retry_after_ms=retry_after_ms):
@@ -93,15 +100,8 @@ def fail(outcome: Outcome) -> NoReturn:
             raise errors.NotAllowed(reason, unknown=denied == "token")
         case messages.Refused(reason=reason, retry=retry):
             raise errors.Refused(reason, retry=retry)
-        case DeadlinePassed(deadline_ms=deadline_ms, attempts=0):
-            raise errors.DeadlineExceeded(
-                f"nothing was sent within {deadline_ms} ms because the client was still connecting or resolving "
-                "a host: increase the deadline"
-            )
-        case DeadlinePassed(deadline_ms=deadline_ms, attempts=attempts, last=last):
-            detail = f"; the last response was: {last}" if last else ""
-            tries = f"{attempts} attempt{'s' * (attempts != 1)}"
-            raise errors.DeadlineExceeded(f"the request timed out after {deadline_ms} ms and {tries}{detail}")
+        case DeadlinePassed():
+            raise _deadline_error(outcome)
         case NoNodeReached(addresses=addresses, problem=problem):
             places = ", ".join(address.removeprefix("tcp://") for address in addresses)
             raise errors.Unreachable(
@@ -111,3 +111,17 @@ def fail(outcome: Outcome) -> NoReturn:
             raise error
         case other:
             raise errors.Malformed(f"a node sent an unexpected {type(other).__name__} response")
+
+
+def _deadline_error(passed: DeadlinePassed) -> errors.DeadlineExceeded:
+    if not passed.attempts:
+        return errors.DeadlineExceeded(
+            f"nothing was sent within {passed.deadline_ms} ms because the client was still connecting or resolving "
+            "a host: increase the deadline",
+            may_be_applied=False,
+        )
+    detail = f"; the last response was: {passed.last}" if passed.last else ""
+    tries = f"{passed.attempts} attempt{'s' * (passed.attempts != 1)}"
+    return errors.DeadlineExceeded(
+        f"the request timed out after {passed.deadline_ms} ms and {tries}{detail}", may_be_applied=not passed.is_read
+    )

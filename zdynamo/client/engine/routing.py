@@ -4,6 +4,8 @@ The observed state of a connection takes precedence over the member state in the
 
 Routing is sticky: a *run* of concurrent requests goes to one owner, which replicates them as one batch. An idle client
 always chooses the key's first owner, so that the blind puts of different clients rarely become siblings.
+
+In a linearizable bucket, every request goes to the first healthy owner, because competing proposers delay each other.
 """
 
 from collections.abc import Collection, Iterable
@@ -12,7 +14,7 @@ from msgspec import Struct
 
 from zdynamo.client.engine.outcomes import NoNodeReached
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Put, Topology
+from zdynamo.protocol.client import ClientRequest, DataRequest, ListKeys, Mutate, Put, Topology
 from zdynamo.protocol.cluster import MemberState
 from zdynamo.system.addresses import endpoint
 
@@ -53,11 +55,17 @@ class Routes:
         self.partitions: tuple[tuple[Link, ...], ...] = ()  # The owners of each partition.
         self._topology_requests = 0  # Round-robin counter for topology requests.
         self.topology: Topology | None = None
+        self.newest_topology: Topology | None = None  # The topology with the highest layout number so far.
+        self.linearizable: set[str] = set()  # The known linearizable buckets. A bucket never changes its consistency.
         self.last_read_bytes = 0  # The size of the last value read, which is the estimate for the next get.
         self.suspended_gets = 0  # The number of gets before direct reads resume.
 
     def suspend_direct_reads(self) -> None:
         self.suspended_gets = SUSPENDED_GETS
+
+    def is_linearizable(self, request: ClientRequest) -> bool:
+        """Return True if the request is known to read or write a key of a linearizable bucket."""
+        return type(request) is Mutate or (isinstance(request, DataRequest) and request.bucket in self.linearizable)
 
     def at(self, address: str) -> Link:
         """Return the connection state for an address, creating it if necessary."""
@@ -90,7 +98,9 @@ class Routes:
         that has already looked up the `owners` can pass them.
         """
         owners = owners or self.owners(request)
-        if type(request) is Put and request.condition:
+        if self.is_linearizable(request):
+            best = _first_healthy(owners, list(tried))
+        elif type(request) is Put and request.condition:
             best = next((link for link in owners if link.is_healthy and link not in tried), None)
         elif tried or type(request) is ListKeys:
             best = _least_busy(owners, tried)
@@ -139,11 +149,23 @@ class Routes:
             by_id[member.record.id].member = member.state
         self.partitions = tuple(tuple(by_id[id] for id in owners if id in by_id) for owners in topology.owners)
         self.topology = topology
+        self._learn_buckets(topology)
         links = self.links.values()
         gone = [link for link in links if not (link.member or link.bootstrap or link.outstanding)]
         for link in gone:
             del self.links[link.address]
         return gone
+
+    def _learn_buckets(self, topology: Topology) -> None:
+        """Keep the newest bucket settings, so that the topology of a lagging node cannot revert a change."""
+        newest = self.newest_topology
+        if newest and newest.cluster != topology.cluster:
+            newest, self.linearizable = None, set()
+        if newest is None or topology.layout.number >= newest.layout.number:
+            self.newest_topology = topology
+        for bucket in topology.layout.buckets:
+            if bucket.consistency == "linearizable" and bucket.state == "active":
+                self.linearizable.add(bucket.settings.name)
 
     def _pick_any(self, owners: Collection[Link], tried: list[Link]) -> Link | None:
         def preference(link: Link) -> tuple[bool, int, bool, bool, int]:
@@ -172,6 +194,14 @@ def _extend_run(owners: tuple[Link, ...], size: int) -> Link | None:
     best.run_requests_left -= 1
     best.run_bytes_left -= size
     return best
+
+
+def _first_healthy(owners: tuple[Link, ...], tried: list[Link]) -> Link | None:
+    """Return the first healthy owner that has not been tried, else the least recently tried one, else None."""
+    for link in owners:
+        if link.is_healthy and link not in tried:
+            return link
+    return next((link for link in tried if link in owners and link.is_healthy), None)
 
 
 def _least_busy(owners: tuple[Link, ...], tried: Collection[Link]) -> Link | None:

@@ -17,9 +17,10 @@ import zmq
 from msgspec.structs import replace
 
 from zdynamo.client.engine.events import Answered, Connected, Event, Progressed
+from zdynamo.client.engine.limits import ValueRequest
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec, pieces
-from zdynamo.protocol.client import ClientRequest, DataRequest, DescribeNode, Get, Put
+from zdynamo.protocol.client import ClientRequest, DataRequest, Delete, DescribeNode, Put, Touch
 from zdynamo.security.curve import HANDSHAKE_FAILED, set_curve_client
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import HEARTBEATS, RECONNECTING, set_options
@@ -33,6 +34,7 @@ QUEUED_MS_MAX = 60_000  # Time that a request without a deadline may wait behind
 FRAMES_PER_READ = 64  # Maximum frames read from one node per iteration, for fairness.
 
 ANONYMOUS = b"-"  # A token placeholder that makes the request anonymous.
+WITH_CONTEXT = Put | Delete | Touch
 
 CONNECTED = zmq.EVENT_HANDSHAKE_SUCCEEDED
 DISCONNECTED = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
@@ -190,9 +192,9 @@ def cut(messages: list[ClientRequest]) -> list[list[ClientRequest]]:
         message_bytes = REQUEST_BYTES
         if isinstance(message, DataRequest):
             message_bytes += len(message.key)
-            if not isinstance(message, Get):
+            if isinstance(message, WITH_CONTEXT):
                 message_bytes += len(message.context)
-            if type(message) is Put:
+            if isinstance(message, ValueRequest):
                 message_bytes += len(message.value)
         if not frames or frame_bytes + message_bytes > FRAME_BYTES:
             frames.append([])

@@ -67,7 +67,7 @@ class IoLoop(Driver):
         if self._own_context:
             self._context.term()
         if not self._loop.is_closed():
-            self._end(DriverEnded(RequestError(CLOSED)))
+            self._end(DriverEnded(RequestError(CLOSED, may_be_applied=True)))
 
     def _run_once(self) -> None:
         """Process events until idle. ZeroMQ descriptors are edge-triggered, and a send can consume the edge."""

@@ -80,7 +80,7 @@ class IoThread(Driver):
         if not self._owner.acquire(blocking=False):
             return
         self._thread, self._ident = threading.current_thread(), threading.get_ident()
-        ended = DriverEnded(RequestError(CLOSED))
+        ended = DriverEnded(RequestError(CLOSED, may_be_applied=True))
         try:
             with self._connected(self._waker) as sockets:
                 while not self._closing:
