@@ -4,16 +4,29 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 __version__ = "0.3.0"
-__all__ = ["DELETE", "AsyncClient", "Client", "Value", "__version__", "merge_function"]
+__all__ = [
+    "DELETE",
+    "AsyncClient",
+    "AsyncLock",
+    "BucketInfo",
+    "Client",
+    "Lock",
+    "Value",
+    "__version__",
+    "merge_function",
+]
 
 if TYPE_CHECKING:
-    from zdynamo.client import DELETE, AsyncClient, Client, Value
+    from zdynamo.client import DELETE, AsyncClient, AsyncLock, BucketInfo, Client, Lock, Value
     from zdynamo.merge.marking import merge_function
 
 _HOMES = {  # Imported on first use, because a node does not need the client.
     "AsyncClient": "zdynamo.client",
+    "AsyncLock": "zdynamo.client",
+    "BucketInfo": "zdynamo.client",
     "Client": "zdynamo.client",
     "DELETE": "zdynamo.client",
+    "Lock": "zdynamo.client",
     "Value": "zdynamo.client",
     "merge_function": "zdynamo.merge.marking",
 }

@@ -2,14 +2,16 @@
 
 from typing import TYPE_CHECKING
 
+from zdynamo.client.api.buckets import BucketInfo
 from zdynamo.client.api.update import DELETE
 from zdynamo.client.blocking import Client
+from zdynamo.client.locks import AsyncLock, Lock
 from zdynamo.client.values import Value
 
 if TYPE_CHECKING:
     from zdynamo.client.aio import AsyncClient
 
-__all__ = ["DELETE", "AsyncClient", "Client", "Value"]
+__all__ = ["DELETE", "AsyncClient", "AsyncLock", "BucketInfo", "Client", "Lock", "Value"]
 
 
 def __getattr__(name: str) -> object:

@@ -3,20 +3,27 @@
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, Concatenate, Self
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client.api import operations
+from zdynamo.client.api import buckets as bucket_operations
+from zdynamo.client.api import linearizable, operations
+from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
 from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.validation import Duration
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.io.loop_delivery import LoopDelivery
+from zdynamo.client.locks import AsyncLock
 from zdynamo.compat import keys_argument
+from zdynamo.errors import RequestError
+from zdynamo.keyspace import DEFAULT_BUCKET
 
 Awaited = Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]
 
@@ -48,13 +55,7 @@ def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Awaited[
 
     @documented(operation)
     async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        steps, outcome = operation(self, *args, **kwargs), None
-        try:
-            while True:
-                step = steps.send(outcome)
-                outcome = await (asyncio.sleep(step.ms / 1000) if isinstance(step, Pause) else self._wait(step))
-        except StopIteration as ended:
-            return ended.value
+        return await self._run(operation(self, *args, **kwargs))
 
     return method
 
@@ -82,6 +83,17 @@ class AsyncClient(BaseClient):
     submit_get = submitting(operations.get)
     submit_put = submitting(operations.put)
     submit_delete = submitting(operations.delete)
+    compare_and_set = awaited(linearizable.compare_and_set)
+    compare_and_delete = awaited(linearizable.compare_and_delete)
+    increment = awaited(linearizable.increment)
+    append = awaited(linearizable.append)
+    submit_compare_and_set = submitting(linearizable.compare_and_set)
+    submit_compare_and_delete = submitting(linearizable.compare_and_delete)
+    submit_increment = submitting(linearizable.increment)
+    submit_append = submitting(linearizable.append)
+    create_bucket = stepping(bucket_operations.create_bucket)
+    set_bucket = stepping(bucket_operations.set_bucket)
+    buckets = awaited(bucket_operations.buckets)
     explain = awaited(operations.explain)
     topology = awaited(operations.topology)
     members = awaited(operations.members)
@@ -102,8 +114,26 @@ class AsyncClient(BaseClient):
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return AsyncKeys(self, listing)
 
+    def lock(
+        self,
+        key: str | bytes,
+        *,
+        bucket: str = DEFAULT_BUCKET,
+        ttl_ms: Duration = TTL_MS,
+        wait_ms: Duration | None = None,
+        owner: str = "",
+        auto_renew: bool = True,
+        token: int | None = None,
+        deadline_ms: int | None = None,
+    ) -> AsyncLock:
+        """Return a lock to acquire with `async with`. See `Client.lock` for the arguments and errors."""
+        requests = LockRequests(
+            key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter
+        )
+        return AsyncLock(self, requests, auto_renew=auto_renew, token=token)
+
     async def close(self) -> None:
-        """Close the client. Calls in flight in any event loop fail, as do later calls. Safe to repeat."""
+        """Close the client. Pending and later calls fail, and locks are no longer renewed. Safe to repeat."""
         self._closed = True
         try:
             await asyncio.to_thread(self._shut_down)
@@ -115,6 +145,32 @@ class AsyncClient(BaseClient):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    async def _run(self, steps: Steps) -> Any:
+        """Run a multi-step operation and return its result."""
+        outcome = None
+        try:
+            while True:
+                step = steps.send(outcome)
+                outcome = await (asyncio.sleep(step.ms / 1000) if isinstance(step, Pause) else self._wait(step))
+        except StopIteration as ended:
+            return ended.value
+
+    def _run_in_background(self, steps: Steps) -> Callable[[], None]:
+        """Run the steps in a new task, and return a function that cancels the task from any thread."""
+
+        async def run() -> None:
+            with suppress(RequestError):  # The client is closed.
+                await self._run(steps)
+
+        def stop() -> None:
+            with suppress(RuntimeError):  # The event loop is closed.
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
+        task = asyncio.create_task(run(), name="zdynamo-lease")
+        task.add_done_callback(lambda _: self._background.discard(stop))
+        self._background.add(stop)
+        return stop
 
     async def _wait(self, submission: Submission[T]) -> T:
         driver, future = self._enqueue(submission)

@@ -35,7 +35,7 @@ class BaseClient:
     """A connection to a cluster, opened on the first call."""
 
     _requires_parent_span = False  # If True, trace a call only when the current span is recording.
-    _jitter: Callable[[], float] = staticmethod(random.random)  # Retry jitter for `update`, in [0, 1).
+    _jitter: Callable[[], float] = staticmethod(random.random)  # Retry jitter for `update` and locks, in [0, 1).
     _now_ms: Callable[[], int] = staticmethod(monotonic.now_ms)
 
     def __init__(
@@ -68,6 +68,7 @@ class BaseClient:
             ImportError: Tracing is enabled but OpenTelemetry is not installed.
         """
         self._drivers: dict[int, Driver] = {}  # By process ID, so a forked child never uses its parent's driver.
+        self._background: set[Callable[[], None]] = set()  # The functions that stop each lease renewal.
         self._closed = False
         self._addresses = parse_addresses(_flatten(addresses) if addresses else (os.environ.get(NODES_VARIABLE, ""),))
         if not self._addresses:
@@ -107,7 +108,7 @@ class BaseClient:
         return {**self._unopened(), "_context": None, "_tracing": bool(self._tracing)}
 
     def _unopened(self) -> dict[str, Any]:
-        return {**vars(self), "_drivers": {}, "_spans": None, "_closed": False}
+        return {**vars(self), "_drivers": {}, "_background": set(), "_spans": None, "_closed": False}
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Close a garbage-collected client, unless the interpreter is shutting down."""
@@ -159,6 +160,8 @@ class BaseClient:
 
     def _shut_down(self, *, waits: bool = True) -> None:
         self._closed = True
+        for stop in list(self._background):
+            stop()
         driver = self._drivers.get(os.getpid())
         if driver is not None:
             driver.close(waits=waits)

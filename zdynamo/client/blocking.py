@@ -1,24 +1,32 @@
 """The blocking client. Calls wait until the response arrives or the deadline passes."""
 
 import time
-from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
+from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its own
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from typing import Any, Concatenate
 
 from msgspec import UNSET, UnsetType
 
-from zdynamo.client.api import operations
+from zdynamo.client.api import buckets as bucket_operations
+from zdynamo.client.api import linearizable, operations
+from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.operations import Operation, P, documented
 from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.validation import Duration
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.io.completions import wait_for_outcome
 from zdynamo.client.io.futures import CallFuture
 from zdynamo.client.io.thread import IoThread
+from zdynamo.client.locks import Lock
 from zdynamo.compat import keys_argument
+from zdynamo.errors import DeadlineExceeded, RequestError
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.system.daemons import start_daemon
 
 
 def blocking(operation: Operation[P, T]) -> Callable[Concatenate["Client", P], T]:
@@ -46,16 +54,7 @@ def stepping(operation: Callable[Concatenate[BaseClient, P], Steps]) -> Callable
 
     @documented(operation)
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        steps, outcome = operation(self, *args, **kwargs), None
-        try:
-            while True:
-                step = steps.send(outcome)
-                if isinstance(step, Pause):
-                    self._sleep(step.ms)
-                else:
-                    outcome = self._wait(step)
-        except StopIteration as ended:
-            return ended.value
+        return self._run(operation(self, *args, **kwargs))
 
     return method
 
@@ -69,10 +68,12 @@ class Client(BaseClient):
     A failed request raises a subclass of `RequestError`:
 
     - `QuorumNotMet`: Too few replicas responded. Nothing was written.
-    - `ConditionFailed`: The condition of a put was not met. Nothing was written.
+    - `ConditionFailed`: The condition of a write was not met. Nothing was written.
     - `OutcomeUnknown`, `DeadlineExceeded`: A write may or may not have been stored.
     - `Overloaded`, `Refused`: The request had no effect.
     - `Unreachable`: The request was never sent.
+
+    Every `RequestError` has the attribute `may_be_applied`, which is false only if the request changed nothing.
 
     Reading a value can also raise `Malformed` (undecodable bytes), `SiblingsFound` (concurrent values and no resolver)
     or `MergeFunctionError`. These derive from `ZdynamoError`, but not from `RequestError`. An argument of the wrong
@@ -93,6 +94,17 @@ class Client(BaseClient):
     submit_get = submitting(operations.get)
     submit_put = submitting(operations.put)
     submit_delete = submitting(operations.delete)
+    compare_and_set = blocking(linearizable.compare_and_set)
+    compare_and_delete = blocking(linearizable.compare_and_delete)
+    increment = blocking(linearizable.increment)
+    append = blocking(linearizable.append)
+    submit_compare_and_set = submitting(linearizable.compare_and_set)
+    submit_compare_and_delete = submitting(linearizable.compare_and_delete)
+    submit_increment = submitting(linearizable.increment)
+    submit_append = submitting(linearizable.append)
+    create_bucket = stepping(bucket_operations.create_bucket)
+    set_bucket = stepping(bucket_operations.set_bucket)
+    buckets = blocking(bucket_operations.buckets)
     explain = blocking(operations.explain)
     topology = blocking(operations.topology)
     members = blocking(operations.members)
@@ -136,8 +148,50 @@ class Client(BaseClient):
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return Keys(self, listing)
 
+    def lock(
+        self,
+        key: str | bytes,
+        *,
+        bucket: str = DEFAULT_BUCKET,
+        ttl_ms: Duration = TTL_MS,
+        wait_ms: Duration | None = None,
+        owner: str = "",
+        auto_renew: bool = True,
+        token: int | None = None,
+        deadline_ms: int | None = None,
+    ) -> Lock:
+        """Return a lock on a key of a linearizable bucket. Acquire it with `with` or `acquire`.
+
+        A paused process can outlive its lease without noticing. To be safe against that, the protected resource must
+        reject a fencing token (`Lock.token`) that is lower than the highest one it has seen.
+
+        Args:
+            key: The name of the lock, as str or bytes. The key exists while the lock is held.
+            bucket: The name of a linearizable bucket.
+            ttl_ms: The duration of the lease. The lock of a crashed holder becomes free after about this long.
+            wait_ms: How long to wait for the lock. If None, wait indefinitely. If zero, try once.
+            owner: A description of the holder, stored as the key's value.
+            auto_renew: If true, `acquire` starts renewing the lease in the background, after each third of `ttl_ms`.
+            token: The token of a lock that is already held, to renew or release that lock from another process.
+            deadline_ms: The time limit for each request. Defaults to the client's.
+
+        Returns:
+            A `Lock`. No request has been sent yet.
+
+        Raises:
+            Refused: An argument is out of range.
+
+        Example:
+            with client.lock("report", bucket="locks") as lock:
+                storage.write(data, fence=lock.token)
+        """
+        requests = LockRequests(
+            key, bucket, ttl_ms, wait_ms, owner, self._within_ms(deadline_ms), self._now_ms, self._jitter
+        )
+        return Lock(self, requests, auto_renew=auto_renew, token=token)
+
     def close(self) -> None:
-        """Close the client. Calls in flight in other threads fail, as do later calls. Safe to repeat."""
+        """Close the client. Pending and later calls fail, and locks are no longer renewed. Safe to repeat."""
         self._shut_down()
 
     def __enter__(self) -> "Client":
@@ -164,6 +218,43 @@ class Client(BaseClient):
         submission.completion = partial(driver.futures.put, future, submission.read)
         driver.submit(submission)
         return future
+
+    def _run(self, steps: Steps, sleep: Callable[[float], None] | None = None) -> Any:
+        """Run a multi-step operation and return its result."""
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    outcome = (sleep or self._sleep)(step.ms) if isinstance(step, Pause) else self._wait(step)
+                except DeadlineExceeded as error:  # A lock survives a stalled I/O thread like any other timeout.
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(outcome)
+        except StopIteration as ended:
+            return ended.value
+
+    def _run_in_background(self, steps: Steps) -> Callable[[], None]:
+        """Run the steps on a new thread, and return a function that stops them at their next pause."""
+        wake_ups: SimpleQueue[None] = SimpleQueue()
+
+        def sleep(for_ms: float) -> None:
+            with suppress(Empty):
+                wake_ups.get(timeout=for_ms / 1000)
+                steps.close()
+
+        def stop() -> None:
+            wake_ups.put(None)
+
+        def run() -> None:
+            try:
+                with suppress(RequestError):  # The client is closed.
+                    self._run(steps, sleep)
+            finally:
+                self._background.discard(stop)
+
+        self._background.add(stop)
+        start_daemon(run, "zdynamo-lease")
+        return stop
 
     def _sleep(self, for_ms: float) -> None:
         time.sleep(for_ms / 1000)

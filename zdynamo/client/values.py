@@ -16,6 +16,7 @@ from msgspec import Struct
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.errors import Malformed, SiblingsFound
 from zdynamo.protocol.client import Absent, Found, SiblingValue
+from zdynamo.protocol.linearizable import version_in
 
 OCTETS = ""
 TEXT = "text/plain"
@@ -46,6 +47,11 @@ class Value(Struct, frozen=True):
     def exists(self) -> bool:
         """True if the key has a value, even a falsy value such as 0."""
         return bool(self.siblings)
+
+    @property
+    def version(self) -> int | None:
+        """The version for `compare_and_set`: 0 if the key has no value, and None unless its bucket is linearizable."""
+        return version_in(self.context)
 
     @property
     def expires_at(self) -> datetime | None:

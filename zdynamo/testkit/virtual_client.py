@@ -1,7 +1,9 @@
 """`zdynamo.Client` in virtual time. Waiting for a call runs the simulation."""
 
 import math
+from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, TypeVar
@@ -9,6 +11,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from zdynamo.client import Client
+from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT
 from zdynamo.client.engine.calls import Call, Submission
 from zdynamo.client.engine.driver import Driver
@@ -83,6 +86,23 @@ class VirtualClient(Client):
         submission.completion = partial(complete, future, submission.read)
         driver.submit(submission)
         return future
+
+    def _run_in_background(self, steps: Steps) -> Callable[[], None]:
+        """Run the steps whenever virtual time advances, and return a function that stops them."""
+
+        def resume(outcome: Any = None) -> None:
+            if self._closed:
+                return
+            with suppress(StopIteration):
+                step = steps.send(outcome)
+                if isinstance(step, Pause):
+                    self._simulation.at(self._now_ms() + math.ceil(step.ms), resume)
+                else:
+                    step.completion = resume
+                    self._virtual_driver.submit(step)
+
+        resume()
+        return steps.close
 
     def _now_ms(self) -> int:
         return self._simulation.time_ms

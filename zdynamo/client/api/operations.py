@@ -90,7 +90,8 @@ def put(
 ) -> Call[bytes]:
     """Store a value.
 
-    Conditions are optimistic: while nodes fail, join or leave, two concurrent conditional puts may both succeed.
+    In a linearizable bucket, conditions are exact and `context` is a condition too. In other buckets, conditions are
+    optimistic: while nodes fail, join or leave, two concurrent conditional puts may both succeed.
 
     Args:
         key: The key, as str or bytes.
@@ -218,7 +219,8 @@ def update(
     """Read a value, apply `function`, and write the result back.
 
     With a resolver or a bucket merge function, concurrent writes are merged and no acknowledged write is lost.
-    Otherwise the write is conditional, and the update restarts if the key has changed.
+    Otherwise the write is conditional, and the update restarts if the key has changed. In a linearizable bucket, the
+    update is always conditional and atomic.
 
     Args:
         key: The key, as str or bytes.

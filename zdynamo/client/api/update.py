@@ -6,6 +6,8 @@ reads, merges and rewrites the siblings until one value remains, so no acknowled
 Without a resolver, the write is conditional and the update restarts if the key has changed. Two simultaneous
 conditional writes may both succeed. The update then raises SiblingsFound.
 
+In a linearizable bucket, the write is always conditional and exact, and there are no siblings to merge.
+
 The caller's function is applied again only if its previous result was definitely not written.
 """
 
@@ -105,7 +107,9 @@ class Update:
                     raise _update_error(error) from None
                 yield pause
             else:
-                return None if changed is DELETE else (yield from self._resolve_siblings(changed))
+                if changed is DELETE:
+                    return None
+                return (yield from self._resolve_siblings(changed)) if found.version is None else changed
 
     @property
     def _left_ms(self) -> int:
@@ -127,7 +131,7 @@ class Update:
             return self._put(changed, if_absent=True)
         return (
             self._put(changed, context=found.context)
-            if self._merges()
+            if found.version is None and self._merges()
             else self._put(changed, if_context=found.context)
         )
 
@@ -176,7 +180,7 @@ class Update:
 def _update_error(error: errors.RequestError) -> errors.RequestError:
     if isinstance(error, errors.ConditionFailed):
         return errors.DeadlineExceeded(
-            "concurrent writes kept changing the key until the deadline: nothing was written"
+            "concurrent writes kept changing the key until the deadline: nothing was written", may_be_applied=False
         )
     return error
 
@@ -223,6 +227,6 @@ class BucketResolver(Struct, frozen=True):
 
     @property
     def _conflict(self) -> str:
-        topology = self.driver.topology
+        topology = self.driver.newest_topology
         rules = topology.buckets if topology else ()
         return next((rule.conflict for rule in rules if rule.name == self.bucket), "")

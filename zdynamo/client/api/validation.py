@@ -148,34 +148,34 @@ def _by_bytes(keys: Iterable[str | bytes], label: str) -> dict[bytes, str | byte
 
 
 def check_copies(name: str, copies: int) -> int:
-    _check_int(name, copies)
+    check_int(name, copies)
     if not 0 <= copies <= COPIES_MAX:
         raise Refused(f"{name} is {copies}: use 1 to the replication factor, or 0 for the default")
     return copies
 
 
 def check_deadline(deadline_ms: Duration) -> int:
-    deadline_ms = _milliseconds("deadline_ms", deadline_ms)
+    deadline_ms = check_duration("deadline_ms", deadline_ms)
     if not 0 < deadline_ms <= DEADLINE_MS_MAX:
         raise Refused(f"the deadline is {deadline_ms} ms: use 1 to {DEADLINE_MS_MAX}")
     return deadline_ms
 
 
 def check_hedge(hedge_after_ms: Duration) -> int:
-    hedge_after_ms = _milliseconds("hedge_after_ms", hedge_after_ms)
+    hedge_after_ms = check_duration("hedge_after_ms", hedge_after_ms)
     if not 0 <= hedge_after_ms <= DEADLINE_MS_MAX:
         raise Refused(f"hedge_after_ms is {hedge_after_ms}: use a positive delay, or 0 to disable hedged reads")
     return hedge_after_ms
 
 
-def check_ttl(ttl_ms: Duration) -> int:
-    ttl_ms = _milliseconds("ttl_ms", ttl_ms)
+def check_ttl(ttl_ms: Duration, *, name: str = "ttl_ms") -> int:
+    ttl_ms = check_duration(name, ttl_ms)
     if not 0 <= ttl_ms <= TTL_MS_MAX:
-        raise Refused(f"ttl_ms is {ttl_ms}: use 1 to {TTL_MS_MAX}, or 0 for a value that never expires")
+        raise Refused(f"{name} is {ttl_ms}: use 1 to {TTL_MS_MAX}, or 0 for a value that never expires")
     return ttl_ms
 
 
-def _milliseconds(name: str, duration: Duration) -> int:
+def check_duration(name: str, duration: Duration) -> int:
     """Round a duration away from zero, so that a short or negative one never becomes 0, which means "never"."""
     if isinstance(duration, timedelta):
         duration = duration / timedelta(milliseconds=1)
@@ -186,6 +186,6 @@ def _milliseconds(name: str, duration: Duration) -> int:
     return math.ceil(duration) if duration > 0 else math.floor(duration)
 
 
-def _check_int(name: str, number: int) -> None:
+def check_int(name: str, number: int) -> None:
     if not isinstance(number, int) or isinstance(number, bool):
         raise TypeError(f"{name} must be an int, not {type(number).__name__}")

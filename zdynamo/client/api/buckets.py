@@ -1,0 +1,164 @@
+"""The operations that create, change and list buckets. As in `operations.py`, the docstrings describe the methods."""
+
+from typing import Literal, get_args
+
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from zdynamo.client.api.update import Steps
+from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_key, check_ttl
+from zdynamo.client.base import BaseClient
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import Outcome, answer_of, raw_outcome
+from zdynamo.errors import Refused
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, Topology
+from zdynamo.protocol.cluster import ClusterBucket, Consistency
+
+
+class BucketInfo(Struct, frozen=True):
+    """The settings of a bucket. A quorum of 0 selects the cluster's default."""
+
+    name: str
+    consistency: Consistency = "eventual"
+    state: Literal["creating", "active"] = "active"
+    source: Literal["cluster", "file"] = "cluster"  # "file" if the settings are from one node's configuration file.
+    r: int = 0
+    w: int = 0
+    pr: int = 0
+    pw: int = 0
+    expiry_ms: int = 0  # The default TTL. If zero, values never expire.
+    conflict: str = "siblings"
+    created: bool = False  # True only in the result of the call that created the bucket.
+
+
+def create_bucket(
+    self: BaseClient,
+    name: str,
+    *,
+    consistency: Consistency = "eventual",
+    r: int | None = None,
+    w: int | None = None,
+    pr: int | None = None,
+    pw: int | None = None,
+    expiry_ms: Duration | None = None,
+    conflict: str | None = None,
+    deadline_ms: int | None = None,
+) -> Steps:
+    """Create a bucket on all nodes. Repeating the call with the same settings is harmless.
+
+    Args:
+        name: The bucket name.
+        consistency: "eventual" or "linearizable". It cannot be changed later. A linearizable bucket must have no keys
+            yet, and accepts no setting other than `expiry_ms`.
+        r: The number of replicas that must respond to a read. If zero, the cluster's default.
+        w: The number of replicas that must acknowledge a write. If zero, the cluster's default.
+        pr: The number of responses that must come from owners, not fallbacks.
+        pw: The number of acknowledgements that must come from owners, not fallbacks.
+        expiry_ms: The default TTL. If zero, values never expire.
+        conflict: "siblings", "lww" or "merge:MODULE:FUNCTION".
+        deadline_ms: The time limit for the change. Defaults to the client's.
+
+    Returns:
+        The `BucketInfo` of the active bucket.
+
+    Raises:
+        Refused: A setting is invalid, or the bucket exists with other settings.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        client.create_bucket("locks", consistency="linearizable")
+    """
+    if consistency not in get_args(Consistency):
+        raise Refused(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
+    settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
+    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "create", consistency, *settings)
+    return _change(request, self._within_ms(deadline_ms))
+
+
+def set_bucket(
+    self: BaseClient,
+    name: str,
+    *,
+    r: int | None = None,
+    w: int | None = None,
+    pr: int | None = None,
+    pw: int | None = None,
+    expiry_ms: Duration | None = None,
+    conflict: str | None = None,
+    deadline_ms: int | None = None,
+) -> Steps:
+    """Change the settings of a bucket on all nodes. An omitted setting keeps its value.
+
+    Args:
+        name: The bucket name. The other arguments are the same as for `create_bucket`.
+
+    Returns:
+        The `BucketInfo` with the new settings.
+
+    Raises:
+        Refused: A setting is invalid.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        client.set_bucket("sessions", expiry_ms=3_600_000)
+    """
+    settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
+    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "set", "eventual", *settings)
+    return _change(request, self._within_ms(deadline_ms))
+
+
+def buckets(self: BaseClient, *, deadline_ms: int | None = None) -> Call[list[BucketInfo]]:
+    """List the buckets that have settings, in the cluster or in a node's configuration file.
+
+    Args:
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        A `BucketInfo` for each bucket, sorted by name.
+
+    Raises:
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        names = [bucket.name for bucket in client.buckets()]
+    """
+    driver = self._driver()
+
+    def read(outcome: Outcome) -> list[BucketInfo]:
+        topology = answer_of(outcome, Topology)
+        return buckets_of(driver.newest_topology or topology)  # The responding node may lag behind a recent change.
+
+    return Call(DescribeCluster(UNSENT, ""), read=read, deadline_ms=self._within_ms(deadline_ms))
+
+
+def buckets_of(topology: Topology) -> list[BucketInfo]:
+    """Return the buckets of a topology, sorted by name. The cluster's settings replace those from a file."""
+    by_name = {settings.name: BucketInfo(source="file", **asdict(settings)) for settings in topology.buckets}
+    by_name |= {bucket.settings.name: _describe(bucket) for bucket in topology.layout.buckets}
+    return [by_name[name] for name in sorted(by_name)]
+
+
+def _change(request: ChangeBucket, deadline_ms: int) -> Steps:
+    """Change a bucket, then fetch the same node's topology, so that the client's next call uses the new settings."""
+    call = Call(request, read=raw_outcome, deadline_ms=deadline_ms)
+    changed = answer_of((yield call), BucketChanged)
+    address = call.link.address if call.link else ""
+    yield Call(DescribeCluster(UNSENT, ""), only_at=address, read=raw_outcome, deadline_ms=call.timeout_ms)
+    return _describe(changed.bucket, created=changed.created)
+
+
+def _describe(bucket: ClusterBucket, *, created: bool = False) -> BucketInfo:
+    return BucketInfo(consistency=bucket.consistency, state=bucket.state, created=created, **asdict(bucket.settings))
+
+
+def _check_settings(
+    r: int | None, w: int | None, pr: int | None, pw: int | None, expiry_ms: Duration | None, conflict: str | None
+) -> tuple[int | None, int | None, int | None, int | None, int | None, str | None]:
+    for name, copies in (("r", r), ("w", w), ("pr", pr), ("pw", pw)):
+        if copies is not None:
+            check_copies(name, copies)
+    if conflict is not None:
+        if not isinstance(conflict, str):
+            raise TypeError(f'conflict must be a str such as "lww", not {type(conflict).__name__}')
+        check_key(conflict, name="conflict mode")
+    return r, w, pr, pw, None if expiry_ms is None else check_ttl(expiry_ms, name="expiry_ms"), conflict

@@ -1,0 +1,216 @@
+"""The key operations that need a linearizable bucket, and the builders of their requests.
+
+As in `operations.py`, the docstrings describe the client methods.
+"""
+
+from zdynamo.client.api.validation import BY_BUCKET, UNSENT, Duration, check_bucket, check_int, check_key, check_ttl
+from zdynamo.client.base import BaseClient
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import Outcome, answer_of
+from zdynamo.client.values import encode_value
+from zdynamo.errors import Refused
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import Mutate, Mutated
+
+INTEGER_MAX = 2**63 - 1
+EXPIRES_MS_MAX = 253_402_300_799_999  # The end of the year 9999, which is the limit of `Value.expires_at`.
+
+
+def compare_and_set(
+    self: BaseClient,
+    key: str | bytes,
+    value: object,
+    *,
+    version: int,
+    bucket: str = DEFAULT_BUCKET,
+    ttl_ms: Duration | None = None,
+    expires_ms: int | None = None,
+    deadline_ms: int | None = None,
+) -> Call[int]:
+    """Atomically store a value if the key has the expected version.
+
+    Args:
+        key: The key, as str or bytes.
+        value: Bytes, str or plain data. See `zdynamo.client.values`.
+        version: The expected `Value.version`. If zero, the key must have no value.
+        bucket: The name of a linearizable bucket.
+        ttl_ms: The time to live. If zero, the value never expires. Defaults to the bucket's TTL.
+        expires_ms: The Unix time at which the value expires, in place of `ttl_ms`. If zero, the value never expires.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        The new version. The versions of a key increase, but are not consecutive.
+
+    Raises:
+        ConditionFailed: The key has another version, which the error carries as `version`.
+        Refused: The bucket is not linearizable.
+        RequestError: The request failed. `Client` lists the subclasses.
+        ValueError: Both `ttl_ms` and `expires_ms` were passed.
+
+    Example:
+        stock = client.get("stock", bucket="shop")
+        client.compare_and_set("stock", stock.value - 1, version=stock.version, bucket="shop")
+    """
+    stored = encode_value(value)
+    request = make_compare_and_set(key, stored, bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms)
+    return Call(request, read=_version_of, deadline_ms=self._within_ms(deadline_ms))
+
+
+def compare_and_delete(
+    self: BaseClient, key: str | bytes, *, version: int, bucket: str = DEFAULT_BUCKET, deadline_ms: int | None = None
+) -> Call[None]:
+    """Atomically delete a key if it has the expected version.
+
+    Args:
+        key: The key, as str or bytes.
+        version: The expected `Value.version`.
+        bucket: The name of a linearizable bucket.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Raises:
+        ConditionFailed: The key has another version, which the error carries as `version`.
+        Refused: The bucket is not linearizable.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        job = client.get("job:7", bucket="jobs")
+        client.compare_and_delete("job:7", version=job.version, bucket="jobs")
+    """
+    request = make_compare_and_delete(key, bucket, version=version)
+    return Call(request, read=_check_mutated, deadline_ms=self._within_ms(deadline_ms))
+
+
+def increment(
+    self: BaseClient,
+    key: str | bytes,
+    by: int = 1,
+    *,
+    bucket: str = DEFAULT_BUCKET,
+    ttl_ms: Duration | None = None,
+    deadline_ms: int | None = None,
+) -> Call[int]:
+    """Atomically add to an integer. A key without a value counts as 0.
+
+    Args:
+        key: The key, as str or bytes. Its value is an int, or a decimal number as str or bytes, and keeps that type.
+        by: The amount to add, which may be negative.
+        bucket: The name of a linearizable bucket.
+        ttl_ms: The time to live if this call creates the key. Defaults to the bucket's TTL.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        The new value.
+
+    Raises:
+        WrongType: The value is not an integer, or the result does not fit in a signed 64-bit integer.
+        Refused: The bucket is not linearizable.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        number = client.increment("invoices", bucket="counters")
+    """
+    request = make_increment(key, bucket, by=by, ttl_ms=ttl_ms)
+    return Call(request, read=_result_of, deadline_ms=self._within_ms(deadline_ms))
+
+
+def append(
+    self: BaseClient,
+    key: str | bytes,
+    data: str | bytes,
+    *,
+    bucket: str = DEFAULT_BUCKET,
+    ttl_ms: Duration | None = None,
+    deadline_ms: int | None = None,
+) -> Call[int]:
+    """Atomically append to a value, or create the key if it has no value.
+
+    Args:
+        key: The key, as str or bytes.
+        data: The text or bytes to append.
+        bucket: The name of a linearizable bucket.
+        ttl_ms: The time to live if this call creates the key. Defaults to the bucket's TTL.
+        deadline_ms: The time limit for the call. Defaults to the client's.
+
+    Returns:
+        The new length of the value, in bytes.
+
+    Raises:
+        WrongType: The value is not text or bytes.
+        Refused: The bucket is not linearizable.
+        RequestError: The request failed. `Client` lists the subclasses.
+
+    Example:
+        client.append("order:7", "shipped;", bucket="events")
+    """
+    if not isinstance(data, str | bytes | bytearray | memoryview):
+        raise TypeError(f"the data to append must be str or bytes, not {type(data).__name__}")
+    request = make_append(key, encode_value(data), bucket, ttl_ms=ttl_ms)
+    return Call(request, read=_result_of, deadline_ms=self._within_ms(deadline_ms))
+
+
+def make_compare_and_set(
+    key: str | bytes,
+    stored: tuple[str, bytes],
+    bucket: str,
+    *,
+    version: int,
+    ttl_ms: Duration | None = None,
+    expires_ms: int | None = None,
+) -> Mutate:
+    """Build a conditional put from `stored`, the result of `encode_value`. Raises: ValueError for two expiry times."""
+    if expires_ms is not None:
+        if ttl_ms is not None:
+            raise ValueError("ttl_ms and expires_ms are mutually exclusive: pass only one")
+        check_range("expires_ms", expires_ms, 0, EXPIRES_MS_MAX)
+    return Mutate(
+        *_addressed(key, bucket),
+        "put",
+        version=check_range("version", version, 0, INTEGER_MAX),
+        content_type=stored[0],
+        value=stored[1],
+        ttl_ms=0 if expires_ms == 0 else _lifetime_ms(ttl_ms),
+        expires_ms=expires_ms or 0,
+    )
+
+
+def make_compare_and_delete(key: str | bytes, bucket: str, *, version: int) -> Mutate:
+    return Mutate(*_addressed(key, bucket), "delete", version=check_range("version", version, 0, INTEGER_MAX))
+
+
+def make_increment(key: str | bytes, bucket: str, *, by: int = 1, ttl_ms: Duration | None = None) -> Mutate:
+    by = check_range("by", by, -INTEGER_MAX - 1, INTEGER_MAX)
+    return Mutate(*_addressed(key, bucket), "increment", by=by, ttl_ms=_lifetime_ms(ttl_ms))
+
+
+def make_append(key: str | bytes, stored: tuple[str, bytes], bucket: str, *, ttl_ms: Duration | None = None) -> Mutate:
+    content_type, value = stored
+    lifetime_ms = _lifetime_ms(ttl_ms)
+    return Mutate(*_addressed(key, bucket), "append", value=value, content_type=content_type, ttl_ms=lifetime_ms)
+
+
+def check_range(name: str, number: int, lowest: int, highest: int) -> int:
+    check_int(name, number)
+    if not lowest <= number <= highest:
+        raise Refused(f"{name} is {number}: use {lowest} to {highest}")
+    return int(number)
+
+
+def _addressed(key: str | bytes, bucket: str) -> tuple[bytes, str, int, str, bytes]:
+    """Return the fields that precede the operation in a `Mutate`."""
+    return UNSENT, "", 0, check_bucket(bucket), check_key(key)
+
+
+def _lifetime_ms(ttl_ms: Duration | None) -> int:
+    return BY_BUCKET if ttl_ms is None else check_ttl(ttl_ms)
+
+
+def _version_of(outcome: Outcome) -> int:
+    return answer_of(outcome, Mutated).version
+
+
+def _result_of(outcome: Outcome) -> int:
+    return answer_of(outcome, Mutated).result
+
+
+def _check_mutated(outcome: Outcome) -> None:
+    answer_of(outcome, Mutated)
