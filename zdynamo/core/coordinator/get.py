@@ -30,7 +30,7 @@ from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.peers.timeouts import timed_out
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.hybrid_clock import wall_ms_of
-from zdynamo.core.records.record import EMPTY, Record, decode_record, decode_stored, digest_of, merge
+from zdynamo.core.records.record import EMPTY, Record, Sibling, decode_record, decode_stored, digest_of, merge
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import partition_of_storage_key
@@ -414,9 +414,12 @@ def response_for(request: bytes, key: bytes, record: Record, bucket_type: Bucket
     """Return the client response for a record: its visible values, oldest first, and its context."""
     context = encode_context(record.clock, key)
     values = bucket_type.visible(record, wall_ms)
+    if len(values) == 1:
+        return Found(request, context, (_value_of(values[0]),))
     if not values:
         return Absent(request, context)
-    if len(values) > 1:
-        values.sort(key=attrgetter("time"))
-    siblings = [SiblingValue(each.content_type, each.value, wall_ms_of(each.time), each.expires_ms) for each in values]
-    return Found(request, context, tuple(siblings))
+    return Found(request, context, tuple(map(_value_of, sorted(values, key=attrgetter("time")))))
+
+
+def _value_of(sibling: Sibling) -> SiblingValue:
+    return SiblingValue(sibling.content_type, sibling.value, wall_ms_of(sibling.time), sibling.expires_ms)

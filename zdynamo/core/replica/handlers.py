@@ -11,12 +11,10 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import is_storage_key, looks_like_storage_key
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import (
-    BatchedKey,
     BatchedRecord,
     FetchReplica,
     FetchReplicas,
     ReplayHint,
-    ReplicaFetched,
     ReplicaRefused,
     ReplicasAgreed,
     ReplicaStored,
@@ -70,18 +68,22 @@ class ReplicaHandlers(Component):
         """Confirm the records that match the coordinator's, and respond to the others individually, as `fetch` does."""
         apart: list[int] = []
         effects: list[Effect] = []
+        matches, partitions = self._replica.matches, placement.partitions
         for index, entry in enumerate(message.group):
-            response = self._read_entry(message.request + 1 + index, entry.key, entry.known, placement)
-            if not _agrees(response, entry):
+            if not (looks_like_storage_key(entry.key, partitions) and matches(entry.key, entry.known, entry.round)):
                 apart.append(index)
-                effects += self._send_or_defer(sender, message.alone(index), response, now)
+                effects += self.fetch(sender, message.alone(index), placement, now)
         return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]
 
     def fetch(self, sender: NodeId, message: FetchReplica, placement: Placement, now: Now) -> list[Effect]:
-        response = self._read_entry(message.request, message.key, message.known, placement)
-        if type(response) is ReplicaFetched and response.record:
-            return self._send_or_defer(sender, message, response, now)
-        return [Send(sender, response)]
+        """Respond with a record, or defer the request if the record exceeds the peer's response budget."""
+        if not looks_like_storage_key(message.key, placement.partitions):
+            return [Send(sender, ReplicaRefused(message.request, "malformed"))]
+        response = self._replica.read_for_peer(message.request, message.key, message.known)
+        if len(response.record) <= SMALL_BYTES or self._deferred.budget.reserve(sender, len(response.record)):
+            return [Send(sender, response)]
+        self._deferred.add(sender, message, now)
+        return []
 
     def replay(self, sender: NodeId, message: ReplayHint, placement: Placement, now: Now) -> list[Effect]:
         """Store a replayed hint. Fsync even if the record was already here, because the sender then drops its hint."""
@@ -132,26 +134,3 @@ class ReplicaHandlers(Component):
         if refusal.reason == "disk":  # A full disk is logged once, not for each record.
             return []
         return [LogEvent("record.refused", {"peer": placement.name_of(sender), "reason": refusal.reason}, "warning")]
-
-    def _send_or_defer(
-        self, peer: NodeId, request: FetchReplica, response: ReplicaFetched | ReplicaRefused, now: Now
-    ) -> list[Effect]:
-        size = len(response.record) if type(response) is ReplicaFetched else 0
-        if size <= SMALL_BYTES or self._deferred.budget.reserve(peer, size):
-            return [Send(peer, response)]
-        self._deferred.add(peer, request, now)
-        return []
-
-    def _read_entry(
-        self, request: int, key: bytes, known: int, placement: Placement
-    ) -> ReplicaFetched | ReplicaRefused:
-        if not looks_like_storage_key(key, placement.partitions):
-            return ReplicaRefused(request, "malformed")
-        return self._replica.read_for_peer(request, key, known)
-
-
-def _agrees(response: ReplicaFetched | ReplicaRefused, entry: BatchedKey) -> bool:
-    """Return True if this replica is not recovering, and matches the coordinator's record and tombstone GC round."""
-    if type(response) is not ReplicaFetched or not response.settled or response.round != entry.round:
-        return False
-    return response.same or not (response.record or entry.known)

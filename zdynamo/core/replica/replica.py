@@ -109,6 +109,13 @@ class Replica:
         stored = self._stored(key)
         return b"" if stored is None else stored[BIRTH_BYTES:]
 
+    def matches(self, key: bytes, digest: int, round: int) -> bool:
+        """Return True if the key's partition is settled and in this tombstone GC round, and its record has `digest`."""
+        partition = self.partitions[key[0] << 8 | key[1]]
+        if partition.state != "settled" or not partition.owned or partition.round != round:
+            return False
+        return digest_of((self.store.get(key) or b"")[BIRTH_BYTES:]) == digest
+
     def read_for_peer(self, request: int, key: bytes, known: int = 0) -> ReplicaFetched:
         """Return a key's record and whether its partition is settled (owned and not recovering).
 
@@ -119,18 +126,17 @@ class Replica:
         """
         partition = self.partitions[key[0] << 8 | key[1]]
         settled = partition.state == "settled" and partition.owned
-        record = (self._stored(key) or b"")[BIRTH_BYTES:]
+        record = ((self.store.get(key) if settled else self._stored(key)) or b"")[BIRTH_BYTES:]
         if known and digest_of(record) == known:
             return ReplicaFetched(request, settled, partition.round, b"", same=True)
         return ReplicaFetched(request, settled, partition.round, record)
 
     def read_as_coordinator(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
         """Return the local response to a read, or None if this node neither serves the key nor has a hint for it."""
-        partition = self.partitions[key[0] << 8 | key[1]]
-        if partition.number in placement.read_here:
+        if key[0] << 8 | key[1] in placement.read_here:
             return self.read_for_peer(0, key)
         if self.hints.backlogs and self.hints.targets_of(key):
-            return ReplicaFetched(0, False, partition.round, self.fetch(key))
+            return ReplicaFetched(0, False, self.partitions.of(key).round, self.fetch(key))
         return None
 
     def is_dead(self, key: bytes, record: Record, *, at_ms: int | None = None) -> bool:
