@@ -530,10 +530,11 @@ def is_marked(folder):
         return store.get(LOST_WRITES_KEY) is not None
 
 
+@pytest.mark.parametrize("durability", ["never", "always"])
 @pytest.mark.parametrize("loss", LOSSES)
-def test_a_store_that_lost_commits_stays_marked_across_restarts(tmp_path, loss):
+def test_a_store_that_lost_commits_stays_marked_across_restarts(tmp_path, loss, durability):
     folder = tmp_path / "store"
-    commit_and_be_killed(folder, "never", 0, 50)
+    commit_and_be_killed(folder, durability, 0, 50)
 
     LOSSES[loss](folder)
 

@@ -142,7 +142,7 @@ class StorageSettings(Section):
     memory_bytes: Annotated[int, Meta(ge=32 * 2**20)] = 32 * 2**20
     """RocksDB memory budget in bytes. Write buffers use 24 MiB, and the rest caches data and index blocks. A higher
     value reduces file reads. The operating system also caches the files. The cache can exceed its share by the size of
-    the large values read last."""
+    the large values read last. Recently read records of up to 1 KiB use at most 4 MiB more."""
 
     reap_interval_ms: Annotated[int, Meta(ge=100)] = 10_000
     """Milliseconds between scans of a partition for tombstones and expired values, which are removed once every owner

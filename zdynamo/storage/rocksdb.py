@@ -18,6 +18,7 @@ from zdynamo.errors import CheckpointFailed, StoreDamaged, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.compactor import Compactor
 from zdynamo.storage.rocksdb_directory import MEMORY_BYTES_MIN, open_database, remedy
+from zdynamo.storage.row_cache import RowCache
 from zdynamo.storage.space import FreeSpace, free_bytes
 from zdynamo.storage.staged import StagingStore
 from zdynamo.storage.watermark import Watermark
@@ -56,6 +57,7 @@ class RocksStore(StagingStore):
         self._checkpoint = folder.with_name("checkpoint")
         self._disk_free_min = disk_free_min
         self._database = open_database(folder, memory_bytes)
+        self._cache = RowCache()
         self._space = space or FreeSpace(partial(free_bytes, folder))
         self._check_free_space()
         self._dirty = False  # A commit has not been fsynced yet.
@@ -82,9 +84,10 @@ class RocksStore(StagingStore):
                     self.garbage[key[:2]] += len(key)
                 else:
                     batch.put(key, value)
-            self._staged = {}
-            self._write(batch)
+            changes, self._staged = self._staged, {}
             synced = synced or self.durability == "always"
+            self._write(batch, will_sync=synced)
+            self._cache.update(changes)
         if synced and self._dirty:
             self._fsync()
         self._check_free_space()  # Check even if nothing was written, because other processes share the disk.
@@ -153,10 +156,15 @@ class RocksStore(StagingStore):
 
     def _get(self, key: bytes) -> bytes | None:
         """Return the committed value, or None. Raises StoreDamaged."""
+        value = self._cache.get(key)
+        if value is not None:
+            return value
         try:
-            value: bytes | None = self._database.get(key)
+            value = self._database.get(key)
         except Exception as error:
             raise self._damaged(error) from None
+        if value is not None:
+            self._cache.add(key, value)
         return value
 
     def _scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -173,11 +181,12 @@ class RocksStore(StagingStore):
         except Exception as error:
             raise self._damaged(error) from None
 
-    def _write(self, batch: WriteBatch) -> None:
+    def _write(self, batch: WriteBatch, *, will_sync: bool) -> None:
         size = batch.size_in_bytes()  # Writing consumes the batch.
         try:
             self._database.write(batch)
-            self._watermark.record(self._database.latest_sequence_number(), is_synced=False)
+            if not will_sync:  # Otherwise `_fsync` records the watermark, before any write is acknowledged.
+                self._watermark.record(self._database.latest_sequence_number(), is_synced=False)
         except Exception as error:
             raise self._write_failed(error) from None
         self._dirty = True

@@ -1,0 +1,57 @@
+"""The row cache is bounded, and never returns a value that a commit has replaced."""
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from zdynamo.storage.rocksdb import RocksStore
+from zdynamo.storage.row_cache import ENTRY_BYTES, VALUE_BYTES_MAX, RowCache
+
+KEYS = [b"a", b"b", b"c", b"d"]
+LARGE = bytes(VALUE_BYTES_MAX + 1)
+VALUES = st.sampled_from([None, b"", b"milk", b"eggs", bytes(100), LARGE])
+
+
+@pytest.mark.parametrize("new", [b"eggs", b"milk and eggs", b"", LARGE, None], ids=lambda new: repr(new)[:16])
+def test_a_commit_replaces_a_value_that_was_read(tmp_path: Path, new: bytes | None) -> None:
+    with closing(RocksStore(tmp_path / "store", durability="never", disk_free_min=0)) as store:
+        store.put(b"cart", b"milk")
+        store.commit()
+        assert store.get(b"cart") == b"milk"
+
+        if new is None:
+            store.delete(b"cart")
+        else:
+            store.put(b"cart", new)
+        store.commit()
+
+        assert store.get(b"cart") == new
+
+
+def test_large_values_and_unread_keys_are_not_cached() -> None:
+    cache = RowCache()
+
+    cache.add(b"large", LARGE)
+    cache.update({b"unread": b"milk"})
+
+    assert (cache.get(b"large"), cache.get(b"unread"), cache.size_bytes) == (None, None, 0)
+
+
+@given(st.lists(st.tuples(st.sampled_from(KEYS), st.dictionaries(st.sampled_from(KEYS), VALUES))))
+def test_the_cache_stays_current_and_within_its_capacity(steps: list[tuple[bytes, dict[bytes, bytes | None]]]) -> None:
+    capacity_bytes = 3 * ENTRY_BYTES + 20
+    cache, committed = RowCache(capacity_bytes), dict[bytes, bytes | None]()
+
+    for read, changes in steps:
+        if cache.get(read) is None and (value := committed.get(read)) is not None:
+            cache.add(read, value)
+        committed |= changes
+        cache.update(changes)
+
+        cached = {key: value for key in KEYS if (value := cache.get(key)) is not None}
+        assert cached.items() <= committed.items()
+        assert cache.size_bytes == sum(len(key) + len(value) + ENTRY_BYTES for key, value in cached.items())
+        assert cache.size_bytes <= capacity_bytes
