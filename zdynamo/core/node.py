@@ -318,14 +318,15 @@ class Node:
         return Refused(request.request, self.clock_monitor.refusal, retry=True)
 
     def _from_clients(self, event: FromClients, now: Now) -> list[Effect]:
-        placement, requests = self.placement, [(client, each) for client, batch in event.requests for each in batch]
+        placement, frames = self.placement, event.requests
         if placement is None or self.stopping:
             reason = NOT_JOINED if placement is None else STOPPING
-            return [Reply(client, Refused(request.request, reason, retry=True)) for client, request in requests]
+            return [Reply(to, Refused(each.request, reason, retry=True)) for to, batch in frames for each in batch]
         effects: list[Effect] = []
-        self._dispatcher.start_batching(len(requests), event.waited_ms)
-        for client, request in requests:
-            effects += self._from_client(client, request, event.waited_ms, placement, now)
+        self._dispatcher.start_batching(sum([len(batch) for _, batch in frames]), event.waited_ms)
+        for client, batch in frames:
+            for request in batch:
+                effects += self._from_client(client, request, event.waited_ms, placement, now)
         return effects + self._dispatcher.flush_batches(placement, now)
 
     def _from_client(

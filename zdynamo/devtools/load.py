@@ -30,6 +30,7 @@ LATE_SECONDS = 1.0  # Grace period after the deadline before a request is abando
 POLL_SECONDS = WITNESS_WAIT_MS / 1000
 FILL_IN_FLIGHT = 64
 FRAME_BYTES = 2**20  # Value bytes per frame. A node closes the connection if a frame exceeds its size limit.
+NOBLOCK = int(zmq.NOBLOCK)
 SUCCESS = (Done, Found, Absent)
 
 
@@ -184,15 +185,24 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         self._outbox.clear()
         ready += [key.data for key, _ in self._selector.select(0 if ready else POLL_SECONDS)]
         for link in ready:
-            dealer = self._dealers[link]
-            while is_readable(dealer):
-                now = time.perf_counter()
-                for response in decode_answers(dealer.recv()):
-                    self._on_response(response, now)
+            self._receive(self._dealers[link])
         now = time.perf_counter()
         if not ready:
             self._expire(now)
         return now
+
+    def _receive(self, dealer: "zmq.Socket[bytes]") -> None:
+        """Process the responses that are queued on a socket whose descriptor has signalled."""
+        while True:
+            try:
+                frame = dealer.recv(NOBLOCK)
+            except zmq.Again:  # The signal was not for a message.
+                return
+            now = time.perf_counter()
+            for response in decode_answers(frame):
+                self._on_response(response, now)
+            if not is_readable(dealer):
+                return
 
     def _on_response(self, response: ClientAnswer, now: float) -> None:
         pending = self._pending.get(response.request)

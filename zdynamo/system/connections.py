@@ -5,6 +5,7 @@ from typing import Any
 import zmq
 
 HEARTBEAT_TIMEOUT_MS = 3_000  # A connection is closed if nothing arrives for this long after a heartbeat.
+POLLIN = int(zmq.POLLIN)  # Converting the enum on each use is slow.
 
 RECONNECTING = {
     zmq.RECONNECT_IVL: 50,
@@ -32,4 +33,4 @@ def set_options(socket: "zmq.Socket[Any]", options: dict[zmq.SocketOption, int])
 
 def is_readable(socket: "zmq.Socket[bytes]") -> bool:
     """Return True if a message is queued. This costs less than reading `zmq.EVENTS` or catching `zmq.Again`."""
-    return bool(zmq.zmq_poll([(socket, zmq.POLLIN)], 0))
+    return bool(zmq.zmq_poll([(socket, POLLIN)], 0))

@@ -26,9 +26,13 @@ class DirectReads(Service):
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
         self._busy_until_ms = 0
+        self._processes: dict[int, int] = {}  # By partition, the digest of its owners' processes in the current view.
 
     def handlers(self) -> Handlers:
         return {GetDigest: self.on_get_digest}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        self._processes.clear()
 
     def observe_load(self, requests: int) -> None:
         """Suspend direct reads briefly if this event-loop iteration has many client requests."""
@@ -60,14 +64,23 @@ class DirectReads(Service):
 
     def _read(self, key: bytes, layout: int, placement: Placement) -> tuple[tuple[int, ...], bytes] | None:
         """Return the version and the encoded record, or None if the read must go through a coordinator."""
-        partition = self._replica.partitions.of(key)
+        partition = self._partitions[key[0] << 8 | key[1]]
         if layout != placement.layout or not placement.peers[partition.number] or partition.state != "settled":
             return None
         encoded = self._replica.fetch(key)
         if len(encoded) > SMALL_BYTES:  # The coordinator applies the response budgets.
             return None
-        # Votes bypass the handshake, so they match only if both nodes know the same processes. The generation alone is
-        # not enough, because a process on a stale data directory can repeat it.
-        owners = [placement.members[owner].record for owner in placement.readers[partition.number]]
-        processes = " ".join([f"{owner.generation}:{owner.process_id}" for owner in owners])
-        return (digest_of(encoded), partition.round, digest_of(processes.encode())), encoded
+        processes = self._processes.get(partition.number)
+        if processes is None:
+            processes = self._processes[partition.number] = _digest_of_processes(partition.number, placement)
+        return (digest_of(encoded), partition.round, processes), encoded
+
+
+def _digest_of_processes(partition: int, placement: Placement) -> int:
+    """Return a hash of the processes that own a partition.
+
+    Votes bypass the handshake, so they must match only if both nodes know the same processes. The generation alone is
+    not enough, because a process on a stale data directory can repeat it.
+    """
+    owners = [placement.members[owner].record for owner in placement.readers[partition]]
+    return digest_of(" ".join([f"{owner.generation}:{owner.process_id}" for owner in owners]).encode())

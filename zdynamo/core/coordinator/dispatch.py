@@ -91,8 +91,10 @@ class Dispatcher(Service):
 
     def flush_batches(self, placement: Placement, now: Now) -> list[Effect]:
         """Send the collected batches and stop batching."""
-        effects = self._writes.batcher.flush(placement, now) + self._reads.batcher.flush(placement, now)
-        self.start_batching(0, 0)
+        writes, reads = self._writes.batcher, self._reads.batcher
+        effects = writes.flush(placement, now) + reads.flush(placement, now) if writes.is_collecting else []
+        writes.is_collecting = reads.is_collecting = False
+        self._pending.waited_ms = 0
         return effects
 
     def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:

@@ -8,7 +8,7 @@ transferring the message.
 """
 
 import select
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import TypeVar
 
@@ -96,21 +96,21 @@ def waiting(
     source: Socket,
     at_most: int,
     receive: Callable[[Socket], list[Part]] = bytes_of,  # type: ignore[assignment]  # mypy 3737
-) -> Generator[list[Part], None, bool]:
-    """Yield queued messages until `at_most` or `BATCH_BYTES_MAX` is reached. Return True if the socket is drained."""
-    size = 0
-    for count in range(at_most):
-        if count == 1 and not is_readable(source):  # Most messages arrive alone, and an exception is expensive.
-            return True
+    on_drained: Callable[[Socket], None] | None = None,
+) -> Iterator[list[Part]]:
+    """Yield queued messages until `at_most` or `BATCH_BYTES_MAX` is reached. Call `on_drained` if none remains."""
+    size = count = 0
+    while count != 1 or is_readable(source):  # Most messages arrive alone, and an exception is expensive.
+        if count >= at_most or size >= BATCH_BYTES_MAX:
+            return
         try:
             parts = receive(source)
         except zmq.Again:
-            return True
-        yield parts
-        size += len(parts[-1])
-        if size >= BATCH_BYTES_MAX:
             break
-    return False
+        yield parts
+        size, count = size + len(parts[-1]), count + 1
+    if on_drained is not None:
+        on_drained(source)
 
 
 class Readiness:
@@ -159,7 +159,6 @@ class Readiness:
         at_most: int,
         receive: Callable[[Socket], list[Part]] = bytes_of,  # type: ignore[assignment]
     ) -> Iterator[list[Part]]:
-        """Yield queued messages like `waiting`, and keep the socket in `unread` unless it was drained."""
+        """Return queued messages like `waiting`, and keep the socket in `unread` unless it was drained."""
         self.unread.add(source)
-        if (yield from waiting(source, at_most, receive)):
-            self.unread.discard(source)
+        return waiting(source, at_most, receive, self.unread.discard)
