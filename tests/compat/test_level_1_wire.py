@@ -18,6 +18,10 @@ from zdynamo.simulation.runs import RandomRun, RunPlan
 GOLDEN = json.loads(Path(__file__).with_name("wire_0_2.json").read_text())
 # Release 0.2 stores or relays these, so it would silently drop a new trailing field.
 CLOSED = ("Addresses", "MemberRecord", "LayoutMember", "Layout", "Constants", "Bucket", "Record", "Clock", "Sibling")
+# Fields of those structures that keep their defaults until level 2, which excludes release 0.2.
+GATED_FIELDS = {"Layout": ("buckets", "incarnations", "amendments")}
+# Responses that only linearizable buckets send. Those require level 2, and refuse the writes of older clients.
+LINEARIZABLE_ERRORS = {"WrongType", "Stale"}
 # These raise the level, and are exchanged only with nodes that report support for them.
 FINALIZING = {"FinalizeUpgrade", "FinalizeStarted"}
 # Class names are private. These are the names in the frozen schema.
@@ -76,7 +80,8 @@ def test_fields_are_only_appended_and_have_defaults(name):
     kept, added = current[: len(released)], current[len(released) :]
 
     assert [(field.name, field.default) for field in kept] == [(field.name, field.default) for field in released]
-    assert not [field.name for field in added if field.required or name in CLOSED]
+    assert not [field.name for field in added if field.required]
+    assert name not in CLOSED or tuple(field.name for field in added) == GATED_FIELDS.get(name, ())
 
 
 def test_released_enums_have_no_new_values():
@@ -90,7 +95,9 @@ def test_every_new_message_has_a_feature_level():
     added = {name for name, struct in CURRENT.items() if struct.tag is not None} - RELEASED.keys()
     gated = [each.__name__ for kind, row in REQUEST_TYPES.items() if row.level > 1 for each in (kind, *row.responses)]
 
-    assert added - FINALIZING == {name for name in {*MESSAGE_LEVELS, *gated} - RELEASED.keys() if name in CURRENT}
+    assert added - FINALIZING - LINEARIZABLE_ERRORS == {
+        name for name in {*MESSAGE_LEVELS, *gated} - RELEASED.keys() if name in CURRENT
+    }
 
 
 def records_in(message: Struct):

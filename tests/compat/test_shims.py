@@ -105,7 +105,7 @@ def test_only_a_request_without_a_token_field_gets_the_short_topology(cluster):
     assert short[4] == [*full[4], ""]
     assert [record[9] for record, *_ in short[5]] == ["member", "member"]
     assert sorted(record[9] for record, *_ in full[5]) == ["member", "waiting"]
-    assert short[6] == [*full[6][:2], full[6][3], *full[6][3:]]
+    assert short[6] == [*full[6][:2], full[6][3], *full[6][3:6]]
     assert short[7] == [[short[3]]] * 16
     assert short[8:] == full[7:11]
 

@@ -17,7 +17,17 @@ from zdynamo.core.records import dots
 from zdynamo.core.records.record import Clock, Record, Sibling
 from zdynamo.core.replica import hints, partitions, quarantine, startup_check, tombstones
 from zdynamo.errors import ConfigError
-from zdynamo.protocol.cluster import Addresses, Constants, Layout, LayoutMember, LayoutStep, MemberRecord, MemberStatus
+from zdynamo.protocol.cluster import (
+    Addresses,
+    Bucket,
+    ClusterBucket,
+    Constants,
+    Layout,
+    LayoutMember,
+    LayoutStep,
+    MemberRecord,
+    MemberStatus,
+)
 from zdynamo.protocol.layouts import Ballot
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.security.tokens import Grant
@@ -35,7 +45,9 @@ STORED_FIELDS = {
     Constants: "partitions n hash_version min_members",
     MemberRecord: "id version name generation process_id started_ms addresses zone weight status",
     Addresses: "client peer gossip http",
-    Layout: "number digest step members places others",
+    Layout: "number digest step members places others buckets incarnations amendments",
+    ClusterBucket: "settings consistency state creator",
+    Bucket: "name r w pr pw expiry_ms conflict",
     LayoutMember: "id zone weight",
     Record: "clock siblings",
     Clock: "entries cloud",

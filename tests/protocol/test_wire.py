@@ -36,6 +36,8 @@ from zdynamo.protocol.background import (
 )
 from zdynamo.protocol.client import (
     Absent,
+    BucketChanged,
+    ChangeBucket,
     ChangeMember,
     Checkpoint,
     CheckpointPart,
@@ -60,6 +62,8 @@ from zdynamo.protocol.client import (
     KeysListed,
     ListKeys,
     MemberChanged,
+    Mutate,
+    Mutated,
     NodeDescription,
     OutcomeUnknown,
     Overloaded,
@@ -72,14 +76,17 @@ from zdynamo.protocol.client import (
     ReplicaState,
     SiblingState,
     SiblingValue,
+    Stale,
     Topology,
     Touch,
     Vote,
+    WrongType,
 )
 from zdynamo.protocol.cluster import (
     Addresses,
     Bucket,
     CheckpointFile,
+    ClusterBucket,
     Constants,
     Layout,
     LayoutMember,
@@ -90,6 +97,8 @@ from zdynamo.protocol.gossip import Gossip, Heartbeat, Rumor
 from zdynamo.protocol.internal import LayoutOutdated, PathLost, PrepareLevel
 from zdynamo.protocol.layouts import (
     Ballot,
+    BucketStatusRequest,
+    BucketStatusResponse,
     LayoutAccept,
     LayoutAccepted,
     LayoutPrepare,
@@ -141,6 +150,7 @@ LAYOUT = Layout(
     5, 0xDEADBEEF00C0FFEE, "taking",
     (LayoutMember("0123456789abcdef", "rack-1", 2), LayoutMember("fedcba9876543210", "", 1)), ((0,), (1,)), ((1,), ()),
 )  # fmt: skip
+LOCKS = ClusterBucket(Bucket("b", expiry_ms=1000), "linearizable", "creating", 7)
 BALLOT = Ballot(3, "fedcba9876543210")
 TRACE = bytes(range(1, 25)) + b"\x01"
 GET = Get(REQUEST, "cl", 5000, "default", b"key", 2, 1, TRACE)
@@ -159,15 +169,16 @@ REQUESTS: dict[ClientRequest, str] = {
         "0c0d0e0f10111213141516171801c40000c2"
     ),
     PUT: (
-        "dc001201c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579c40576616c7565a17302c4"
-        "036374780301cdea60a9756e6368616e676564c4190102030405060708090a0b0c0d0e0f10111213141516171801c4000000"
+        "dc001301c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579c40576616c7565a173"
+        "02c4036374780301cdea60a9756e6368616e676564c4190102030405060708090a0b0c0d0e0f10111213141516171801c400"
+        "000000"
     ),
     DELETE: (
-        "9c02c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b657902c4036374780203c41901020304"
-        "05060708090a0b0c0d0e0f10111213141516171801c400"
+        "9d02c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b657902c4036374780203c41901"
+        "02030405060708090a0b0c0d0e0f10111213141516171801c40000"
     ),
     Touch(REQUEST, "cl", 5000, "default", b"key", 60000, 2, b"ctx", 1, 2): (
-        "9d0bc410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579cdea6002c4036374780102c400c400"
+        "9e0bc410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b6579cdea6002c4036374780102c400c40000"
     ),
     DescribeCluster(REQUEST, "cl"): "9403c410000102030405060708090a0b0c0d0e0fa2636cc400",
     DescribeNode(REQUEST, "cl"): "9404c410000102030405060708090a0b0c0d0e0fa2636cc400",
@@ -181,6 +192,12 @@ REQUESTS: dict[ClientRequest, str] = {
         REQUEST, "cl", "fedcba9876543210", "leave", True
     ): "9808c410000102030405060708090a0b0c0d0e0fa2636cb066656463626139383736353433323130a56c65617665c3c400c2",
     GetDigest(REQUEST, "cl", "b", b"k", 2): "970ec410000102030405060708090a0b0c0d0e0fa2636ca162c4016b02c400",
+    Mutate(REQUEST, "cl", 5000, "b", b"k", "put", 1, 2, b"v", "s", 3, 4, 5, True, 6): (
+        "dc00120fc410000102030405060708090a0b0c0d0e0fa2636ccd1388a162c4016ba37075740102c40176a173030405c306c400c400"
+    ),
+    ChangeBucket(REQUEST, "cl", 5000, "b", "set", r=1, pw=2, conflict="lww"): (
+        "9e10c410000102030405060708090a0b0c0d0e0fa2636ccd1388a162a3736574a86576656e7475616c01c0c002c0a36c7777c400"
+    ),
     Compact(REQUEST, "cl", True): "950dc410000102030405060708090a0b0c0d0e0fa2636cc3c400",
     FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
     Repair(REQUEST, "cl", 7, 300): "9607c410000102030405060708090a0b0c0d0e0fa2636c07cd012cc400",
@@ -217,10 +234,10 @@ ANSWERS: dict[ClientAnswer, str] = {
         "9d07c410000102030405060708090a0b0c0d0e0fa2636cb03031323334353637383961626364656694cd010003010391939a"
         "b03031323334353637383961626364656607a66e61c3af766503b066656463626139383736353433323130cf000001a3185c"
         "500094ae6c6f63616c686f73743a37343030ae6c6f63616c686f73743a37343031ae6c6f63616c686f73743a37343032ae6c"
-        "6f63616c686f73743a37343033a67261636b2d3102a66d656d626572a773757370656374cb3ff80000000000009605cfdead"
+        "6f63616c686f73743a37343033a67261636b2d3102a66d656d626572a773757370656374cb3ff80000000000009905cfdead"
         "beef00c0ffeea674616b696e679293b030313233343536373839616263646566a67261636b2d310293b06665646362613938"
-        "3736353433323130a00192910091019291019009cfffffffffffffffff9197a16201020102cd03e8a36c777792cd1000ce00"
-        "80000091b066656463626139383736353433323130920101"
+        "3736353433323130a00192910091019291019090900009cfffffffffffffffff9197a16201020102cd03e8a36c777792cd10"
+        "00ce0080000091b066656463626139383736353433323130920101"
     ),
     KeysListed(REQUEST, (b"key", b"other"), b"other", True): (
         "9509c410000102030405060708090a0b0c0d0e0f92c4036b6579c4056f74686572c4056f74686572c3"
@@ -237,6 +254,13 @@ ANSWERS: dict[ClientAnswer, str] = {
         "9512c410000102030405060708090a0b0c0d0e0fa1619207019301c410000102030405060708090a0b0c0d0e0fc400"
     ),
     CompactionProgress(REQUEST, False, 1, 2, 3, ""): "9711c410000102030405060708090a0b0c0d0e0fc2010203a0",
+    Mutated(REQUEST, 7, -1): "9413c410000102030405060708090a0b0c0d0e0f07ff",
+    WrongType(REQUEST, "why"): "9314c410000102030405060708090a0b0c0d0e0fa3776879",
+    Stale(REQUEST, 300): "9315c410000102030405060708090a0b0c0d0e0fcd012c",
+    BucketChanged(REQUEST, LOCKS, True): (
+        "9416c410000102030405060708090a0b0c0d0e0f9497a16200000000cd03e8a87369626c696e6773ac6c696e656172697a61"
+        "626c65a86372656174696e6707c3"
+    ),
     FinalizeStarted(REQUEST): "9210c410000102030405060708090a0b0c0d0e0f",
     MemberChanged(REQUEST): "920dc410000102030405060708090a0b0c0d0e0f",
     CheckpointStepped(
@@ -277,9 +301,9 @@ PEER: dict[PeerMessage, str] = {
     Table((MEMBER,), LAYOUT, True): (
         "9404919ab03031323334353637383961626364656607a66e61c3af766503b066656463626139383736353433323130cf0000"
         "01a3185c500094ae6c6f63616c686f73743a37343030ae6c6f63616c686f73743a37343031ae6c6f63616c686f73743a3734"
-        "3032ae6c6f63616c686f73743a37343033a67261636b2d3102a66d656d6265729605cfdeadbeef00c0ffeea674616b696e67"
+        "3032ae6c6f63616c686f73743a37343033a67261636b2d3102a66d656d6265729905cfdeadbeef00c0ffeea674616b696e67"
         "9293b030313233343536373839616263646566a67261636b2d310293b066656463626139383736353433323130a001929100"
-        "910192910190c3"
+        "910192910190909000c3"
     ),
     Forward(77, 4000, 1, GET): (
         "95064dcd0fa0019c00c410000102030405060708090a0b0c0d0e0fa2636ccd1388a764656661756c74c4036b65790201c41901020304"
@@ -353,16 +377,23 @@ PEER: dict[PeerMessage, str] = {
     RoundsResponse((-1, 0, 3, 2**40)): "922594ff0003cf0000010000000000",
     LayoutPrepare(6, BALLOT, True): "9526069203b066656463626139383736353433323130c300",
     LayoutPromise(6, BALLOT, Ballot(2, "0123456789abcdef"), LAYOUT, True): (
-        "9827069203b0666564636261393837363534333231309202b0303132333435363738396162636465669605cfdeadbeef00c0"
+        "9827069203b0666564636261393837363534333231309202b0303132333435363738396162636465669905cfdeadbeef00c0"
         "ffeea674616b696e679293b030313233343536373839616263646566a67261636b2d310293b0666564636261393837363534"
-        "33323130a001929100910192910190c30090"
+        "33323130a001929100910192910190909000c30090"
+    ),
+    LayoutAccept(BALLOT, replace(LAYOUT, buckets=(LOCKS,), incarnations=(("a", 9),), amendments=2)): (
+        "93289203b0666564636261393837363534333231309905cfdeadbeef00c0ffeea674616b696e679293b03031323334353637"
+        "3839616263646566a67261636b2d310293b066656463626139383736353433323130a001929100910192910190919497a162"
+        "00000000cd03e8a87369626c696e6773ac6c696e656172697a61626c65a86372656174696e67079192a1610902"
     ),
     LayoutAccept(BALLOT, LAYOUT): (
-        "93289203b0666564636261393837363534333231309605cfdeadbeef00c0ffeea674616b696e679293b03031323334353637"
-        "3839616263646566a67261636b2d310293b066656463626139383736353433323130a001929100910192910190"
+        "93289203b0666564636261393837363534333231309905cfdeadbeef00c0ffeea674616b696e679293b03031323334353637"
+        "3839616263646566a67261636b2d310293b066656463626139383736353433323130a001929100910192910190909000"
     ),
     LayoutAccepted(6, BALLOT): "9429069203b06665646362613938373635343332313000",
     MemberStatusChange("fedcba9876543210", "leaving"): "942eb066656463626139383736353433323130a76c656176696e67c2",
+    BucketStatusRequest(REQUEST, 5, "b"): "9446c410000102030405060708090a0b0c0d0e0f05a162",
+    BucketStatusResponse(REQUEST, 5, 300, "none"): "9547c410000102030405060708090a0b0c0d0e0f05cd012ca46e6f6e65",
     LayoutStatusRequest(5): "922a05",
     LayoutStatusResponse(5, 17, 4, 300): "982b051104cd012cc2c2c2",
     CompareRecords(
@@ -379,8 +410,8 @@ GOSSIP: dict[Gossip, str] = {
         "9501a2636cb030313233343536373839616263646566919ab03031323334353637383961626364656607a66e61c3af766503"
         "b066656463626139383736353433323130cf000001a3185c500094ae6c6f63616c686f73743a37343030ae6c6f63616c686f"
         "73743a37343031ae6c6f63616c686f73743a37343032ae6c6f63616c686f73743a37343033a67261636b2d3102a66d656d62"
-        "65729605cfdeadbeef00c0ffeea674616b696e679293b030313233343536373839616263646566a67261636b2d310293b066"
-        "656463626139383736353433323130a001929100910192910190"
+        "65729905cfdeadbeef00c0ffeea674616b696e679293b030313233343536373839616263646566a67261636b2d310293b066"
+        "656463626139383736353433323130a001929100910192910190909000"
     ),
 }
 FRAME = Frame("cl", "0123456789abcdef", 3, "fedcba9876543210", 4, (Ping(5), Pong(6)), ((300, TRACE),))
@@ -474,13 +505,14 @@ def test_tags_never_change() -> None:
         "ClientRequest": {
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
-            "Compact": 13, "GetDigest": 14,
+            "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
-            "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18,
+            "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
+            "BucketChanged": 22,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,
@@ -494,6 +526,7 @@ def test_tags_never_change() -> None:
             "CompareRecords": 44,
             "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
             "ReplicasAgreed": 49,
+            "BucketStatusRequest": 70, "BucketStatusResponse": 71,
         },
     }  # fmt: skip
     assert [kind.__struct_config__.tag for kind in (Heartbeat, Rumor)] == [0, 1]

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from support.secured import KEY, token
 
 from zdynamo.protocol.client import (
+    ChangeBucket,
     ChangeMember,
     Checkpoint,
     ClientRequest,
@@ -19,6 +20,7 @@ from zdynamo.protocol.client import (
     Get,
     GetDigest,
     ListKeys,
+    Mutate,
     Put,
     ReadCheckpoint,
     Refused,
@@ -40,6 +42,8 @@ REQUESTS: dict[type, ClientRequest] = {
     ListKeys: ListKeys(ID, "", 1, "orders", 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
+    Mutate: Mutate(ID, "", 1, "orders", b"k", "increment"),
+    ChangeBucket: ChangeBucket(ID, "", 1, "orders", "create"),
     Compact: Compact(ID, "", True),
     Repair: Repair(ID, ""),
     ChangeMember: ChangeMember(ID, "", "b", "leave"),
@@ -50,7 +54,7 @@ REQUESTS: dict[type, ClientRequest] = {
 }
 LOOKING = {DescribeCluster, DescribeNode}
 READING = LOOKING | {Get, GetDigest, ListKeys, Explain}
-WRITING = READING | {Put, Delete, Touch}
+WRITING = READING | {Put, Delete, Touch, Mutate}
 
 
 def shown(text: str) -> bytes:

@@ -18,6 +18,8 @@ from zdynamo.keyspace import partition_of, storage_key
 from zdynamo.protocol import client, cluster, codec, statistics
 from zdynamo.protocol.client import (
     Absent,
+    BucketChanged,
+    ChangeBucket,
     ChangeMember,
     Checkpoint,
     CheckpointPart,
@@ -42,6 +44,8 @@ from zdynamo.protocol.client import (
     KeysListed,
     ListKeys,
     MemberChanged,
+    Mutate,
+    Mutated,
     NodeDescription,
     OutcomeUnknown,
     Overloaded,
@@ -54,20 +58,24 @@ from zdynamo.protocol.client import (
     ReplicaState,
     SiblingState,
     SiblingValue,
+    Stale,
     Topology,
     Touch,
     Vote,
+    WrongType,
 )
 from zdynamo.protocol.cluster import (
     Addresses,
     Bucket,
     CheckpointFile,
+    ClusterBucket,
     Constants,
     Layout,
     LayoutMember,
     MemberRecord,
     MemberView,
 )
+from zdynamo.protocol.linearizable import version_context
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, RequestCounts, Statistics, StoreSizes
 from zdynamo.security.keys import ClusterKey
 from zdynamo.security.tokens import Grant, credentials_of, token_for
@@ -77,9 +85,9 @@ VECTORS = ROOT / "docs" / "vectors.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "client")]
 # The messages that every client needs. Their tables are in the page, whereas the site renders the others from source.
-DATA_REQUESTS = (Get, Put, Delete, Touch, DescribeCluster, ListKeys, GetDigest)
-DATA_RESPONSES = (Found, Absent, Done, Topology, KeysListed, Vote)
-ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed)
+DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, DescribeCluster, ListKeys, GetDigest)
+DATA_RESPONSES = (Found, Absent, Done, Mutated, Topology, KeysListed, Vote)
+ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
 
 ID = bytes(range(16))
 A, B = "0123456789abcdef", "fedcba9876543210"
@@ -88,6 +96,7 @@ TOKEN = token_for(ClusterKey(SECRET), Grant("shop", ("orders",), ("carts",)))
 [CREDENTIAL] = credentials_of(TOKEN)
 STORAGE_KEY = storage_key(b"default", b"key", 256)
 CONTEXT = encode_context(Clock(((1, 2, 300),), ((7, 8, 9),)), STORAGE_KEY)
+ISSUED_MS = 1_800_000_000_000
 KEYS = [
     ("default", b"key"),
     ("default", b"cart:7"),
@@ -126,6 +135,10 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("a direct read", Get(ID, "c1", 5000, "default", b"key", layout=2)),
     ("the second request of a direct read", GetDigest(ID, "c1", "default", b"key", 2)),
     ("start a compaction", Compact(ID, "", True)),
+    ("an increment", Mutate(ID, "", 5000, "locks", b"key", "increment", ISSUED_MS, by=1)),
+    ("acquire a lock", Mutate(ID, "", 5000, "locks", b"key", "put", ISSUED_MS, 0, b"me", ttl_ms=10_000, is_lease=True)),
+    ("create a linearizable bucket", ChangeBucket(ID, "", 5000, "locks", "create", "linearizable")),
+    ("change a bucket's read quorum", ChangeBucket(ID, "", 5000, "carts", "set", r=1)),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
 ]  # fmt: skip
 MEMBER = MemberRecord(
@@ -177,6 +190,11 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("a vote with a result", Vote(ID, "0123456789abcdef", (7, 0, 1, 1, 1), Absent(ID, CONTEXT))),
     ("a vote without a result", Vote(ID, "fedcba9876543210", (7, 0, 1, 1, 1))),
     ("progress of a compaction", CompactionProgress(ID, False, 1, 4, 2**30, "")),
+    ("the result of an increment", Mutated(ID, 2**20 + 1, 42)),
+    ("a failed condition at version 7", ConditionFailed(ID, version_context(7, storage_key(b"locks", b"key", 256)))),
+    ("an increment of a list", WrongType(ID, "the value is not an integer")),
+    ("an outdated request", Stale(ID, ISSUED_MS)),
+    ("a created bucket", BucketChanged(ID, ClusterBucket(Bucket("locks"), "linearizable"), True)),
     ("finalizing has started", FinalizeStarted(ID)),
 ]  # fmt: skip
 
