@@ -27,7 +27,7 @@ def call(action, called: float, returned: float, **fields) -> Operation:
 
 
 LEASE = put(0, 1, "a", 5, if_version=0, expires_after=10, expires_by=20)
-RENEWAL = call("touch", 5, 6, if_version=5, version=5, expires_after=15, expires_by=25, is_lease=True)
+RENEWAL = call("touch", 5, 6, if_version=5, version=5, expires_after=15, expires_by=25)
 LINEARIZABLE = {
     "concurrent reads see either value": [put(0, 9, "a", 5), get(1, 4, "a", 5), get(2, 3, None, 0)],
     "an unknown write applies after a read missed it": [
@@ -123,7 +123,7 @@ def run(register: tuple, operation: Operation, new_version: float) -> tuple[tupl
     if operation.action == "delete" or (operation.action == "touch" and value is None):
         return (None, 0, inf), ("ok", int(value is not None), 0)
     if operation.action == "touch":
-        return (value, version, new_expiry), ("ok", 1, version)
+        return (value, version, max(expiry, new_expiry)), ("ok", 1, version)
     if value is not None and type(value) is not type(operation.value):
         return register, ("wrong_type", None, None)
     new = operation.value if value is None else value + operation.value
@@ -197,15 +197,12 @@ def test_the_checker_agrees_with_an_exhaustive_search(seeds: int = 1500) -> None
         history = corrupt(rng, generate(rng, 7, unknown=0.3, overlap=1.5, actions=rng.sample(ACTIONS, 5)))
         reported = {each.version or 0 for each in history} | {0}
         conditions = {each.if_version or 0 for each in history}
-        is_approximated = conditions - reported or any(
-            each.action == "touch" and each.outcome == "unknown" for each in history
-        )
 
         verdicts = [finding.verdict for finding in check(history)]
 
         if has_order(history, (None, 0, inf), 0, reported | conditions):
             assert verdicts == [], seed
-        elif not is_approximated:
+        elif conditions <= reported:  # The checker approximates other conditions.
             assert verdicts == ["violation"], seed
             rejected += 1
     assert rejected > seeds // 10

@@ -31,7 +31,6 @@ class Operation(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=T
     version: int | None = None  # the key's version after the operation (0 if absent), or None if it was not reported
     expires_after: float | None = None  # the earliest time at which the value may expire; None if it never expires
     expires_by: float | None = None  # if not None, no operation that is called after this time may find the value
-    is_lease: bool = False  # whether a touch can only postpone the expiry
     client: str = ""
 
     def __post_init__(self) -> None:
@@ -96,11 +95,8 @@ def execute(state: State, write: Operation) -> State | None:
         return state.cleared()
     after = inf if write.expires_after is None else write.expires_after
     by = inf if write.expires_by is None else write.expires_by
-    if action == "touch":
-        if write.is_lease:
-            after = after if state.expires_after == inf else max(after, state.expires_after)
-            by = max(by, state.expires_by)
-        return State(old, state.version, state.highest, after, by)
+    if action == "touch":  # A touch can only postpone the expiry.
+        return State(old, state.version, state.highest, max(after, state.expires_after), max(by, state.expires_by))
     if action == "put" or old is None:
         return State(write.value, None, state.highest, after, by)
     if type(old) is not type(write.value):

@@ -6,7 +6,7 @@ Each such sequence is reduced to at most one removal, then at most one put, then
 
 Three approximations keep the sequences short. Each accepts more histories, so none can report a false violation:
 
-- An unknown touch counts as a single delete at its earliest expiry, and suspends the check for late expiry.
+- After an unknown touch, no value of the key is required to expire.
 - A condition on a version that no answer reports is assumed to hold if that version can still occur.
 - Versions are compared only by order, so any number of unknown writes fit between two versions.
 """
@@ -46,22 +46,19 @@ class UnknownWrites:
         self._created = {each.version for each in answered if each.creates_version and each.version}
         self._reported = {0, *(each.version for each in answered), *(each.version_found for each in answered)}
         self._first_touch = min((each.called for each in unknown if each.action == "touch"), default=inf)
-        keeps_expiry = any(each.action in {"increment", "append"} for each in (*unknown, *answered))
         texts = "\0".join({each.result for each in gets if isinstance(each.result, str)}) if unknown else ""
         groups: dict[Operation, _Group] = {}
         for index, write in enumerate(sorted(unknown, key=lambda each: each.called)):
             is_read = isinstance(write.value, str) and write.value in texts
             value = "\0" * len(write.value) if isinstance(write.value, str) and not is_read else write.value
-            # The expiry that a touch sets outlives the version in its condition if the value is then modified.
-            if_version = None if write.action == "touch" and keeps_expiry else write.if_version
-            alike = replace(write, called=0, returned=0, value=value, if_version=if_version, expires_by=None, client="")
+            alike = replace(write, called=0, returned=0, value=value, expires_by=None, client="")
             groups.setdefault(alike, _Group(alike, is_read)).calls.append((write.called, 1 << index))
         # Prefer the writes that later answers are least likely to need, and then the most recent ones.
         ordered = sorted(groups.values(), key=lambda each: (each.is_read, not each.write.if_version, -each.calls[0][0]))
         self._puts = [each for each in ordered if each.write.action == "put"]
         self._modifiers = [each for each in ordered if each.write.action in {"increment", "append"}]
         self._removers = [each for each in ordered if each.write.action == "delete"] + [
-            each for each in ordered if each.write.action in {"put", "touch"} and each.write.expires_after is not None
+            each for each in self._puts if each.write.expires_after is not None
         ]
         self._only_adds = all(not isinstance(each.value, int) or each.value >= 0 for each in unknown)
 
