@@ -16,7 +16,7 @@ from support.scenarios import (
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.protocol.client import Absent, Explain, Explained
+from zdynamo.protocol.client import Absent, ChangeBucket, Explain, Explained
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.simulator import Simulation
 
@@ -82,3 +82,14 @@ def test_hidden_siblings_are_not_reaped_until_all_nodes_have_the_same_bucket_set
     assert kept == {frozenset({b"hidden"})}
     assert isinstance(response, Explained)
     assert sorted(bool(state.waits) for state in response.replicas) == [False, True, True]
+
+
+def test_a_bucket_that_changes_to_lww_is_reaped_without_a_restart() -> None:
+    simulation = started(a=(), b=(), c=())
+    delete_beside_a_write(simulation)
+    simulation.run_until(lambda: all(stored_values(simulation, "c", key) for key in KEYS))
+    simulation.run(5_000)
+
+    send_request(simulation, "a", ChangeBucket(request_id(), "", DEADLINE_MS, BUCKET, "set", conflict="lww"))
+
+    simulation.run_until(lambda: all_is_gone(simulation), 20_000)

@@ -58,6 +58,7 @@ from zdynamo.core.store import Store
 from zdynamo.core.throttle import Throttle
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
+from zdynamo.core.tombstone_gc.reindexing import Reindexing
 from zdynamo.core.transfer.cleanup import PartitionCleanup
 from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.core.transfer.progress import LayoutProgress
@@ -150,6 +151,7 @@ class Node:
             Checkpoints(context),
             AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
             self._reaper,
+            Reindexing(context),
             handoff,
             cleanup,
             Upgrades(self._handshakes),

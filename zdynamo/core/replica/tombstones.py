@@ -46,7 +46,7 @@ class Tombstones:
             self._stage(key, due_ms)
 
     def on_scanned(self, key: bytes, record: Record) -> None:
-        """Index a record found by the Merkle tree scan, in case its bucket's type changed after it was stored."""
+        """Index a record found by a scan, in case its bucket's type changed after it was stored."""
         if len(record.siblings) > 1:
             due_ms = self._buckets.type_of_key(key).dead_at_ms(record)
             if due_ms is not None and self._store.get(KEY + key) != due_ms.to_bytes(8, "big"):
