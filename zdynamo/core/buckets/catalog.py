@@ -55,6 +55,10 @@ class Buckets:
         """Return a bucket's entry in the layout, or else its section."""
         return self._definitions.get(name)
 
+    def uses_conflict(self, conflict: str) -> bool:
+        """Return True if a section or an entry has this `conflict` setting."""
+        return any(each.settings.conflict == conflict for each in (*self._sections.values(), *self.entries.values()))
+
     def unavailable(self, name: str) -> str:
         """Return the reason why a bucket refuses all requests for now, or an empty string."""
         return f"bucket {name!r} is being created: retry, or see zdynamo status" if name in self.awaited else ""

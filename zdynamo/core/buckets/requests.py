@@ -10,6 +10,7 @@ from zdynamo.protocol.client import ChangeBucket
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 
 SETTINGS = Bucket.__struct_fields__[1:]
+BUILT_IN_FUNCTIONS = "merge:zdynamo.merge:"
 
 
 def creator_of(request: ChangeBucket) -> int:
@@ -20,15 +21,16 @@ def creator_of(request: ChangeBucket) -> int:
 def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterBucket | str:
     """Return the entry that satisfies the request, which may be the current one, or the reason to refuse it."""
     current = buckets.definition(request.bucket)
+    forbidden = _function_error(request.conflict or "", buckets)
     if request.action == "set":
         if current is None and request.bucket != DEFAULT_BUCKET:
             return f"bucket {request.bucket!r} has no settings to change: create it with zdynamo bucket create"
         current = current or ClusterBucket(Bucket(DEFAULT_BUCKET))
         entry = replace(current, settings=replace(current.settings, **_changes(request)))
-        return settings_error(entry, n) or entry
+        return settings_error(entry, n) or forbidden or entry
     state = "creating" if request.consistency == "linearizable" else "active"
     entry = ClusterBucket(Bucket(request.bucket, **_changes(request)), request.consistency, state, creator_of(request))
-    if reason := settings_error(entry, n) or (current and _creation_conflict(entry, current)):
+    if reason := settings_error(entry, n) or forbidden or (current and _creation_conflict(entry, current)):
         return reason
     return buckets.entries.get(request.bucket, entry)
 
@@ -37,6 +39,16 @@ def is_superseded(request: ChangeBucket, at_arrival: Bucket, current: Bucket) ->
     """Return True if another request has changed one of the requested settings since this request arrived."""
     return any(
         getattr(current, name) not in (value, getattr(at_arrival, name)) for name, value in _changes(request).items()
+    )
+
+
+def _function_error(conflict: str, buckets: Buckets) -> str:
+    """Refuse a merge function that no operator has configured, because clients run its module's code on import."""
+    if not conflict.startswith("merge:") or conflict.startswith(BUILT_IN_FUNCTIONS) or buckets.uses_conflict(conflict):
+        return ""
+    return (
+        f"{conflict} is not a built-in function, and clients would import its module: first set it as the conflict of "
+        "a bucket in the nodes' configuration files"
     )
 
 
