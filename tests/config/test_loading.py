@@ -183,6 +183,14 @@ def test_buckets_have_their_own_settings(tmp_path: Path) -> None:
             "{path}: buckets.c.conflict is 'merge:union': write it as merge:{form}",
         ),
         ("[buckets.c]\nconflict = 'merge'", "{path}: buckets.c.conflict is 'merge': write it as merge:{form}"),
+        (
+            "[buckets.c]\nconsistency = 'linearizable'\nw = 1",
+            "{path}: [buckets.c] is linearizable, and accepts only expiry_ms: remove r, w, pr, pw and conflict",
+        ),
+        (
+            "[buckets.default]\nconsistency = 'linearizable'",
+            "{path}: [buckets.default] cannot be linearizable: choose another name",
+        ),
         ('[buckets.""]\nr = 1', '{path}: [buckets.""]: a bucket name must have 1 to 255 bytes'),
         (
             '[buckets."' + "ü" * 128 + '"]\nr = 1',

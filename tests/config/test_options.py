@@ -45,7 +45,7 @@ def test_the_example_buckets_in_the_reference_are_valid(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(example[1] if example else "")
 
-    assert sorted(load(path, {}, {}).buckets) == ["carts", "sessions"]
+    assert sorted(load(path, {}, {}).buckets) == ["carts", "locks"]
 
 
 def test_the_three_files_make_one_cluster_of_three() -> None:

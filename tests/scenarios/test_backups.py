@@ -16,7 +16,7 @@ from support.scenarios import (
 )
 
 from zdynamo.core.membership.restored import BackedUpCluster, backed_up, is_outdated, live_members, missing_members
-from zdynamo.protocol.client import Checkpoint, CheckpointStepped, DescribeCluster, Topology
+from zdynamo.protocol.client import ChangeBucket, Checkpoint, CheckpointStepped, DescribeCluster, Topology
 from zdynamo.simulation.backups import restore_cluster
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.simulation.network import between
@@ -124,3 +124,17 @@ def test_a_peer_reveals_that_a_participant_of_a_backup_was_replaced():
     simulation.run_until(lambda: simulation.all_see("bcd"))
 
     assert is_outdated(participants, topology_at(simulation, "b"))
+
+
+def test_a_restored_cluster_has_the_buckets_of_its_backup() -> None:
+    simulation = cluster()
+    send_request(simulation, "a", ChangeBucket(request_id(), "", 2_000, "carts", "create", conflict="lww"))
+    before = described(simulation)
+    checkpoint(simulation, "hold", *"abc")
+    stores = checkpoint(simulation, "make", *"abc")
+    send_request(simulation, "a", ChangeBucket(request_id(), "", 2_000, "carts", "set", conflict="siblings"))
+
+    restore_cluster(simulation, before, stores)
+    simulation.run(1_000)
+
+    assert [node.node.buckets.of("carts").conflict for node in simulation.nodes.values()] == ["lww"] * 3

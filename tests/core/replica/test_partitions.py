@@ -6,7 +6,7 @@ from support.records import record
 
 from zdynamo.core.replica.partitions import TAKES_OVER, TOOK_OVER, Partitions, Transfer
 from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, POWER_CUT
-from zdynamo.core.ring.layout import at_rest, build_layout, with_reads_moved
+from zdynamo.core.ring.layout import amended, at_rest, build_layout, with_reads_moved
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.protocol.cluster import Layout
@@ -188,6 +188,17 @@ def test_transfer_progress_carries_over_to_the_next_layout_with_the_same_incomin
     assert partitions[stays].transfers == ({"a": Transfer(whole=True)} if counts else {})
     assert partitions[changes].transfers == {}
     assert partitions.recovering == TAKEN
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_transfer_progress_survives_amendments_that_the_node_missed(restarted: bool) -> None:
+    partitions = Partitions(MemoryStore())
+    partitions.adopt(TAKER)
+    partitions[TAKEN[0]].save_transfer("a", Transfer(whole=True))
+
+    partitions.adopt(seen_by("d", amended(amended(TAKING, (), ()), (), ())), None if restarted else TAKER)
+
+    assert partitions[TAKEN[0]].transfers == {"a": Transfer(whole=True)}
 
 
 def test_an_incoming_owner_that_completed_its_transfer_becomes_a_regular_owner() -> None:

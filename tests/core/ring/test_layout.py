@@ -5,17 +5,19 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from zdynamo.core.ring.layout import (
+    amended,
     at_rest,
     build_layout,
     change_to,
     first_layout,
     is_valid_layout,
+    owners_min,
     roll_back,
     with_reads_moved,
     without,
 )
 from zdynamo.keyspace import HASH_VERSION
-from zdynamo.protocol.cluster import Constants, Layout, LayoutMember
+from zdynamo.protocol.cluster import BUCKETS_MAX, Bucket, ClusterBucket, Constants, Layout, LayoutMember
 
 CONSTANTS = Constants(4, 2, HASH_VERSION, 1)
 A, B, C, D = (
@@ -158,3 +160,47 @@ def with_incoming_owners(*last: int) -> Layout:
 )  # fmt: skip
 def test_an_invalid_layout_is_detected(forged: Layout) -> None:
     assert not is_valid_layout(forged, CONSTANTS)
+
+
+LOCKS = ClusterBucket(Bucket("locks"), "linearizable")
+
+
+def test_every_transition_keeps_the_buckets_and_the_incarnations_of_its_members() -> None:
+    start = amended(FIRST, (LOCKS,), ((A.id, 1), (C.id, 3)))
+    taking = change_to([A, B], start, CONSTANTS)
+    leaving = with_reads_moved(taking)
+    rest = at_rest(leaving)
+
+    last = without(C.id.__eq__, rest)
+
+    for layout in (taking, roll_back({0}, taking), roll_back(range(4), taking), leaving, rest):
+        assert (layout.buckets, layout.incarnations, layout.amendments) == (start.buckets, start.incarnations, 0)
+        assert is_valid_layout(layout, CONSTANTS)
+    assert (last.buckets, last.incarnations) == ((LOCKS,), ((A.id, 1),))
+
+
+@pytest.mark.parametrize(
+    "layout",
+    [
+        replace(amended(FIRST, (LOCKS,), ()), buckets=()),
+        amended(FIRST, (LOCKS, ClusterBucket(Bucket("carts"))), ()),
+        amended(FIRST, (LOCKS, LOCKS), ()),
+        amended(FIRST, tuple(ClusterBucket(Bucket(f"{number:04}")) for number in range(BUCKETS_MAX + 1)), ()),
+        amended(FIRST, (ClusterBucket(Bucket("carts", r=3)),), ()),
+        amended(FIRST, (ClusterBucket(Bucket("carts"), state="creating"),), ()),
+        amended(FIRST, (LOCKS,), ((D.id, 1),)),
+        amended(FIRST, (LOCKS,), ((A.id, 1), (A.id, 2))),
+        amended(replace(FIRST, amendments=1), (), ()),
+    ],
+    ids=["digest", "order", "twice", "too many", "quorum", "state", "non-member", "two incarnations", "amendments"],
+)
+def test_an_invalid_amendment_is_detected(layout: Layout) -> None:
+    assert not is_valid_layout(layout, CONSTANTS)
+
+
+@pytest.mark.parametrize(("owners", "minimum"), [(1, 1), (2, 2), (3, 2), (4, 4), (5, 4)])
+def test_linearizable_buckets_need_enough_owners_for_the_same_majority(owners: int, minimum: int) -> None:
+    members = [LayoutMember(str(number), "", 1) for number in range(owners)]
+    layout = first_layout(members, replace(CONSTANTS, n=5))
+
+    assert (owners_min(layout), owners_min(amended(layout, (LOCKS,), ()))) == (0, minimum)

@@ -4,17 +4,19 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
+from support.scenarios import NAMES, all_own, cluster, request_id, send_request
 
-from tests.support.scenarios import NAMES, all_own, cluster, request_id, send_request
 from zdynamo.core.admin.bucket_changes import CREATION_MS
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     BucketChanged,
     ChangeBucket,
+    ChangeMember,
     ClientAnswer,
     DescribeCluster,
     DescribeNode,
     Done,
+    MemberChanged,
     NodeDescription,
     Put,
     Refused,
@@ -348,3 +350,46 @@ def test_no_bucket_is_created_before_the_upgrade_is_finalized() -> None:
     assert "zdynamo upgrade finalize" in refusal(simulation, "a", create("carts"))
     assert any("creating a bucket requires feature level 2" in notice for notice in notices(simulation, "a"))
     assert layout(simulation, "a").number == 1
+
+
+def test_a_request_cannot_make_clients_import_an_unconfigured_module() -> None:
+    simulation = configured(Bucket("carts", conflict="merge:shop:union"))
+
+    apply(simulation, "a", create("sets", conflict="merge:zdynamo.merge:union"))
+    apply(simulation, "a", create("wishes", conflict="merge:shop:union"))
+
+    for request in (create("new", conflict="merge:other:union"), change("sets", conflict="merge:zdynamo.cli:main")):
+        assert "clients would import its module" in refusal(simulation, "a", request)
+
+
+def leave(simulation: Simulation, name: str) -> ChangeMember:
+    return ChangeMember(request_id(), "", simulation.nodes[name].membership.cluster.me.id, "leave", force=True)
+
+
+@pytest.mark.parametrize(("names", "minimum"), [("ab", 2), ("abcd", 4)])
+def test_a_leave_that_would_shrink_the_majority_is_refused(names: str, minimum: int) -> None:
+    simulation = cluster(names=tuple(names), n=5)
+    apply(simulation, "a", create_locks())
+
+    response = send_request(simulation, "a", leave(simulation, "b"))
+
+    assert isinstance(response, Refused)
+    assert (
+        response.reason
+        == f"linearizable buckets need {minimum} owners, and only {minimum - 1} would remain: add a node first"
+    )
+
+
+def test_concurrent_leaves_keep_the_majority_until_a_node_is_added() -> None:
+    simulation, responses = cluster(), list[ClientAnswer]()
+    apply(simulation, "a", create_locks())
+    simulation.network.delay_ms = (5, 5)
+
+    for name in "bc":
+        simulation.request(name, leave(simulation, name), responses.append)
+    simulation.run(10_000)
+
+    assert [type(each) for each in responses] == [MemberChanged] * 2
+    assert {len(owners) for owners in layout(simulation, "a").owners} == {2}
+    (retained,) = simulation.nodes.keys() - {"a"}
+    assert "cannot leave, because linearizable buckets need 2 owners: add a node" in notices(simulation, retained)

@@ -6,6 +6,7 @@ Requests are therefore idempotent, and the change continues if the client discon
 
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.events import Effect, Now, Reply, ToRouter
+from zdynamo.core.ring.layout import owners_min
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
 from zdynamo.protocol.cluster import MemberStatus, NodeId
@@ -44,7 +45,9 @@ def _refusal_reason(request: ChangeMember, placement: Placement) -> str:
         return _removal_refusal_reason(request, name, placement)
     if placement.is_down(request.member):
         return f"{name} is down: start it so that it can hand off its data, or remove it (zdynamo remove {name})"
-    replicas = placement.view.constants.n
+    layout, replicas = placement.view.layout, placement.view.constants.n
+    if len(others) < (minimum := owners_min(layout)):
+        return f"linearizable buckets need {minimum} owners, and only {len(others)} would remain: add a node first"
     if len(others) < replicas and not request.force:
         return f"only {len(others)} of {replicas} replicas would remain: add a node or pass --fewer-copies"
     return ""

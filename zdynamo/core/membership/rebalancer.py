@@ -11,7 +11,7 @@ from zdynamo.core.membership.cluster_state import ClusterState
 from zdynamo.core.membership.detector.failure_detector import FailureDetector
 from zdynamo.core.membership.events import MembershipEffect
 from zdynamo.core.membership.layout_paxos import LayoutPaxos
-from zdynamo.core.ring.layout import at_rest, change_to, first_layout, roll_back, with_reads_moved, without
+from zdynamo.core.ring.layout import at_rest, change_to, first_layout, owners_min, roll_back, with_reads_moved, without
 from zdynamo.core.ring.placement import UNAVAILABLE
 from zdynamo.core.ring.ring import Ring, ring_of
 from zdynamo.protocol.cluster import FIRST, Layout, LayoutMember, MemberRecord, MemberState, NodeId
@@ -75,7 +75,7 @@ class Rebalancer:
         self._down_since_ms: dict[NodeId, int] = {}
         self._obstacles = Obstacles()
         self._planned_around: tuple[set[NodeId], set[NodeId]] = set(), set()  # The stuck and the stalled members.
-        self._retained: list[MemberRecord] = []  # Leaving members that are needed to keep N replicas.
+        self._retained: list[MemberRecord] = []  # Leaving members that are needed as owners.
         self._poll_due_ms = now_ms
         self._desired: tuple[LayoutMember, ...] = ()
         self._desired_since_ms = now_ms
@@ -220,7 +220,7 @@ class Rebalancer:
                 self._plan = plan
 
     def _choose_owners(self) -> tuple[LayoutMember, ...]:
-        """Return the desired owners, including as many leaving members as are needed to keep N replicas."""
+        """Return the desired owners, including as many leaving members as are needed for N replicas or a majority."""
         layout, owners, stuck = self._layout, self._paxos.voters, self._obstacles.stuck
         in_layout = {member.id for member in layout.members}
         participants = owners if layout.step == "rest" else in_layout
@@ -230,10 +230,12 @@ class Rebalancer:
             if record.id in participants or (self._state(record.id) == "alive" and record.id not in stuck)
         ]
         staying = [record for record in eligible if record.status == "member"]
-        retainable = in_layout - self._obstacles.may_reduce_replicas
-        leaving = [record for record in eligible if record.status == "leaving" and record.id in retainable]
+        leaving = [record for record in eligible if record.status == "leaving" and record.id in in_layout]
         leaving.sort(key=lambda record: record.id not in owners)
-        self._retained = leaving[: max(0, self._cluster.constants.n - len(staying))]
+        keeping = [record for record in leaving if record.id not in self._obstacles.may_reduce_replicas]
+        self._retained = keeping[: max(0, self._cluster.constants.n - len(staying))]
+        others = [record for record in leaving if record not in self._retained]
+        self._retained += others[: max(0, owners_min(layout) - len(staying) - len(self._retained))]
         return tuple(record.in_layout for record in eligible if record.status == "member" or record in self._retained)
 
     def _plan_change(self, desired: tuple[LayoutMember, ...]) -> Layout:

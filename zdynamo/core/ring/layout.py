@@ -91,6 +91,18 @@ def amended(layout: Layout, buckets: tuple[ClusterBucket, ...], incarnations: tu
     )
 
 
+def owners_min(layout: Layout) -> int:
+    """Return the fewest owners that a voluntary change may leave, which is 0 without linearizable buckets.
+
+    A smaller majority need not overlap the majorities that accepted earlier writes. Three owners may therefore become
+    two, but two may not become one.
+    """
+    if not layout.has_linearizable("creating", "active"):
+        return 0
+    owners = max(map(len, layout.places))
+    return max(1, owners - owners % 2)
+
+
 def is_valid_layout(layout: Layout, constants: Constants) -> bool:
     """Return True if a received layout is well formed.
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.ring.layout import owners_min
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.cleanup import PartitionCleanup
 from zdynamo.core.transfer.fetch import PartitionTransfers
@@ -85,24 +86,21 @@ class LayoutProgress(Service):
         obstacles = {
             "rebalance.lacks_space": progress.lacks_space,
             "rebalance.stalled": progress.is_stalled,
-            "rebalance.leave_waits": _is_leave_waiting(placement),
+            "rebalance.leave_waits": bool(_leave_obstacle(placement)),
         }
         return {name: 1 for name, applies in obstacles.items() if applies}
 
     def notices(self, placement: Placement, now: Now) -> Iterator[str]:
         """Yield the cause and the remedy of each condition that blocks rebalancing."""
-        progress, view = self._measure(placement, now), placement.view
+        progress = self._measure(placement, now)
         if progress.lacks_space:
             required = self._space.required_bytes
             amount = f" until {required // 2**20 + 1} MiB are free" if required else ""
             yield f"too little disk space to receive partitions{amount}: free space or enlarge the disk"
         if progress.is_stalled:
             yield f"moving partitions made no progress for {STALL_MS // 1000} s: check this node's log and its links"
-        if _is_leave_waiting(placement):
-            yield (
-                f"cannot leave, because fewer than {view.constants.n} replicas would remain: add a node, or run "
-                f"zdynamo leave {view.me.name} --fewer-copies"
-            )
+        if obstacle := _leave_obstacle(placement):
+            yield f"cannot leave, because {obstacle}"
 
     def _measure(self, placement: Placement, now: Now) -> LayoutStatusResponse:
         store, receiving = self._store, self._transfers.taking_over
@@ -124,7 +122,14 @@ class LayoutProgress(Service):
         )
 
 
-def _is_leave_waiting(placement: Placement) -> bool:
+def _leave_obstacle(placement: Placement) -> str:
+    """Return the reason why this node's leave waits, with the remedy, or an empty string."""
     view = placement.view
-    is_leaving = view.me.status == "leaving" and bool(placement.read_here) and placement.step == "rest"
-    return is_leaving and view.keeps_replicas and len(view.layout.voters) <= view.constants.n
+    if view.me.status != "leaving" or not placement.read_here or placement.step != "rest":
+        return ""
+    owners, n = len(view.layout.voters), view.constants.n
+    if owners <= owners_min(view.layout):
+        return f"linearizable buckets need {owners} owners: add a node"
+    if view.keeps_replicas and owners <= n:
+        return f"fewer than {n} replicas would remain: add a node, or run zdynamo leave {view.me.name} --fewer-copies"
+    return ""
