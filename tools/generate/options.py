@@ -31,7 +31,7 @@ This generated page summarizes every option. [configs/zdynamo.toml](../../config
 descriptions and the allowed ranges.
 
 Flags override environment variables, which override the TOML file (`zdynamo start --config FILE`). The variable for
-`node.port` is `ZDYNAMO_NODE_PORT`, and so on. [Buckets](../guide/buckets.md) can be configured only in the file.
+`node.port` is `ZDYNAMO_NODE_PORT`, and so on. [Buckets](../guide/buckets.md) cannot be configured in the environment.
 
 ## Value syntax
 

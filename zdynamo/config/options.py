@@ -317,8 +317,7 @@ class BucketSettings(Section):
     function, which clients must be able to import and which must pass `zdynamo check-merge`."""
 
     consistency: Consistency = "eventual"
-    """With `linearizable`, the node creates the bucket in the cluster, and refuses its requests until then. Such a
-    bucket must start empty, and accepts no other setting than `expiry_ms`."""
+    """With `linearizable`, the node creates the bucket in the cluster, and refuses its requests until then."""
 
     def to_section(self, name: str) -> Bucket | ClusterBucket:
         """Return the settings in the form that the core uses."""
