@@ -74,8 +74,9 @@ ALLOWED_IN_CORE = name_sets({
     "admin": "buckets component congestion context coordinator events peers records replica ring store timers",
     "transfer": "component context coordinator events records replica ring throttle timers",
     "handoff": "component context coordinator events replica ring throttle timers transfer",
-    "node": "admin anti_entropy buckets component congestion context coordinator events handoff peers records "
-        "replica ring settings store throttle timers tombstone_gc transfer",
+    "linearizable": "component context coordinator events peers records replica ring settings store throttle timers",
+    "node": "admin anti_entropy buckets component congestion context coordinator events handoff linearizable peers "
+        "records replica ring settings store throttle timers tombstone_gc transfer",
     "peer_links": "congestion node peers",
     "turn": "coordinator events node peers store",
 })  # fmt: skip

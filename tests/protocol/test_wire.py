@@ -107,6 +107,7 @@ from zdynamo.protocol.layouts import (
     LayoutStatusResponse,
     MemberStatusChange,
 )
+from zdynamo.protocol.linearizable import Accept, FetchRegisters, Prepare, RegisterPage, RegisterVote
 from zdynamo.protocol.peer import (
     BatchedKey,
     BatchedRecord,
@@ -394,6 +395,15 @@ PEER: dict[PeerMessage, str] = {
     MemberStatusChange("fedcba9876543210", "leaving"): "942eb066656463626139383736353433323130a76c656176696e67c2",
     BucketStatusRequest(REQUEST, 5, "b"): "9446c410000102030405060708090a0b0c0d0e0f05a162",
     BucketStatusResponse(REQUEST, 5, 300, "none"): "9547c410000102030405060708090a0b0c0d0e0f05cd012ca46e6f6e65",
+    Prepare(9, 5, 2, b"\x00\x01\x01bk", 300, True, 2**30): "9832090502c405000101626bcd012cc3ce40000000",
+    Accept(9, 5, 2, b"\x00\x01\x01bk", 300, b"record"): "9733090502c405000101626bcd012cc4067265636f7264",
+    RegisterVote(
+        9, "granted", 300, 2**30, 1000, b"record"
+    ): "973409a76772616e746564cd012cce40000000cd03e8c4067265636f7264",
+    FetchRegisters(9, 5, 1, b"after"): "9535090501c4056166746572",
+    RegisterPage(
+        9, True, 2, 300, 1000, ((b"key", b"record"),), True
+    ): "983609c302cd012ccd03e89192c4036b6579c4067265636f7264c3",
     LayoutStatusRequest(5): "922a05",
     LayoutStatusResponse(5, 17, 4, 300): "982b051104cd012cc2c2c2",
     CompareRecords(
@@ -525,7 +535,8 @@ def test_tags_never_change() -> None:
             "LayoutAccept": 40, "LayoutAccepted": 41, "LayoutStatusRequest": 42, "LayoutStatusResponse": 43,
             "CompareRecords": 44,
             "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
-            "ReplicasAgreed": 49,
+            "ReplicasAgreed": 49, "Prepare": 50, "Accept": 51, "RegisterVote": 52, "FetchRegisters": 53,
+            "RegisterPage": 54,
             "BucketStatusRequest": 70, "BucketStatusResponse": 71,
         },
     }  # fmt: skip

@@ -42,6 +42,10 @@ from zdynamo.core.events import (
 )
 from zdynamo.core.handoff.eligibility import HintEligibility
 from zdynamo.core.handoff.replay import Handoff
+from zdynamo.core.linearizable.acceptor import Acceptor
+from zdynamo.core.linearizable.catch_up import CatchUp
+from zdynamo.core.linearizable.proposer import Proposer
+from zdynamo.core.linearizable.requests import LinearizableRequests
 from zdynamo.core.peers.clock_monitor import ClockMonitor
 from zdynamo.core.peers.fencing import FENCED, Fence
 from zdynamo.core.peers.handshake import Handshakes
@@ -140,9 +144,9 @@ class Node:
         )  # fmt: skip
         transfers = PartitionTransfers(context, self._startup)
         eligibility = HintEligibility(context, transfers.on_peer_round)
-        request_path = self._build_request_path(context, dots, transfers.on_peer_round)
+        request_path = self._build_request_path(context, dots, transfers.on_peer_round, random)
         handoff, cleanup = Handoff(context, handoff_timer), PartitionCleanup(context)
-        self._reaper = Reaper(context, reaping_timer, self._dispatcher.heal, transfers.on_peer_round, random)
+        self._reaper = Reaper(context, reaping_timer, self._heal, transfers.on_peer_round, random)
         components = [
             self._handshakes,
             self.clock_monitor,
@@ -167,13 +171,25 @@ class Node:
         self.request_statistics, self.turns = status.requests, status.turns  # Updated by the driver.
         return [*components, status]
 
-    def _build_request_path(self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound) -> list[Component]:
+    def _build_request_path(
+        self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound, random: Randomness
+    ) -> list[Component]:
         deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._dispatch)
         replica_handlers = ReplicaHandlers(self.replica, self.counters, deferred, on_peer_round=on_peer_round)
         self.unanswered_bytes = context.pending.bytes_to  # By peer.
         self.asked_by = context.pending.asked_by  # Lets the driver trace requests.
-        dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round)
-        return [replica_handlers, dispatcher, dispatcher.direct_reads, Listings(context, dispatcher.admission)]
+        self._proposer = Proposer(context, random)
+        linearizable = LinearizableRequests(context, self._proposer)
+        dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin)
+        return [
+            replica_handlers, dispatcher, dispatcher.direct_reads, Listings(context, dispatcher.admission),
+            self._proposer, Acceptor(context, on_peer_round), CatchUp(context, on_peer_round),
+        ]  # fmt: skip
+
+    def _heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:
+        """Synchronize all owners of a storage key for tombstone GC."""
+        heal = self._proposer.rewrite if self.buckets.is_linearizable_key(key) else self._dispatcher.heal
+        return heal(key, placement, now)
 
     def _steps_by_event(self) -> Handlers:
         return {

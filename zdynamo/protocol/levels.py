@@ -21,8 +21,8 @@ PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 # The level that introduced each peer or gossip message, by class name. Messages that are not listed belong to level 1.
 # The levels of client requests are in `protocol/request_types.py`.
 MESSAGE_LEVELS: dict[str, int] = {
-    "BucketStatusRequest": BUCKETS_LEVEL,
-    "BucketStatusResponse": BUCKETS_LEVEL,
+    **dict.fromkeys(("BucketStatusRequest", "BucketStatusResponse"), BUCKETS_LEVEL),
+    **dict.fromkeys(("Prepare", "Accept", "RegisterVote", "FetchRegisters", "RegisterPage"), BUCKETS_LEVEL),
 }
 
 

@@ -1,9 +1,80 @@
-"""The context of a key in a linearizable bucket: `[0x02][checksum: 4 bytes][version: 8 bytes]`, big-endian."""
+"""The peer messages and the context format of linearizable buckets.
+
+A context is `[0x02][checksum: 4 bytes][version: 8 bytes]`, big-endian.
+"""
+
+from typing import Annotated, Literal
 
 import xxhash
+from msgspec import Meta, Struct
 
+VALUE_BYTES_MAX = 2**20  # Each round sends the whole value.
+TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can represent them exactly.
+TIME_MS_MAX = 2**46
 FORMAT = b"\x02"
 CONTEXT_BYTES = 13
+
+TermNumber = Annotated[int, Meta(ge=0, le=TERM_MAX)]
+UnixMs = Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
+VoteResult = Literal["granted", "outbid", "other layout", "unavailable"]
+
+
+class Prepare(Struct, array_like=True, tag=50, frozen=True):
+    """Request a promise for a term of the key's partition, and the key's register."""
+
+    request: int
+    layout: int  # Votes count only under the same layout number.
+    round: int  # The partition's reaping round at the start of the proposer's round.
+    key: bytes
+    term: TermNumber
+    is_held: bool  # False for a claim, which is granted only if the term is above every earlier promise.
+    known_stamp: int  # The response omits a register with this stamp or a lower one.
+
+
+class Accept(Struct, array_like=True, tag=51, frozen=True):
+    """Store a proposed register, unless a higher term has been promised."""
+
+    request: int
+    layout: int
+    round: int
+    key: bytes
+    term: TermNumber
+    record: bytes
+
+
+class RegisterVote(Struct, array_like=True, tag=52, frozen=True):
+    """The response to `Prepare` or `Accept`. The last three fields are set only for a granted `Prepare`."""
+
+    request: int
+    result: VoteResult
+    promised: TermNumber
+    stamp: int = 0  # Zero if the voter has no record of the key.
+    horizon_ms: UnixMs = 0  # The partition's horizon.
+    record: bytes = b""
+
+
+class FetchRegisters(Struct, array_like=True, tag=53, frozen=True):
+    """Request the next page of a partition's registers, starting after the storage key `after`."""
+
+    request: int
+    layout: int
+    partition: int
+    after: bytes
+
+
+class RegisterPage(Struct, array_like=True, tag=54, frozen=True):
+    """The response to `FetchRegisters`."""
+
+    request: int
+    is_voter: bool = False  # The sender is a voting owner under the requested layout. Otherwise the page is empty.
+    round: Annotated[int, Meta(ge=0, le=2**53)] = 0
+    promised: TermNumber = 0
+    horizon_ms: UnixMs = 0
+    records: tuple[tuple[bytes, bytes], ...] = ()  # storage key, record
+    is_last: bool = False
+
+
+LinearizableMessage = Prepare | Accept | RegisterVote | FetchRegisters | RegisterPage
 
 
 def version_context(version: int, key: bytes) -> bytes:

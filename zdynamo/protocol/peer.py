@@ -23,6 +23,7 @@ from zdynamo.protocol.client import (
 from zdynamo.protocol.cluster import Constants, Dot, Layout, MemberRecord, NodeId
 from zdynamo.protocol.layouts import LayoutMessage
 from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.linearizable import LinearizableMessage
 
 
 class Hello(Struct, array_like=True, tag=0, frozen=True):
@@ -328,6 +329,7 @@ PeerMessage = (
     | IndirectPong
     | LayoutMessage
     | BackgroundMessage
+    | LinearizableMessage
 )
 
 

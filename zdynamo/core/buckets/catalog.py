@@ -6,7 +6,7 @@ import xxhash
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from zdynamo.core.buckets.types import SIBLINGS, BucketType, type_of
+from zdynamo.core.buckets.types import LINEARIZABLE, SIBLINGS, BucketType, type_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, split_storage_key
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Layout
@@ -46,10 +46,12 @@ class Buckets:
         self.linearizable = frozenset(name for name, each in definitions.items() if each.consistency == "linearizable")
         self.awaited = tuple(name for name, each in definitions.items() if each.state == "creating")
         self.digest = table_digest(each for name, each in self._sections.items() if name not in self.entries)
-        self._linearizable_names = frozenset(name.encode() for name in self.linearizable)
+        # Unlike `linearizable`, these encoded names exclude buckets that only this node's file declares.
+        self.register_buckets = frozenset(name.encode() for name in self.linearizable if name in self.entries)
         self._settings = {bucket.name: self._with_defaults(bucket) for bucket in self.table}
         self._names = {DEFAULT_BUCKET, *self._settings}
         self._types = {bucket.name.encode(): type_of(bucket) for bucket in self.table}
+        self._types |= dict.fromkeys(self.register_buckets, LINEARIZABLE)
 
     def definition(self, name: str) -> ClusterBucket | None:
         """Return a bucket's entry in the layout, or else its section."""
@@ -65,7 +67,7 @@ class Buckets:
 
     def is_linearizable_key(self, key: bytes) -> bool:
         """Return True if a storage key belongs to a linearizable bucket, even one that is still being created."""
-        return key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]] in self._linearizable_names
+        return key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]] in self.register_buckets
 
     def of(self, name: str) -> Bucket:
         """Return a bucket's settings. `r` and `w` are never 0."""

@@ -5,6 +5,7 @@ settings for a while.
 """
 
 from zdynamo.core.records.record import Record, Sibling, current, has_ended, last_written
+from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.protocol.cluster import Bucket
 
 
@@ -46,7 +47,18 @@ class LastWriteWins(BucketType):
         return (last_written(record),) if len(record.siblings) > 1 else record.siblings
 
 
-SIBLINGS, LAST_WRITE_WINS = BucketType(), LastWriteWins()
+class Linearizable(BucketType):
+    """Records are registers. A dead register is due for tombstone GC, which deletes an expired value by consensus."""
+
+    def is_dead(self, record: Record, wall_ms: int) -> bool:
+        dead_at_ms = self.dead_at_ms(record)
+        return dead_at_ms is not None and dead_at_ms <= wall_ms
+
+    def dead_at_ms(self, record: Record) -> int | None:
+        return register_in(record).reap_at_ms if stamp_of(record) else super().dead_at_ms(record)
+
+
+SIBLINGS, LAST_WRITE_WINS, LINEARIZABLE = BucketType(), LastWriteWins(), Linearizable()
 
 
 def type_of(bucket: Bucket) -> BucketType:

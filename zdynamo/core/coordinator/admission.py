@@ -6,18 +6,21 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.client import (
+    ANY_VERSION,
     CONTEXT_BYTES_MAX,
     TTL_MS_MAX,
     DataRequest,
     Explain,
     Get,
     ListKeys,
+    Mutate,
     Overloaded,
     Put,
     Refused,
     Touch,
     WriteRequest,
 )
+from zdynamo.protocol.linearizable import TIME_MS_MAX
 
 SAFE_NAME_LENGTH = BUCKET_BYTES_MAX // 4  # A bucket name with this many characters always fits when UTF-8 encoded.
 RETRY_AFTER_MS = 50  # Retry delay for shed requests, roughly the time needed to drain a full budget.
@@ -80,11 +83,11 @@ def _request_error(message: DataRequest, placement: Placement, limits: NodeLimit
             return f"the value has {len(message.value)} bytes: use at most {limits.value_bytes_max}"
         if (message.ttl_ms != -1 or message.condition) and (reason := _put_error(message)):
             return reason
-    elif reason := _quorum_error(message, n):
+    elif reason := _mutate_error(message, limits) if type(message) is Mutate else _quorum_error(message, n):
         return reason
     if type(message) is Touch and (reason := _ttl_error(message.ttl_ms)):
         return reason
-    if len(message.context) > CONTEXT_BYTES_MAX:
+    if type(message) is not Mutate and len(message.context) > CONTEXT_BYTES_MAX:
         return f"the context has {len(message.context)} bytes: pass a context returned by a get or put"
     if not 1 <= message.attempt <= ATTEMPTS_MAX:
         return f"attempt is {message.attempt}: use 1 to {ATTEMPTS_MAX}"
@@ -107,6 +110,18 @@ def _put_error(message: Put) -> str:
     if message.condition == "unchanged" and not message.context:
         return "the condition 'unchanged' requires the context of a read"
     return ""
+
+
+def _mutate_error(message: Mutate, limits: NodeLimits) -> str:
+    if len(message.value) > limits.value_bytes_max:
+        return f"the value has {len(message.value)} bytes: use at most {limits.value_bytes_max}"
+    if message.version < ANY_VERSION:
+        return f"version is {message.version}: use a version returned by a get or a write, or 0 for an absent key"
+    if not 0 <= message.expires_ms < TIME_MS_MAX:
+        return f"expires_ms is {message.expires_ms}: use a Unix time in milliseconds"
+    if message.expires_ms and message.ttl_ms != -1:
+        return "both ttl_ms and expires_ms are set: use only one"
+    return _ttl_error(message.ttl_ms)
 
 
 def _ttl_error(ttl_ms: int) -> str:

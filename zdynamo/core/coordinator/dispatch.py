@@ -5,6 +5,8 @@ coordinated by the node that receives it. A conditional put is coordinated by th
 puts are checked against one copy.
 """
 
+from collections.abc import Callable
+
 from zdynamo.core.buckets.types import type_of
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
@@ -23,19 +25,24 @@ from zdynamo.core.records.dots import Dots
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, storage_key
-from zdynamo.protocol.client import DataRequest, Get, Put, Refused
+from zdynamo.protocol.client import DataRequest, Get, Mutate, Put, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Forwarded, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
 from zdynamo.protocol.traces import is_sampled
 
 UNAVAILABLE = ("disk", "limit", "stale layout", "recovering")  # Refusals after which a fallback may be used.
 
+BeginRequest = Callable[[Origin, DataRequest, bytes, int, int, Placement, Now], list[Effect]]
+
 
 class Dispatcher(Service):
     """Starts data requests, and passes peer and layout events to the operations in progress."""
 
-    def __init__(self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound) -> None:
+    def __init__(
+        self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound, begin_linearizable: BeginRequest
+    ) -> None:
         super().__init__(context)
+        self._begin_linearizable = begin_linearizable
         self._on_peer_round = on_peer_round
         preference_list = PreferenceList(self._peer_timeouts, self._pending.bytes_to, self._limits.peer_bytes_max)
         self._writes = Writes(context, preference_list, dots)
@@ -68,6 +75,8 @@ class Dispatcher(Service):
             return [answer(origin, Refused(message.request, placement.forming, retry=True))]
         self._peer_timeouts.requests += 1
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        if message.bucket in self._buckets.linearizable or type(message) is Mutate:
+            return self._begin_linearizable(origin, message, key, due_ms, hops, placement, now)
         if isinstance(message, Get):
             return self._get(origin, message, key, due_ms, placement, now)
         owners = placement.readers[key[0] << 8 | key[1]]
@@ -168,7 +177,7 @@ class Dispatcher(Service):
     def _take_over(self, forward: Forwarding, placement: Placement, now: Now) -> list[Effect]:
         """Coordinate a forwarded write on this node, because no other candidate has completed it."""
         message = forward.message
-        assert not isinstance(message, Get)
+        assert not isinstance(message, Get | Mutate)
         key = storage_key(message.bucket.encode(), message.key, placement.partitions)
         return self._mutations.begin(
             forward.origin, message, key, forward.deadline_at_ms, placement, now, may_be_stored=forward.may_be_stored

@@ -16,15 +16,19 @@ from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import (
     Absent,
+    ConditionFailed,
     DataRequest,
     Done,
     Found,
     Get,
+    Mutate,
+    Mutated,
     OutcomeUnknown,
     Overloaded,
     Put,
     QuorumNotMet,
     Refused,
+    WrongType,
 )
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, Forward, Forwarded
@@ -40,6 +44,7 @@ class Forwarding(Operation):
 
     answer_type = Forwarded
     may_be_stored = False  # An earlier candidate may have stored the write.
+    is_linearizable = False  # A second coordinator is harmless, and a failed condition is final.
     can_take_over = False  # This node coordinates the request if no candidate does.
 
     def __init__(self, origin: Origin, message: DataRequest, hops: int, deadline_at_ms: int) -> None:
@@ -53,7 +58,7 @@ class Forwarding(Operation):
         self.candidates: list[NodeId] = []  # Nodes not tried yet.
         self.deadline_at_ms = deadline_at_ms
         self.due_ms = deadline_at_ms  # When to try the next candidate or fail.
-        self.size = len(message.value) if isinstance(message, Put) else 0
+        self.size = len(message.value) if isinstance(message, Put | Mutate) else 0
 
 
 Coordinate = Callable[[Forwarding, Placement, Now], list[Effect]]  # Coordinates a request on this node instead.
@@ -96,7 +101,8 @@ class Forwards(Service):
         """Relay a success immediately, and a failure once no other candidate can succeed."""
         message = forwarded.answer
         self._pending.stop_waiting(operation, node)
-        if isinstance(message, Done | Found | Absent):
+        is_recorded = operation.is_linearizable and isinstance(message, Mutated | ConditionFailed | WrongType)
+        if is_recorded or isinstance(message, Done | Found | Absent):
             self._pending.drop(operation)
             return [answer(operation.origin, message)]
         if isinstance(message, OutcomeUnknown):
@@ -142,7 +148,9 @@ class Forwards(Service):
             return self._take_over(operation, placement, now)
         self._pending.wait_for(operation, node)
         remaining_ms, timeout_ms = operation.deadline_at_ms - now.monotonic_ms, self._timeout_ms
-        if operation.is_conditional:
+        if operation.is_linearizable:
+            timeout_ms = self._peer_timeouts.timeout_ms([node], operation.size)
+        elif operation.is_conditional:
             timeout_ms = min(CONDITIONAL_PATIENCE * timeout_ms, remaining_ms // 2)
         self._pending.reschedule(operation, min(operation.deadline_at_ms, now.monotonic_ms + timeout_ms))
         self._mark_as_retry(operation, now)

@@ -18,7 +18,7 @@ from zdynamo.core.records.context import decode_context, encode_context
 from zdynamo.core.records.record import EMPTY, NOTHING_SEEN, Clock, Record, Sibling, covers
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import ConditionFailed, Delete, Done, OutcomeUnknown, Put, Refused, Touch, WriteRequest
+from zdynamo.protocol.client import ConditionFailed, Delete, Done, OutcomeUnknown, Put, Refused, Touch
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.traces import is_sampled
 
@@ -39,7 +39,7 @@ class Mutations(Service):
     def begin(
         self,
         origin: Origin,
-        message: WriteRequest,
+        message: Put | Delete | Touch,
         key: bytes,
         due_ms: int,
         placement: Placement,

@@ -119,6 +119,8 @@ class Writes(Service):
 
     def _choose_replicas(self, write: Write, placement: Placement) -> DataAnswer | None:
         """Select the available owners and fallbacks for the rest. Return an error if the write cannot proceed."""
+        if self._buckets.register_buckets and self._buckets.is_linearizable_key(write.entry.key):
+            return Refused(write.entry.request, "the bucket has just become linearizable: retry", retry=True)
         entry, me = write.entry, placement.me
         if self._replica.store.disk_space == "none":  # The disk may have filled up since the request arrived.
             return Refused(entry.request, FULL, retry=True)

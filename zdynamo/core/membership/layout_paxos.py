@@ -72,6 +72,11 @@ class LayoutPaxos:
         """The number of the layout being decided."""
         return self._cluster.joined_layout.number + 1
 
+    @property
+    def is_verified(self) -> bool:
+        """True once a stale data directory would have been detected."""
+        return self._has_peer_table or not self._others
+
     def on_peer_table(self) -> None:
         """Record the receipt of a member's table, which would have revealed a stale data directory."""
         self._has_peer_table = True
@@ -165,7 +170,7 @@ class LayoutPaxos:
     @property
     def _is_vote_trusted(self) -> bool:
         """True if this node can trust its saved vote. It first needs a peer's table to rule out a stale disk."""
-        return not self._may_have_lost_vote and (self._has_peer_table or not self._others)
+        return not self._may_have_lost_vote and self.is_verified
 
     def _on_prepare(self, sender: NodeId, message: LayoutPrepare) -> list[MembershipEffect]:
         cluster = self._cluster

@@ -126,7 +126,7 @@ class Membership:
             cluster.table.digest, cluster.took_over, cluster.old_copy, self._among_members(self._buckets.members),
             self._among_members(self._views.members), cluster.table.removed,
             self._is_listening(now_ms), cluster.level, cluster.keeps_replicas or cluster.me.status != "leaving",
-            self.detector.neighbours,
+            self.detector.neighbours, self._paxos.is_verified,
         )  # fmt: skip
 
     def _on_seed_response(self, address: str, answer: Topology | Refused, now_ms: int) -> list[MembershipEffect]:
@@ -288,7 +288,10 @@ class Membership:
     def _on_table(self, sender: NodeId, message: Table, now_ms: int) -> list[MembershipEffect]:
         effects = self._merge(message.members, message.layout, now_ms)
         if sender in self.detector:
+            was_verified = self._paxos.is_verified
             self._paxos.on_peer_table()
+            if not was_verified and self.cluster.joined_layout.buckets:  # The node may now vote on registers.
+                effects.append(self._new_view(now_ms))
             if message.answer:
                 effects.append(Send(sender, self.cluster.table_for(sender, answer=False)))
         return effects

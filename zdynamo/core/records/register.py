@@ -8,27 +8,32 @@ A *stamp* is `term << 20 | sequence`. Versions are drawn from the same sequence,
 deleted and reaped.
 """
 
+from typing import Annotated
+
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from zdynamo.core.records.record import Clock, Record, Sibling, decode_stored, encode_record
 from zdynamo.errors import Malformed
+from zdynamo.protocol.linearizable import TERM_MAX, UnixMs
 
 SEQUENCE_BITS = 20
-TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can represent them exactly.
-RECEIPT_MS = 60_000  # How long a register remembers a request, and therefore how long its tombstone is kept.
+RECEIPT_BYTES = 41
 TIME_BYTES = 8  # A receipt starts with its request's `issued_ms`, big-endian, so that receipts sort by time.
+
+Receipt = Annotated[bytes, Meta(min_length=RECEIPT_BYTES, max_length=RECEIPT_BYTES)]
 
 
 class Register(Struct, array_like=True):
     """The state of a key. The default instance stands for a key without a record."""
 
     stamp: int = 0
-    version: int = 0  # Zero if the key has no value.
+    version: Annotated[int, Meta(ge=0)] = 0  # Zero if the key has no value.
     written_ms: int = 0
-    expires_ms: int = 0  # Wall time. If zero, the value never expires.
-    horizon_ms: int = 0  # A request issued by this time may have been applied even if it has no receipt.
-    receipts: list[bytes] = []  # The results of recent write requests, sorted.
+    expires_ms: Annotated[int, Meta(ge=0)] = 0  # Wall time. If zero, the value never expires.
+    horizon_ms: UnixMs = 0  # A request issued by this time may have been applied even if it has no receipt.
+    kept_until_ms: UnixMs = 0  # A tombstone is kept until then, because retries need its receipts.
+    receipts: list[Receipt] = []  # The results of recent write requests, sorted.
     content_type: str = ""
     value: bytes = b""
 
@@ -40,6 +45,11 @@ class Register(Struct, array_like=True):
     def last_issued_ms(self) -> int:
         """The latest `issued_ms` of any request that the register may have applied."""
         return max(self.horizon_ms, issued_ms_of(self.receipts[-1]) if self.receipts else 0)
+
+    @property
+    def reap_at_ms(self) -> int | None:
+        """The wall time at which the value expires or the tombstone may be reaped, or None for a permanent value."""
+        return (self.expires_ms or None) if self.version else self.kept_until_ms
 
     def has_expired(self, wall_ms: int) -> bool:
         return 0 < self.expires_ms <= wall_ms

@@ -79,6 +79,8 @@ class ReplicaHandlers(Component):
         """Respond with a record, or defer the request if the record exceeds the peer's response budget."""
         if not looks_like_storage_key(message.key, placement.partitions):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
+        if self._replica.buckets.register_buckets and self._replica.buckets.is_linearizable_key(message.key):
+            return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
         response = self._replica.read_for_peer(message.request, message.key, message.known)
         if len(response.record) <= SMALL_BYTES or self._deferred.budget.reserve(sender, len(response.record)):
             return [Send(sender, response)]

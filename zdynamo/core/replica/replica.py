@@ -24,6 +24,7 @@ from zdynamo.core.records.record import (
     last_written,
     merge,
 )
+from zdynamo.core.records.register import RECEIPT_BYTES, register_in, stamp_of
 from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import TreeBuilder
 from zdynamo.core.replica.partitions import Partitions
@@ -80,7 +81,7 @@ class Replica:
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.clock = clock
-        self._buckets = buckets
+        self.buckets = buckets
 
     def adopt(self, placement: Placement, before: Placement | None = None) -> str:
         """Apply a layout's ownership. Return the reason if all owned partitions must now recover, or else "".
@@ -141,7 +142,7 @@ class Replica:
 
     def is_dead(self, key: bytes, record: Record, *, at_ms: int | None = None) -> bool:
         """Return True if a record has no visible value in its bucket at wall time `at_ms`, which defaults to now."""
-        return self._buckets.type_of_key(key).is_dead(record, self.clock.wall_ms if at_ms is None else at_ms)
+        return self.buckets.type_of_key(key).is_dead(record, self.clock.wall_ms if at_ms is None else at_ms)
 
     @property
     def keys(self) -> int:
@@ -205,6 +206,10 @@ class Replica:
                 return ReplicaRefused(request, "malformed")
             self.clock.observe(sibling.time)
         local = EMPTY if stored is None else decode_stored(local_encoded)
+        if not sibling.dot[1] and stamp_of(record):
+            return self._merge_register(request, key, record, encoded, StoredRecord(0, local, local_encoded))
+        if self.buckets.register_buckets and self.buckets.is_linearizable_key(key):
+            return ReplicaRefused(request, "malformed")
         merged = merge(local, record)
         if merged is not local:
             disk_space = self.store.disk_space
@@ -215,6 +220,29 @@ class Replica:
             new = encoded if merged is record else encode_record(merged)
             self._put(key, NO_BIRTH if stored is None else stored[:BIRTH_BYTES], local, local_encoded, merged, new)
         return ReplicaStored(request) if merged is record else self._acknowledge(request, record, merged)
+
+    def _merge_register(
+        self, request: int, key: bytes, record: Record, encoded: bytes, local: StoredRecord
+    ) -> ReplicaStored | ReplicaRefused:
+        """Keep the register with the higher stamp.
+
+        A copy is stored like an accepted proposal, because a later vote reports it: the copy is fsynced, and raises the
+        promise so that no proposer of an earlier term builds on it.
+        """
+        try:
+            register = register_in(record)
+        except Malformed:
+            return ReplicaRefused(request, "malformed")
+        if register.stamp > stamp_of(local.record):
+            grows = register.version and len(encoded) > len(local.encoded) + 2 * RECEIPT_BYTES
+            if self.store.disk_space == "none" or (self.store.disk_space == "little" and grows):
+                return ReplicaRefused(request, "disk")
+            self.votes.promise(key[0] << 8 | key[1], register.term)
+            self._put(key, NO_BIRTH, local.record, local.encoded, record, encoded)
+            if register.expires_ms:
+                self.tombstones.add(key, record)
+            self.store.want_sync()
+        return ReplicaStored(request)
 
     def _acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
         """Acknowledge a record, and report local siblings that it does not cover but that its writer may overwrite."""
@@ -228,9 +256,12 @@ class Replica:
         return ReplicaStored(request, merged.clock.entries, has_future, siblings)
 
     def restore(self, key: bytes, stored: bytes) -> None:
-        """Merge a quarantined copy, given in its stored form, back into the local copy."""
+        """Merge a quarantined copy, given in its stored form, back into the local copy. Registers never return."""
+        record = decode_record(stored[BIRTH_BYTES:])
+        if stamp_of(record) or self.buckets.is_linearizable_key(key):
+            return
         local = self.load(key)
-        self.stage(key, local.birth, merge(local.record, decode_record(stored[BIRTH_BYTES:])), local)
+        self.stage(key, local.birth, merge(local.record, record), local)
 
     def _stored(self, key: bytes) -> bytes | None:
         partition = self.partitions[key[0] << 8 | key[1]]

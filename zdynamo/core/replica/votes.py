@@ -11,6 +11,7 @@ Every change is fsynced regardless of the durability setting, so a power cut doe
 """
 
 from collections import Counter, defaultdict
+from collections.abc import Callable
 
 from msgspec import Struct, msgpack
 
@@ -52,6 +53,7 @@ class Votes:
         self._is_active = False  # A linearizable bucket has finished its creation.
         self._is_admitted = False
         self.round_jumps: Counter[int] = Counter()  # By partition. A jump invalidates a catch-up in progress.
+        self.on_reincarnation: Callable[[], None] = lambda: None
         for key, encoded in store.scan(PARTITION_KEY, PARTITION_KEY + b"\xff"):
             self._partitions[int.from_bytes(key[-PREFIX_BYTES:], "big")] = msgpack.decode(encoded, type=PartitionVote)
         saved = store.get(VOTER_KEY)
@@ -69,6 +71,9 @@ class Votes:
     def horizon_ms(self, partition: int) -> int:
         return self._partitions[partition].horizon_ms
 
+    def is_complete(self, partition: int) -> bool:
+        return self._partitions[partition].majority > 0
+
     def is_admitted(self, placement: Placement) -> bool:
         """Return True if the layout names this store's incarnation."""
         return (placement.me, self.incarnation) in placement.view.layout.incarnations
@@ -77,7 +82,7 @@ class Votes:
         if not (self._is_admitted and placement.view.is_verified):
             return False
         if partition in placement.read_here:
-            return self._partitions[partition].majority > 0
+            return self.is_complete(partition)
         return placement.takes_over(partition)
 
     def incomplete(self, placement: Placement) -> list[int]:
@@ -85,7 +90,7 @@ class Votes:
         if not self._is_active:
             return []
         owned = (number for number in range(placement.partitions) if _is_acceptor(number, placement))
-        return [number for number in owned if not self._partitions[number].majority]
+        return [number for number in owned if not self.is_complete(number)]
 
     def promise(self, partition: int, term: int) -> None:
         """Promise to accept no term below `term`."""
@@ -127,7 +132,7 @@ class Votes:
     def on_round_jump(self, partition: int, placement: Placement, *, has_records: bool) -> None:
         """Handle proof that the local copy missed a whole tombstone GC pass. The caller quarantines its records."""
         self.round_jumps[partition] += 1
-        if self._partitions[partition].majority or (has_records and self.can_vote(partition, placement)):
+        if self.is_complete(partition) or (has_records and self.can_vote(partition, placement)):
             self.reincarnate()
 
     def reincarnate(self) -> None:
@@ -139,6 +144,7 @@ class Votes:
             self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
         if self._placement:
             self.adopt(self._placement, None)
+            self.on_reincarnation()
 
     def _majority_under(self, number: int, placement: Placement, before: Placement | None) -> int:
         """Return `PartitionVote.majority` under a new layout."""

@@ -227,6 +227,7 @@ class Reaper(Service):
             began_ms=now.monotonic_ms,
             due_ms=now.monotonic_ms + TIMEOUT_MS,
             waiting=set(others),
+            excluded=self._participant.uncommitted(partition, items, placement),
         )
         self._passes[partition] = current
         self._counters["reap.passes"] += 1

@@ -13,6 +13,7 @@ import xxhash
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.record import decode_record
+from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import is_in_partition
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
@@ -58,9 +59,19 @@ class Participant(Service):
             passes[number] = Confirmation(message.request, self._replica.hints.additions[number])
             if len(passes) > PASSES_MAX:
                 del passes[next(iter(passes))]
-            can_confirm = self.has_dead_record if placement.me in placement.writers[number] else self._has_no_record
-            differs = tuple(index for index, item in enumerate(items) if not can_confirm(number, item))
+            is_owner = placement.me in placement.writers[number]
+            can_confirm = self.has_dead_record if is_owner else self._has_no_record
+            uncommitted = self.uncommitted(number, items, placement) if is_owner else ()
+            differs = tuple(at for at, item in enumerate(items) if at in uncommitted or not can_confirm(number, item))
         return [Send(sender, ReapHeld(message.request, number, partition.round, blocked, differs))]
+
+    def uncommitted(self, number: int, items: tuple[Item, ...], placement: Placement) -> set[int]:
+        """Return the indexes of the registers that must be rewritten before this owner can confirm them."""
+        if not self._buckets.register_buckets:
+            return set()
+        records = (self._replica.fetch(key) if is_in_partition(number, key) else b"" for key, _ in items)
+        registers, can_reap = map(decode_register, records), self._replica.votes.can_reap
+        return {index for index, each in enumerate(registers) if each.stamp and not can_reap(number, each, placement)}
 
     def begin_round(self, sender: NodeId, message: BeginRound, placement: Placement, now: Now) -> list[Effect]:
         number = message.partition
@@ -89,6 +100,9 @@ class Participant(Service):
         kept = []
         for index, item in enumerate(items):
             if self.has_dead_record(number, item):
+                if self._buckets.register_buckets:  # The partition's horizon takes over from the register's receipts.
+                    last_issued_ms = decode_register(self._replica.fetch(item[0])).last_issued_ms
+                    self._replica.votes.raise_horizon(number, last_issued_ms)
                 self._replica.drop(item[0])
                 self._counters["tombstones.reaped"] += 1
             elif not is_in_partition(number, item[0]) or self._replica.fetch(item[0]):

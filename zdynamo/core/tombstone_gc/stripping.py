@@ -5,6 +5,7 @@ no proof: the version stays and still supersedes older ones, and a copy that `to
 """
 
 from zdynamo.core.records.record import strip_expired
+from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -79,6 +80,8 @@ class Stripper:
         copy = replica.load(key)
         work.keys += 1
         work.bytes += len(copy.encoded)
+        if stamp_of(copy.record):  # Only consensus may change a register.
+            return
         record = strip_expired(copy.record, cutoff_ms)
         if record != copy.record:
             size = len(replica.stage(key, copy.birth, record, copy))

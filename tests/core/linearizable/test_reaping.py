@@ -1,0 +1,100 @@
+"""Tombstone GC of registers."""
+
+from typing import get_args
+
+from support.owners import KEY, VOTING, Owners
+
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.background import PassMessage
+from zdynamo.protocol.client import Stale
+from zdynamo.protocol.linearizable import Accept
+
+RECEIPT_MS = NodeLimits().receipt_ms
+PASS = get_args(PassMessage)
+
+
+def reap(owners, kinds=(*PASS, *VOTING), for_ms=RECEIPT_MS + 60_000):
+    for _ in range(for_ms // 1_000):
+        owners.advance(1_000, "abc")
+        owners.flow("abc", kinds)
+        owners.in_flight.clear()
+
+
+def stamps(owners):
+    return [owners.register(name).stamp for name in "abc"]
+
+
+def test_a_tombstone_is_kept_while_its_requests_may_be_retried_and_then_reaped():
+    owners = Owners()
+    first = owners.run(owners.put("a", b"x"), "abc")
+    owners.run(owners.mutate("a", "delete"), "ab")
+
+    reap(owners, for_ms=RECEIPT_MS - 1_000)
+    assert all(stamps(owners))
+
+    reap(owners)
+    assert stamps(owners) == [0, 0, 0]
+    assert owners.run(owners.put("a", b"y"), "abc").version > first.version
+
+
+def test_an_expired_value_is_deleted_by_consensus_and_then_reaped():
+    owners = Owners()
+    owners.run(owners.put("a", b"x", ttl_ms=1_000), "abc")
+
+    reap(owners, PASS)
+    assert owners.register("b").value == b"x"
+
+    reap(owners)
+    assert stamps(owners) == [0, 0, 0]
+
+
+def test_an_owner_never_confirms_a_register_that_has_a_value():
+    owners = Owners()
+    owners.run(owners.put("a", b"x", ttl_ms=1_000), "abc")
+    register, node = owners.register("a"), owners.nodes["a"]
+
+    assert not node.replica.votes.can_reap(0, register, node.placement)
+
+
+def test_a_tombstone_of_an_earlier_term_is_rewritten_before_it_is_reaped():
+    owners = Owners()
+    owners.run(owners.put("a", b"x"), "abc")
+    owners.run(owners.mutate("a", "delete"), "a")
+    owners.get("b", b"other")
+    owners.flow("bc")
+    owners.in_flight.clear()
+    for name in "bc":
+        owners.copy("a", name)
+
+    reap(owners, PASS)
+    assert all(stamps(owners))
+
+    reap(owners)
+    assert stamps(owners) == [0, 0, 0]
+
+
+def test_a_delayed_proposal_does_not_restore_a_reaped_key():
+    owners = Owners()
+    owners.put("a", b"x")
+    owners.flow("ab")
+    delayed = owners.take("ac", Accept)
+    owners.run(owners.mutate("a", "delete"), "abc")
+    reap(owners)
+
+    owners.deliver(delayed)
+
+    assert len(delayed) == 1
+    assert owners.read("cb") is None
+
+
+def test_a_delayed_retry_does_not_run_again_after_its_key_was_reaped():
+    owners = Owners()
+    request = owners.put("a", b"x")
+    owners.run(request, "abc")
+    owners.run(owners.mutate("a", "delete"), "abc")
+    reap(owners)
+    assert stamps(owners) == [0, 0, 0]
+    owners.clock_offsets_ms["c"] = -100_000
+
+    assert type(owners.run(owners.send("c", request), "cb")) is Stale
+    assert owners.register("c", KEY).version == 0

@@ -1,0 +1,1 @@
+"""Linearizable buckets: CASPaxos (Rystsov, 2018) with one promise per partition."""

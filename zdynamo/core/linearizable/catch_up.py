@@ -1,0 +1,223 @@
+"""Catch-up, which makes an owner a voter: readmission by a new layout, then a copy from a majority of voters.
+
+The owner copies a partition's registers, promise and horizon from a majority of the current owners, not counting
+itself. Every source must be a voter under the same layout. The sources then overlap every quorum that has granted a
+term or accepted a register, including quorums that counted a lost vote of this node.
+
+An ordinary partition transfer is not enough, because it may rely on one predecessor or on sources that are themselves
+incomplete.
+"""
+
+from collections import deque
+
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.pending import Operation
+from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.replica.handlers import OnPeerRound
+from zdynamo.core.replica.votes import majority_of
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.store import Store
+from zdynamo.core.throttle import RECORD_BYTES
+from zdynamo.core.timers import NEVER
+from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.internal import Readmit
+from zdynamo.protocol.linearizable import FetchRegisters, RegisterPage
+from zdynamo.protocol.peer import ReplicaRefused
+
+COPIES_MAX = 8  # Partitions that are copied concurrently. Further ones wait in a queue.
+PAGE_BYTES = 128 * 2**10  # The last record of a page may exceed this.
+PAGE_RECORDS_MAX = 200
+TIMEOUT_MS = 2_000  # Timeout of a page request.
+READMIT_MS = 1_000  # Interval between requests for readmission.
+RETRY_MS_MIN, RETRY_MS_MAX = 50, 2_000  # The delay before blocked partitions are retried doubles up to the maximum.
+
+
+class Copy(Operation):
+    """The catch-up of one partition under one layout, from one source at a time."""
+
+    answer_type = RegisterPage
+    requests = 0
+
+    def __init__(self, partition: int) -> None:
+        super().__init__()
+        self.number = 0
+        self.partition = partition
+        self.round_jumps = 0  # `Votes.round_jumps` when the progress below began.
+        self.after: dict[NodeId, bytes] = {}  # The last storage key received from each source.
+        self.finished: set[NodeId] = set()
+        self.failed: set[NodeId] = set()  # Sources to skip until the partition is retried.
+
+
+class CatchUp(Service):
+    """Requests this node's readmission, copies its incomplete partitions, and serves pages to peers."""
+
+    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
+        super().__init__(context)
+        self._on_peer_round = on_peer_round
+        self._votes = self._replica.votes
+        self._timer = context.timers.add(self._on_timer)
+        self._votes.on_reincarnation = lambda: self._timer.by(0)
+        self._queue: deque[Copy] = deque()
+        self._blocked: list[Copy] = []  # Too few sources were available.
+        self._active: dict[int, Copy] = {}
+        self._retry_ms = RETRY_MS_MIN
+        self._retry_at_ms = NEVER
+
+    def handlers(self) -> Handlers:
+        return {FetchRegisters: self.on_fetch, RegisterPage: self._pending.on_response}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+        """Start over under a new layout. Any other view may have made more sources available."""
+        effects: list[Effect] = []
+        if before is None or before.layout != placement.layout:
+            for copy in self._active.values():
+                self._pending.drop(copy)
+            self._queue, self._blocked, self._active = deque(map(Copy, self._votes.incomplete(placement))), [], {}
+            if self._queue and self._votes.is_admitted(placement):
+                effects.append(LogEvent("linearizable.catching_up", {"count": len(self._queue)}))
+        if self._queue or self._blocked:
+            self._retry_ms, self._retry_at_ms = RETRY_MS_MIN, now.monotonic_ms
+            self._timer.by(now.monotonic_ms)
+        return effects
+
+    def on_fetch(self, sender: NodeId, message: FetchRegisters, placement: Placement, now: Now) -> list[Effect]:
+        """Respond with a page, which is empty and marked as such if this node is not a voting owner."""
+        number = message.partition
+        if message.layout != placement.layout or not (
+            number in placement.read_here and self._votes.can_vote(number, placement)
+        ):
+            return [Send(sender, RegisterPage(message.request))]
+        records, is_last = page_of(self._store, number, self._buckets.register_buckets, message.after)
+        state = self._partitions[number].round, self._votes.promised(number), self._votes.horizon_ms(number)
+        return [Send(sender, RegisterPage(message.request, True, *state, records, is_last))]
+
+    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+        if not self._votes.is_admitted(placement):
+            if not self._votes.incomplete(placement):
+                return []
+            self._timer.set(now.monotonic_ms + READMIT_MS)
+            return [ToRouter(placement.view.cluster, placement.me, Readmit(self._votes.incarnation))]
+        if now.monotonic_ms >= self._retry_at_ms:
+            for copy in self._blocked:
+                copy.failed.clear()
+            self._queue += self._blocked
+            self._blocked, self._retry_at_ms = [], NEVER
+        return self._advance(placement, now)
+
+    def _advance(self, placement: Placement, now: Now) -> list[Effect]:
+        """Request the next page of queued partitions, within the limits on concurrency and background traffic."""
+        now_ms = now.monotonic_ms
+        effects: list[Effect] = []
+        while self._queue and len(self._active) < COPIES_MAX and self._votes.is_admitted(placement):
+            if pause_ms := self._throttle.pause_ms(now_ms):
+                self._timer.by(now_ms + pause_ms)
+                break
+            effects += self._request_page(self._queue.popleft(), placement, now)
+        if self._blocked and self._retry_at_ms == NEVER:
+            self._retry_at_ms, self._retry_ms = now_ms + self._retry_ms, min(RETRY_MS_MAX, 2 * self._retry_ms)
+        self._timer.by(self._retry_at_ms)
+        return effects
+
+    def _request_page(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
+        number = copy.partition
+        if self._votes.is_complete(number):  # An operator has recovered the partition.
+            return []
+        self._restart_after_jump(copy)
+        unavailable = copy.finished | copy.failed
+        sources = [peer for peer in placement.readers_up[number] if peer not in unavailable]
+        sources = [peer for peer in sources if self._has_handshake(peer)]
+        is_writable = self._partitions[number].state != "quarantining" and self._store.disk_space == "enough"
+        if not is_writable or len(sources) + len(copy.finished) < majority_of(placement.readers[number]):
+            self._blocked.append(copy)
+            return []
+        source = max(sources, key=copy.after.__contains__)
+        round_trip_ms = self._congestion.delays.round_trip_ms([source], now.monotonic_ms)
+        copy.waiting, copy.answered, copy.due_ms = {source}, False, now.monotonic_ms + TIMEOUT_MS + round_trip_ms
+        self._pending.add(copy, self)
+        self._active[number] = copy
+        return [Send(source, FetchRegisters(copy.number, placement.layout, number, copy.after.get(source, b"")))]
+
+    def _restart_after_jump(self, copy: Copy) -> bool:
+        """Discard the progress, and return True, if the records copied so far may have been quarantined."""
+        jumps, copy.round_jumps = copy.round_jumps, self._votes.round_jumps[copy.partition]
+        if jumps != copy.round_jumps:
+            copy.after, copy.finished = {}, set()
+        return jumps != copy.round_jumps
+
+    def on_response(
+        self, source: NodeId, page: RegisterPage, copy: Copy, placement: Placement, now: Now
+    ) -> list[Effect]:
+        if source not in copy.waiting:
+            return []
+        number = copy.partition
+        effects = self._on_peer_round(source, number, page.round, placement) if page.is_voter else []
+        if self._restart_after_jump(copy) or not self._votes.is_admitted(placement):
+            return effects + self._continue(copy, placement, now)
+        if not page.is_voter or not self._merge(source, page, copy, placement):
+            return effects + self.on_failure(source, copy, placement, now)
+        self._retry_ms = RETRY_MS_MIN
+        if page.is_last:
+            copy.finished.add(source)
+        if len(copy.finished) >= majority_of(placement.readers[number]):
+            self._votes.complete(number, placement)
+            if len(self._active) == 1 and not (self._queue or self._blocked):
+                effects.append(LogEvent("linearizable.caught_up", {}))
+        return effects + self._continue(copy, placement, now)
+
+    def _merge(self, source: NodeId, page: RegisterPage, copy: Copy, placement: Placement) -> bool:
+        """Stage a page. Return False if a record could not be stored."""
+        number = copy.partition
+        if self._store.disk_space == "none" or self._partitions[number].is_stale_round(page.round):
+            return False
+        self._partitions[number].begin_round(page.round)
+        self._votes.promise(number, page.promised)
+        self._votes.raise_horizon(number, page.horizon_ms)
+        for key, record in page.records:
+            self._throttle.spend(RECORD_BYTES + len(key) + len(record))
+            if not (is_in_partition(number, key) and is_storage_key(key, placement.partitions)):
+                return False
+            if type(self._replica.merge(0, key, record, page.round)) is ReplicaRefused:
+                return False
+            copy.after[source] = key
+            self._counters["transfers.records"] += 1
+        return True
+
+    def on_failure(
+        self, source: NodeId, copy: Copy, placement: Placement, now: Now, *, gone: bool = False
+    ) -> list[Effect]:
+        if self._pending.get(copy.number) is not copy or source not in copy.waiting:
+            return []
+        copy.failed.add(source)
+        return self._continue(copy, placement, now)
+
+    def on_timeout(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
+        if self._pending.get(copy.number) is not copy or now.monotonic_ms < copy.due_ms:
+            return []
+        copy.failed |= copy.waiting
+        return self._continue(copy, placement, now)
+
+    def _continue(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
+        self._pending.drop(copy)
+        del self._active[copy.partition]
+        self._queue.appendleft(copy)
+        return self._advance(placement, now)
+
+
+def page_of(
+    store: Store, partition: int, buckets: frozenset[bytes], after: bytes
+) -> tuple[tuple[tuple[bytes, bytes], ...], bool]:
+    """Return the next (storage key, record) pairs of these buckets in a partition, and whether they are the last."""
+    records: list[tuple[bytes, bytes]] = []
+    size, (first, _) = 0, partition_range(partition, after)
+    for name in sorted(bytes((len(bucket),)) + bucket for bucket in buckets):
+        prefix = partition.to_bytes(PREFIX_BYTES, "big") + name
+        start, end = max(prefix, first), prefix[:-1] + bytes((prefix[-1] + 1,))  # UTF-8 never contains 0xff.
+        for key, stored in store.scan(start, end) if start < end else ():
+            if size >= PAGE_BYTES or len(records) >= PAGE_RECORDS_MAX:
+                return tuple(records), False
+            records.append((key, stored[BIRTH_BYTES:]))
+            size += len(key) + len(stored)
+    return tuple(records), True

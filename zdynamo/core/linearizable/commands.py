@@ -1,0 +1,213 @@
+"""Client requests as commands, and their effect on a register.
+
+Every write leaves a *receipt* in the register, even if its condition fails, so that a retry receives the original
+result instead of running again. Evicting a receipt raises the register's *horizon*. A request that has no receipt and
+was issued by the horizon may have run before, and is therefore never executed. This is safe with any clocks.
+"""
+
+import re
+from bisect import bisect_left, insort
+from collections.abc import Callable
+from enum import IntEnum
+from struct import Struct as Layout
+
+import msgspec
+from msgspec import Struct
+
+from zdynamo.core.coordinator.pending import Origin
+from zdynamo.core.events import Effect, Now
+from zdynamo.core.records.hybrid_clock import HybridClock
+from zdynamo.core.records.register import TIME_BYTES, Register, issued_ms_of
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import (
+    ANY_VERSION,
+    Absent,
+    ConditionFailed,
+    Done,
+    Found,
+    Mutate,
+    Mutated,
+    SiblingValue,
+    Stale,
+    WrongType,
+)
+from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context
+from zdynamo.protocol.peer import DataAnswer
+
+MSGPACK, TEXT = "application/msgpack", "text/plain"
+DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+INTEGER_MAX = 2**63 - 1
+
+_RESULT = Layout(">BQq")  # Follows the time and the request ID in a receipt: status, version and result.
+_decode_integer = msgspec.msgpack.Decoder(int).decode
+
+
+class Status(IntEnum):
+    """The outcome that a receipt stores."""
+
+    APPLIED = 0
+    CONDITION_FAILED = 1
+    NOT_AN_INTEGER = 2
+    OVERFLOW = 3
+    NOT_APPENDABLE = 4
+    TOO_LARGE = 5
+
+
+REASONS = {
+    Status.NOT_AN_INTEGER: "the value is not an integer: increment only integers and decimal text",
+    Status.OVERFLOW: "the result would exceed the range of a signed 64-bit integer: use a smaller increment",
+    Status.NOT_APPENDABLE: "the data cannot be appended to this value: append to bytes, or append UTF-8 to text",
+    Status.TOO_LARGE: f"the value would exceed {VALUE_BYTES_MAX} bytes: append to another key",
+}
+
+Continuation = Callable[[DataAnswer, Placement, Now], list[Effect]]
+
+
+class Command(Struct):
+    """One attempt of a client request, or an internal read or rewrite, waiting for a round."""
+
+    origin: Origin | Continuation | None  # Receives the response. None for a rewrite.
+    request: bytes
+    deadline_at_ms: int
+    mutate: Mutate | None = None  # None for a read or a rewrite. The TTL is resolved and therefore never -1.
+    expects_done: bool = False  # The client sent a `Put`, `Delete` or `Touch`.
+    may_be_applied: bool = False  # The command has entered a proposal, on this node or on another.
+    response: DataAnswer | None = None  # Valid once the current round commits.
+
+    @property
+    def size(self) -> int:
+        return len(self.mutate.value) if self.mutate else 0
+
+
+def read(register: Register, key: bytes, request: bytes) -> Found | Absent:
+    """Return the response to a get. The caller has ruled out expiry."""
+    context = version_context(register.version, key)
+    if not register.version:
+        return Absent(request, context)
+    value = SiblingValue(register.content_type, register.value, register.written_ms, register.expires_ms)
+    return Found(request, context, (value,))
+
+
+class Executor:
+    """Applies commands to registers by this node's clock."""
+
+    def __init__(self, clock: HybridClock, limits: NodeLimits) -> None:
+        self._clock = clock
+        self._limits = limits
+
+    def execute(self, commands: list[Command], register: Register, key: bytes, draw: Callable[[], int]) -> None:
+        """Apply the commands in order and set their responses. `draw` returns a new version."""
+        for command in commands:
+            if register.has_expired(self._clock.wall_ms):
+                register.clear()
+            if command.mutate is None:
+                command.response = read(register, key, command.request)
+            else:
+                command.response = self._write(command, command.mutate, register, key, draw)
+        self._evict_receipts(register)
+
+    def _write(
+        self, command: Command, mutate: Mutate, register: Register, key: bytes, draw: Callable[[], int]
+    ) -> DataAnswer:
+        clock, receipts = self._clock, register.receipts
+        prefix = mutate.issued_ms.to_bytes(TIME_BYTES, "big") + command.request
+        index = bisect_left(receipts, prefix)
+        if index < len(receipts) and receipts[index].startswith(prefix):
+            return _response(command, key, *_RESULT.unpack_from(receipts[index], len(prefix)))
+        # An old time would lose its receipt early. A future time would raise the horizon above other clients' times.
+        earliest_ms = max(register.horizon_ms + 1, clock.wall_ms - self._limits.receipt_ms)
+        latest_ms = max(clock.latest_wall_ms, register.horizon_ms + 1) + clock.skew_ms
+        if not earliest_ms <= mutate.issued_ms <= latest_ms:
+            return Stale(command.request, min(latest_ms, max(clock.wall_ms, register.last_issued_ms + 1)))
+        status, result = Status.CONDITION_FAILED, 0
+        if mutate.version in (ANY_VERSION, register.version):
+            status, result = _apply(mutate, register, clock, draw)
+        insort(receipts, prefix + _RESULT.pack(status, register.version, result))
+        command.may_be_applied = True
+        return _response(command, key, status, register.version, result)
+
+    def _evict_receipts(self, register: Register) -> None:
+        receipts, limits = register.receipts, self._limits
+        oldest_ms = max(0, self._clock.wall_ms - limits.receipt_ms)
+        outdated = bisect_left(receipts, oldest_ms.to_bytes(TIME_BYTES, "big"))
+        if count := max(outdated, len(receipts) - limits.receipts_max):
+            register.horizon_ms = max(register.horizon_ms, issued_ms_of(receipts[count - 1]))
+            del receipts[:count]
+        register.kept_until_ms = register.last_issued_ms + limits.receipt_ms
+
+
+def _response(command: Command, key: bytes, status: int, version: int, result: int) -> DataAnswer:
+    if status == Status.CONDITION_FAILED:
+        if command.expects_done and command.mutate and command.mutate.operation == "touch":
+            return Done(command.request, version_context(version, key), changed=False)
+        return ConditionFailed(command.request, version_context(version, key))
+    if status != Status.APPLIED:
+        return WrongType(command.request, REASONS[Status(status)])
+    if command.expects_done:
+        return Done(command.request, version_context(version, key), changed=bool(result))
+    return Mutated(command.request, version, result)
+
+
+def _apply(mutate: Mutate, register: Register, clock: HybridClock, draw: Callable[[], int]) -> tuple[Status, int]:
+    """Change the register, whose version meets the condition. Return the status and the result."""
+    exists, expires_ms = bool(register.version), _expires_ms(mutate, clock)
+    if mutate.operation == "delete":
+        register.clear()
+        return Status.APPLIED, exists
+    if mutate.operation == "touch":
+        if register.expires_ms and not 0 < expires_ms < register.expires_ms:
+            register.expires_ms = expires_ms
+        return Status.APPLIED, exists
+    if mutate.operation == "put":
+        register.content_type, register.value, result = mutate.content_type, mutate.value, 1
+    else:
+        status, result = (_increment if mutate.operation == "increment" else _append)(mutate, register)
+        if status != Status.APPLIED:
+            return status, 0
+    if mutate.operation == "put" or not exists:
+        register.expires_ms = expires_ms
+    register.version, register.written_ms = draw(), clock.wall_ms
+    return Status.APPLIED, result
+
+
+def _expires_ms(mutate: Mutate, clock: HybridClock) -> int:
+    if mutate.expires_ms or not mutate.ttl_ms:
+        return mutate.expires_ms
+    return clock.latest_wall_ms + mutate.ttl_ms + (clock.skew_ms if mutate.is_lease else 0)
+
+
+def _increment(mutate: Mutate, register: Register) -> tuple[Status, int]:
+    is_msgpack = not register.version or register.content_type == MSGPACK
+    if not is_msgpack and not DECIMAL.fullmatch(register.value):
+        return Status.NOT_AN_INTEGER, 0
+    encoded = register.value if register.version else b"\0"
+    try:
+        number = mutate.by + (_decode_integer(encoded) if is_msgpack else int(encoded))
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return Status.NOT_AN_INTEGER, 0
+    if not -INTEGER_MAX - 1 <= number <= INTEGER_MAX:
+        return Status.OVERFLOW, 0
+    if is_msgpack:
+        register.content_type, register.value = MSGPACK, msgspec.msgpack.encode(number)
+    else:
+        register.value = b"%d" % number
+    return Status.APPLIED, number
+
+
+def _append(mutate: Mutate, register: Register) -> tuple[Status, int]:
+    content_type = register.content_type if register.version else mutate.content_type
+    if MSGPACK in (content_type, mutate.content_type) or (content_type == TEXT and not _is_utf8(mutate.value)):
+        return Status.NOT_APPENDABLE, 0
+    if len(register.value) + len(mutate.value) > VALUE_BYTES_MAX:
+        return Status.TOO_LARGE, 0
+    register.content_type, register.value = content_type, register.value + mutate.value
+    return Status.APPLIED, len(register.value)
+
+
+def _is_utf8(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return True

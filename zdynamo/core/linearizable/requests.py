@@ -1,0 +1,154 @@
+"""Validates the requests of linearizable buckets, and routes each to a proposer.
+
+Routing affects only progress: competing proposers are safe but take the term from each other. Requests therefore go to
+the first available owner. The next owner proposes as soon as that one is disconnected, refuses or is slow, without
+waiting for the failure detector.
+"""
+
+import shlex
+
+from msgspec.structs import replace
+
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.forwarding import HOPS_MAX, Forwarding, Forwards
+from zdynamo.core.coordinator.mutations import NEARLY_FULL, NO_EXPIRY
+from zdynamo.core.coordinator.pending import Origin, answer
+from zdynamo.core.events import Effect, Now
+from zdynamo.core.linearizable.commands import Command
+from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
+from zdynamo.core.ring.placement import Placement
+from zdynamo.keyspace import DEFAULT_BUCKET, storage_key
+from zdynamo.protocol.client import (
+    ANY_VERSION,
+    DataRequest,
+    Delete,
+    Get,
+    Mutate,
+    OutcomeUnknown,
+    Put,
+    QuorumNotMet,
+    Refused,
+    Touch,
+    WriteRequest,
+)
+from zdynamo.protocol.linearizable import TIME_MS_MAX, VALUE_BYTES_MAX, version_context, version_in
+
+NO_QUORUMS = "a linearizable bucket always uses a majority: omit r, w, pr and pw"
+OLD_CLIENT = "writes to a linearizable bucket need issued_ms: upgrade the client to zdynamo 0.3 or later"
+BAD_CONTEXT = "the context does not belong to this key of a linearizable bucket: pass the context of a get or put"
+
+
+class LinearizableRequests(Service):
+    """The entry point for the gets and writes of linearizable buckets."""
+
+    def __init__(self, context: NodeContext, proposer: Proposer) -> None:
+        super().__init__(context)
+        self._proposer = proposer
+        self._forwards = Forwards(context, self._take_over)
+
+    def begin(
+        self, origin: Origin, message: DataRequest, key: bytes, due_ms: int, hops: int, placement: Placement, now: Now
+    ) -> list[Effect]:
+        """Refuse, forward or propose an admitted request. `hops` is the number of times that it was forwarded."""
+        if refusal := self._refusal(message, key):
+            self._counters["requests.refused"] += 1
+            return [answer(origin, refusal)]
+        partition = key[0] << 8 | key[1]
+        owners, me = placement.readers[partition], placement.me
+        if self._proposer.can_propose(partition, placement):
+            is_first_attempt = not hops and owners[0] != me and (type(message) is Get or message.attempt == 1)
+            preceding = self._available(owners[: owners.index(me)], placement) if is_first_attempt else []
+            if not preceding:
+                return self._propose(origin, message, key, due_ms, placement, now)
+            candidates = [*preceding, me]
+        elif hops >= HOPS_MAX or (hops and me in owners):
+            return [answer(origin, Refused(message.request, NOT_VOTING, retry=True))]
+        else:
+            others = tuple(owner for owner in owners if owner != me and not placement.is_down(owner))
+            candidates = self._available(others, placement) or list(others)
+        if not candidates:
+            reason = f"no voting owner is reachable; down: {placement.names_of_down(owners) or 'none'}"
+            return [answer(origin, QuorumNotMet(message.request, len(owners) // 2 + 1, 0, reason))]
+        self._counters["requests.forwarded"] += 1
+        forwarding = Forwarding(origin, message, hops, due_ms)
+        forwarding.is_conditional = forwarding.is_linearizable = True
+        return self._forwards.begin(forwarding, candidates, placement, now)
+
+    def _available(self, owners: tuple[str, ...], placement: Placement) -> list[str]:
+        absent = self._peer_timeouts.lost | placement.suspects
+        return [owner for owner in owners if owner not in absent and not placement.is_down(owner)]
+
+    def _take_over(self, forwarding: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+        message, due_ms = forwarding.message, forwarding.deadline_at_ms
+        key = storage_key(message.bucket.encode(), message.key, placement.partitions)
+        may_be_applied = forwarding.may_be_stored and type(message) is not Get
+        return self._propose(forwarding.origin, message, key, due_ms, placement, now, may_be_applied=may_be_applied)
+
+    def _propose(
+        self,
+        origin: Origin,
+        message: DataRequest,
+        key: bytes,
+        due_ms: int,
+        placement: Placement,
+        now: Now,
+        *,
+        may_be_applied: bool = False,
+    ) -> list[Effect]:
+        if isinstance(message, Get):
+            self._counters["linearizable.reads"] += 1
+            return self._proposer.submit(key, Command(origin, message.request, due_ms), placement, now)
+        mutate = message if isinstance(message, Mutate) else _as_mutate(message)
+        if self._store.disk_space != "enough" and mutate.operation not in ("delete", "touch"):
+            refusal = Refused(message.request, NEARLY_FULL, retry=True)
+            return [answer(origin, OutcomeUnknown(message.request, 1, 0) if may_be_applied else refusal)]
+        if mutate.ttl_ms < 0:
+            mutate = replace(mutate, ttl_ms=self._buckets.of(mutate.bucket).expiry_ms)
+        self._counters["linearizable.writes"] += 1
+        command = Command(origin, message.request, due_ms, mutate, type(message) is not Mutate, may_be_applied)
+        return self._proposer.submit(key, command, placement, now)
+
+    def _refusal(self, message: DataRequest, key: bytes) -> Refused | None:
+        bucket = message.bucket
+        if bucket not in self._buckets.linearizable:
+            name = "NAME" if self._buckets.definition(bucket) or bucket == DEFAULT_BUCKET else shlex.quote(bucket)
+            reason = (
+                f"bucket {bucket!r} is not linearizable, which this operation requires: "
+                f"run zdynamo bucket create {name} --consistency linearizable, and use that bucket"
+            )
+        elif reason := self._buckets.unavailable(bucket):
+            return Refused(message.request, reason, retry=True)
+        elif isinstance(message, Get):
+            reason = NO_QUORUMS if message.r or message.pr else ""
+        else:
+            reason = self._write_error(message, key)
+        return Refused(message.request, reason) if reason else None
+
+    def _write_error(self, message: WriteRequest, key: bytes) -> str:
+        if not isinstance(message, Mutate):
+            if message.w or (message.pw if isinstance(message, Put) else message.r):
+                return NO_QUORUMS
+            if message.context and message.context != version_context(version_in(message.context) or 0, key):
+                return BAD_CONTEXT
+        if not 0 < message.issued_ms < TIME_MS_MAX:
+            return f"issued_ms is {message.issued_ms}: use the Unix time in ms" if message.issued_ms else OLD_CLIENT
+        if isinstance(message, Put | Mutate) and len(message.value) > VALUE_BYTES_MAX:
+            return f"the value has {len(message.value)} bytes: use at most {VALUE_BYTES_MAX} in a linearizable bucket"
+        is_touch = isinstance(message, Touch) or (isinstance(message, Mutate) and message.operation == "touch")
+        has_no_ttl = is_touch and getattr(message, "ttl_ms", 0) < 0 and not self._buckets.of(message.bucket).expiry_ms
+        return NO_EXPIRY if has_no_ttl else ""
+
+
+def _as_mutate(message: Put | Delete | Touch) -> Mutate:
+    """Convert an ordinary write, whose context is a condition on the version."""
+    version = version_in(message.context) if message.context else ANY_VERSION
+    assert version is not None, "the context has been validated"
+    header = message.request, message.cluster, message.deadline_ms, message.bucket, message.key
+    if isinstance(message, Delete):
+        return Mutate(*header, "delete", message.issued_ms, version)
+    if isinstance(message, Touch):
+        return Mutate(*header, "touch", message.issued_ms, version, ttl_ms=message.ttl_ms)
+    version = 0 if message.condition == "absent" else version
+    return Mutate(
+        *header, "put", message.issued_ms, version, message.value, message.content_type, ttl_ms=message.ttl_ms
+    )
