@@ -17,6 +17,8 @@ Run a benchmark. Use an otherwise idle machine.
   reclaim       time to free the disk space of deleted values
   balance       load balance of placement strategies
   scale         membership cost by cluster size
+  linearizable  linearizable buckets compared with etcd
+  locks         records and memory left behind by locks
   grow          effect of a joining node on clients
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
@@ -29,7 +31,7 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "encryption", "dashboard", "calls",
-    "bookkeeping", "memory", "reclaim", "balance", "scale",
+    "bookkeeping", "memory", "reclaim", "balance", "scale", "consensus.linearizable", "consensus.locks",
     "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.backup",
 ]  # fmt: skip
 

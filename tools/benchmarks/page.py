@@ -9,6 +9,7 @@ from harness.output import draw_lines, format_cell
 from msgspec import Struct
 from peers import Comparison
 
+from benchmarks.consensus import linearizable as consensus
 from zdynamo.console import counted
 
 Figures = dict[str, dict[str, float]]  # By row and column.
@@ -20,6 +21,10 @@ PEERS = """`tools/peers.py` runs the systems in alternating rounds. Cells show o
 in milliseconds in parentheses. Each ratio is the median of zdynamo's throughput divided by the other system's: below 1,
 zdynamo is slower. `put:64` means 64 concurrent puts from one minimal pipelining client, and `mixed` is half gets.
 `connections` uses independent clients. `async` compares `AsyncClient` with the other system's minimal client."""
+LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in flight from one minimal client. Increments
+use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
+acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). Ratios
+divide zdynamo's figure by etcd's."""
 DURABILITY = {
     "zdynamo, fsync": "**On disk.** A put completes after fsync on two nodes. Only etcd's reads are linearizable.",
     "zdynamo, memory": "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
@@ -48,10 +53,12 @@ class Section(Struct, omit_defaults=True):
     seconds: float
     figures: Figures = {}
     comparison: Comparison | None = None
+    linearizable: consensus.Comparison | None = None
 
     @property
     def is_valid(self) -> bool:
-        return self.comparison.holds if self.comparison else all(all(row.values()) for row in self.figures.values())
+        comparison = self.comparison or self.linearizable
+        return comparison.holds if comparison else all(all(row.values()) for row in self.figures.values())
 
     @property
     def method(self) -> str:
@@ -65,9 +72,14 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     """
     method = mode([section.method for section in sections.values()] or [""])
     blocks = ["# Benchmarks", INTRODUCTION.format(method=method)]
-    for name in filter(sections.__contains__, ["peers", *TABLES]):
+    for name in filter(sections.__contains__, ["peers", "linearizable", *TABLES]):
         section = sections[name]
-        blocks += _comparison(section.comparison) if section.comparison else _figures(name, section.figures, folder)
+        if section.comparison:
+            blocks += _comparison(section.comparison)
+        elif section.linearizable:
+            blocks += _linearizable(section.linearizable)
+        else:
+            blocks += _figures(name, section.figures, folder)
         if section.method != method:
             blocks.append(section.method)
     page = folder / "benchmarks.md"
@@ -95,6 +107,17 @@ def _comparison(comparison: Comparison) -> Iterator[str]:
                 line.extend([cells[row.op.removesuffix("-async"), row.in_flight, name], ratio])
         if rows:
             yield from (description, _table(header, rows))
+
+
+def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
+    yield "## Linearizable buckets"
+    yield LINEARIZABLE.format(in_flight=comparison.in_flight, failures=comparison.failures)
+    rows = (
+        [row.measurement, format_cell(row.zdynamo), format_cell(row.etcd), f"{row.ratio:.2f}"]
+        for row in comparison.results
+    )
+    yield _table(["Measurement", "zdynamo", f"etcd {comparison.etcd_version}", "Ratio"], rows)
+    yield from (f"Error in {problem}." for problem in comparison.problems)
 
 
 def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:

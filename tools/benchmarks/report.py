@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from functools import partial
 from itertools import accumulate, cycle, product
 from pathlib import Path
+from shutil import which
 from statistics import median
 from typing import Annotated, Any, TypeVar
 
@@ -29,6 +30,7 @@ from harness.output import track
 from msgspec import Struct
 
 from benchmarks import ceiling, throughput
+from benchmarks.consensus import linearizable
 from benchmarks.page import Figures, Section, write_page
 from zdynamo import __version__
 from zdynamo.console import WrongUsage, note
@@ -43,7 +45,7 @@ KEYS_BY_VALUE_BYTES = {100: KEYS, 1_000: KEYS, 10_000: 100, 100_000: 100, 1_000_
 YCSB = {"A": 0.5, "B": 0.95, "C": 1.0}  # Share of gets, by workload.
 ZIPFIAN = 0.99  # YCSB's exponent.
 SEQUENCE_LENGTH = 200_000  # A workload repeats after this many operations.
-SECTIONS = ("peers", "engines", "workloads", "nodes", "sizes", "bare")
+SECTIONS = ("peers", "linearizable", "engines", "workloads", "nodes", "sizes", "bare")
 
 
 class Options(Struct):
@@ -90,6 +92,9 @@ def run(options: Options) -> Report:
         for name in SECTIONS
         if (name in options.only and not options.render) or (name == "peers" and options.peers_json)
     ]
+    if "linearizable" in names and options.only == SECTIONS and not (options.etcd or which("etcd")):
+        note("etcd was not found, so the section linearizable is not measured: install etcd, or pass --etcd PATH")
+        names.remove("linearizable")
     report = _read_json(path, Report) if path.exists() or not names else Report()
     options.folder.mkdir(parents=True, exist_ok=True)
     for name in names:
@@ -115,6 +120,9 @@ def _read_json(path: Path, kind: type[T]) -> T:
 def measure_section(name: str, options: Options) -> Section:
     machine = f"{os.cpu_count()} cores ({platform.machine()}), Python {platform.python_version()}"
     environment = f"zdynamo {__version__}, {machine}, {datetime.now(UTC):%B %Y}"
+    if name == "linearizable":
+        chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=[*options.etcd, "etcd"][0])
+        return Section(environment, options.rounds, options.seconds, linearizable=linearizable.run(chosen))
     if name != "peers":
         measure = {"engines": engines, "workloads": workloads, "nodes": nodes, "sizes": sizes, "bare": bare}[name]
         return Section(environment, options.rounds, options.seconds, measure(options))

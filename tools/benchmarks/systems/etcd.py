@@ -2,13 +2,13 @@
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from urllib.request import urlopen
 
 from benchmarks.systems.grpc import Calls, head_of, message_of
-from benchmarks.systems.system import NAMES, VALUE, Baseline, Connection, free_node_ports, running
+from benchmarks.systems.system import NAMES, VALUE, Baseline, Connection, Server, free_node_ports, running
 from zdynamo.devtools.local_cluster import HOST
 
 PUTS = [message_of(name.encode(), VALUE) for name in NAMES]
@@ -44,7 +44,7 @@ class Etcd(Connection):
             self._calls.outgoing.clear()
 
 
-def _read_back(port: int, name: str) -> bytes:
+def read_back(port: int, name: str) -> bytes:
     request = json.dumps({"key": b64encode(name.encode()).decode()}).encode()
     return b64decode(json.loads(_fetch(port, "v3/kv/range", request))["kvs"][0]["value"])
 
@@ -58,9 +58,26 @@ def _fetch(port: int, path: str, body: bytes | None = None) -> str:
         return ""
 
 
+def are_healthy(ports: Iterable[int]) -> bool:
+    return all('"true"' in _fetch(port, "health") for port in ports)
+
+
+def followers_and_leader(ports: Iterable[int]) -> list[int]:
+    """Sort the members' client ports so that the leader's port is last."""
+    return sorted(ports, key=lambda port: "etcd_server_is_leader 1" in _fetch(port, "metrics"))
+
+
 @contextmanager
 def etcd(program: str) -> Iterator[Baseline]:
     """Start and fill an etcd cluster. Raises: ClusterFailed, SystemFailed."""
+    with running_members(program) as members:
+        other, _, leader = followers_and_leader(members)
+        yield Baseline(partial(Etcd, leader), partial(read_back, other), PUTS, GETS)
+
+
+@contextmanager
+def running_members(program: str) -> Iterator[dict[int, Server]]:
+    """Start three members and yield them by client port. Raises: ClusterFailed, SystemFailed."""
     ports = free_node_ports()
     cluster = ",".join(f"{port}=http://{HOST}:{port + 1}" for port in ports)
     commands = [
@@ -71,6 +88,5 @@ def etcd(program: str) -> Iterator[Baseline]:
         ]
         for port in ports
     ]  # fmt: skip
-    with running(commands, lambda: all('"true"' in _fetch(port, "health") for port in ports)):
-        other, _, leader = sorted(ports, key=lambda port: "etcd_server_is_leader 1" in _fetch(port, "metrics"))
-        yield Baseline(partial(Etcd, leader), partial(_read_back, other), PUTS, GETS)
+    with running(commands, partial(are_healthy, ports)) as servers:
+        yield dict(zip(ports, servers, strict=True))

@@ -20,6 +20,7 @@ class Calls:
 
     def __init__(self) -> None:
         self.outgoing = [PREFACE, frame(SETTINGS, 0, 0, b"")]
+        self.bodies: list[bytes] | None = None  # If set, the payloads of all DATA frames are appended.
         self._stream = 1
         self._received = bytearray()
         self._window_used = 0
@@ -44,6 +45,8 @@ class Calls:
         for kind, flags, stream, begin, end in frames_in(self._received):
             if kind == DATA:
                 self._window_used += end - begin
+                if self.bodies is not None:
+                    self.bodies.append(bytes(self._received[begin:end]))
                 if end - begin >= self._open[stream][1]:
                     self._answered.add(stream)
             elif (kind == RESET or (kind == HEADERS and flags & END_STREAM)) and stream in self._open:
@@ -98,7 +101,16 @@ def head_of(host: str, path: str, message_bytes: int) -> tuple[bytes, bytes]:
 
 def message_of(*fields: bytes) -> bytes:
     """Encode a gRPC message whose protobuf fields are numbered from 1."""
-    encoded = b"".join(bytes([number << 3 | 2]) + short(field) for number, field in enumerate(fields, 1))
+    return framed(b"".join(field_of(number, field) for number, field in enumerate(fields, 1)))
+
+
+def field_of(number: int, value: bytes) -> bytes:
+    """Encode a protobuf field that contains bytes or a nested message."""
+    return bytes([number << 3 | 2]) + short(value)
+
+
+def framed(encoded: bytes) -> bytes:
+    """Prefix a protobuf message with its gRPC header."""
     return b"\x00" + len(encoded).to_bytes(4, "big") + encoded  # not compressed
 
 

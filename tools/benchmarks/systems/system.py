@@ -143,7 +143,7 @@ class Baseline:
                     connection, count = idle.popitem()
                     connection.send(requests[sent % KEYS : sent % KEYS + count], now)
                     sent += count
-                for connection, received in _receive(selector):
+                for connection, received in receive(selector):
                     now = time.perf_counter()
                     succeeded, failed = connection.parse(received)
                     latencies += [now - started for started in succeeded]
@@ -153,7 +153,7 @@ class Baseline:
         return latencies, errors
 
 
-def _receive(selector: selectors.BaseSelector) -> Iterator[tuple[Connection, bytes]]:
+def receive(selector: selectors.BaseSelector) -> Iterator[tuple[Connection, bytes]]:
     """Wait for data, and yield each readable connection with its bytes. Raises: SystemFailed."""
     ready = selector.select(TIMEOUT_SECONDS)
     if not ready:
@@ -178,35 +178,42 @@ def free_node_ports() -> list[int]:
     return [first + PORTS_PER_NODE * node for node in range(3)]
 
 
+class Server:
+    """A process that runs in its log's directory, in a separate process group that does not receive Ctrl-C."""
+
+    def __init__(self, command: Sequence[str], log: Path) -> None:
+        self.log = log
+        self._command = command
+        log.parent.mkdir()
+        self.restart()
+
+    def restart(self) -> None:
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(
+                self._command, cwd=self.log.parent, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
+            )
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
 @contextmanager
-def running(commands: Sequence[Sequence[str]], ready: Callable[[], bool]) -> Iterator[None]:
+def running(commands: Sequence[Sequence[str]], ready: Callable[[], bool]) -> Iterator[list[Server]]:
     """Run each command in a temporary directory and wait for `ready`. Kill the processes when the context exits.
 
     Raises: SystemFailed if a process exits or startup times out.
     """
     with run_folder("peers") as folder, ExitStack() as stack:
-        logs = [folder / str(number) / "log" for number in range(len(commands))]
-        processes = [stack.enter_context(_process(*each)) for each in zip(commands, logs, strict=True)]
+        servers: list[Server] = []
+        for number, command in enumerate(commands):
+            servers.append(Server(command, folder / str(number) / "log"))
+            stack.callback(servers[-1].kill)
         deadline = time.monotonic() + READY_SECONDS
         while not ready():
-            exited = [log for process, log in zip(processes, logs, strict=True) if process.poll() is not None]
+            exited = [server for server in servers if server.process.poll() is not None]
             if exited or time.monotonic() > deadline:
-                lines = (exited or logs)[0].read_text(errors="replace").splitlines() or ["no output"]
+                lines = (exited or servers)[0].log.read_text(errors="replace").splitlines() or ["no output"]
                 raise SystemFailed(f"{commands[0][0]} failed to start: {lines[-1]}")
             time.sleep(POLL_SECONDS)
-        yield
-
-
-@contextmanager
-def _process(command: Sequence[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a command in its log's directory, in a separate process group that does not receive Ctrl-C."""
-    log.parent.mkdir()
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            command, cwd=log.parent, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0
-        )
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait()
+        yield servers

@@ -1,0 +1,1 @@
+"""Benchmarks of linearizable buckets."""
