@@ -11,6 +11,11 @@ reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan
     tools/chaos.py --kills 3 --seed 7 --json
     tools/chaos.py --nodes 5 --history history.jsonl
     tools/chaos.py --check history.jsonl    check the history of an earlier run
+    tools/chaos.py --plan all --linearizable     add the linearizable workload to a plan
+    tools/chaos.py --plan halves --linearizable eventual    test the checker; this run must fail
+
+The linearizable workload uses compare-and-set, counters and locks in an additional bucket. A plan's [linearizable]
+table also enables the workload. With "eventual", the workload only puts and gets, in an eventually consistent bucket.
 
 With --storage memory, a killed node loses its data. Until the node recovers, only the other replicas have that data.
 
@@ -32,11 +37,14 @@ from msgspec import Struct, field
 
 from fault_tests.experiment import plan as plans
 from fault_tests.experiment.history import Line, Recorder, check_complete, read
-from fault_tests.experiment.plan import Plan, PlanError
+from fault_tests.experiment.linearizable_verdict import operations_in
+from fault_tests.experiment.plan import LinearizablePlan, Plan, PlanError
 from fault_tests.experiment.run import run_plan
 from fault_tests.experiment.verdict import Verdict, judge, show
 from fault_tests.faults.tmpfs import may_mount, reexec_in_mount_namespace
 from zdynamo.console import note, progress_bar
+from zdynamo.protocol.cluster import Consistency
+from zdynamo.simulation.checks.linearizability import write_history
 
 __all__ = ["Options", "run", "show"]
 
@@ -51,8 +59,14 @@ class Options(Struct):
     storage: Annotated[Literal["rocksdb", "memory"] | None, "storage engine"] = None
     workers: Annotated[int | None, "number of load threads"] = None
     rate: Annotated[float | None, "total operations per second"] = None
+    linearizable: Annotated[
+        Consistency | None,
+        "add the linearizable workload, in this type of bucket",
+        {"nargs": "?", "const": "linearizable"},
+    ] = None
     seed: Seed = field(default_factory=random_seed)
     history: Annotated[Path | None, "write the history to this file as JSON Lines"] = None
+    export: Annotated[Path | None, "write the linearizable operations to this file, for another checker"] = None
     keep: Annotated[Path | None, "keep data and logs in this new directory (only logs with full-disk faults)"] = None
 
 
@@ -67,6 +81,10 @@ def load_plan(options: Options) -> tuple[str, Plan]:
     plan.load.rate = options.rate or plan.load.rate
     if options.storage:
         plan.memory = options.storage == "memory"
+    if options.linearizable:
+        plan.linearizable = plan.linearizable or LinearizablePlan()
+        if options.linearizable == "eventual":
+            plan.linearizable.use_eventual_bucket()
     return path.stem, plans.validated_copy(plan)
 
 
@@ -74,7 +92,11 @@ def run(options: Options) -> Verdict:
     if options.list:
         rows = [(path.stem, plans.load(path).about) for path in plans.all_files()]
         exit_with_list(options, ["PLAN", "DESCRIPTION"], rows)
+    if options.export:
+        _open_output("--export", options.export, "ab").close()  # Fail before the run.
     lines = read(options.check) if options.check else record_history(options)
+    if options.export:
+        write_history(options.export, operations_in(lines))
     check_complete(lines)
     return judge(lines)
 
@@ -85,16 +107,17 @@ def record_history(options: Options) -> list[Line]:
     if any(kind.needs == "mounts" for kind in plan.kinds()) and not may_mount():
         reexec_in_mount_namespace()
         note("full-disk faults will be SKIPPED: mounting requires root or unprivileged user namespaces")
-    note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'keep'))}")
+    note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'export', 'keep'))}")
     with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
-        recorder = Recorder(stack.enter_context(_open_history(options.history)) if options.history else None)
+        file = stack.enter_context(_open_output("--history", options.history, "wb")) if options.history else None
+        recorder = Recorder(file)
         run_plan(plan, name, options.seed, folder, recorder, progress)
     return recorder.lines
 
 
-def _open_history(path: Path) -> IO[bytes]:
-    """Open the --history file for writing. Raises: PlanError."""
+def _open_output(flag: str, path: Path, mode: str) -> IO[bytes]:
+    """Open the file of a flag for writing. Raises: PlanError."""
     try:
-        return path.open("wb")
+        return path.open(mode)
     except OSError as error:
-        raise PlanError(f"--history: {path} cannot be written: {error.strerror}") from None
+        raise PlanError(f"{flag}: {path} cannot be written: {error.strerror}") from None

@@ -33,12 +33,13 @@ class LoadClient:
 
 
 def clients_of(cluster: ChaosCluster, deadline_ms: int) -> list[LoadClient]:
-    """Create the experiment's clients. With network faults, each has its own source address to identify its links."""
-    network = cluster.network
-    return [
-        LoadClient(name, cluster.addresses, deadline_ms, network.client(name) if cluster.has_relay else "")
-        for name in network.clients
-    ]
+    """Create one client for each client name of the cluster's network."""
+    return [client_at(cluster, name, deadline_ms) for name in cluster.network.clients]
+
+
+def client_at(cluster: ChaosCluster, name: str, deadline_ms: int) -> LoadClient:
+    """Create a client. With network faults, `name` selects the source address that identifies the client's links."""
+    return LoadClient(name, cluster.addresses, deadline_ms, cluster.network.client(name) if cluster.has_relay else "")
 
 
 class RetryTracker(zmq.Context[Any]):

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from zdynamo.console import WrongUsage
 from zdynamo.simulation.checks.history import History, Operation, OperationKind, OperationOutcome
+from zdynamo.simulation.checks.register_model import Operation as RegisterOperation
 
 STRICT, SLOPPY = "strict", "sloppy"  # buckets: with pr=2 and pw=2, and with the defaults
 EVERYWHERE = "every replica"
@@ -58,6 +59,33 @@ class Call(Struct, tag="call", omit_defaults=True, kw_only=True):
     @property
     def end_ms(self) -> float:
         return self.begin_ms + self.took_ms
+
+
+class LinearizableHeader(Struct, tag="linearizable-header"):
+    """The start of the linearizable workload, and its requirements."""
+
+    kinds: list[str]  # The kinds of operation in the mix.
+    must_not_fail: bool = False
+
+
+class LinearizableCall(Struct, tag="linearizable-call", omit_defaults=True):
+    """One operation of the linearizable workload on a register or counter. Times are in milliseconds."""
+
+    operation: RegisterOperation
+    error: str = ""  # Name of the error class.
+    is_final: bool = False  # A read after the end of the load.
+
+
+class LockCall(Struct, tag="lock", omit_defaults=True, kw_only=True):
+    """One attempt to acquire a lock and, if it succeeded, the time for which the worker relied on the lock."""
+
+    key: str
+    client: str
+    called_ms: float
+    returned_ms: float = 0.0
+    token: int = 0  # 0 if the lock was not acquired.
+    held_until_ms: float = 0.0  # The end of the lease or the start of the release, whichever came first.
+    error: str = ""  # Name of the error class, if the acquisition, renewal or release failed.
 
 
 class FaultRecord(Struct, tag="fault", kw_only=True):
@@ -162,6 +190,9 @@ REQUIRED_LINES = {Header: "the header", LoadSpan: "the end of the load", Converg
 Line = (
     Header
     | Call
+    | LinearizableHeader
+    | LinearizableCall
+    | LockCall
     | FaultRecord
     | NodeExit
     | RebalanceSpan

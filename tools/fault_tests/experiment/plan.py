@@ -12,6 +12,7 @@ from fault_tests.faults import disks, links, processes
 from fault_tests.faults.fault import Fault, Positive, Share
 from fault_tests.relay.process import NODES_MAX
 from zdynamo.console import WrongUsage
+from zdynamo.protocol.cluster import Consistency
 
 FOLDER = Path(__file__).parents[3] / "configs" / "chaos"
 KINDS: dict[str, type[Fault]] = {
@@ -72,6 +73,43 @@ class LoadPlan(Struct, forbid_unknown_fields=True):
     mix: OperationMix = field(default_factory=OperationMix)
 
 
+class LinearizableMix(Struct, forbid_unknown_fields=True):
+    """The relative weights of the operations of the linearizable workload."""
+
+    get: Annotated[float, Meta(ge=0)] = 20  # of a register or counter
+    put: Annotated[float, Meta(ge=0)] = 5
+    compare_and_set: Annotated[float, Meta(ge=0)] = 25
+    compare_and_delete: Annotated[float, Meta(ge=0)] = 10
+    increment: Annotated[float, Meta(ge=0)] = 25
+    lock: Annotated[float, Meta(ge=0)] = 15
+
+
+class LinearizablePlan(Struct, forbid_unknown_fields=True):
+    """A workload on a linearizable bucket, which runs in addition to `LoadPlan` and shares its deadline."""
+
+    workers: Annotated[int, Meta(ge=1, le=200)] = 6  # Each has its own client.
+    rate: Positive = 120  # Target operations per second, over all workers.
+    registers: Annotated[int, Meta(ge=0)] = 8
+    counters: Annotated[int, Meta(ge=0)] = 4
+    locks: Annotated[int, Meta(ge=1)] = 3
+    must_not_fail: bool = False  # Every call must succeed, so the counters must be exact.
+    consistency: Consistency = "linearizable"  # Set by --linearizable eventual.
+    mix: LinearizableMix = field(default_factory=LinearizableMix)
+
+    @property
+    def register_keys(self) -> list[str]:
+        return [f"register-{number}" for number in range(self.registers)]
+
+    @property
+    def counter_keys(self) -> list[str]:
+        return [f"counter-{number}" for number in range(self.counters)]
+
+    def use_eventual_bucket(self) -> None:
+        """Switch to an eventually consistent bucket, and to the operations that such a bucket accepts."""
+        self.consistency, self.counters, self.registers = "eventual", 0, max(1, self.registers)
+        self.mix = LinearizableMix(get=2, put=1, compare_and_set=0, compare_and_delete=0, increment=0, lock=0)
+
+
 class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     """The settings of a chaos experiment. Each of its steps consists of a quiet period, faults and recovery."""
 
@@ -81,6 +119,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     steps: Annotated[int, Meta(ge=0)] = 10  # Maximum number of steps.
     seconds: Seconds = 0  # No step starts after this time. If zero, all steps run.
     joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
+    steady_rounds: Annotated[int, Meta(ge=0)] = 0  # Additional rounds of faults after each join and each leave.
     backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
     at_once: Annotated[int, Meta(ge=1)] = 1  # Concurrent faults per step, or per join or leave.
     calm_s: Span = (1.0, 2.0)  # before each step
@@ -94,6 +133,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     # If set, the p99 limit during rebalancing, as a multiple of the quiet p99. No request may fail.
     must_p99_times: Annotated[float, Meta(ge=0)] = 0.0
     load: LoadPlan = field(default_factory=LoadPlan)
+    linearizable: LinearizablePlan | None = None
     node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
     faults: dict[str, dict[str, Any]] = {}  # kind to its settings
 
@@ -140,6 +180,8 @@ def check(plan: Plan) -> None:
             raise PlanError(f"{name} is [{low:g}, {high:g}]: put the lower bound first")
     if not any(msgspec.structs.astuple(plan.load.mix)):
         raise PlanError("load.mix has only zero weights: set at least one above 0")
+    if plan.linearizable:
+        _check_linearizable(plan.linearizable)
     if plan.nodes + plan.joining * plan.steps > NODES_MAX:
         raise PlanError(f"joining = {plan.joining} for {plan.steps} steps exceeds the limit of {NODES_MAX} nodes")
     if plan.backs_up and plan.memory:
@@ -147,6 +189,16 @@ def check(plan: Plan) -> None:
     for fault, name in zip(kinds, plan.faults, strict=True):
         if plan.nodes < fault.nodes_min:
             raise PlanError(f"faults.{name} needs {fault.nodes_min} nodes, but the plan has {plan.nodes}")
+
+
+def _check_linearizable(load: LinearizablePlan) -> None:
+    mix = load.mix
+    if not any(msgspec.structs.astuple(mix)):
+        raise PlanError("linearizable.mix has only zero weights: set at least one above 0")
+    if not load.registers and (mix.put or mix.compare_and_set or mix.compare_and_delete or not load.counters):
+        raise PlanError("linearizable.registers is 0, but linearizable.mix needs registers: set it to at least 1")
+    if not load.counters and mix.increment:
+        raise PlanError("linearizable.counters is 0, but linearizable.mix has increments: set it to at least 1")
 
 
 def validated_copy(plan: Plan) -> Plan:
@@ -178,6 +230,7 @@ def _convert(raw: object, kind: type[T], where: str) -> T:
 def _fields(kind: Any, path: str) -> tuple[str, ...]:
     """Return the field names allowed at a dotted path inside a struct."""
     for part in filter(None, path.split(".")):
-        kind = typing.get_type_hints(kind)[part]
+        hint = typing.get_type_hints(kind)[part]
+        kind = (typing.get_args(hint) or [hint])[0]  # An optional table is a union with None.
     names: tuple[str, ...] = kind.__struct_fields__
     return names

@@ -3,7 +3,7 @@
 import random
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 
 from harness.cluster import wait_until
@@ -24,6 +24,7 @@ from fault_tests.experiment.history import (
     UnownedData,
     written_keys,
 )
+from fault_tests.experiment.linearizable_workers import linearizable_load
 from fault_tests.experiment.plan import KINDS, Plan
 from fault_tests.experiment.workers import working
 from fault_tests.faults.cluster import ChaosCluster
@@ -93,6 +94,7 @@ class Experiment:
         cluster, count = self._cluster, self._plan.joining
         began_ms = self._recorder.now_ms()
         self._change("join", [cluster.join_next() for _ in range(count)], began_ms)
+        self._steady_rounds()
         began_ms = self._recorder.now_ms()
         self._wait(self._plan.calm_s, "no faults")
         self._recorder.add(QuietSpan(int(began_ms), int(self._recorder.now_ms())))
@@ -103,6 +105,13 @@ class Experiment:
         self._change("leave", leaving, began_ms)
         for name in leaving:
             cluster.remove_node(name)
+        self._steady_rounds()
+
+    def _steady_rounds(self) -> None:
+        for _ in range(self._plan.steady_rounds):
+            self._wait(self._plan.calm_s, "no faults")
+            self._restart_exited()
+            self._inject_and_recover()
 
     def _change(self, action: str, names: Sequence[str], began_ms: float) -> None:
         """Inject faults during a rebalance and wait for the rebalance to complete."""
@@ -239,7 +248,12 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
         clients = clients_of(cluster, plan.load.deadline_ms)
         for each in clients:
             stack.callback(each.close)
-        with working(plan.load, clients, recorder, seed):
+        linearizable = (
+            linearizable_load(plan.linearizable, cluster, recorder, plan.load.deadline_ms, seed)
+            if plan.linearizable
+            else nullcontext()
+        )
+        with linearizable, working(plan.load, clients, recorder, seed):
             from_ms = int(recorder.now_ms())
             experiment = Experiment(plan, seed, folder, cluster, recorder, progress)
             experiment.steps()

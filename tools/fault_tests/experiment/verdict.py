@@ -3,10 +3,11 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
-from harness.output import show_rows, show_summary
+from harness.output import format_cell, show_rows, show_summary
 from msgspec import Struct, field
 from msgspec.structs import astuple
 
+from fault_tests.experiment import linearizable_verdict
 from fault_tests.experiment.history import (
     Call,
     Convergence,
@@ -22,6 +23,7 @@ from fault_tests.experiment.history import (
     history_of,
     restored_history_of,
 )
+from fault_tests.experiment.linearizable_verdict import LinearizableSummary, judge_linearizable
 from fault_tests.experiment.statistics import (
     Latency,
     Spread,
@@ -81,6 +83,7 @@ class Verdict(Struct, kw_only=True):
     rejoined: Spread | None = None
     convergence: Convergence
     seconds: float = 0.0
+    linearizable: LinearizableSummary | None = None
 
     @property
     def holds(self) -> bool:
@@ -112,7 +115,8 @@ def judge(lines: Sequence[Line]) -> Verdict:
     changing = latency_within(calls, changes) if changes else None
     calm = latency_within(calls, [line for line in lines if isinstance(line, QuietSpan)]) if changes else None
     restored = restored_history_of(lines)
-    violations = [
+    linearizable, violations = judge_linearizable(lines)
+    violations += [
         *check(history_of(lines)), *(check(restored) if restored else ()),
         *_convergence(convergence, header, injected), *_unreadable(unreadable),
         *_hints_drain(convergence), *_no_crash(exits), *_service(header, around),
@@ -123,7 +127,7 @@ def judge(lines: Sequence[Line]) -> Verdict:
     return Verdict(
         plan=header.plan,
         seed=header.seed,
-        promises={promise: count[promise] for promise in GUARANTEES},
+        promises={name: count[name] for name in GUARANTEES + (linearizable_verdict.GUARANTEES if linearizable else ())},
         violations=[_describe(each) for each in violations[:VIOLATIONS_MAX]],
         faults=dict(sorted(Counter(fault.kind for fault in injected).items())),
         skipped=dict(Counter(fault.skipped for fault in faults if fault.skipped)),
@@ -146,6 +150,7 @@ def judge(lines: Sequence[Line]) -> Verdict:
         rejoined=spread(fault.rejoined_s for fault in injected),
         convergence=convergence,
         seconds=(load.until_ms - load.from_ms) / 1000,
+        linearizable=linearizable,
     )
 
 
@@ -154,6 +159,9 @@ def show(verdict: Verdict) -> None:
     print(f"plan {verdict.plan}, seed {verdict.seed}, {verdict.seconds:.0f} s of load, faults: {faults or 'none'}\n")
     show_summary(_summary(verdict))
     print()
+    if verdict.linearizable:
+        show_rows(("LINEARIZABLE WORKLOAD", "RESULT"), _linearizable_summary(verdict.linearizable).items())
+        print()
     around = {f"around {kind}": latency for kind, latency in verdict.around.items()}
     periods = {"all": verdict.latency, **around, "rebalancing": verdict.changing, "steady state": verdict.calm}
     rows = [(name, *astuple(latency)) for name, latency in periods.items() if latency]
@@ -186,6 +194,19 @@ def _summary(verdict: Verdict) -> dict[str, object]:
         "hints delivered": _hints(verdict.convergence),
         "Merkle trees identical": _trees(verdict.convergence),
         "replicas converged": _equal(verdict.convergence),
+    }
+
+
+def _linearizable_summary(summary: LinearizableSummary) -> dict[str, object]:
+    return {
+        "calls": summary.calls,
+        **{f"succeeded: {kind}": count for kind, count in summary.succeeded.items()},
+        **{f"failed: {name}": count for name, count in summary.failed.items()},
+        "longest time without a write, s": summary.longest_without_write_s,
+        **{
+            f"{key}: acknowledged / unknown / final": " / ".join(map(format_cell, astuple(totals)))
+            for key, totals in summary.counters.items()
+        },
     }
 
 

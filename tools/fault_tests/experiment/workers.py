@@ -8,8 +8,8 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -40,51 +40,66 @@ class Observation(NamedTuple):
     since_ms: int  # Start of the get, or end of the put, that returned the context.
 
 
-class Worker(threading.Thread):
-    """A load thread that runs and records one operation at a time. Workers may share a client."""
+class PacedWorker(threading.Thread):
+    """A load thread that calls `prepare` once, and then `step` at a fixed interval until it is stopped."""
+
+    def __init__(self, name: str, rng: random.Random, interval_s: float, deadline_ms: int) -> None:
+        super().__init__(name=name, daemon=True)
+        self._random = rng
+        self._interval_s = interval_s
+        self._stopping = threading.Event()
+        self.prepared = threading.Event()
+        self.timeout_s = deadline_ms / 1_000 + LATE_S  # Timeout for the last step.
+        self.problem: Exception | None = None  # An exception other than RequestError.
+
+    def prepare(self) -> None:
+        """Run the operations that must precede the first fault."""
+
+    def step(self) -> None:
+        raise NotImplementedError
+
+    def run(self) -> None:
+        try:
+            self.prepare()
+            self.prepared.set()
+            due_at = time.monotonic() + self._interval_s * self._random.random()
+            while not self._stopping.wait(max(0.0, due_at - time.monotonic())):
+                self.step()
+                due_at = max(due_at + self._interval_s, time.monotonic() - BEHIND_S)
+        except Exception as error:
+            self.problem = error
+            raise
+        finally:
+            self.prepared.set()
+
+    def stop(self) -> None:
+        self._stopping.set()
+
+
+class Worker(PacedWorker):
+    """Runs and records one operation at a time. Workers may share a client."""
 
     def __init__(
         self, number: int, client: LoadClient, recorder: Recorder, load: LoadPlan, seed: int, strict: bool
     ) -> None:
-        super().__init__(name=f"chaos-{number}", daemon=True)
+        rng = random.Random(f"{seed}/{number}")
+        super().__init__(f"chaos-{number}", rng, load.workers / load.rate, load.deadline_ms)
         self.bucket = STRICT if strict else SLOPPY
         self._number = number
         self._client = client
         self._recorder = recorder
         self._load = load
-        self._random = random.Random(f"{seed}/{number}")
-        self._stopping = threading.Event()
         self._sequence = 0
         self._observed: dict[str, Observation] = {}  # Shared keys only.
         self._own: list[str] = []
-        self._to_preload = len(range(number, load.preload, load.workers))
-        self.preloaded = threading.Event()
-        self.timeout_s = load.deadline_ms / 1_000 + LATE_S  # Timeout for the last call.
-        self.problem: Exception | None = None  # An exception other than RequestError.
 
-    def run(self) -> None:
-        try:
-            for _ in range(self._to_preload):
-                self._new()
-            self.preloaded.set()
-            self._work()
-        except Exception as error:
-            self.problem = error
-            raise
-        finally:
-            self.preloaded.set()
+    def prepare(self) -> None:
+        for _ in range(self._number, self._load.preload, self._load.workers):
+            self._new()
 
-    def stop(self) -> None:
-        self._stopping.set()
-
-    def _work(self) -> None:
+    def step(self) -> None:
         steps = (self._new, self._register, self._blind, self._set, self._get_any, self._delete)
-        weights = msgspec.structs.astuple(self._load.mix)
-        pause_s = self._load.workers / self._load.rate
-        due_at = time.monotonic() + pause_s * self._random.random()
-        while not self._stopping.wait(max(0.0, due_at - time.monotonic())):
-            self._random.choices(steps, weights)[0]()
-            due_at = max(due_at + pause_s, time.monotonic() - BEHIND_S)
+        self._random.choices(steps, msgspec.structs.astuple(self._load.mix))[0]()
 
     def _new(self) -> None:
         key = f"{NEW}-{self._number}-{self._sequence}"
@@ -212,19 +227,24 @@ def text_of(found: Any) -> tuple[str, ...]:
     return tuple(value.rstrip(PADDING).decode() for value in found.siblings)
 
 
-@contextmanager
-def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed: int) -> Iterator[None]:
-    """Run the workers within the context. Raises: a worker's unexpected exception, or ClusterFailed if a call hangs."""
+def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed: int) -> AbstractContextManager[None]:
+    """Return a context within which the workers of `load` run."""
     strict = round(load.strict * load.workers)  # Strict workers are also spread over all clients.
     workers = [
         Worker(number, clients[number % len(clients)], recorder, load, seed, number < strict)
         for number in range(load.workers)
     ]
+    return running(workers)
+
+
+@contextmanager
+def running(workers: Sequence[PacedWorker]) -> Iterator[None]:
+    """Run the workers within the context. Raises: a worker's unexpected exception, or ClusterFailed if a call hangs."""
     for worker in workers:
         worker.start()
     try:
         for worker in workers:
-            worker.preloaded.wait()
+            worker.prepared.wait()
         yield
     finally:
         for worker in workers:
