@@ -7,6 +7,7 @@ from support.owners import BUCKET, KEY, Owners
 
 from zdynamo.core.linearizable.commands import MSGPACK, TEXT
 from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol import codec
 from zdynamo.protocol.client import ConditionFailed, Delete, Done, Mutated, Put, Stale, Touch, WrongType
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context
 
@@ -185,3 +186,24 @@ def test_a_client_with_a_wrong_clock_receives_a_time_that_is_accepted(offset_ms)
     retried = owners.run(owners.send("a", replace(request, issued_ms=stale.issued_ms)), "abc")
 
     assert retried == Mutated(request.request, retried.version, 1)
+
+
+def test_the_suggested_time_leaves_room_for_a_retry_after_all_clocks_step_back():
+    owners = Owners()
+    owners.clock_offsets_ms = dict.fromkeys("abc", 3_600_000)
+    ahead_ms = WALL_MS + owners.time_ms + 3_600_000
+    run(owners, "increment", by=1, issued_ms=ahead_ms)
+    owners.advance(61_000)
+    run(owners, "increment", by=1, issued_ms=ahead_ms + 61_000)
+    owners.clock_offsets_ms = dict.fromkeys("abc", 0)
+
+    stale = run(owners, "increment", by=1)
+
+    assert run(owners, "increment", by=1, issued_ms=stale.issued_ms + 100).result == 3
+
+
+@pytest.mark.parametrize("operation", ["delete", "touch"])
+def test_a_client_can_decode_the_result(operation):
+    response = run(Owners(), operation, ttl_ms=1)
+
+    assert list(codec.decode_answers(codec.encode([response]))) == [response]

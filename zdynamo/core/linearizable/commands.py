@@ -119,7 +119,9 @@ class Executor:
         earliest_ms = max(register.horizon_ms + 1, clock.wall_ms - self._limits.receipt_ms)
         latest_ms = max(clock.latest_wall_ms, register.horizon_ms + 1) + clock.skew_ms
         if not earliest_ms <= mutate.issued_ms <= latest_ms:
-            return Stale(command.request, min(latest_ms, max(clock.wall_ms, register.last_issued_ms + 1)))
+            # The client's clock advances before it retries, but the limit does not while the horizon is in the future.
+            suggested_ms = min(latest_ms - clock.skew_ms // 2, max(clock.wall_ms, register.last_issued_ms + 1))
+            return Stale(command.request, suggested_ms)
         status, result = Status.CONDITION_FAILED, 0
         if mutate.version in (ANY_VERSION, register.version):
             status, result = _apply(mutate, register, clock, draw)
@@ -151,7 +153,7 @@ def _response(command: Command, key: bytes, status: int, version: int, result: i
 
 def _apply(mutate: Mutate, register: Register, clock: HybridClock, draw: Callable[[], int]) -> tuple[Status, int]:
     """Change the register, whose version meets the condition. Return the status and the result."""
-    exists, expires_ms = bool(register.version), _expires_ms(mutate, clock)
+    exists, expires_ms = int(register.version > 0), _expires_ms(mutate, clock)
     if mutate.operation == "delete":
         register.clear()
         return Status.APPLIED, exists
