@@ -167,9 +167,14 @@ def test_concurrent_changes_all_take_effect_on_a_lossy_network(seed: int) -> Non
     apply(simulation, "a", create("carts"))
     simulation.network.loss, simulation.network.delay_ms = 0.02, (1, 20)
 
+    def send(node: str, request: ChangeBucket) -> None:
+        simulation.request(
+            node, request, lambda each: send(node, request) if getattr(each, "retry", False) else responses.append(each)
+        )
+
     for node, fields in zip(NAMES, ({"r": 1}, {"w": 3}, {"expiry_ms": 5}), strict=True):
         for request in (change("carts", **fields), create(node), create_locks()):
-            simulation.request(node, request, responses.append)
+            send(node, request)
     simulation.run_until(lambda: len(responses) == 9)
 
     assert sum(each.created for each in responses if isinstance(each, BucketChanged)) == 4
@@ -177,19 +182,20 @@ def test_concurrent_changes_all_take_effect_on_a_lossy_network(seed: int) -> Non
     assert settings(simulation, "b") == (*map(Bucket, NAMES), Bucket("carts", r=1, w=3, expiry_ms=5), Bucket("locks"))
 
 
-def test_a_delayed_set_does_not_undo_a_later_one() -> None:
+@pytest.mark.parametrize(("later", "reason"), [(3, "at the same time"), (0, "missed changes")], ids=["new", "reverted"])
+def test_a_delayed_set_does_not_undo_a_later_one(later: int, reason: str) -> None:
     simulation, responses = cluster(), list[ClientAnswer]()
     apply(simulation, "a", create("carts"))
-    simulation.network.cut |= {pair for other in "ab" for pair in (("c", other), (other, "c"))}
+    simulation.network.isolate("c", NAMES)
     simulation.request("c", first := change("carts", r=1), responses.append)
 
     apply(simulation, "a", first)
-    apply(simulation, "a", change("carts", r=3))
-    simulation.network.cut.clear()
+    apply(simulation, "a", change("carts", r=later))
+    simulation.network.heal()
     simulation.run_until(lambda: bool(responses))
 
-    assert isinstance(responses[0], Refused) and "at the same time" in responses[0].reason
-    assert settings(simulation, "c") == (Bucket("carts", r=3),)
+    assert isinstance(responses[0], Refused) and reason in responses[0].reason
+    assert settings(simulation, "c") == (Bucket("carts", r=later),)
 
 
 def test_a_set_that_waited_during_a_pause_is_refused() -> None:
@@ -284,7 +290,7 @@ def start_creating(simulation: Simulation, *, cut_off: str) -> list[ClientAnswer
     responses, simulation.tick_ms = list[ClientAnswer](), 1
     simulation.request("a", replace(create_locks(), deadline_ms=60_000), responses.append)
     simulation.run_until(lambda: simulation.disks["a"].kept.vote.promised.attempt > 0)
-    simulation.network.cut |= {pair for other in NAMES for pair in ((cut_off, other), (other, cut_off))}
+    simulation.network.isolate(cut_off, NAMES)
     simulation.run_until(lambda: states(simulation, "a") == ["creating"])
     simulation.tick_ms = 10
     return responses
@@ -296,7 +302,7 @@ def test_a_write_on_a_lagging_member_cancels_the_creation() -> None:
     simulation.run(3_000)
 
     assert isinstance(send_request(simulation, "c", put("locks", w=1)), Done)
-    simulation.network.cut.clear()
+    simulation.network.heal()
     simulation.run_until(lambda: bool(responses))
 
     assert isinstance(responses[0], Refused) and "already has records on c" in responses[0].reason

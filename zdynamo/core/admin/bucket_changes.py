@@ -47,8 +47,14 @@ class Change(Struct):
     survey: Survey | None = None
     obstacle: str = ""  # What the change is waiting for.
     is_proposed: bool = False  # The change may take effect even if this node abandons it.
+    is_outdated: bool = False  # Another attempt may have been applied and changed back, in layouts that were missed.
     cancellation: str = ""  # The response if the `creating` entry that this request waits for disappears.
     result: ClusterBucket | None = None  # The active entry that satisfies the request.
+
+    @property
+    def is_final(self) -> bool:
+        """True if `result` cannot be outdated. A `set` that changed nothing may have read an old layout."""
+        return self.is_proposed or self.request.action == "create"
 
 
 class Edit(Struct, frozen=True):
@@ -109,6 +115,9 @@ class BucketChanges(Service):
             name: due_ms.get(name, start_ms + TAKEOVER_MS * (name in entries)) for name in awaited
         }
         self._failures = {name: reason for name, reason in self._failures.items() if name in awaited}
+        if before and placement.layout > before.layout + 1:
+            for change in self._changes.values():
+                change.is_outdated = True
         if awaited or self._changes:
             self._timer.by(now_ms)
 
@@ -153,7 +162,7 @@ class BucketChanges(Service):
 
     def _next_step(self, change: Change, placement: Placement, now_ms: int) -> Step:
         request, current = change.request, self._buckets.entries.get(change.request.bucket)
-        if change.result and change.is_proposed:
+        if change.result and change.is_final:
             return self._confirm(change, change.result, placement)
         if current is None and change.cancellation:
             return Refused(request.request, change.cancellation)
@@ -165,6 +174,10 @@ class BucketChanges(Service):
         if request.action == "set" and is_superseded(request, change.at_arrival, self._settings(request.bucket)):
             reason = f"another request changed bucket {request.bucket!r} at the same time: check zdynamo bucket list"
             return Refused(request.request, reason)
+        if request.action == "set" and change.is_outdated and entry != current:
+            return Refused(
+                request.request, "this node missed changes while the request waited: send it again", retry=True
+            )
         change.result = entry if entry == current else None
         exists = entry == current and request.action == "create"
         if not (exists or change.is_proposed) and (reason := _cluster_obstacle(placement)):
@@ -205,9 +218,12 @@ class BucketChanges(Service):
         return None
 
     def _confirm(self, change: Change, entry: ClusterBucket, placement: Placement) -> Step:
-        """Respond once the live members have this node's layout, which also shows that the layout is current."""
-        missing = self._survey(change, "", placement).missing
-        if all(placement.is_down(node) or node in placement.suspects for node in missing):
+        """Respond once the live members have adopted the entry. Their reports also reveal any newer layout."""
+        survey = change.survey
+        if survey is None or not survey.accepts_later_layouts:
+            survey = self._survey(change, "", placement)
+            survey.accepts_later_layouts = change.is_final
+        if all(placement.is_down(node) or node in placement.suspects for node in survey.missing):
             return _changed(change.request, entry)
         return None
 

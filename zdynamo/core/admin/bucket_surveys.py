@@ -18,17 +18,19 @@ from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
 
 
 class Survey:
-    """The reports that one bucket change has collected under the current layout."""
+    """The reports that one bucket change has collected under one layout."""
 
     def __init__(self, request: BucketStatusRequest, members: Iterable[NodeId]) -> None:
         self.request = request
         self.reports: dict[NodeId, BucketStatusResponse] = {}
         self.members = sorted(members)
         self.query_due_ms = 0
+        self.accepts_later_layouts = False
 
     def on_report(self, member: NodeId, report: BucketStatusResponse) -> None:
-        """Record a final report under the surveyed layout, and ignore any other."""
-        if report.number == self.request.number and (report.records != "unknown" or not self.request.bucket):
+        """Record a report if it is final."""
+        is_final = report.number == self.request.number and (report.records != "unknown" or not self.request.bucket)
+        if is_final or (self.accepts_later_layouts and report.number > self.request.number):
             self.reports[member] = report
 
     @property

@@ -30,6 +30,7 @@ class Buckets:
         self._limits = limits
         self._default = self._with_defaults(Bucket(""))
         self._unconfigured: dict[str, int] = {}  # Time of the last put to each unconfigured bucket, oldest first.
+        self._followed: tuple[ClusterBucket, ...] = ()
         self._apply(())
 
     def follow(self, layout: Layout) -> None:
@@ -39,7 +40,6 @@ class Buckets:
         self._followed = layout.buckets
 
     def _apply(self, entries: tuple[ClusterBucket, ...]) -> None:
-        self._followed = entries
         self.entries = {entry.name: entry for entry in entries}  # The buckets of the layout.
         definitions = self._definitions = dict(sorted((self._sections | self.entries).items()))
         self.table = tuple(each.settings for each in definitions.values())

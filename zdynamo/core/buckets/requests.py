@@ -1,5 +1,7 @@
 """The effect of a `ChangeBucket` request on a bucket's entry in the layout."""
 
+from typing import Any
+
 import xxhash
 from msgspec.structs import replace
 
@@ -28,8 +30,10 @@ def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterB
         current = current or ClusterBucket(Bucket(DEFAULT_BUCKET))
         entry = replace(current, settings=replace(current.settings, **_changes(request)))
         return settings_error(entry, n) or forbidden or entry
-    state = "creating" if request.consistency == "linearizable" else "active"
-    entry = ClusterBucket(Bucket(request.bucket, **_changes(request)), request.consistency, state, creator_of(request))
+    settings, is_linearizable = Bucket(request.bucket, **_changes(request)), request.consistency == "linearizable"
+    entry = ClusterBucket(
+        settings, request.consistency, "creating" if is_linearizable else "active", creator_of(request)
+    )
     if reason := settings_error(entry, n) or forbidden or (current and _creation_conflict(entry, current)):
         return reason
     return buckets.entries.get(request.bucket, entry)
@@ -52,7 +56,7 @@ def _function_error(conflict: str, buckets: Buckets) -> str:
     )
 
 
-def _changes(request: ChangeBucket) -> dict[str, object]:
+def _changes(request: ChangeBucket) -> dict[str, Any]:
     return {name: value for name in SETTINGS if (value := getattr(request, name)) is not None}
 
 

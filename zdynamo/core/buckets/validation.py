@@ -1,5 +1,6 @@
 """Checks of the bucket settings that clients request and that layouts carry."""
 
+from functools import lru_cache
 from itertools import pairwise
 
 from zdynamo.keyspace import BUCKET_BYTES_MAX, DEFAULT_BUCKET
@@ -9,6 +10,7 @@ from zdynamo.protocol.cluster import BUCKETS_MAX, Bucket, ClusterBucket
 CONFLICT_CHARS_MAX = 255  # Every layout repeats the setting.
 
 
+@lru_cache(maxsize=2 * BUCKETS_MAX)  # Every layout is validated, and repeats nearly all entries of the previous one.
 def settings_error(bucket: ClusterBucket, n: int) -> str:
     """Return the reason why a bucket's settings are invalid with `n` replicas, or an empty string."""
     settings = bucket.settings

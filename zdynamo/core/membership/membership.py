@@ -366,12 +366,12 @@ class Membership:
         if now_ms >= self._exchange_due_ms:
             self._exchange_due_ms = now_ms + self._timing.exchange_ms
             effects += self._exchange_with_random_member(now_ms)
+        effects += self._adopt_decided(self._amendments.tick(now_ms), now_ms)
         if self._rebalancer.has_left:
             return effects + self._leave(now_ms)
         for member in self._rebalancer.departed():
             effects += self._remove(member, now_ms)
         effects += self._paxos.tick(now_ms)
-        effects += self._adopt_decided(self._amendments.tick(now_ms), now_ms)
         return effects + self._adopt_decided(self._rebalancer.tick(now_ms), now_ms)
 
     def _leave(self, now_ms: int) -> list[MembershipEffect]:
