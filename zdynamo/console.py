@@ -106,6 +106,8 @@ FAILED = 1  # Includes refused requests.
 USAGE = 2
 NOT_FOUND = 3
 QUORUM_NOT_MET = 4
+OUTCOME_UNKNOWN = 5
+LOCK_NOT_HELD = 75  # EX_TEMPFAIL in sysexits.h.
 INTERRUPTED = 130
 
 

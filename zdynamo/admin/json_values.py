@@ -5,6 +5,8 @@ import json
 import math
 from typing import Any
 
+from zdynamo.protocol.linearizable import version_in
+
 
 def json_value(value: Any) -> Any:
     """Convert a value to data that JSON can represent.
@@ -41,6 +43,12 @@ def json_text(value: object) -> str:
 def encode_context(context: bytes) -> str:
     """Encode a causal context as unpadded URL-safe Base64."""
     return base64.urlsafe_b64encode(context).decode().rstrip("=")
+
+
+def version_fields(context: bytes) -> dict[str, Any]:
+    """Return the JSON field `context` and, for a key of a linearizable bucket, `version`."""
+    version = version_in(context)
+    return {"context": encode_context(context)} | ({} if version is None else {"version": version})
 
 
 def decode_context(word: str) -> bytes:

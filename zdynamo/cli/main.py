@@ -21,6 +21,7 @@ SECTIONS = {
     "Read and write data": {
         "put": "kv", "get": "kv", "delete": "kv", "touch": "kv", "keys": "keys", "dump": "dump", "load": "load",
     },
+    "Buckets, counters and locks": {"bucket": "bucket", "increment": "atomic", "append": "atomic", "lock": "lock"},
     "Inspect the cluster": {
         "members": "views", "ring": "views", "status": "status", "top": "top", "health": "health", "explain": "explain",
     },
@@ -42,6 +43,8 @@ SUGGESTIONS = {
     "list": "keys",
     "nodes": "members",
     "expire": "touch",
+    "buckets": "bucket list",
+    "incr": "increment",
 }
 # Further NODE arguments arrive as extra arguments, because typer shows list types in Python syntax.
 VARIADIC_COMMANDS = {"join", "plan"}
@@ -66,7 +69,7 @@ class LazyCommands(TyperGroup):
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         if self.commands.get(cmd_name) is None and cmd_name in COMMANDS:
             function = getattr(import_module(f"zdynamo.cli.commands.{COMMANDS[cmd_name]}"), cmd_name.replace("-", "_"))
-            if isinstance(function, typer.Typer):  # A group of subcommands.
+            if isinstance(function, typer.Typer):  # A group of subcommands, or a command with its own parser.
                 sub_app = function
             else:
                 sub_app = typer.Typer(add_completion=False, **PLAIN)
@@ -88,7 +91,10 @@ class LazyCommands(TyperGroup):
 
 app = typer.Typer(
     cls=LazyCommands,
-    epilog="Exit codes: 0 success, 1 refused or failed, 2 invalid usage or settings, 3 not found, 4 quorum not met.",
+    epilog=(
+        "Exit codes: 0 success, 1 refused or failed, 2 invalid usage or settings, 3 not found, 4 quorum not met, "
+        "5 outcome unknown (linearizable buckets), 75 lock not acquired or lost."
+    ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     **PLAIN,
 )

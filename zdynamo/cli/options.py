@@ -50,6 +50,16 @@ def duration_parser(unit: str, minimum: float, maximum: float = math.inf) -> Cal
     return duration
 
 
+def parse_ttl_ms(text: str | None, option: str = "--ttl") -> int | None:
+    """Parse a time to live, or return None if the option is omitted. Raises: typer.BadParameter."""
+    from zdynamo.protocol.client import TTL_MS_MAX
+
+    ttl_ms = None if text is None else parse_option(parse_duration_ms, text, option)
+    if ttl_ms and ttl_ms > TTL_MS_MAX:
+        raise typer.BadParameter("use at most 100 years, or 0 for no expiry", param_hint=option)
+    return ttl_ms
+
+
 def size_parser(text: str) -> int:
     return parse_option(parse_size, text)
 

@@ -19,7 +19,9 @@ from zdynamo.errors import ConfigError
 from zdynamo.parsing.text import read_settings_file
 
 ENVIRONMENT_PREFIX = "ZDYNAMO_"
-CLIENT_ENVIRONMENT = frozenset({"ZDYNAMO_NODES", "ZDYNAMO_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE})  # Ignored.
+CLIENT_ENVIRONMENT = frozenset(  # Ignored.
+    {"ZDYNAMO_NODES", "ZDYNAMO_TOKEN", "ZDYNAMO_FENCING_TOKEN", ADDRESS_VARIABLE, COMPAT_VARIABLE}
+)
 UNKNOWN = "Object contains unknown field "  # Prefix of msgspec's error message.
 
 T = TypeVar("T")

@@ -3,11 +3,11 @@
 import os
 import shlex
 import sys
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
 
-from zdynamo.admin.json_values import decode_context, encode_context, json_value
+from zdynamo.admin.json_values import decode_context, json_value, version_fields
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -18,24 +18,35 @@ from zdynamo.cli.options import (
     YesOption,
     connect,
     parse_json,
-    parse_option,
+    parse_ttl_ms,
     standard_input,
 )
+from zdynamo.cli.outcomes import exit_if_unknown, exit_if_unknown_in
 from zdynamo.console import FAILED, NOT_FOUND, note, show_json, show_value
 from zdynamo.errors import ConditionFailed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.text import join_chunks, read_chunks
-from zdynamo.parsing.values import parse_duration_ms
 
 INPUT_BYTES_MAX = 64 * 2**20  # The highest setting of limits.value_bytes_max.
 
 FROM_INPUT = "-"  # As KEY, reads the keys from standard input.
 
 KeyArgument = Annotated[str, typer.Argument(metavar="KEY", show_default=False, help="Any text or bytes.")]
+ValueArgument = Annotated[str, typer.Argument(metavar="VALUE", help="Text, or - to read bytes from standard input.")]
 KeyOrInput = typer.Argument(metavar="KEY", show_default=False, help="A key, or - to read keys from standard input.")
 ContextOption = Annotated[
     str | None,
     typer.Option("--context", metavar="C", help="A context from `get --json`. Affects only the versions read."),
+]
+IfVersion = Annotated[
+    int | None,
+    typer.Option(
+        "--if-version",
+        min=0,
+        max=2**63 - 1,
+        metavar="N",
+        help="Proceed only if the key has this version, or with 0 if it has no value. Needs a linearizable bucket.",
+    ),
 ]
 R = Annotated[int, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the default.")]
 W = Annotated[int, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the default.")]
@@ -45,7 +56,7 @@ PW = Annotated[int, typer.Option("--pw", min=0, metavar="N", help="Acknowledgeme
 
 def put(
     key: KeyArgument,
-    value: Annotated[str, typer.Argument(metavar="VALUE", help="Text, or - to read bytes from standard input.")],
+    value: ValueArgument,
     value_is_json: Annotated[
         bool, typer.Option("--as-json", help="Parse VALUE as JSON and store it as structured data.")
     ] = False,
@@ -57,6 +68,7 @@ def put(
         str | None,
         typer.Option("--if-context", metavar="C", help="Write only if the key is unchanged since context C was read."),
     ] = None,
+    if_version: IfVersion = None,
     ttl: Annotated[
         str | None,
         typer.Option("--ttl", metavar="DURATION", help="Time to live, such as 500ms, 30s or 7d, or 0 for no expiry."),
@@ -68,7 +80,8 @@ def put(
 ) -> None:
     """Store a value under a key.
 
-    If the condition of --if-absent or --if-context fails, nothing is written and the exit code is 1.
+    If the condition of --if-absent, --if-context or --if-version fails, nothing is written and the exit code is 1. In a
+    linearizable bucket, --context is a condition too.
 
     Example: zdynamo put greeting 'hello world'
 
@@ -78,28 +91,34 @@ def put(
 
     A value that begins with a dash comes after --: zdynamo put answer -- -42
     """
-    if if_absent + (if_context is not None) + (context is not None) > 1:
+    if if_absent + (if_context is not None) + (context is not None) + (if_version is not None) > 1:
         raise typer.BadParameter(
-            "these options are mutually exclusive", param_hint="--context, --if-absent, --if-context"
+            "these options are mutually exclusive", param_hint="--context, --if-absent, --if-context, --if-version"
         )
-    ttl_ms = None if ttl is None else _ttl_ms(ttl)
+    _check_no_quorum(if_version, w or pw, "-w, --pw")
+    ttl_ms = parse_ttl_ms(ttl)
     read_context = _parse_context(context, "--context", "omit --context to write unconditionally")
     expected = _parse_context(if_context, "--if-context", "use --if-absent for a key without a value")
-    stored = _value(value, value_is_json)
+    stored = _parse_structured(read_value(value)) if value_is_json else read_value(value)
     try:
         with connect(nodes, timeout_ms) as client:
-            written = client.put(
-                os.fsencode(key), stored, bucket=bucket, context=read_context, w=w, pw=pw, ttl_ms=ttl_ms,
-                if_absent=if_absent, if_context=expected,
-            )  # fmt: skip
+            if if_version is None:
+                with exit_if_unknown_in(client, bucket):
+                    written = client.put(
+                        os.fsencode(key), stored, bucket=bucket, context=read_context, w=w, pw=pw, ttl_ms=ttl_ms,
+                        if_absent=if_absent, if_context=expected,
+                    )  # fmt: skip
+                fields = version_fields(written)
+            else:
+                with exit_if_unknown():
+                    version = client.compare_and_set(
+                        os.fsencode(key), stored, version=if_version, bucket=bucket, ttl_ms=ttl_ms
+                    )
+                fields = {"version": version}
     except ConditionFailed as failed:
-        if as_json:
-            show_json({"key": _json_key(key), "written": False, "context": encode_context(failed.context)})
-        reason = "already has a value" if if_absent else "has changed since this context was read"
-        note(f"{key} {reason}, so nothing was written: run `{_get_command(key, bucket)}` to see its current state")
-        raise typer.Exit(FAILED) from None
+        _report_condition(failed, key, bucket, 0 if if_absent else if_version, "written", as_json=as_json)
     if as_json:
-        show_json({"key": _json_key(key), "written": True, "context": encode_context(written)})
+        show_json({"key": json_key(key), "written": True, **fields})
     else:
         print("OK")
 
@@ -115,9 +134,9 @@ def get(
 ) -> None:
     """Print the value of a key.
 
-    Prints the raw value, or with --json the value and its context. Siblings (values of concurrent writes) are numbered.
-    If values may have newlines, use --json, which lists them under "siblings". To resolve siblings, run zdynamo put KEY
-    VALUE --context C with the context from --json.
+    Prints the raw value, or with --json the value, its context and, in a linearizable bucket, its version. Siblings
+    (values of concurrent writes) are numbered. If values may have newlines, use --json, which lists them under
+    "siblings". To resolve siblings, run zdynamo put KEY VALUE --context C with the context from --json.
 
     The exit code is 3 if R replicas agree that there is no value. The context then includes any earlier delete.
 
@@ -138,7 +157,7 @@ def get(
             return
         found = client.get(os.fsencode(key), bucket=bucket, r=r, pr=pr)
     if as_json:
-        show_json({"key": _json_key(key), **many_keys.result_document(found)})
+        show_json({"key": json_key(key), **many_keys.result_document(found)})
     elif not found.exists:
         note(f"{key} was not found in bucket {bucket}")
     if not found.exists:
@@ -163,6 +182,7 @@ def delete(
     nodes: NodesOption = DEFAULT_NODES,
     bucket: BucketOption = DEFAULT_BUCKET,
     context: ContextOption = None,
+    if_version: IfVersion = None,
     prefix: Annotated[
         str | None, typer.Option("--prefix", metavar="P", help="Delete all keys with this prefix, after confirmation.")
     ] = None,
@@ -178,22 +198,19 @@ def delete(
     Without --context, deletes the versions that R replicas currently store. Deleting a missing key succeeds; --json
     reports whether the key existed. If KEY is -, keys are read from standard input, as for `get`.
 
+    If the condition of --if-version fails, nothing is deleted and the exit code is 1. In a linearizable bucket,
+    --context is a condition too.
+
     Example: zdynamo delete greeting
 
     Example: zdynamo delete --prefix session/ --bucket web
     """
-    if bool(key) + (prefix is not None) + whole_bucket != 1:
-        raise typer.BadParameter("pass exactly one of these", param_hint="KEY, --prefix, --all")
-    if prefix == "":
-        raise typer.BadParameter(
-            "must not be empty: pass --all to delete every key in the bucket", param_hint="--prefix"
-        )
-    if context is not None and (not key or key == FROM_INPUT):
-        raise typer.BadParameter("a context applies to one key: omit it when deleting several", param_hint="--context")
+    _check_selection(key, prefix, whole_bucket, context, if_version)
+    _check_no_quorum(if_version, r or w, "-r, -w")
     if not key and (r or w):
         note("-r and -w are ignored with --prefix and --all: to apply them, pipe `zdynamo keys` to `zdynamo delete -`")
     read_context = _parse_context(context, "--context", "omit --context to delete unconditionally")
-    with connect(nodes, timeout_ms) as client:
+    with connect(nodes, timeout_ms) as client, exit_if_unknown_in(client, bucket):
         if not key or key == FROM_INPUT:
             from zdynamo.cli.commands import many_keys
 
@@ -202,9 +219,17 @@ def delete(
             else:
                 many_keys.delete_prefix(client, os.fsencode(prefix or ""), bucket, confirm=not yes, as_json=as_json)
             return
-        deleted = client.delete(os.fsencode(key), bucket=bucket, context=read_context, r=r, w=w)
+        try:
+            if if_version is None:
+                deleted = client.delete(os.fsencode(key), bucket=bucket, context=read_context, r=r, w=w)
+            else:
+                with exit_if_unknown():
+                    client.compare_and_delete(os.fsencode(key), version=if_version, bucket=bucket)
+                deleted = if_version != 0
+        except ConditionFailed as failed:
+            _report_condition(failed, key, bucket, if_version, "deleted", as_json=as_json)
     if as_json:
-        show_json({"key": _json_key(key), "deleted": deleted})
+        show_json({"key": json_key(key), "deleted": deleted})
     else:
         print("OK" if deleted else "OK, the key did not exist")
 
@@ -232,12 +257,12 @@ def touch(
 
     Example: zdynamo touch session/17 --ttl 30m
     """
-    ttl_ms = None if ttl is None else _ttl_ms(ttl)
+    ttl_ms = parse_ttl_ms(ttl)
     read_context = _parse_context(context, "--context", "omit --context to touch the current value")
-    with connect(nodes, timeout_ms) as client:
+    with connect(nodes, timeout_ms) as client, exit_if_unknown_in(client, bucket):
         touched = client.touch(os.fsencode(key), ttl_ms=ttl_ms, bucket=bucket, context=read_context, r=r, w=w)
     if as_json:
-        show_json({"key": _json_key(key), "touched": touched})
+        show_json({"key": json_key(key), "touched": touched})
     elif touched:
         print("OK")
     else:
@@ -246,26 +271,56 @@ def touch(
         raise typer.Exit(NOT_FOUND)
 
 
-def _ttl_ms(text: str) -> int:
-    """Parse the value of --ttl. Raises: typer.BadParameter."""
-    from zdynamo.protocol.client import TTL_MS_MAX
+def _check_selection(
+    key: str, prefix: str | None, whole_bucket: bool, context: str | None, if_version: int | None
+) -> None:
+    """Raise typer.BadParameter unless the options of `delete` select keys in exactly one way."""
+    if bool(key) + (prefix is not None) + whole_bucket != 1:
+        raise typer.BadParameter("pass exactly one of these", param_hint="KEY, --prefix, --all")
+    if prefix == "":
+        raise typer.BadParameter(
+            "must not be empty: pass --all to delete every key in the bucket", param_hint="--prefix"
+        )
+    if context is not None and if_version is not None:
+        raise typer.BadParameter("these options are mutually exclusive", param_hint="--context, --if-version")
+    for noun, option, given in (("context", "--context", context), ("version", "--if-version", if_version)):
+        if given is not None and (not key or key == FROM_INPUT):
+            raise typer.BadParameter(f"a {noun} applies to one key: omit it when deleting several", param_hint=option)
 
-    if (ttl_ms := parse_option(parse_duration_ms, text, "--ttl")) > TTL_MS_MAX:
-        raise typer.BadParameter("use at most 100 years, or 0 for no expiry", param_hint="--ttl")
-    return ttl_ms
+
+def _check_no_quorum(if_version: int | None, quorum: int, options: str) -> None:
+    if if_version is not None and quorum:
+        raise typer.BadParameter("--if-version always uses a majority of the owners: omit these", param_hint=options)
 
 
-def _value(argument: str, is_json: bool) -> object:
-    """Return the value to store for the VALUE argument. Raise typer.BadParameter or Refused if it is invalid."""
-    if argument != "-":
-        raw = _text_or_bytes(argument)
+def _report_condition(
+    failed: ConditionFailed, key: str, bucket: str, expected: int | None, action: str, *, as_json: bool
+) -> NoReturn:
+    """Report a failed condition and exit. `expected` is a version, 0 for an absent key, or None for a context."""
+    if as_json:
+        show_json({"key": json_key(key), action: False, **version_fields(failed.context)})
+    if expected is None:
+        reason = "has changed since this context was read"
+    elif expected == 0:
+        reason = "already has a value"
     else:
-        try:
-            raw = join_chunks(read_chunks(standard_input("VALUE")), INPUT_BYTES_MAX)
-        except ValueError as error:
-            raise Refused(f"standard input has {error}: split the value, or store it elsewhere") from None
-    if not is_json:
-        return raw
+        reason = f"has version {failed.version}, not {expected}" if failed.version else "has no value"
+    note(f"{key} {reason}, so nothing was {action}: run `{_get_command(key, bucket)}` to see its current state")
+    raise typer.Exit(FAILED)
+
+
+def read_value(argument: str) -> str | bytes:
+    """Return the text or bytes that the VALUE argument denotes. Raises: typer.BadParameter, Refused."""
+    if argument != "-":
+        return _text_or_bytes(argument)
+    try:
+        return join_chunks(read_chunks(standard_input("VALUE")), INPUT_BYTES_MAX)
+    except ValueError as error:
+        raise Refused(f"standard input has {error}: split the value, or store it elsewhere") from None
+
+
+def _parse_structured(raw: str | bytes) -> object:
+    """Parse JSON into data that can be stored. Raises: typer.BadParameter."""
     from zdynamo.client.values import encode_value
 
     parsed = parse_json(raw, "VALUE")
@@ -290,7 +345,7 @@ def _get_command(key: str, bucket: str) -> str:
     return shlex.join(["zdynamo", "get", key, "--json", *(["--bucket", bucket] if bucket != DEFAULT_BUCKET else [])])
 
 
-def _json_key(key: str) -> object:
+def json_key(key: str | bytes) -> object:
     return json_value(os.fsencode(key))
 
 

@@ -10,12 +10,23 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from zdynamo.admin.json_values import encode_context, json_value
+from zdynamo.admin.json_values import json_value, version_fields
 from zdynamo.backup.jsonl import parse_key_line
 from zdynamo.cli.options import standard_input
+from zdynamo.cli.outcomes import is_linearizable
 from zdynamo.client.values import Value
-from zdynamo.console import FAILED, NOT_FOUND, WrongUsage, counted, note, one_line, progress_bar, show_json
-from zdynamo.errors import MergeFunctionError, SiblingsFound, ZdynamoError
+from zdynamo.console import (
+    FAILED,
+    NOT_FOUND,
+    OUTCOME_UNKNOWN,
+    WrongUsage,
+    counted,
+    note,
+    one_line,
+    progress_bar,
+    show_json,
+)
+from zdynamo.errors import MergeFunctionError, RequestError, SiblingsFound, ZdynamoError
 from zdynamo.parsing.text import read_lines
 
 if TYPE_CHECKING:
@@ -46,7 +57,7 @@ def result_document(found: Value | ZdynamoError) -> dict[str, object]:
     """Return the JSON fields for the result of a get. If `found` is an error, raise it."""
     if isinstance(found, ZdynamoError):
         raise found
-    context = {"context": encode_context(found.context)}
+    context = version_fields(found.context)
     if not found.exists:
         return {"found": False, **context}
     merged = merge_siblings(found)
@@ -68,10 +79,12 @@ def merge_siblings(found: Value) -> list[Any]:
 
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
     """Delete each key listed on standard input, and report how many existed."""
-    deleted = absent = failed = 0
+    deleted = absent = failed = unknown = 0
     for page in _pages(options["bucket"]):
         for key, result in client.delete_many(page, **options).items():
-            problem = {"error": str(result)} if isinstance(result, ZdynamoError) else {}
+            is_unknown = isinstance(result, RequestError) and result.may_be_applied
+            problem = {"error": str(result), "may_be_applied": is_unknown} if isinstance(result, ZdynamoError) else {}
+            unknown += is_unknown
             failed, deleted, absent = failed + bool(problem), deleted + (result is True), absent + (result is False)
             if as_json:
                 print(json.dumps({"key": json_value(key), **(problem or {"deleted": result})}))
@@ -80,7 +93,7 @@ def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
     if not as_json:
         print(f"{counted(deleted, 'key')} deleted" + f", {absent} not found" * bool(absent))
     if failed:
-        raise typer.Exit(FAILED)
+        raise typer.Exit(OUTCOME_UNKNOWN if unknown and is_linearizable(client, options["bucket"]) else FAILED)
 
 
 def delete_prefix(client: "Client", prefix: bytes, bucket: str, *, confirm: bool, as_json: bool) -> None:

@@ -1,0 +1,89 @@
+"""The commands `bucket create`, `bucket set` and `bucket list`."""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+from support.cli import as_text, zdynamo
+from support.ipc_cluster import IpcCluster, ipc_cluster
+from support.secured import secured_node, token
+
+DEFAULTS = {
+    "consistency": "eventual", "state": "active", "source": "cluster", "r": 0, "w": 0, "pr": 0, "pw": 0,
+    "expiry_ms": 0, "conflict": "siblings",
+}  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[IpcCluster]:
+    with ipc_cluster(3) as cluster:
+        yield cluster
+
+
+def test_a_created_bucket_is_listed_by_every_node(cluster):
+    created = cluster.run("bucket", "create", "locks", "--consistency", "linearizable", "--expiry", "90s")
+
+    assert (created.returncode, created.stdout) == (0, "Created bucket locks.\n")
+    for node in cluster.names:
+        listed = json.loads(cluster.run("bucket", "list", "--json", node=node).stdout)
+        assert {**DEFAULTS, "name": "locks", "consistency": "linearizable", "expiry_ms": 90_000} in listed
+    rows = [" ".join(line.split()) for line in cluster.run("bucket", "list").stdout.splitlines()]
+    assert rows[0] == "NAME CONSISTENCY STATE SOURCE R W PR PW EXPIRY CONFLICT"
+    assert "locks linearizable active cluster - - - - 1 min 30 s -" in rows
+
+
+def test_creation_can_be_repeated_only_with_the_same_settings(cluster):
+    first, second = (cluster.run("bucket", "create", "twice", "-w", "3", "--json") for _ in range(2))
+    other = cluster.run("bucket", "create", "twice", "-w", "1")
+
+    assert json.loads(first.stdout) == {**DEFAULTS, "name": "twice", "w": 3, "created": True}
+    assert (second.returncode, json.loads(second.stdout)["created"]) == (0, False)
+    assert (other.returncode, other.stdout) == (1, "")
+    assert "zdynamo bucket set" in other.stderr
+
+
+def test_set_changes_only_the_given_settings(cluster):
+    cluster.run("bucket", "create", "tuned", "-r", "1", "--pr", "1", "--expiry", "1h", "--conflict", "lww")
+
+    changed = cluster.run("bucket", "set", "tuned", "--pw", "2", "--expiry", "0", "--json")
+
+    assert json.loads(changed.stdout) == {**DEFAULTS, "name": "tuned", "r": 1, "pr": 1, "pw": 2, "conflict": "lww"}
+
+
+def test_control_characters_in_a_name_are_escaped(cluster):
+    shown = cluster.run("bucket", "create", "red\x1b[31m").stdout + cluster.run("bucket", "list").stdout
+
+    assert "\x1b" not in shown
+    assert shown.count(r"red\x1b[31m") == 2
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "message"),
+    [
+        ("create b --consistency strong", 2, "use one of eventual, linearizable"),
+        ("create b --expiry 30", 2, "--expiry"),
+        ("create b --expiry 9999w", 2, "at most 100 years"),
+        ("create b -r -1", 2, "-r"),
+        ("set b", 2, "pass at least one"),
+        ("create b -r 4", 1, "use 1 to 3"),
+        ("create b --conflict newest", 1, "use siblings, lww"),
+        ("create b --consistency linearizable -w 2", 1, "omit r, w"),
+        ("set missing -r 1", 1, "zdynamo bucket create"),
+    ],
+)
+def test_invalid_input_is_one_line_with_a_remedy(cluster, arguments, code, message):
+    done = cluster.run("bucket", *arguments.split())
+
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (code, "", 1)
+    assert message in done.stderr
+
+
+def test_a_change_needs_write_access_to_all_buckets(tmp_path):
+    with secured_node(tmp_path) as address:
+
+        def create(text):
+            return as_text(zdynamo("bucket", "create", "shop", "--node", address, ZDYNAMO_TOKEN=text))
+
+        refused, allowed = create(token(writes=("shop",))), create(token(writes=("*",)))
+
+    assert (refused.returncode, allowed.returncode) == (1, 0)

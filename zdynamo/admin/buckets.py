@@ -1,0 +1,19 @@
+"""The JSON form of a bucket and the validation of its settings, for the command line and HTTP."""
+
+from typing import Any
+
+from msgspec.structs import asdict
+
+from zdynamo.client.api.buckets import BucketInfo
+from zdynamo.core.buckets.validation import settings_error
+from zdynamo.protocol.cluster import Bucket, ClusterBucket, Consistency
+
+
+def bucket_document(info: BucketInfo) -> dict[str, Any]:
+    """Return the settings and state of a bucket, without `created`, which describes a call."""
+    return {name: value for name, value in asdict(info).items() if name != "created"}
+
+
+def are_valid_settings(name: str, consistency: Consistency, settings: dict[str, Any], n: int) -> bool:
+    """Return True if a bucket can have these settings in a cluster with `n` replicas."""
+    return not settings_error(ClusterBucket(Bucket(name, **settings), consistency), n)

@@ -1,0 +1,153 @@
+"""The commands `bucket create`, `bucket set` and `bucket list`."""
+
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, get_args
+
+import typer
+
+from zdynamo.admin.buckets import bucket_document
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    parse_option,
+    parse_ttl_ms,
+)
+from zdynamo.cli.outcomes import exit_if_unknown
+from zdynamo.console import short_duration, show_json, show_line, show_table
+from zdynamo.parsing.values import parse_choice
+from zdynamo.protocol.cluster import Consistency
+
+if TYPE_CHECKING:
+    from zdynamo.client import BucketInfo
+
+COLUMNS = ("NAME", "CONSISTENCY", "STATE", "SOURCE", "R", "W", "PR", "PW", "EXPIRY", "CONFLICT")
+CHANGE_PENDING = "the change may still take effect, and the command is safe to repeat"
+
+Name = Annotated[str, typer.Argument(metavar="NAME", show_default=False, help="The name of the bucket.")]
+R = Annotated[int | None, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the cluster's.")]
+W = Annotated[int | None, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the cluster's.")]
+PR = Annotated[int | None, typer.Option("--pr", min=0, metavar="N", help="Responses required from a key's owners.")]
+PW = Annotated[int | None, typer.Option("--pw", min=0, metavar="N", help="Acknowledgements required from owners.")]
+Expiry = Annotated[
+    str | None, typer.Option("--expiry", metavar="DURATION", help="The default TTL, such as 30m, or 0 for no expiry.")
+]
+Conflict = Annotated[
+    str | None,
+    typer.Option("--conflict", metavar="MODE", help="Conflict resolution: siblings, lww or merge:MODULE:FUNCTION."),
+]
+
+bucket = typer.Typer(
+    name="bucket",
+    help="Create, change or list buckets.\n\nExample: zdynamo bucket create locks --consistency linearizable",
+    add_completion=False,
+    rich_markup_mode=None,
+)
+
+
+@bucket.command()
+def create(
+    name: Name,
+    consistency: Annotated[
+        str,
+        typer.Option("--consistency", metavar="MODEL", help="eventual or linearizable. It cannot be changed later."),
+    ] = "eventual",
+    r: R = None,
+    w: W = None,
+    pr: PR = None,
+    pw: PW = None,
+    expiry: Expiry = None,
+    conflict: Conflict = None,
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Create a bucket on all nodes.
+
+    A linearizable bucket supports compare-and-set, counters and locks. Creating one requires that all members are up
+    and that no key is stored under its name. Its only setting is --expiry.
+
+    The command is safe to repeat: it succeeds if the bucket exists with the same settings. Buckets cannot be dropped.
+
+    Example: zdynamo bucket create locks --consistency linearizable
+
+    Example: zdynamo bucket create sessions --expiry 30m --conflict lww
+    """
+    model: Any = parse_option(partial(parse_choice, choices=get_args(Consistency)), consistency, "--consistency")
+    settings = _given_settings(r, w, pr, pw, expiry, conflict)
+    with connect(nodes, timeout_ms) as client, exit_if_unknown(CHANGE_PENDING):
+        info = client.create_bucket(name, consistency=model, **settings)
+    if as_json:
+        show_json({**bucket_document(info), "created": info.created})
+    elif info.created:
+        show_line(f"Created bucket {name}.")
+    else:
+        show_line(f"Bucket {name} already exists with these settings.")
+
+
+@bucket.command("set")
+def change(
+    name: Name,
+    r: R = None,
+    w: W = None,
+    pr: PR = None,
+    pw: PW = None,
+    expiry: Expiry = None,
+    conflict: Conflict = None,
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Change settings of a bucket on all nodes, without a restart.
+
+    Omitted settings keep their values. Afterwards, nodes ignore the bucket's section in their configuration files.
+
+    Example: zdynamo bucket set sessions --expiry 1h
+    """
+    settings = _given_settings(r, w, pr, pw, expiry, conflict)
+    if not settings:
+        raise typer.BadParameter("pass at least one of these", param_hint="-r, -w, --pr, --pw, --expiry, --conflict")
+    with connect(nodes, timeout_ms) as client, exit_if_unknown(CHANGE_PENDING):
+        info = client.set_bucket(name, **settings)
+    if as_json:
+        show_json(bucket_document(info))
+    else:
+        show_table(COLUMNS, [_row(info)])
+
+
+@bucket.command("list")
+def list_buckets(
+    nodes: NodesOption = DEFAULT_NODES, timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS, as_json: JsonOption = False
+) -> None:
+    """List the buckets that have settings.
+
+    SOURCE is "cluster" if all nodes share the settings, and "file" if they come from the configuration file of the
+    node that responded. Buckets that are not listed are eventually consistent and use the cluster's defaults.
+
+    Example: zdynamo bucket list
+    """
+    with connect(nodes, timeout_ms) as client:
+        buckets = client.buckets()
+    if as_json:
+        show_json(list(map(bucket_document, buckets)))
+    else:
+        show_table(COLUMNS, map(_row, buckets))
+
+
+def _given_settings(
+    r: int | None, w: int | None, pr: int | None, pw: int | None, expiry: str | None, conflict: str | None
+) -> dict[str, Any]:
+    """Return the settings that the command line specifies. Raises: typer.BadParameter."""
+    expiry_ms = parse_ttl_ms(expiry, "--expiry")
+    settings = {"r": r, "w": w, "pr": pr, "pw": pw, "expiry_ms": expiry_ms, "conflict": conflict}
+    return {name: value for name, value in settings.items() if value is not None}
+
+
+def _row(info: "BucketInfo") -> tuple[object, ...]:
+    quorums = (count or "-" for count in (info.r, info.w, info.pr, info.pw))
+    expiry = f"{info.expiry_ms} ms" if info.expiry_ms % 1000 else short_duration(info.expiry_ms)
+    conflict = "-" if info.consistency == "linearizable" else info.conflict
+    return info.name, info.consistency, info.state, info.source, *quorums, expiry if info.expiry_ms else "-", conflict

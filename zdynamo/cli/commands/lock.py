@@ -1,0 +1,169 @@
+"""The command `lock`, which runs another command while it holds a lock."""
+
+import os
+import shutil
+import socket
+import sys
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+from typer.core import TyperCommand
+
+from zdynamo.cli.commands.kv import json_key
+from zdynamo.cli.options import (
+    DEFAULT_NODES,
+    DEFAULT_TIMEOUT_MS,
+    BucketOption,
+    JsonOption,
+    NodesOption,
+    TimeoutOption,
+    connect,
+    parse_option,
+    parse_ttl_ms,
+)
+from zdynamo.cli.outcomes import exit_if_unknown
+from zdynamo.console import LOCK_NOT_HELD, WrongUsage, note, show_json
+from zdynamo.errors import LockLost, LockTimeout, Refused, RequestError
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.values import parse_duration_ms
+from zdynamo.system.process_tree import ProcessTree
+
+if TYPE_CHECKING:
+    from zdynamo.client.locks import Lock
+
+TOKEN_VARIABLE = "ZDYNAMO_FENCING_TOKEN"
+CHECK_INTERVAL_MS = 50  # The longest delay before a lost lease is noticed.
+GRACE_S = 2.0  # Time between SIGTERM and SIGKILL.
+NOT_EXECUTABLE = 126  # These two exit codes are those of shells.
+NOT_INSTALLED = 127
+
+lock = typer.Typer(add_completion=False, rich_markup_mode=None)
+
+
+class WrapperCommand(TyperCommand):
+    """A command that parses only the arguments before `--`, and leaves the others in `Context.args`.
+
+    With the usual parser, `lock $UNSET -- sudo reboot` would lock the key `sudo` and run `reboot`.
+    """
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        end = args.index("--") if "--" in args else len(args)
+        own, command = args[:end], args[end + 1 :]
+        if not command and not set(own) & set(ctx.help_option_names):
+            raise WrongUsage("the command to run is missing: write it after --, as in zdynamo lock KEY -- COMMAND")
+        super().parse_args(ctx, own)
+        ctx.args = command
+        return command
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        return [*super().collect_usage_pieces(ctx), "-- COMMAND..."]
+
+
+@lock.command("lock", cls=WrapperCommand)
+def run_with_lock(
+    context: typer.Context,
+    name: Annotated[str, typer.Argument(metavar="KEY", show_default=False, help="The name of the lock.")],
+    ttl: Annotated[
+        str, typer.Option("--ttl", metavar="DURATION", help="The lease, which is renewed while the command runs.")
+    ] = "10s",
+    wait: Annotated[
+        str | None,
+        typer.Option("--wait", metavar="DURATION", help="How long to wait, or 0 to try once. Default: indefinitely."),
+    ] = None,
+    nodes: NodesOption = DEFAULT_NODES,
+    bucket: BucketOption = DEFAULT_BUCKET,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Run a command while holding a lock.
+
+    The bucket must be linearizable. The command receives the fencing token in ZDYNAMO_FENCING_TOKEN. A paused process
+    can outlive its lease, so the protected resource should reject a token that is lower than one it has seen.
+
+    The exit code is that of the command, or 75 if the lock was not free in time or its lease was lost. After a lost
+    lease, the command and its descendants receive SIGTERM, and SIGKILL 2 seconds later.
+
+    SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded to the command. After one of the first four, any
+    processes that outlive the command are terminated before the lock is released.
+
+    Example: zdynamo lock nightly-report --bucket locks --wait 0 -- ./report.sh --full
+    """
+    ttl_ms = parse_ttl_ms(ttl)
+    if not ttl_ms:
+        raise typer.BadParameter("a lease must expire: use a duration such as 10s", param_hint="--ttl")
+    wait_ms = None if wait is None else parse_option(parse_duration_ms, wait, "--wait")
+    _check_runnable(context.args[0])
+    owner = f"{socket.gethostname()}:{os.getpid()}"
+    with connect(nodes, timeout_ms) as client:
+        held = client.lock(os.fsencode(name), bucket=bucket, ttl_ms=ttl_ms, wait_ms=wait_ms, owner=owner)
+        exit_code, problem = _run_locked(held, name, context.args)
+    if problem:
+        note(problem)
+    if as_json:
+        lost = bool(held.token and problem)
+        show_json({"key": json_key(name), "token": held.token or None, "exit_code": exit_code, "lost": lost})
+    raise typer.Exit(LOCK_NOT_HELD if problem or exit_code is None else exit_code)
+
+
+def _check_runnable(program: str) -> None:
+    """Fail now if the command cannot run, rather than after waiting for the lock."""
+    if sys.platform != "linux":
+        raise Refused("zdynamo lock requires Linux: on this system, use Client.lock in Python")
+    if shutil.which(program):
+        return
+    if os.sep in program and os.path.exists(program):
+        note(f"cannot run {program}: it is not an executable file")
+        raise typer.Exit(NOT_EXECUTABLE)
+    note(f"cannot run {program!r}: command not found; pass the program and each argument separately, or use sh -c")
+    raise typer.Exit(NOT_INSTALLED)
+
+
+def _run_locked(held: "Lock", key: str, command: list[str]) -> tuple[int | None, str]:
+    """Acquire the lock, run the command and release the lock.
+
+    Returns:
+        The command's exit code, or None if it did not run; and why the lock was not held throughout, or "".
+    """
+    try:
+        with exit_if_unknown("the command was not started, but the lock may be taken until its lease expires"):
+            held.acquire()
+        with ProcessTree() as tree:
+            try:
+                exit_code = _supervise(tree, held, command)
+            finally:
+                loss = _release(held)  # Inside the block, so that a signal cannot interrupt the release.
+    except LockTimeout:
+        return None, f"the lock {key} is held by another client, so the command was not started: retry or raise --wait"
+    except LockLost as error:
+        return None, f"{error}; the command was not started"
+    finally:
+        _release(held)  # This matters only if Ctrl-C arrives before the block.
+    return exit_code, loss
+
+
+def _supervise(tree: ProcessTree, held: "Lock", command: list[str]) -> int | None:
+    """Run the command until it exits or the lease is lost, and return its exit code."""
+    try:
+        tree.start(command, {**os.environ, TOKEN_VARIABLE: str(held.token)})
+    except OSError as error:
+        note(f"cannot run {command[0]}: {error.strerror}; if it is a script, check its #! line")
+        return NOT_EXECUTABLE
+    try:
+        while tree.exit_code is None and (remaining_ms := held.remaining_ms):
+            tree.wait(min(remaining_ms, CHECK_INTERVAL_MS) / 1000)
+    finally:
+        must_stop = tree.exit_code is None or tree.was_interrupted or not held.held
+        if must_stop and (survivors := tree.terminate(GRACE_S)):
+            note(f"these processes could not be killed and run without the lock: {sorted(survivors)}")
+    return tree.exit_code
+
+
+def _release(held: "Lock") -> str:
+    """Release the lock if it was acquired. Return why its lease was lost, or "" if it was valid until now."""
+    try:
+        held.release()
+    except LockLost as error:
+        return f"{error}; the command may not have completed its work under the lock"
+    except RequestError as error:
+        note(f"the lock could not be released and stays taken until its lease expires: {error}")
+    return ""
