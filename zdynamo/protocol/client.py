@@ -4,7 +4,7 @@ Class docstrings and trailing field comments here, in `cluster.py` and in `stati
 `docs/reference/protocol.md`.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, final
 
 from msgspec import Meta, Struct
 
@@ -121,6 +121,7 @@ class Touch(Struct, array_like=True, tag=11, frozen=True):
     issued_ms: int = 0  # as in `Put`
 
 
+@final
 class Mutate(Struct, array_like=True, tag=15, frozen=True):
     """Change a key of a linearizable bucket atomically and at most once. Requires feature level 2."""
 

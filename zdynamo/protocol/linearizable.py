@@ -3,7 +3,7 @@
 A context is `[0x02][checksum: 4 bytes][version: 8 bytes]`, big-endian.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, final
 
 import xxhash
 from msgspec import Meta, Struct
@@ -19,6 +19,7 @@ UnixMs = Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
 VoteResult = Literal["granted", "outbid", "other layout", "unavailable"]
 
 
+@final
 class Prepare(Struct, array_like=True, tag=50, frozen=True):
     """Request a promise for a term of the key's partition, and the key's register."""
 

@@ -56,7 +56,7 @@ class LinearizableRequests(Service):
         partition = key[0] << 8 | key[1]
         owners, me = placement.readers[partition], placement.me
         if self._proposer.can_propose(partition, placement):
-            is_first_attempt = not hops and owners[0] != me and (type(message) is Get or message.attempt == 1)
+            is_first_attempt = not hops and owners[0] != me and (isinstance(message, Get) or message.attempt == 1)
             preceding = self._available(owners[: owners.index(me)], placement) if is_first_attempt else []
             if not preceding:
                 return self._propose(origin, message, key, due_ms, placement, now)
