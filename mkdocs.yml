@@ -70,6 +70,7 @@ nav:
       - guide/http.md
       - guide/cli.md
       - guide/buckets.md
+      - guide/linearizable.md
       - guide/testing.md
   - Operations:
       - operations/deploy.md
