@@ -69,6 +69,10 @@ class Buckets:
         """Return True if a storage key belongs to a linearizable bucket, even one that is still being created."""
         return key[PREFIX_BYTES + 1 : PREFIX_BYTES + 1 + key[PREFIX_BYTES]] in self.register_buckets
 
+    def is_register_key(self, key: bytes) -> bool:
+        """Return True if a storage key's bucket is linearizable and active, and therefore has no ordinary records."""
+        return self.is_linearizable_key(key) and self.of_key(key).name not in self.awaited
+
     def of(self, name: str) -> Bucket:
         """Return a bucket's settings. `r` and `w` are never 0."""
         return self._settings.get(name, self._default)
