@@ -8,6 +8,7 @@ from support.scenarios import NAMES, all_own, cluster, request_id, send_request
 
 from zdynamo.core.admin.bucket_changes import CREATION_MS
 from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import (
     BucketChanged,
     ChangeBucket,
@@ -24,6 +25,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Layout
 from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.peer import ReplicaRefused
 from zdynamo.simulation.simulator import Simulation
 
 LOCKS = ClusterBucket(Bucket("locks"), "linearizable")
@@ -309,6 +311,41 @@ def test_a_write_on_a_lagging_member_cancels_the_creation() -> None:
     assert states(simulation, "a") == []
 
 
+def test_a_bucket_refuses_requests_and_replica_writes_while_it_is_being_created() -> None:
+    simulation = cluster()
+    start_creating(simulation, cut_off="c")
+    node, key = simulation.nodes["a"].node, storage_key(b"locks", b"k", simulation.partitions)
+    send_request(simulation, "c", put("locks", w=1))
+    record = simulation.nodes["c"].node.replica.fetch(key)
+
+    response = send_request(simulation, "a", put("locks", w=1))
+
+    assert isinstance(response, Refused) and response.retry and "'locks' is being created" in response.reason
+    assert record and isinstance(node.replica.merge(0, key, record, 0), ReplicaRefused)
+
+
+def test_a_creation_that_may_be_cancelled_does_not_discard_quarantined_records() -> None:
+    simulation = cluster()
+    start_creating(simulation, cut_off="c")
+    replica, key = simulation.nodes["a"].node.replica, storage_key(b"locks", b"k", simulation.partitions)
+    send_request(simulation, "c", put("locks", w=1))
+
+    replica.restore(key, simulation.disks["c"].store.get(key) or b"")
+
+    assert replica.fetch(key) == simulation.nodes["c"].node.replica.fetch(key) != b""
+
+
+def test_another_node_completes_a_creation_when_its_creator_abandons_it() -> None:
+    simulation = cluster()
+    start_creating(simulation, cut_off="c")
+
+    simulation.kill("a")
+    simulation.start("a")
+    simulation.network.heal()
+
+    simulation.run_until(lambda: states(simulation, "c") == ["active"], 5_000)
+
+
 def test_a_creation_without_all_reports_is_cancelled() -> None:
     simulation = cluster()
     responses = start_creating(simulation, cut_off="c")
@@ -330,7 +367,7 @@ def test_a_section_creates_its_linearizable_bucket_on_all_nodes() -> None:
 
     simulation.run_until(lambda: states(simulation, "a") == states(simulation, "c") == ["active"], 5_000)
 
-    assert simulation.nodes["c"].node.buckets.linearizable == {"locks"}
+    assert "issued_ms" in refusal(simulation, "c", put("locks"))
 
 
 def test_a_section_over_existing_records_is_reported_and_changes_no_layout() -> None:
@@ -399,3 +436,34 @@ def test_concurrent_leaves_keep_the_majority_until_a_node_is_added() -> None:
     assert {len(owners) for owners in layout(simulation, "a").owners} == {2}
     (retained,) = simulation.nodes.keys() - {"a"}
     assert "cannot leave, because linearizable buckets need 2 owners: add a node" in notices(simulation, retained)
+    simulation.start("d", "a")
+    simulation.run_until(lambda: simulation.nodes.keys() == {"a", "d"} and are_admitted(simulation))
+
+
+def test_a_replaced_disk_is_readmitted_without_moving_partitions() -> None:
+    simulation = cluster()
+    apply(simulation, "a", create_locks())
+    before = layout(simulation, "a")
+
+    simulation.kill("c")
+    simulation.lose_disk("c")
+    simulation.run(3_000)
+    simulation.start("c", "a", replaces="c")
+    simulation.run_until(lambda: are_admitted(simulation), 5_000)
+
+    after = layout(simulation, "a")
+    assert (after.places, after.buckets, after.number) == (before.places, before.buckets, before.number + 1)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_nodes_that_join_together_are_all_admitted(seed: int) -> None:
+    simulation = cluster(seed)
+    apply(simulation, "a", create_locks())
+    simulation.network.delay_ms = (1, 10)
+
+    for name in "defgh":
+        simulation.start(name, "a")
+    simulation.run_until(lambda: layout(simulation, "a").step == "taking")
+
+    simulation.run_until(lambda: are_admitted(simulation), 2_000)
+    simulation.run_until(lambda: all_own(simulation), 20_000)
