@@ -4,9 +4,11 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.structs import replace
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
-from zdynamo.protocol.client import Get
+from zdynamo.protocol.client import Get, Mutate, Mutated, Topology
+from zdynamo.protocol.levels import NEWEST
 
 
 @pytest.fixture
@@ -157,3 +159,32 @@ print(sorted({"asyncio", "rich", "structlog", "typer", "rocksdict"} & set(sys.mo
     result = run_python(program)
 
     assert result.stdout == "[]\n", result.stderr
+
+
+FORK_IN_LOCK = """
+import os, sys
+from zdynamo import Client
+
+with Client(sys.argv[1]) as client, client.lock("job") as lock:
+    if (child := os.fork()) == 0:
+        sys.exit(0 if (lock.token, lock.held) == (7, False) else 1)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+    assert lock.held
+"""
+
+
+def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(cluster):
+    operations = []
+
+    def answer(request):
+        if isinstance(request, Mutate):
+            operations.append(request.operation)
+            return Mutated(request.request, 7, 1)
+        response = cluster.answer(request)
+        return replace(response, level=NEWEST) if isinstance(response, Topology) else response
+
+    with ScriptedNode(cluster, answer) as node:
+        ended = run_python(FORK_IN_LOCK, node.address)
+
+    assert (ended.returncode, ended.stderr) == (0, "")
+    assert [operation for operation in operations if operation != "touch"] == ["put", "delete"]

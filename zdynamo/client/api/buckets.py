@@ -5,13 +5,13 @@ from typing import Literal, get_args
 from msgspec import Struct
 from msgspec.structs import asdict
 
+from zdynamo import errors
 from zdynamo.client.api.update import Steps
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_key, check_ttl
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, answer_of, raw_outcome
-from zdynamo.errors import Refused
-from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, Topology
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, OutcomeUnknown, Topology
 from zdynamo.protocol.cluster import ClusterBucket, Consistency
 
 
@@ -56,7 +56,7 @@ def create_bucket(
         pw: The number of acknowledgements that must come from owners, not fallbacks.
         expiry_ms: The default TTL. If zero, values never expire.
         conflict: "siblings", "lww" or "merge:MODULE:FUNCTION".
-        deadline_ms: The time limit for the change. Defaults to the client's.
+        deadline_ms: The time limit for the change, which may have to wait for a rebalance. Defaults to the client's.
 
     Returns:
         The `BucketInfo` of the active bucket.
@@ -69,7 +69,7 @@ def create_bucket(
         client.create_bucket("locks", consistency="linearizable")
     """
     if consistency not in get_args(Consistency):
-        raise Refused(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
+        raise errors.Refused(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
     settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
     request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "create", consistency, *settings)
     return _change(request, self._within_ms(deadline_ms))
@@ -96,7 +96,7 @@ def set_bucket(
         The `BucketInfo` with the new settings.
 
     Raises:
-        Refused: A setting is invalid.
+        Refused: A setting is invalid, or the bucket has neither been created nor configured in a file.
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:
@@ -141,7 +141,11 @@ def buckets_of(topology: Topology) -> list[BucketInfo]:
 def _change(request: ChangeBucket, deadline_ms: int) -> Steps:
     """Change a bucket, then fetch the same node's topology, so that the client's next call uses the new settings."""
     call = Call(request, read=raw_outcome, deadline_ms=deadline_ms)
-    changed = answer_of((yield call), BucketChanged)
+    outcome = yield call
+    if isinstance(outcome, OutcomeUnknown):
+        reason = f"the change of bucket {request.bucket!r} may still take effect: check zdynamo bucket list"
+        raise errors.OutcomeUnknown(outcome.needed, outcome.got, reason=reason)
+    changed = answer_of(outcome, BucketChanged)
     address = call.link.address if call.link else ""
     yield Call(DescribeCluster(UNSENT, ""), only_at=address, read=raw_outcome, deadline_ms=call.timeout_ms)
     return _describe(changed.bucket, created=changed.created)

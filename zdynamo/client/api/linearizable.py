@@ -165,7 +165,7 @@ def make_compare_and_set(
     return Mutate(
         *_addressed(key, bucket),
         "put",
-        version=check_range("version", version, 0, INTEGER_MAX),
+        version=_check_version(version),
         content_type=stored[0],
         value=stored[1],
         ttl_ms=0 if expires_ms == 0 else _lifetime_ms(ttl_ms),
@@ -174,7 +174,7 @@ def make_compare_and_set(
 
 
 def make_compare_and_delete(key: str | bytes, bucket: str, *, version: int) -> Mutate:
-    return Mutate(*_addressed(key, bucket), "delete", version=check_range("version", version, 0, INTEGER_MAX))
+    return Mutate(*_addressed(key, bucket), "delete", version=_check_version(version))
 
 
 def make_increment(key: str | bytes, bucket: str, *, by: int = 1, ttl_ms: Duration | None = None) -> Mutate:
@@ -193,6 +193,12 @@ def check_range(name: str, number: int, lowest: int, highest: int) -> int:
     if not lowest <= number <= highest:
         raise Refused(f"{name} is {number}: use {lowest} to {highest}")
     return int(number)
+
+
+def _check_version(version: int | None) -> int:
+    if version is None:
+        raise TypeError("version is None, as in an eventually consistent bucket: this call needs a linearizable bucket")
+    return check_range("version", version, 0, INTEGER_MAX)
 
 
 def _addressed(key: str | bytes, bucket: str) -> tuple[bytes, str, int, str, bytes]:
