@@ -155,12 +155,14 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._start(by, replace=name)
 
     def wait_until_ready(self, within_s: float = WITHIN_S) -> None:
-        """Wait until running nodes agree on the live members and finish transferring data. Raises: NotReady."""
+        """Wait until running nodes agree on members and buckets and finish transferring data. Raises: NotReady."""
 
         def unmet_conditions() -> list[str]:
             self._release()
             running = self._servers.keys()
-            found = (missing(self.context, name, self.address(name), running) for name in running)
+            found = (
+                missing(self.context, name, self.address(name), running, self.shape.linearizable) for name in running
+            )
             return list(itertools.chain.from_iterable(found))
 
         self._wait(unmet_conditions, within_s)

@@ -21,7 +21,8 @@ from zdynamo.protocol.client import (
 )
 
 TIMEOUT_S = 1.0  # Response timeout for a probe.
-RECOVERY_NOTICE = "are being compared with other owners"  # Identifies the notice of a recovering node.
+# Parts of the notices of a node that is still copying data.
+RECOVERY_NOTICES = ("are being compared with other owners", "caught up on linearizable buckets")
 
 
 def ask(context: "zmq.Context[Any]", address: str, *requests: ClientRequest) -> list[ClientAnswer]:
@@ -62,8 +63,10 @@ def change_member(
         raise Refused(reason)
 
 
-def missing(context: "zmq.Context[Any]", name: str, address: str, running: Set[str]) -> Iterator[str]:
-    """Yield the reasons why the node is not ready."""
+def missing(
+    context: "zmq.Context[Any]", name: str, address: str, running: Set[str], linearizable: Set[str]
+) -> Iterator[str]:
+    """Yield the reasons why the node is not ready. The buckets in `linearizable` must be active."""
     requests = DescribeCluster(os.urandom(16), ""), DescribeNode(os.urandom(16), "")
     answers = ask(context, address, *requests)
     if not answers:
@@ -72,8 +75,11 @@ def missing(context: "zmq.Context[Any]", name: str, address: str, running: Set[s
     for answer in answers:
         if isinstance(answer, Topology):
             yield from _view_problems(name, answer, running)
+            active = {bucket.name for bucket in answer.layout.buckets if bucket.state == "active"}
+            yield from (f"{name} is still creating the bucket {bucket}" for bucket in sorted(linearizable - active))
         elif isinstance(answer, NodeDescription):
-            yield from (f"{name}: {notice}" for notice in answer.notices if RECOVERY_NOTICE in notice)
+            notices = (notice for notice in answer.notices if any(part in notice for part in RECOVERY_NOTICES))
+            yield from (f"{name}: {notice}" for notice in notices)
         else:
             yield f"{name}: {getattr(answer, 'reason', answer)}"
             return

@@ -49,6 +49,11 @@ class Shape:
     def copies(self) -> int:
         return self.n or min(3, self.nodes)
 
+    @property
+    def linearizable(self) -> frozenset[str]:
+        """The names of the linearizable buckets."""
+        return frozenset(name for name, each in self.buckets.items() if each.get("consistency") == "linearizable")
+
     def config(
         self, name: str, host: str, seeds: tuple[str, ...] = (), *, found: bool = False, replace: str = ""
     ) -> Config:

@@ -7,6 +7,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from zdynamo.core.node import Node
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Refused as RequestRefused
 from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
@@ -75,7 +76,7 @@ class SimulatedCluster:
         self.simulation.run_until(condition, at_most_ms)
 
     def wait_until_ready(self, at_most_ms: int = 60_000) -> None:
-        """Run until the nodes agree on the live members and finish transferring data. Raises: AssertionError."""
+        """Run until the nodes agree on members and buckets and finish transferring data. Raises: AssertionError."""
         nodes = self.simulation.nodes
 
         def ready() -> bool:
@@ -83,7 +84,8 @@ class SimulatedCluster:
             members = (member for node in nodes.values() if node.view for member in node.view.members)
             leaving = any(member.record.status == "leaving" for member in members)
             owning = not any(True for _ in all_own(self.simulation))
-            return self.simulation.all_see(nodes) and owning and not recovering and not leaving
+            voting = all(_is_voting(node.node) for node in nodes.values())
+            return self.simulation.all_see(nodes) and owning and voting and not recovering and not leaving
 
         self.run_until(ready, at_most_ms)
 
@@ -269,6 +271,11 @@ def _simulation(seed: int, shape: Shape) -> Simulation:
     )
     simulation.buckets = tuple(rules.to_section(name) for name, rules in config.buckets.items())
     return simulation
+
+
+def _is_voting(node: Node) -> bool:
+    """Return True if the node's linearizable buckets are active and it has caught up in all of its partitions."""
+    return not (node.placement is None or node.buckets.awaited or node.replica.votes.incomplete(node.placement))
 
 
 def _fields(fields: dict[str, Any]) -> str:
