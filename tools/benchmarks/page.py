@@ -15,8 +15,8 @@ from zdynamo.console import counted
 Figures = dict[str, dict[str, float]]  # By row and column.
 
 INTRODUCTION = """`make bench` generates this page. {method} Unless stated otherwise, clusters have three nodes, N=3,
-R=W=2, and 10,000 keys with 100-byte values. Nodes and clients share one machine, whose speed varies between runs, so
-compare figures only within a table."""
+R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache. Nodes and clients share one machine,
+whose speed varies between runs, so compare figures only within a table."""
 PEERS = """`tools/peers.py` runs the systems in alternating rounds. Cells show operations per second, with p99 latency
 in milliseconds in parentheses. Each ratio is the median of zdynamo's throughput divided by the other system's: below 1,
 zdynamo is slower. `put:64` means 64 concurrent puts from one minimal pipelining client, and `mixed` is half gets.
