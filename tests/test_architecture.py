@@ -71,7 +71,8 @@ ALLOWED_IN_CORE = name_sets({
     "context": "buckets component coordinator peers replica settings throttle timers",
     "anti_entropy": "component context events records replica ring throttle timers",
     "tombstone_gc": "component context events records replica ring throttle timers",
-    "admin": "buckets component congestion context coordinator events peers records replica ring store timers",
+    "admin": "buckets component congestion context coordinator events membership peers records replica ring store "
+        "timers",
     "transfer": "component context coordinator events records replica ring throttle timers",
     "handoff": "component context coordinator events replica ring throttle timers transfer",
     "linearizable": "component context coordinator events peers records replica ring settings store throttle timers",

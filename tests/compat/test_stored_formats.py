@@ -57,7 +57,7 @@ STORED_FIELDS = {
     partitions._NodeState: "cluster layout owned reason rounds_lost",
     startup_check._SavedSession: "generation machine clean old_copy place fsyncs_always",
     Manifest: "format version made_at cluster files partial",
-    BackedUpCluster: "backup id constants members layout level",
+    BackedUpCluster: "backup id constants members layout level term",
     BackedUpFile: "size digest",
     Grant: "name reads writes until_s",
 }

@@ -70,6 +70,8 @@ from zdynamo.protocol.client import (
     Put,
     QuorumNotMet,
     ReadCheckpoint,
+    RecoverPartitions,
+    RecoveryProgress,
     Refused,
     Repair,
     RepairProgress,
@@ -107,7 +109,7 @@ from zdynamo.protocol.layouts import (
     LayoutStatusResponse,
     MemberStatusChange,
 )
-from zdynamo.protocol.linearizable import Accept, FetchRegisters, Prepare, RegisterPage, RegisterVote
+from zdynamo.protocol.linearizable import Accept, FetchRegisters, NotVoting, Prepare, RegisterPage, RegisterVote
 from zdynamo.protocol.peer import (
     BatchedKey,
     BatchedRecord,
@@ -199,6 +201,7 @@ REQUESTS: dict[ClientRequest, str] = {
     ChangeBucket(REQUEST, "cl", 5000, "b", "set", r=1, pw=2, conflict="lww"): (
         "9e10c410000102030405060708090a0b0c0d0e0fa2636ccd1388a162a3736574a86576656e7475616c01c0c002c0a36c7777c400"
     ),
+    RecoverPartitions(REQUEST, "cl", 7, (3, 17), 9): "9711c410000102030405060708090a0b0c0d0e0fa2636c0792031109c400",
     Compact(REQUEST, "cl", True): "950dc410000102030405060708090a0b0c0d0e0fa2636cc3c400",
     FinalizeUpgrade(REQUEST, "cl", 2): "950cc410000102030405060708090a0b0c0d0e0fa2636c02c400",
     Repair(REQUEST, "cl", 7, 300): "9607c410000102030405060708090a0b0c0d0e0fa2636c07cd012cc400",
@@ -248,12 +251,13 @@ ANSWERS: dict[ClientAnswer, str] = {
     ): (
         "970ac410000102030405060708090a0b0c0d0e0f0791b03031323334353637383961626364656691b0666564636261393837"
         "3635343332313097a16201020102cd03e8a36c7777919ab030313233343536373839616263646566c3c303cfffffffffffff"
-        "ffff91930102cd012c91930708099197930102cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b"
-        "0c0d0e0fa96220697320646f776ea163"
+        "ffff91930102cd012c91930708099198930102cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b"
+        "0c0d0e0fc0a96220697320646f776ea163"
     ),
     Vote(REQUEST, "a", (7, 1), Absent(REQUEST, b"")): (
         "9512c410000102030405060708090a0b0c0d0e0fa1619207019301c410000102030405060708090a0b0c0d0e0fc400"
     ),
+    RecoveryProgress(REQUEST, (17,)): "9317c410000102030405060708090a0b0c0d0e0f9111",
     CompactionProgress(REQUEST, False, 1, 2, 3, ""): "9711c410000102030405060708090a0b0c0d0e0fc2010203a0",
     Mutated(REQUEST, 7, -1): "9413c410000102030405060708090a0b0c0d0e0f07ff",
     WrongType(REQUEST, "why"): "9314c410000102030405060708090a0b0c0d0e0fa3776879",
@@ -266,7 +270,7 @@ ANSWERS: dict[ClientAnswer, str] = {
     MemberChanged(REQUEST): "920dc410000102030405060708090a0b0c0d0e0f",
     CheckpointStepped(
         REQUEST, (CheckpointFile("000012.sst", 4096, 1_800_000_000_000_000_000),)
-    ): "930ec410000102030405060708090a0b0c0d0e0f9193aa3030303031322e737374cd1000cf18fae27693b40000",
+    ): "950ec410000102030405060708090a0b0c0d0e0f9193aa3030303031322e737374cd1000cf18fae27693b400000090",
     CheckpointPart(REQUEST, b"\x00\xff"): "930fc410000102030405060708090a0b0c0d0e0fc40200ff",
     ConditionFailed(REQUEST, b"ctx"): "930bc410000102030405060708090a0b0c0d0e0fc403637478",
     RepairProgress(
@@ -284,10 +288,10 @@ DESCRIPTION = NodeDescription(
     REQUEST, "0123456789abcdef", "a", "cl", {"puts": 1}, ("alone",), "memory", "never", 12, (HELD,), STATISTICS
 )
 DESCRIPTION_HEX = (
-    "9f08c410000102030405060708090a0b0c0d0e0fb030313233343536373839616263646566a161a2636c81a4707574730191"
+    "dc001008c410000102030405060708090a0b0c0d0e0fb030313233343536373839616263646566a161a2636c81a4707574730191"
     "a5616c6f6e65a66d656d6f7279a56e657665720c9194b06665646362613938373635343332313003cd1000cd138899020392"
     "ccfacd01f49193a370757481a4646f6e650392cd0384930101019246930100009307cd1000ff93cfffffffffffffffff0200"
-    "91b06665646362613938373635343332313090a3302e3201920101"
+    "91b06665646362613938373635343332313090a3302e320192010190"
 )
 PEER: dict[PeerMessage, str] = {
     Hello(1, 1, MEMBER, CONSTANTS, 4, "localhost:7410"): (
@@ -351,8 +355,8 @@ PEER: dict[PeerMessage, str] = {
     ): "971652c3039192c40d00010764656661756c746b6579cfffffffffffffffffc40d00010764656661756c746b6579c2",
     Inspect(83, 4000, b"\x00\x01\x07defaultkey"): "941753cd0fa0c40d00010764656661756c746b6579",
     Inspected(83, STATE): (
-        "9318539ab030313233343536373839616263646566c3c303cfffffffffffffffff91930102cd012c91930708099197930102"
-        "cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b0c0d0e0fa96220697320646f776ea163"
+        "9318539ab030313233343536373839616263646566c3c303cfffffffffffffffff91930102cd012c91930708099198930102"
+        "cd012ccf000001a3185c500000c3a17305c410000102030405060708090a0b0c0d0e0fc0a96220697320646f776ea163"
     ),
     StoreHint(84, 4000, 300, 3, b"\x00\x01\x07defaultkey", b"record", ("fedcba9876543210",)): (
         "981954cd0fa0cd012c03c40d00010764656661756c746b6579c4067265636f726491b066656463626139383736353433323130"
@@ -400,7 +404,8 @@ PEER: dict[PeerMessage, str] = {
     RegisterVote(
         9, "granted", 300, 2**30, 1000, b"record"
     ): "973409a76772616e746564cd012cce40000000cd03e8c4067265636f7264",
-    FetchRegisters(9, 5, 1, b"after"): "9535090501c4056166746572",
+    FetchRegisters(9, 5, 1, b"after"): "9635090501c4056166746572c2",
+    NotVoting((3, 17)): "9237920311",
     RegisterPage(
         9, True, 2, 300, 1000, ((b"key", b"record"),), True
     ): "983609c302cd012ccd03e89192c4036b6579c4067265636f7264c3",
@@ -515,14 +520,14 @@ def test_tags_never_change() -> None:
         "ClientRequest": {
             "Get": 0, "Put": 1, "Delete": 2, "DescribeCluster": 3, "DescribeNode": 4, "ListKeys": 5, "Explain": 6,
             "Repair": 7, "ChangeMember": 8, "Checkpoint": 9, "ReadCheckpoint": 10, "Touch": 11, "FinalizeUpgrade": 12,
-            "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16,
+            "Compact": 13, "GetDigest": 14, "Mutate": 15, "ChangeBucket": 16, "RecoverPartitions": 17,
         },
         "ClientAnswer": {
             "Found": 0, "Absent": 1, "Done": 2, "QuorumNotMet": 3, "OutcomeUnknown": 4, "Overloaded": 5,
             "Refused": 6, "Topology": 7, "NodeDescription": 8, "KeysListed": 9, "Explained": 10, "ConditionFailed": 11,
             "RepairProgress": 12, "MemberChanged": 13, "CheckpointStepped": 14, "CheckpointPart": 15,
             "FinalizeStarted": 16, "CompactionProgress": 17, "Vote": 18, "Mutated": 19, "WrongType": 20, "Stale": 21,
-            "BucketChanged": 22,
+            "BucketChanged": 22, "RecoveryProgress": 23,
         },
         "PeerMessage": {
             "Hello": 0, "Refusal": 1, "Ping": 2, "Pong": 3, "Table": 4, "Forward": 6,
@@ -536,7 +541,7 @@ def test_tags_never_change() -> None:
             "CompareRecords": 44,
             "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
             "ReplicasAgreed": 49, "Prepare": 50, "Accept": 51, "RegisterVote": 52, "FetchRegisters": 53,
-            "RegisterPage": 54,
+            "RegisterPage": 54, "NotVoting": 55,
             "BucketStatusRequest": 70, "BucketStatusResponse": 71,
         },
     }  # fmt: skip

@@ -6,7 +6,7 @@ from support.nodes import view
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.core.admin.request_metrics import BOUNDS_US, RequestStatistics
 from zdynamo.protocol.client import Done, Found, Get, NodeDescription, Put, QuorumNotMet, Topology
-from zdynamo.protocol.cluster import Constants
+from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, Layout
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, Statistics, StoreSizes
 
 NOTHING = Histogram(0, (0,) * (len(BOUNDS_US) + 1))
@@ -55,3 +55,14 @@ def snapshot(*answers: NodeDescription | str, down: str = "") -> ClusterSnapshot
     seen = view(others=names[1:], down=down, layout=names)
     topology = Topology(bytes(16), "c", "a", CONSTANTS, seen.members, seen.layout, 1, 0)
     return snapshot_of(topology, answers)
+
+
+def with_locks(layout: Layout) -> Layout:
+    """Return the layout with the active linearizable bucket `locks`."""
+    return replace(layout, buckets=(ClusterBucket(Bucket("locks"), "linearizable"),))
+
+
+def voting_snapshot(*answers: NodeDescription | str, down: str = "") -> ClusterSnapshot:
+    """Return a `snapshot` of a cluster that has a linearizable bucket."""
+    seen = snapshot(*answers, down=down)
+    return seen._replace(topology=replace(seen.topology, layout=with_locks(seen.topology.layout)))

@@ -32,7 +32,15 @@ from zdynamo.backup.manifest import (
 )
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up, is_outdated, live_members, missing_members
+from zdynamo.core.membership.restored import (
+    BackedUpCluster,
+    backed_up,
+    is_outdated,
+    lacks_voters,
+    live_members,
+    missing_members,
+    with_checkpoints,
+)
 from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
     Checkpoint,
@@ -51,6 +59,10 @@ FLUSH_SECONDS = 0.3  # Time for nodes to flush their memtables, so that creating
 PROGRESS = ".copied.json"  # Suffix of the per-node list of files copied so far.
 PAUSE_FACTOR = 10  # Pause after each chunk, as a multiple of its transfer time, to protect other clients.
 ATTEMPTS_MAX = 3  # An attempt fails if the layout changes or a node restarts.
+NO_VOTING_MAJORITY = (
+    "the backup could miss writes to linearizable buckets, because some partitions have no voting majority: "
+    "see zdynamo status, or pass --partial"
+)
 
 Files = tuple[CheckpointFile, ...]
 Copied = dict[str, BackedUpFile]  # By file name.
@@ -200,6 +212,8 @@ class _BackupWriter:
                     f"the backup could miss keys stored on {', '.join(missing)}: "
                     "wait until those nodes are up and have recovered, or pass --partial"
                 )
+            if lacks_voters(topology.layout, {each.id: each for each in statuses}) and not allow_partial:
+                raise BackupError(NO_VOTING_MAJORITY)
             try:
                 await asyncio.gather(*(self._step(node, "hold") for node in nodes))
                 await asyncio.sleep(FLUSH_SECONDS)
@@ -211,16 +225,19 @@ class _BackupWriter:
                     raise
                 reason = str(error)
                 continue
-            cluster = backed_up(self._id, topology)
-            if all(cluster.is_current(each) and not is_outdated(nodes, each) for each in topologies):
-                return cluster, nodes, created, bool(missing)
+            cluster = with_checkpoints(backed_up(self._id, topology), created)
+            reports = {node.id: each for node, each in zip(nodes, created, strict=True)}
+            partial = bool(missing) or lacks_voters(topology.layout, reports)
+            is_current = all(cluster.is_current(each) and not is_outdated(nodes, each) for each in topologies)
+            if is_current and (allow_partial or not partial):
+                return cluster, nodes, [each.files for each in created], partial
             reason = "a member, the layout or the feature level changed during every attempt"
         raise BackupError(f"cannot checkpoint all nodes at the same time: {reason}")
 
-    async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> Files:
-        """Run one checkpoint step on a node and return the files that it lists, or raise RequestError."""
+    async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> CheckpointStepped:
+        """Run one checkpoint step on a node, or raise RequestError."""
         outcome = await self._client.ask(Checkpoint(UNSENT, "", self._id, step), at=node.addresses.client)
-        return answer_of(outcome, CheckpointStepped).files
+        return answer_of(outcome, CheckpointStepped)
 
     async def _topology_of(self, node: MemberRecord) -> Topology:
         return answer_of(await self._client.ask(DescribeCluster(UNSENT, ""), at=node.addresses.client), Topology)

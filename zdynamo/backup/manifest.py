@@ -23,6 +23,7 @@ from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.errors import BackupError, StoreDamaged
 from zdynamo.protocol.cluster import MemberRecord, NodeId
+from zdynamo.protocol.linearizable import TERM_MAX
 from zdynamo.storage.verify import verify_checkpoint
 
 MANIFEST_NAME = "manifest.json"
@@ -150,6 +151,8 @@ def _validate(manifest: Manifest) -> None:
         raise ValueError("the manifest lists files of a node that is not a member")
     if not is_valid_layout(manifest.cluster.layout, manifest.cluster.constants):
         raise ValueError("its layout is invalid")
+    if not 0 <= manifest.cluster.term < TERM_MAX:
+        raise ValueError("its term is out of range")
     if manifest_format(manifest.cluster, partial=manifest.partial) != manifest.format:
         raise ValueError("its feature level does not match its format")
 

@@ -15,13 +15,19 @@ from zdynamo.system.durable import sync_path, sync_tree
 
 
 def restore(
-    backup: Path, manifest: Manifest, nodes: Mapping[Path, MemberRecord], cluster: str, done: Callable[[], None]
+    backup: Path,
+    manifest: Manifest,
+    nodes: Mapping[Path, MemberRecord],
+    cluster: str,
+    done: Callable[[], None],
+    min_token: int = 0,
 ) -> None:
     """Verify the backup of each node, then durably replace the contents of the nodes' data directories.
 
     Args:
         cluster: The ID of a new cluster, or of the original cluster if the nodes rejoin it.
         done: Called after each node is copied.
+        min_token: The new cluster issues only higher versions and fencing tokens.
 
     Raises:
         BackupError, ConfigError, OSError: The restore failed, and the existing data is unchanged.
@@ -31,12 +37,14 @@ def restore(
             stack.callback(DataDirectory(target).close)  # Lock the directory so that no node starts in it.
             stack.callback(shutil.rmtree, target / DRAFT, ignore_errors=True)
         for target, node in nodes.items():
-            _build_directory(target / DRAFT, backup, manifest, node, cluster)
+            _build_directory(target / DRAFT, backup, manifest, node, cluster, min_token=min_token)
             done()
         _swap_all(list(nodes))
 
 
-def _build_directory(draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, cluster: str) -> None:
+def _build_directory(
+    draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, cluster: str, *, min_token: int
+) -> None:
     check_node(backup, manifest, node, scratch=draft.parent)
     shutil.rmtree(draft, ignore_errors=True)
     (draft / "store").mkdir(parents=True)
@@ -49,7 +57,7 @@ def _build_directory(draft: Path, backup: Path, manifest: Manifest, node: Member
     if cluster == manifest.cluster.id:
         prepare_rejoin(store)
     else:
-        prepare_new_cluster(store, cluster)
+        prepare_new_cluster(store, cluster, manifest.cluster, min_token)
     store.commit()
     store.close()
     sync_tree(draft)

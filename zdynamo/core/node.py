@@ -16,13 +16,13 @@ from zdynamo.core.admin.explain import Explanations
 from zdynamo.core.admin.member_changes import MemberChanges
 from zdynamo.core.admin.status import Status
 from zdynamo.core.admin.upgrades import Upgrades
+from zdynamo.core.admin.voters import Voters
 from zdynamo.core.anti_entropy.scheduler import AntiEntropy
 from zdynamo.core.buckets.catalog import Buckets, Section
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import Congestion
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.dispatch import Dispatcher
-from zdynamo.core.coordinator.list_keys import Listings
 from zdynamo.core.coordinator.pending import Pending, answer
 from zdynamo.core.events import (
     Effect,
@@ -44,7 +44,9 @@ from zdynamo.core.handoff.eligibility import HintEligibility
 from zdynamo.core.handoff.replay import Handoff
 from zdynamo.core.linearizable.acceptor import Acceptor
 from zdynamo.core.linearizable.catch_up import CatchUp
+from zdynamo.core.linearizable.listing import RegisterListings
 from zdynamo.core.linearizable.proposer import Proposer
+from zdynamo.core.linearizable.recovery import Recovery
 from zdynamo.core.linearizable.requests import LinearizableRequests
 from zdynamo.core.peers.clock_monitor import ClockMonitor
 from zdynamo.core.peers.fencing import FENCED, Fence
@@ -181,9 +183,11 @@ class Node:
         self._proposer = Proposer(context, random)
         linearizable = LinearizableRequests(context, self._proposer)
         dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin)
+        catch_up = CatchUp(context, on_peer_round)
         return [
-            replica_handlers, dispatcher, dispatcher.direct_reads, Listings(context, dispatcher.admission),
-            self._proposer, Acceptor(context, on_peer_round), CatchUp(context, on_peer_round),
+            replica_handlers, dispatcher, dispatcher.direct_reads, self._proposer, Acceptor(context, on_peer_round),
+            catch_up, Recovery(context, catch_up), Voters(context),
+            RegisterListings(context, dispatcher.admission, self._proposer),
         ]  # fmt: skip
 
     def _heal(self, key: bytes, placement: Placement, now: Now) -> list[Effect]:

@@ -27,6 +27,7 @@ CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 ANY_VERSION = -1
+MIN_TOKEN_MAX = 2**52  # Leaves room for later versions, which stay below 2**53.
 
 
 class ClientLimits(Struct, array_like=True, frozen=True):
@@ -235,6 +236,17 @@ class Compact(Struct, array_like=True, tag=13, frozen=True):
     token: bytes = b""
 
 
+class RecoverPartitions(Struct, array_like=True, tag=17, frozen=True):
+    """Make this node a voter by copying from all remaining owners, or poll its progress. Requires feature level 2."""
+
+    request: RequestId
+    cluster: str
+    layout: int  # the number of the layout under which the partitions lack a majority of complete owners
+    partitions: tuple[int, ...]
+    min_token: int = 0  # later versions and fencing tokens in these partitions exceed this number
+    token: bytes = b""
+
+
 class Checkpoint(Struct, array_like=True, tag=9, frozen=True):
     """Perform a backup step.
 
@@ -428,6 +440,7 @@ class NodeDescription(Struct, array_like=True, tag=8, frozen=True):
     version: str = "0.2"  # The node's zdynamo version. Release 0.2 does not send it.
     highest_level: int = OLDEST_LEVEL  # The highest feature level that the node supports.
     level: FeatureLevel = FeatureLevel()
+    not_voting: tuple[int, ...] = ()  # the owned partitions in which the node cannot vote in linearizable buckets
 
     @property
     def figures(self) -> Statistics:
@@ -454,6 +467,7 @@ class SiblingState(Struct, array_like=True, frozen=True):
     content_type: str
     size: int  # bytes of the value
     request: bytes
+    version: int | None = None  # in a linearizable bucket, the key's version; 0 for a tombstone
 
 
 class ReplicaState(Struct, array_like=True, frozen=True):
@@ -515,6 +529,8 @@ class CheckpointStepped(Struct, array_like=True, tag=14, frozen=True):
 
     request: RequestId
     files: tuple[CheckpointFile, ...] = ()
+    term: int = 0  # after `make`, the highest term that the node has promised in linearizable buckets
+    not_voting: tuple[int, ...] = ()  # after `make`, as in `NodeDescription`
 
 
 class CheckpointPart(Struct, array_like=True, tag=15, frozen=True):
@@ -541,45 +557,22 @@ class CompactionProgress(Struct, array_like=True, tag=17, frozen=True):
     error: str  # why a range was not compacted, or empty
 
 
+class RecoveryProgress(Struct, array_like=True, tag=23, frozen=True):
+    """The progress of `RecoverPartitions` on one node."""
+
+    request: RequestId
+    remaining: tuple[int, ...]  # the requested partitions that the node is still copying
+
+
 WriteRequest = Put | Delete | Touch | Mutate
 DataRequest = Get | WriteRequest
 CheckpointRequest = Checkpoint | ReadCheckpoint
 ClientRequest = (
-    DataRequest
-    | DescribeCluster
-    | DescribeNode
-    | ListKeys
-    | Explain
-    | Repair
-    | ChangeMember
-    | CheckpointRequest
-    | FinalizeUpgrade
-    | Compact
-    | GetDigest
-    | ChangeBucket
-)
+    DataRequest | DescribeCluster | DescribeNode | ListKeys | Explain | Repair | ChangeMember | CheckpointRequest
+    | FinalizeUpgrade | Compact | GetDigest | ChangeBucket | RecoverPartitions
+)  # fmt: skip
 ClientAnswer = (
-    Found
-    | Absent
-    | Done
-    | QuorumNotMet
-    | OutcomeUnknown
-    | Overloaded
-    | Refused
-    | Topology
-    | NodeDescription
-    | KeysListed
-    | Explained
-    | ConditionFailed
-    | RepairProgress
-    | MemberChanged
-    | CheckpointStepped
-    | CheckpointPart
-    | FinalizeStarted
-    | CompactionProgress
-    | Vote
-    | Mutated
-    | WrongType
-    | Stale
-    | BucketChanged
-)
+    Found | Absent | Done | QuorumNotMet | OutcomeUnknown | Overloaded | Refused | Topology | NodeDescription
+    | KeysListed | Explained | ConditionFailed | RepairProgress | MemberChanged | CheckpointStepped | CheckpointPart
+    | FinalizeStarted | CompactionProgress | Vote | Mutated | WrongType | Stale | BucketChanged | RecoveryProgress
+)  # fmt: skip

@@ -23,6 +23,7 @@ PIECES_LEVEL = 2  # Large frames are sent in pieces; see `protocol/pieces.py`.
 MESSAGE_LEVELS: dict[str, int] = {
     **dict.fromkeys(("BucketStatusRequest", "BucketStatusResponse"), BUCKETS_LEVEL),
     **dict.fromkeys(("Prepare", "Accept", "RegisterVote", "FetchRegisters", "RegisterPage"), BUCKETS_LEVEL),
+    "NotVoting": BUCKETS_LEVEL,
 }
 
 

@@ -61,6 +61,7 @@ class FetchRegisters(Struct, array_like=True, tag=53, frozen=True):
     layout: int
     partition: int
     after: bytes
+    is_forced: bool = False  # For `zdynamo bucket recover`. The receiver responds as a voter even if it is not one.
 
 
 class RegisterPage(Struct, array_like=True, tag=54, frozen=True):
@@ -75,7 +76,13 @@ class RegisterPage(Struct, array_like=True, tag=54, frozen=True):
     is_last: bool = False
 
 
-LinearizableMessage = Prepare | Accept | RegisterVote | FetchRegisters | RegisterPage
+class NotVoting(Struct, array_like=True, tag=55, frozen=True):
+    """The partitions in which the sender cannot vote. The message replaces earlier ones."""
+
+    partitions: tuple[int, ...]
+
+
+LinearizableMessage = Prepare | Accept | RegisterVote | FetchRegisters | RegisterPage | NotVoting
 
 
 def version_context(version: int, key: bytes) -> bytes:

@@ -39,6 +39,7 @@ REQUEST_TYPES: dict[type[Struct], RequestType] = {
     client.ChangeMember: RequestType("change_member", "write all", (client.MemberChanged,)),
     client.FinalizeUpgrade: RequestType("finalize_upgrade", "write all", (client.FinalizeStarted,)),
     client.ChangeBucket: RequestType("change_bucket", "write all", (client.BucketChanged,), level=BUCKETS_LEVEL),
+    client.RecoverPartitions: RequestType("recover", "write all", (client.RecoveryProgress,), level=BUCKETS_LEVEL),
     client.Compact: RequestType("compact", "write all", (client.CompactionProgress,), level=2),
 }
 

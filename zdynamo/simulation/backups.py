@@ -10,7 +10,15 @@ from typing import Literal
 
 from zdynamo.core.admin import checkpoints
 from zdynamo.core.buckets.catalog import Buckets
-from zdynamo.core.membership.restored import BackedUpCluster, backed_up, is_outdated, live_members, missing_members
+from zdynamo.core.membership.restored import (
+    BackedUpCluster,
+    backed_up,
+    is_outdated,
+    lacks_voters,
+    live_members,
+    missing_members,
+    with_checkpoints,
+)
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, ClientAnswer, DescribeCluster, Topology
 from zdynamo.protocol.cluster import Bucket, MemberRecord
 from zdynamo.protocol.internal import View
@@ -34,6 +42,7 @@ class SimulatedBackup:
         self._participants: list[MemberRecord] = []
         self._waiting: set[str] = set()  # Participants that have not completed the current step.
         self._stores: dict[str, SimulatedStore] = {}
+        self._checkpoints: dict[str, CheckpointStepped] = {}  # By node name.
         self.began_ms = self.ended_ms = 0  # All checkpoints were created within this interval.
         self.made = False
 
@@ -98,13 +107,18 @@ class SimulatedBackup:
             store = simulation.disks[name].store.checkpoint if name in simulation.disks else None
             if store is None:  # the node has left, or lost its disk, since it answered
                 return
-            self._stores[name] = store
+            self._stores[name], self._checkpoints[name] = store, response
         if self._waiting:
             return
         if step == "hold":
             self.began_ms = simulation.time_ms
             self._request_all("make")
         else:
+            assert self._cluster is not None
+            reports = {node.id: self._checkpoints[node.name] for node in self._participants}
+            if lacks_voters(self._cluster.layout, reports):
+                return
+            self._cluster = with_checkpoints(self._cluster, reports.values())
             self.ended_ms = simulation.time_ms
             for node in self._participants:
                 self._waiting.add(node.name)
@@ -137,7 +151,9 @@ def as_rejoining(disk: Disk, view: View) -> Disk:
     return Disk(disk.store, known.membership_of(view.me, view.cluster), disk.machine_boot)
 
 
-def restore_cluster(simulation: Simulation, cluster: BackedUpCluster, stores: Mapping[str, SimulatedStore]) -> None:
+def restore_cluster(
+    simulation: Simulation, cluster: BackedUpCluster, stores: Mapping[str, SimulatedStore], min_token: int = 0
+) -> None:
     """Replace the running cluster with a new one restored from `stores`, the checkpoints by node name.
 
     A node without a checkpoint starts empty at its previous address.
@@ -149,7 +165,7 @@ def restore_cluster(simulation: Simulation, cluster: BackedUpCluster, stores: Ma
     for member in cluster.members:
         if member.name in stores:
             store = stores[member.name]
-            checkpoints.prepare_new_cluster(store, id)
+            checkpoints.prepare_new_cluster(store, id, cluster, min_token)
             store.commit()
             simulation.disks[member.name] = Disk(store, cluster.membership_of(member, id))
     names = [member.name for member in cluster.members]

@@ -13,7 +13,10 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import RETRY_READ_MS
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.membership.restored import BackedUpCluster
+from zdynamo.core.records.register import SEQUENCE_BITS
 from zdynamo.core.replica import partitions, startup_check
+from zdynamo.core.replica.votes import Votes
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.core.timers import NEVER
@@ -51,7 +54,7 @@ class Checkpoints(Service):
         return {Checkpoint: self.on_step, ReadCheckpoint: self.on_read}
 
     def on_step(self, client: bytes, request: Checkpoint, placement: Placement, now: Now) -> list[Effect]:
-        return [Reply(client, self._step(request, now))]
+        return [Reply(client, self._step(request, placement, now))]
 
     def on_read(self, client: bytes, request: ReadCheckpoint, placement: Placement, now: Now) -> list[Effect]:
         """Reply with part of a checkpoint file, or with `Overloaded` if too many response bytes are in flight."""
@@ -74,7 +77,7 @@ class Checkpoints(Service):
         self._end()
         return []
 
-    def _step(self, request: Checkpoint, now: Now) -> ClientAnswer:
+    def _step(self, request: Checkpoint, placement: Placement, now: Now) -> ClientAnswer:
         if request.step == "hold":
             if request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
                 return Refused(request.request, BUSY)
@@ -85,12 +88,12 @@ class Checkpoints(Service):
         elif request.backup != self._backup:
             return Refused(request.request, GONE)
         elif request.step == "make":
-            return self._create(request, now)
+            return self._create(request, placement, now)
         else:
             self._end()
         return CheckpointStepped(request.request)
 
-    def _create(self, request: Checkpoint, now: Now) -> ClientAnswer:
+    def _create(self, request: Checkpoint, placement: Placement, now: Now) -> ClientAnswer:
         if self._partitions.stale_count > self._stale_count:
             self._end()
             return Refused(request.request, STALE)
@@ -103,7 +106,8 @@ class Checkpoints(Service):
             return Refused(request.request, str(error))
         self._replica.is_cleanup_paused = False
         self._keep_alive(IDLE_TIMEOUT_MS, now)
-        return CheckpointStepped(request.request, files)
+        votes = self._replica.votes
+        return CheckpointStepped(request.request, files, votes.highest_term, votes.not_voting(placement))
 
     def _keep_alive(self, timeout_ms: int, now: Now) -> None:
         """Restart the backup's timeout, and the period in which no other backup may replace it."""
@@ -116,8 +120,15 @@ class Checkpoints(Service):
         self._timer.set(NEVER)
 
 
-def prepare_new_cluster(store: Store, cluster: str) -> None:
-    """Mark a restored checkpoint as complete, for a node that starts the new cluster `cluster` with its peers."""
+def prepare_new_cluster(store: Store, cluster: str, backup: BackedUpCluster, min_token: int = 0) -> None:
+    """Mark a restored checkpoint as complete, for a node that starts the new cluster `cluster` with its peers.
+
+    Checkpoints are created at different times, so one may contain a register from a term that the others have not
+    seen. Every node promises the highest term, because that register would otherwise outrank new writes.
+    """
+    votes = Votes(store, nonce=0, has_lost_votes=False)
+    for partition in range(backup.constants.partitions):
+        votes.promise(partition, max(backup.term, min_token >> SEQUENCE_BITS))
     startup_check.trust(store)
     partitions.reassign_to_cluster(store, cluster)
 

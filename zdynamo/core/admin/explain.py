@@ -9,9 +9,11 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.pending import Operation, answer
 from zdynamo.core.events import Effect, Now, Send
 from zdynamo.core.records.hybrid_clock import wall_ms_of
-from zdynamo.core.records.record import Sibling, digest_of
+from zdynamo.core.records.record import Record, Sibling, digest_of
+from zdynamo.core.records.register import register_in
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import ring_of
+from zdynamo.errors import Malformed
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key, storage_key
 from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingState
 from zdynamo.protocol.cluster import NodeId
@@ -103,7 +105,7 @@ class Explanations(Service):
             digest=digest_of(copy.encoded),
             clock=record.clock.entries,
             cloud=record.clock.cloud,
-            siblings=tuple(_sibling_state(sibling) for sibling in record.siblings),
+            siblings=_register_state(record) or tuple(map(_sibling_state, record.siblings)),
             waits=self._pending_reason(key, now) if partition.owned and dead else "",
             hint=",".join(self._replica.hints.targets_of(key)),
         )
@@ -114,6 +116,21 @@ class Explanations(Service):
         owners = [states.get(owner) or ReplicaState(owner, reachable=False) for owner in explained.owners]
         fallbacks = [states[node] for node in explained.fallbacks if node in states and states[node].digest]
         return [answer(operation.client, replace(explained, replicas=(*owners, *fallbacks)))]
+
+
+def _register_state(record: Record) -> tuple[SiblingState, ...]:
+    """Describe the value inside a register, or return () if the record is not a valid register."""
+    try:
+        register = register_in(record)
+    except Malformed:
+        return ()
+    if not register.stamp:
+        return ()
+    state = SiblingState(
+        record.siblings[0].dot, register.written_ms, register.expires_ms, not register.version, register.content_type,
+        len(register.value), b"", register.version,
+    )  # fmt: skip
+    return (state,)
 
 
 def _sibling_state(sibling: Sibling) -> SiblingState:

@@ -118,7 +118,7 @@ class Listing(Operation):
         self.responses: dict[NodeId, ReplicaListed] = {}  # Responses from settled owners.
         self.unsettled = 0  # Number of recovering or stale owners that responded.
         self.keys: list[bytes] = []  # The page's storage keys, unsorted.
-        self.reads: list[KeyRead] = []  # Reads in progress.
+        self.reads: list[Any] = []  # Reads in progress.
         self.last = b""  # The last storage key that the page spans, or b"" if there is none.
         self.more = False
 
@@ -204,11 +204,14 @@ class Listings(Service):
             return []
         effects: list[Effect] = []
         for listing in self._pending.unanswered_of(Listing):
-            if listing.needs_restart(placement):
+            if listing.handler is self and self._needs_restart(listing, placement):
                 self._drop(listing)
                 restarted = Listing(listing.client, listing.request, listing.range, listing.due_ms)
                 effects += self._query(restarted, placement, now)
         return effects
+
+    def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
+        return listing.needs_restart(placement)
 
     def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
         """Send a peer this node's visible keys in a range."""

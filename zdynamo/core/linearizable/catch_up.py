@@ -24,7 +24,7 @@ from zdynamo.core.timers import NEVER
 from zdynamo.keyspace import PREFIX_BYTES, is_in_partition, is_storage_key, partition_range
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import Readmit
-from zdynamo.protocol.linearizable import FetchRegisters, RegisterPage
+from zdynamo.protocol.linearizable import TERM_MAX, FetchRegisters, RegisterPage
 from zdynamo.protocol.peer import ReplicaRefused
 
 COPIES_MAX = 8  # Partitions that are copied concurrently. Further ones wait in a queue.
@@ -63,6 +63,7 @@ class CatchUp(Service):
         self._queue: deque[Copy] = deque()
         self._blocked: list[Copy] = []  # Too few sources were available.
         self._active: dict[int, Copy] = {}
+        self._forced: dict[int, int] = {}  # The partitions that an operator recovers, with the lowest term to promise.
         self._retry_ms = RETRY_MS_MIN
         self._retry_at_ms = NEVER
 
@@ -76,6 +77,7 @@ class CatchUp(Service):
             for copy in self._active.values():
                 self._pending.drop(copy)
             self._queue, self._blocked, self._active = deque(map(Copy, self._votes.incomplete(placement))), [], {}
+            self._forced.clear()
             if self._queue and self._votes.is_admitted(placement):
                 effects.append(LogEvent("linearizable.catching_up", {"count": len(self._queue)}))
         if self._queue or self._blocked:
@@ -83,12 +85,22 @@ class CatchUp(Service):
             self._timer.by(now.monotonic_ms)
         return effects
 
+    def force(self, partitions: list[int], term: int, now: Now) -> int:
+        """Complete partitions from all remaining owners, even non-voters. Return how many were not forced before."""
+        started = len(set(partitions).difference(self._forced))
+        self._forced |= dict.fromkeys(partitions, term)
+        if started:
+            self._retry_ms, self._retry_at_ms = RETRY_MS_MIN, now.monotonic_ms
+            self._timer.by(now.monotonic_ms)
+        return started
+
     def on_fetch(self, sender: NodeId, message: FetchRegisters, placement: Placement, now: Now) -> list[Effect]:
         """Respond with a page, which is empty and marked as such if this node is not a voting owner."""
         number = message.partition
-        if message.layout != placement.layout or not (
-            number in placement.read_here and self._votes.can_vote(number, placement)
-        ):
+        is_source = number in placement.read_here and self._votes.can_vote(number, placement)
+        if message.is_forced and 0 <= number < placement.partitions:
+            is_source = self._partitions[number].state != "quarantining"
+        if message.layout != placement.layout or not is_source:
             return [Send(sender, RegisterPage(message.request))]
         records, is_last = page_of(self._store, number, self._buckets.register_buckets, message.after)
         state = self._partitions[number].round, self._votes.promised(number), self._votes.horizon_ms(number)
@@ -123,14 +135,17 @@ class CatchUp(Service):
 
     def _request_page(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
         number = copy.partition
-        if self._votes.is_complete(number):  # An operator has recovered the partition.
+        if self._votes.is_complete(number):
             return []
         self._restart_after_jump(copy)
         unavailable = copy.finished | copy.failed
-        sources = [peer for peer in placement.readers_up[number] if peer not in unavailable]
+        owners, needed = self._sources(number, placement)
+        if len(copy.finished) >= needed:  # A sole survivor has no source.
+            return self._complete(number, placement)
+        sources = [peer for peer in owners if peer not in unavailable]
         sources = [peer for peer in sources if self._has_handshake(peer)]
         is_writable = self._partitions[number].state != "quarantining" and self._store.disk_space == "enough"
-        if not is_writable or len(sources) + len(copy.finished) < majority_of(placement.readers[number]):
+        if not is_writable or len(sources) + len(copy.finished) < needed:
             self._blocked.append(copy)
             return []
         source = max(sources, key=copy.after.__contains__)
@@ -138,7 +153,23 @@ class CatchUp(Service):
         copy.waiting, copy.answered, copy.due_ms = {source}, False, now.monotonic_ms + TIMEOUT_MS + round_trip_ms
         self._pending.add(copy, self)
         self._active[number] = copy
-        return [Send(source, FetchRegisters(copy.number, placement.layout, number, copy.after.get(source, b"")))]
+        after = copy.after.get(source, b"")
+        return [Send(source, FetchRegisters(copy.number, placement.layout, number, after, number in self._forced))]
+
+    def _sources(self, number: int, placement: Placement) -> tuple[tuple[NodeId, ...], int]:
+        """Return the live owners to copy a partition from, and the number of complete copies needed."""
+        if number not in self._forced:
+            return placement.readers_up[number], majority_of(placement.readers[number])
+        remaining = set(placement.writers[number]).difference(placement.view.removed, [placement.me])
+        return placement.writers_up[number], len(remaining)
+
+    def _complete(self, number: int, placement: Placement) -> list[Effect]:
+        if number in self._forced:  # End the term that a survivor may hold.
+            term = max(self._forced[number], self._votes.promised(number) + 1)
+            self._votes.promise(number, min(TERM_MAX, term))
+        self._votes.complete(number, placement)
+        is_last = self._active.keys() <= {number} and not (self._queue or self._blocked)
+        return [LogEvent("linearizable.caught_up", {})] if is_last else []
 
     def _restart_after_jump(self, copy: Copy) -> bool:
         """Discard the progress, and return True, if the records copied so far may have been quarantined."""
@@ -161,10 +192,8 @@ class CatchUp(Service):
         self._retry_ms = RETRY_MS_MIN
         if page.is_last:
             copy.finished.add(source)
-        if len(copy.finished) >= majority_of(placement.readers[number]):
-            self._votes.complete(number, placement)
-            if len(self._active) == 1 and not (self._queue or self._blocked):
-                effects.append(LogEvent("linearizable.caught_up", {}))
+        if len(copy.finished) >= self._sources(number, placement)[1]:
+            effects += self._complete(number, placement)
         return effects + self._continue(copy, placement, now)
 
     def _merge(self, source: NodeId, page: RegisterPage, copy: Copy, placement: Placement) -> bool:

@@ -1,12 +1,14 @@
 """The cluster state of a node that is restored from a backup. Any member's topology is enough to build it."""
 
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Mapping, Set
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.ring.layout import NUMBER_MAX
-from zdynamo.protocol.client import Topology
+from zdynamo.core.ring.majorities import missing_majorities
+from zdynamo.protocol.client import CheckpointStepped, NodeDescription, Topology
 from zdynamo.protocol.cluster import Constants, Layout, MemberRecord, NodeId
 from zdynamo.protocol.levels import FeatureLevel
 
@@ -20,6 +22,7 @@ class BackedUpCluster(Struct, frozen=True):
     members: tuple[MemberRecord, ...]
     layout: Layout
     level: FeatureLevel = FeatureLevel()
+    term: int = 0  # The highest term of linearizable buckets in any checkpoint.
 
     def membership_of(self, node: MemberRecord, cluster: str) -> SavedMembership:
         """Return the membership with which a restored node starts.
@@ -46,6 +49,16 @@ def backed_up(backup: str, topology: Topology) -> BackedUpCluster:
     """Return the part of a member's topology that a backup stores."""
     members = tuple(member.record for member in topology.members)
     return BackedUpCluster(backup, topology.cluster, topology.constants, members, topology.layout, topology.level)
+
+
+def with_checkpoints(cluster: BackedUpCluster, checkpoints: Iterable[CheckpointStepped]) -> BackedUpCluster:
+    """Return the cluster state with the highest term of the checkpoints."""
+    return replace(cluster, term=max(each.term for each in checkpoints))
+
+
+def lacks_voters(layout: Layout, reports: Mapping[NodeId, NodeDescription | CheckpointStepped]) -> bool:
+    """Return True if a backup of the reporting nodes could miss a committed write of a linearizable bucket."""
+    return bool(missing_majorities(layout, {node: each.not_voting for node, each in reports.items()}).partitions)
 
 
 def is_outdated(participants: Iterable[MemberRecord], topology: Topology) -> bool:

@@ -65,6 +65,10 @@ class Votes:
     def incarnation(self) -> int:
         return self._voter.incarnation
 
+    @property
+    def highest_term(self) -> int:
+        return max((partition.promised for partition in self._partitions.values()), default=0)
+
     def promised(self, partition: int) -> int:
         return self._partitions[partition].promised
 
@@ -91,6 +95,12 @@ class Votes:
             return []
         owned = (number for number in range(placement.partitions) if _is_acceptor(number, placement))
         return [number for number in owned if not self.is_complete(number)]
+
+    def not_voting(self, placement: Placement) -> tuple[int, ...]:
+        """Return the partitions in which this node must catch up or be admitted before it votes."""
+        return tuple(
+            each for each in self.incomplete(placement) if each in placement.read_here or not self._is_admitted
+        )
 
     def promise(self, partition: int, term: int) -> None:
         """Promise to accept no term below `term`."""

@@ -1,0 +1,146 @@
+"""Listing the keys of a linearizable bucket."""
+
+import pytest
+from support.owners import BUCKET, VOTING, Owners
+
+from zdynamo.protocol.client import KeysListed, ListKeys, QuorumNotMet, Refused
+from zdynamo.protocol.linearizable import Accept
+from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
+
+LISTING = (*VOTING, ListReplica, ReplicaListed, ReplicaRefused)
+
+
+def begin(owners, name, **fields):
+    return owners.send(name, ListKeys(owners.next_id(), "", 5_000, BUCKET, 0, **fields))
+
+
+def listed(owners, among, **fields):
+    """List through the first of these nodes, and return the response or None. Other owners time out."""
+    request = begin(owners, among[0], **fields)
+    for _ in range(3):
+        owners.flow(among, LISTING)
+        owners.advance(0 if owners.response(request) else 1_100, among[0])
+    owners.in_flight.clear()
+    return owners.response(request)
+
+
+def test_keys_on_which_a_majority_agrees_are_listed_without_a_read():
+    owners = Owners()
+    for key in (b"x", b"y"):
+        owners.run(owners.put("a", b"v", key), "abc")
+
+    request = begin(owners, "b")
+    owners.flow("bc", (ListReplica, ReplicaListed))
+
+    assert owners.response(request) == KeysListed(request.request, (b"x", b"y"), b"y", False)
+
+
+@pytest.mark.parametrize("among", ["ac", "ca", "cb", "dcb"])
+def test_a_voter_that_missed_writes_neither_hides_nor_restores_keys(among):
+    owners = Owners("abc", "abcd")
+    owners.run(owners.put("a", b"v", b"deleted"), "abc")
+    owners.run(owners.mutate("a", "delete", b"deleted"), "ab")
+    owners.run(owners.put("a", b"v", b"new"), "ab")
+
+    assert listed(owners, among).keys == (b"new",)
+    assert not any(owners.nodes[among[0]].in_progress().values())
+
+
+def test_a_key_is_not_listed_because_of_an_uncommitted_put_after_its_deletion():
+    owners = Owners()
+    owners.run(owners.put("a", b"old"), "abc")
+    owners.run(owners.mutate("a", "delete"), "ac")
+    owners.run(owners.put("a", b"uncommitted"), "a")
+
+    keys = listed(owners, "ba").keys
+
+    assert keys == ((b"k",) if owners.read("cb") else ())
+
+
+def test_a_key_whose_uncommitted_tombstone_was_copied_to_a_majority_is_read():
+    owners = Owners()
+    owners.run(owners.put("a", b"old"), "abc")
+    owners.run(owners.mutate("a", "delete"), "a")
+    owners.run(owners.put("c", b"x", b"other"), "bc")
+    owners.put("c", b"later")
+    owners.flow("bc", hold=(Accept,))
+    owners.in_flight.clear()
+    owners.copy("a", "b")
+
+    keys = listed(owners, "ab", prefix=b"k").keys
+
+    assert (keys, owners.read("bc")) == ((), None)
+
+
+def test_an_expired_key_is_not_listed_and_stays_absent_for_a_slower_clock():
+    owners = Owners()
+    owners.run(owners.put("a", b"v", ttl_ms=300), "abc")
+    owners.clock_offsets_ms["c"] = -400
+    owners.advance(400)
+
+    keys = listed(owners, "ab").keys
+
+    assert (keys, owners.read("cb")) == ((), None)
+
+
+def test_the_first_owner_confirms_keys_and_keeps_its_term():
+    owners = Owners()
+    owners.run(owners.put("a", b"v"), "ab")
+    term = owners.register("a").term
+
+    request = begin(owners, "c")
+    owners.flow("bc", LISTING)
+    owners.flow("abc", LISTING)
+
+    assert owners.response(request).keys == (b"k",)
+    assert owners.nodes["c"].replica.votes.promised(0) == term
+
+
+def test_an_owner_that_lost_its_disk_does_not_count():
+    owners = Owners()
+    owners.run(owners.put("a", b"v"), "ab")
+    owners.lose_disk("b")
+    owners.adopt("c", down="a")
+
+    response = listed(owners, "cb")
+
+    assert response == QuorumNotMet(response.request, 2, 1, "no vote from: a, b")
+
+
+def test_a_listing_during_a_move_needs_majorities_of_the_old_and_new_owners():
+    owners = Owners("abc", "abcde")
+    owners.run(owners.put("a", b"v"), "abc")
+    owners.decide("abc", "cde", step="taking")
+
+    assert [listed(owners, among) for among in ("abc", "cde")] == [None, None]
+    assert listed(owners, "abde").keys == (b"k",)
+
+
+def test_lists_count_only_under_one_layout():
+    owners = Owners()
+    owners.run(owners.put("a", b"v"), "abc")
+    owners.decide("abc", adopted_by="bc")
+
+    request = begin(owners, "a")
+    owners.flow("abc", LISTING)
+    before = owners.response(request)
+    owners.adopt("a")
+    owners.flow("abc", LISTING)
+
+    assert (before, owners.response(request).keys) == (None, (b"k",))
+
+
+def test_pages_continue_after_deleted_keys():
+    owners = Owners()
+    for key in (b"1", b"2", b"3"):
+        owners.run(owners.put("a", b"v", key), "abc")
+    owners.run(owners.mutate("a", "delete", b"2"), "abc")
+
+    first = listed(owners, "ab", limit=2)
+    second = listed(owners, "ab", limit=2, after=first.last)
+
+    assert [(page.keys, page.more) for page in (first, second)] == [((b"1",), True), ((b"3",), False)]
+
+
+def test_a_read_quorum_is_refused():
+    assert type(listed(Owners(), "ab", r=1)) is Refused

@@ -1,0 +1,89 @@
+"""Reports the partitions in which linearizable buckets lack a voting majority, and why.
+
+A node that cannot vote in some partitions announces them to its peers, so each node can count the voters. The counts
+serve only notices, metrics and readiness; no request depends on them.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.ring.majorities import MissingMajorities, has_linearizable_bucket, missing_majorities, voting_sets
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.linearizable import NotVoting
+
+ANNOUNCE_MS = 1_000
+ANNOUNCEMENT_TTL_MS = 5 * ANNOUNCE_MS  # A peer that has announced nothing for this long counts as a voter.
+
+
+class Announcement(NamedTuple):
+    """The partitions in which a peer cannot vote."""
+
+    partitions: tuple[int, ...]
+    expires_at_ms: int
+
+
+class Voters(Service):
+    """Tracks which owners can vote. Nothing is sent while all of them can."""
+
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self._timer = context.timers.add(self._announce)
+        self._announcements: dict[NodeId, Announcement] = {}
+
+    def handlers(self) -> Handlers:
+        return {NotVoting: self.on_announcement}
+
+    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+        self._announcements = {node: each for node, each in self._announcements.items() if node in placement.members}
+        if self._replica.votes.not_voting(placement):
+            self._timer.by(now.monotonic_ms)
+
+    def on_announcement(self, sender: NodeId, message: NotVoting, placement: Placement, now: Now) -> list[Effect]:
+        self._announcements[sender] = Announcement(message.partitions, now.monotonic_ms + ANNOUNCEMENT_TTL_MS)
+        return []
+
+    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+        if not has_linearizable_bucket(placement.view.layout):
+            return {}
+        missing = self._missing_majorities(placement, now)
+        behind = placement.read_here.intersection(self._replica.votes.not_voting(placement))
+        return {
+            "linearizable.owners_down": len(missing.down),
+            "linearizable.owners_incomplete": len(missing.incomplete),
+            "linearizable.catching_up": len(behind.difference(missing.partitions)),
+        }
+
+    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+        missing, layout = self._missing_majorities(placement, now), placement.view.layout
+        if missing.down:
+            owners = {owner for number in missing.down for each in voting_sets(layout, number) for owner in each}
+            down = ", ".join(sorted(placement.name_of(owner) for owner in owners if placement.is_down(owner)))
+            cause = f"owners are down: start {down}" if down else "new owners are not admitted yet"
+            yield f"{len(missing.down)} partitions have no voting majority because {cause}"
+        if missing.incomplete:
+            yield (
+                f"{len(missing.incomplete)} partitions have no voting majority because too few owners have complete "
+                "data: run zdynamo bucket recover"
+            )
+        if behind := self._replica.votes.not_voting(placement):
+            yield f"cannot vote in {len(behind)} partitions until it has caught up on linearizable buckets"
+
+    def _missing_majorities(self, placement: Placement, now: Now) -> MissingMajorities:
+        announced = {
+            node: each.partitions for node, each in self._announcements.items() if now.monotonic_ms < each.expires_at_ms
+        }
+        announced[placement.me] = self._replica.votes.not_voting(placement)
+        not_voting = {node: announced.get(node, ()) for node in placement.members if node not in placement.down}
+        return missing_majorities(placement.view.layout, not_voting, placement.view.removed)
+
+    def _announce(self, placement: Placement, now: Now) -> list[Effect]:
+        """Send the partitions to all peers, and repeat until an empty list has been sent."""
+        message = NotVoting(self._replica.votes.not_voting(placement))
+        if message.partitions:
+            self._timer.set(now.monotonic_ms + ANNOUNCE_MS)
+        peers = (node for node in placement.members if node != placement.me and node not in placement.down)
+        return [Send(peer, message) for peer in peers if self._has_handshake(peer)]

@@ -1,0 +1,45 @@
+"""Handles `zdynamo bucket recover`, which restores the majority of partitions that have too few complete owners.
+
+Each incomplete owner copies the registers and promises of all remaining owners, whether or not they vote, and then
+votes again. Every new majority includes such an owner, so it has all writes that survive anywhere.
+
+The lost stores may have granted terms that no survivor has seen. Terms follow the clock, so the owner first promises a
+term ahead of the clock, which keeps versions and fencing tokens increasing.
+"""
+
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.events import Effect, LogEvent, Now, Reply
+from zdynamo.core.linearizable.catch_up import CatchUp
+from zdynamo.core.records.register import SEQUENCE_BITS
+from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.client import MIN_TOKEN_MAX, RecoverPartitions, RecoveryProgress, Refused
+from zdynamo.protocol.linearizable import TERM_MAX
+
+CLOCK_LEAD_TERMS = 60  # Allows for clock skew, and for contention that claimed more than one term per second.
+OTHER_LAYOUT = "the layout has changed: repeat the request with the current layout"
+
+
+class Recovery(Service):
+    """Starts recoveries and reports their progress. A new layout or a restart ends them, so clients repeat requests."""
+
+    def __init__(self, context: NodeContext, catch_up: CatchUp) -> None:
+        super().__init__(context)
+        self._catch_up = catch_up
+
+    def handlers(self) -> Handlers:
+        return {RecoverPartitions: self.on_request}
+
+    def on_request(self, client: bytes, request: RecoverPartitions, placement: Placement, now: Now) -> list[Effect]:
+        """Recover those of the requested partitions in which this node is incomplete."""
+        if not 0 <= request.min_token <= MIN_TOKEN_MAX:
+            reason = f"min_token is {request.min_token}: use 0 to {MIN_TOKEN_MAX}"
+            return [Reply(client, Refused(request.request, reason))]
+        if request.layout != placement.layout:
+            return [Reply(client, Refused(request.request, OTHER_LAYOUT, retry=True))]
+        remaining = sorted(set(request.partitions).intersection(self._replica.votes.incomplete(placement)))
+        clock_term = min(self._clock.wall_ms // 1000, TERM_MAX // 2) + CLOCK_LEAD_TERMS
+        effects: list[Effect] = [Reply(client, RecoveryProgress(request.request, tuple(remaining)))]
+        if started := self._catch_up.force(remaining, max(clock_term, request.min_token >> SEQUENCE_BITS), now):
+            effects.append(LogEvent("linearizable.recovering", {"count": started}, "warning"))
+        return effects
