@@ -8,7 +8,17 @@ from support.spans import Recorder, context, span_attribute
 
 from zdynamo.core.events import Reply, Send
 from zdynamo.keyspace import storage_key
-from zdynamo.protocol.client import Absent, ClientRequest, Done, Get, QuorumNotMet, RepairProgress, Vote
+from zdynamo.protocol.client import (
+    Absent,
+    ClientRequest,
+    Done,
+    Get,
+    Mutate,
+    Mutated,
+    QuorumNotMet,
+    RepairProgress,
+    Vote,
+)
 from zdynamo.protocol.peer import (
     FetchReplica,
     Forward,
@@ -78,6 +88,15 @@ def test_the_span_of_a_direct_read_has_the_outcome_of_its_vote(traced: TracerHar
     traced.tracer.on_effects([Reply(CLIENT, Vote(request.request, "a", (), Absent(request.request, b"")))])
 
     assert traced.outcomes == [("zdynamo.get", "absent")]
+
+
+def test_an_atomic_operation_has_a_span(traced: TracerHarness) -> None:
+    request = Mutate(bytes(16), "", 1_000, "stock", b"key", "increment", by=1, trace=context())
+    traced.tracer.on_requests(CLIENT, [request], 0)
+
+    traced.tracer.on_effects([Reply(CLIENT, Mutated(request.request, 7, 1))])
+
+    assert traced.outcomes == [("zdynamo.mutate", "done")]
 
 
 def test_a_sampled_request_is_marked_so_that_it_is_not_batched() -> None:

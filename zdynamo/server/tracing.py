@@ -20,6 +20,7 @@ from zdynamo.protocol.client import (
     ClientRequest,
     DataRequest,
     Found,
+    Mutate,
     OutcomeUnknown,
     Put,
     QuorumNotMet,
@@ -183,9 +184,9 @@ class Tracer:
         attributes = of_key(request.bucket, request.key)
         if isinstance(request, WriteRequest):
             attributes[ATTEMPT] = request.attempt
-            if request.w:
+            if not isinstance(request, Mutate) and request.w:
                 attributes[W] = request.w
-        if not isinstance(request, Put) and request.r:
+        if not isinstance(request, Put | Mutate) and request.r:
             attributes[R] = request.r
         return self._open(key, f"zdynamo.{REQUEST_TYPES[type(request)].name}", attributes, trace, deadline_ms, now_ms)
 
