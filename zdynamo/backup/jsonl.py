@@ -9,7 +9,7 @@ import msgpack
 import msgspec
 from msgspec import UNSET, Struct
 
-from zdynamo.admin.json_values import encode_context, json_value
+from zdynamo.admin.json_values import decode_context, encode_context, json_value
 from zdynamo.client.api.validation import check_bucket, check_key
 from zdynamo.client.values import MSGPACK, check_nesting, decode_value, encode_value
 from zdynamo.console import CONTROL_CHARACTERS
@@ -17,6 +17,7 @@ from zdynamo.errors import Malformed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.text import BOMS
 from zdynamo.protocol.client import Found, SiblingValue
+from zdynamo.protocol.linearizable import version_in
 
 # A line of `keys --json`, `dump` or an HTTP listing. If `jq -S` has sorted the fields of a dump, the key is not first.
 # The outer group is atomic because early 3.11 releases mishandle a possessive group whose last repetition fails.
@@ -50,6 +51,7 @@ class Stored(Struct):
     bucket: str
     key: bytes
     siblings: list[tuple[str, bytes, int]]  # (content type, value, expires_ms)
+    is_linearizable: bool = False  # The line was dumped from a linearizable bucket.
 
 
 def format_line(bucket: str, key: bytes, found: Found) -> bytes:
@@ -78,9 +80,18 @@ def parse_line(line: bytes) -> Stored:
             siblings = [(*encode_value(given.value), -1)]
         if not siblings:
             raise ValueError('the line has no "value"')
-        return Stored(check_bucket(given.bucket), check_key(decode_key(given.key)), siblings)
+        return Stored(
+            check_bucket(given.bucket), check_key(decode_key(given.key)), siblings, _has_version(given.context)
+        )
     except (msgspec.MsgspecError, TypeError, Refused, Malformed, RecursionError, OverflowError) as error:
         raise ValueError(str(error)) from None
+
+
+def _has_version(context: str) -> bool:
+    try:
+        return version_in(decode_context(context)) is not None
+    except ValueError:  # Other programs may write any text in this field.
+        return False
 
 
 def text_line(key: bytes, *, is_terminal: bool = False) -> bytes:

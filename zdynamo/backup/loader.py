@@ -1,8 +1,9 @@
 """Writes the lines of a dump to a cluster, in batches that contain each key at most once."""
 
 import asyncio
+import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 
 from msgspec import Struct
 
@@ -10,11 +11,15 @@ from zdynamo.backup.jsonl import Stored, parse_line
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.errors import ZdynamoError
+from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import Absent, Found, Put
 
 BATCH_LINES = 200
 BATCH_BYTES = 16 * 2**20
+NOT_LINEARIZABLE = (
+    "loading stopped because the key is from a linearizable bucket, which this cluster lacks: "
+    "run zdynamo bucket create {bucket} --consistency linearizable, or choose a bucket with --bucket"
+)
 
 
 class Line(Struct):
@@ -25,6 +30,7 @@ class Line(Struct):
     stored: Stored | None = None  # None if the line could not be parsed.
     error: str = ""
     is_expired: bool = False
+    is_weakened: bool = False  # A key of a linearizable bucket is loaded into an eventually consistent one.
 
 
 async def load_lines(
@@ -36,18 +42,20 @@ async def load_lines(
     throttle: bool,
 ) -> None:
     """Write numbered lines and report each, in order. If `throttle`, pause after each batch for as long as it took."""
-    batches = _batches(_parse(lines, bucket))
+    layout = (await client.topology()).layout
+    linearizable = {each.settings.name for each in layout.buckets if each.consistency == "linearizable"}
+    batches = _batches(_parse(lines, bucket, linearizable))
     while batch := await asyncio.to_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
-        await _write(client, batch)
+        await _write(client, batch, linearizable)
         for line in batch:
             report(line)
         if throttle:
             await asyncio.sleep(time.monotonic() - started)
 
 
-def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
-    """Parse each line. Input that cannot be read any further ends with one failed line."""
+def _parse(lines: Iterable[tuple[int, bytes]], bucket: str, linearizable: Set[str]) -> Iterator[Line]:
+    """Parse each line. Input that cannot be read or loaded any further ends with one failed line."""
     number = 0
     try:
         for index, (number, text) in enumerate(lines):
@@ -60,7 +68,11 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
                 yield Line(number, error=str(error))
             else:
                 stored.bucket = bucket or stored.bucket
-                yield Line(number, len(text), stored)
+                is_weakened = stored.is_linearizable and stored.bucket not in linearizable
+                if is_weakened and not bucket:  # Once the bucket has keys, it can no longer be made linearizable.
+                    yield Line(number, error=NOT_LINEARIZABLE.format(bucket=shlex.quote(stored.bucket)))
+                    return
+                yield Line(number, len(text), stored, is_weakened=is_weakened)
     except ValueError as error:
         yield Line(number + 1, error=f"loading stopped because {error}; check the input, or raise --line-bytes-max")
 
@@ -78,14 +90,22 @@ def _batches(lines: Iterable[Line]) -> Iterator[list[Line]]:
     yield list(batch.values())
 
 
-async def _write(client: LoopClient, batch: list[Line]) -> None:
-    """Read the context of each key, overwrite the key, and record the outcome in its line."""
+async def _write(client: LoopClient, batch: list[Line], linearizable: Set[str]) -> None:
+    """Overwrite each key, and record the outcome in its line.
+
+    An overwrite needs the context of a read, except in a linearizable bucket, where a context would be a condition.
+    """
     valid = [(line, line.stored) for line in batch if line.stored]
-    reads = await client.ask_many([make_get(stored.key, stored.bucket) for _, stored in valid])
+    to_read = [stored for _, stored in valid if stored.bucket not in linearizable]
+    reads = iter(await client.ask_many([make_get(stored.key, stored.bucket) for stored in to_read]))
     writes: list[tuple[Line, Put]] = []
-    for (line, stored), read in zip(valid, reads, strict=True):
+    for line, stored in valid:
         try:
-            puts = list(_puts(stored, (read if isinstance(read, Absent) else answer_of(read, Found)).context))
+            if stored.bucket in linearizable:
+                puts = _single_put(stored)
+            else:
+                read = next(reads)
+                puts = list(_puts(stored, (read if isinstance(read, Absent) else answer_of(read, Found)).context))
         except ZdynamoError as error:
             line.error = str(error)
         else:
@@ -98,7 +118,15 @@ async def _write(client: LoopClient, batch: list[Line]) -> None:
             line.error = str(error)
 
 
-def _puts(stored: Stored, context: bytes) -> Iterator[Put]:
+def _single_put(stored: Stored) -> list[Put]:
+    """Return the put for a linearizable bucket, unless the value has expired. Raise Refused if there are siblings."""
+    puts = list(_puts(stored, None))
+    if len(puts) > 1:
+        raise Refused(f"the key has {len(puts)} siblings, but a linearizable bucket stores one value: keep only one")
+    return puts
+
+
+def _puts(stored: Stored, context: bytes | None) -> Iterator[Put]:
     """Yield a put for each unexpired sibling. They share one context, so they become siblings again."""
     for content_type, value, expires_ms in stored.siblings:
         remaining_ms = expires_ms - time.time_ns() // 1_000_000

@@ -50,6 +50,8 @@ def load(
     lines are skipped. A line that fails is reported with its number, loading continues, and the exit code is 1. With
     --json, the outcome of every line is printed.
 
+    In a linearizable bucket, which you must create first, keys get new versions and a line with siblings fails.
+
     Example: zdynamo load carts.json
     """
     addresses = check_addresses(nodes, timeout_ms)
@@ -62,6 +64,9 @@ def load(
 
     def report(line: Line) -> None:
         outcomes["failed" if line.error else "expired" if line.is_expired else "put"] += 1
+        outcomes["weakened"] += line.is_weakened
+        if line.is_weakened and outcomes["weakened"] == 1:
+            note(f"warning: the keys are from a linearizable bucket, but bucket {bucket} is eventually consistent")
         if as_json:
             outcome = {"written": False, "expired": True} if line.is_expired else {"written": True}
             key = line.stored and json_value(line.stored.key)
