@@ -53,6 +53,23 @@ groups:
           summary: "{{ $value }} requests per second miss their quorum"
           action: Run zdynamo status to see which members are down.
 
+      # An isolated node sees no majority, so this rule uses the lowest count that any node reports.
+      - alert: ZdynamoVotersDown
+        expr: min(zdynamo_partitions_without_majority{why="down"}) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "linearizable buckets are unavailable in {{ $value }} partitions because owners are down"
+          action: Start the owners that zdynamo status names.
+
+      - alert: ZdynamoVotersIncomplete
+        expr: max(zdynamo_partitions_without_majority{why="incomplete"}) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "linearizable buckets are unavailable in {{ $value }} partitions because owners lost their data"
+          action: Stop the lock holders, and run zdynamo bucket recover.
+
       - alert: ZdynamoClockWrong
         expr: zdynamo_clock_state{state=~"skewed|holdover|disputed"} > 0
         for: 1m

@@ -51,3 +51,23 @@ tests:
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="ZdynamoClusterDown", severity="page"}', value: 1}
+
+  - name: a missing voting majority pages with its cause
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x15}
+      - {series: 'zdynamo_partitions_without_majority{instance="a", why="down"}', values: 256x9 0x5}
+      - {series: 'zdynamo_partitions_without_majority{instance="b", why="down"}', values: 0x4 256x4 0x5}
+      - {series: 'zdynamo_partitions_without_majority{instance="a", why="incomplete"}', values: 0x9 256x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []  # Only the isolated node a sees no majority.
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoVotersDown", severity="page"}', value: 1}
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoVotersIncomplete", severity="page"}', value: 1}

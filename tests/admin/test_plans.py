@@ -4,7 +4,7 @@ import pytest
 import typer
 from msgspec.structs import replace
 from support.nodes import layout_changing
-from support.snapshots import description, snapshot
+from support.snapshots import description, snapshot, voting_snapshot
 
 from zdynamo.admin.plans import Plan, plan_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot
@@ -66,3 +66,16 @@ def test_an_impossible_plan_is_a_usage_error(change: tuple[str, ...]) -> None:
 def test_at_least_one_member_must_remain() -> None:
     with pytest.raises(Refused, match="no node would remain"):
         planned("remove", "a", "b", "c")
+
+
+def test_a_plan_warns_if_linearizable_buckets_would_lose_their_majority() -> None:
+    healthy = voting_snapshot(*THREE.descriptions.values())
+    one_down = voting_snapshot(description("a"), description("b"), "down", down="c")
+    remaining = owners_after("remove", ["b", "c"], healthy.topology)
+
+    assert planned("leave", "b").warnings == planned("join", "1", seen=healthy).warnings == []
+    assert planned("leave", "b", seen=one_down).warnings == [
+        "16 partitions would have no voting majority: start the nodes that are down",
+        "with fewer than three owners, linearizable buckets are unavailable while any owner is down",
+    ]
+    assert "until zdynamo bucket recover" in plan_rebalance(healthy, remaining, ["b", "c"]).warnings[0]

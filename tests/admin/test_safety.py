@@ -2,9 +2,15 @@
 
 from msgspec.structs import replace
 from support.nodes import layout_changing, layout_owned_by, view
-from support.snapshots import description, snapshot
+from support.snapshots import description, snapshot, voting_snapshot
 
-from zdynamo.admin.safety import SafetyViolation, find_violations, removal_violations
+from zdynamo.admin.safety import (
+    NEEDS_RECOVERY,
+    NO_VOTING_MAJORITY,
+    SafetyViolation,
+    find_violations,
+    removal_violations,
+)
 from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.statistics import HintsHeld
@@ -69,3 +75,17 @@ def test_a_non_owner_of_an_unavailable_partition_may_be_removed() -> None:
         [],
         [SafetyViolation("no other owner is up and has all its data", [1])],
     ]
+
+
+def test_a_voter_is_needed_while_another_owner_catches_up() -> None:
+    seen = voting_snapshot(*NODES[:2], replace(NODES[2], not_voting=(3, 5)))
+
+    assert find_violations("stop", "a", seen) == [SafetyViolation(NO_VOTING_MAJORITY, [3, 5])]
+    assert find_violations("stop", "c", seen) == []
+
+
+def test_a_down_voter_cannot_be_removed_while_another_owner_waits_to_catch_up_from_it() -> None:
+    seen = voting_snapshot(NODES[0], replace(NODES[1], not_voting=(3,)), "down", down="c")
+
+    assert removal_violations("c", seen) == [SafetyViolation(NEEDS_RECOVERY, [3])]
+    assert removal_violations("c", voting_snapshot(*NODES[:2], "down", down="c")) == []

@@ -448,3 +448,14 @@ def test_docs_sends_its_requests_through_the_path_prefix_of_a_proxy(browser, ser
             ping.get_by_role("button", name="Send").click()
 
         expect(ping.get_by_role("status")).to_contain_text("pong")
+
+
+def test_a_key_of_a_linearizable_bucket_shows_its_version(page: Page, cluster: InProcessCluster) -> None:
+    with cluster.client() as client:
+        client.create_bucket("names", consistency="linearizable")
+        version = client.compare_and_set("alice", "taken", version=0, bucket="names")
+
+    ask(page, "Get", "alice", "names")
+    expect(page.locator("article")).to_contain_text(f"version {version}")
+    ask(page, "Explain", "alice", "names")
+    expect(page.get_by_role("table", name="Siblings")).to_contain_text(f"{version}valuetext5 B")

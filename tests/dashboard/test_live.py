@@ -22,7 +22,7 @@ from support.local import local
 from support.nodes import layout_changing
 from support.processes import Nodes
 from support.secured import key_file
-from support.snapshots import description, snapshot
+from support.snapshots import description, snapshot, voting_snapshot
 
 from zdynamo.admin.documents import cluster_document, layout_document
 from zdynamo.admin.snapshot import ClusterSnapshot
@@ -306,6 +306,17 @@ def test_transfers_and_repairs_are_those_that_the_nodes_count(browser: Browser, 
                 "repair2 records/s repaired by read repair",
                 "repair40 records/s repaired by transfer",
             ]
+        )
+
+
+def test_a_missing_voting_majority_is_shown_with_its_cause(browser: Browser, server: RunningServer) -> None:
+    seen = voting_snapshot(description("a"), replace(description("b"), not_voting=(1, 2)), "down", down="c")
+    seen.descriptions["a"] = replace(description("a"), not_voting=(1,))
+
+    with open_page(browser, server.url, events=stream_of_snapshots(seen)) as opened:
+        expect(opened.page.locator("#majority")).to_have_text(
+            "Linearizable buckets lack a voting majority. Owners are down in 1 partition: start them. "
+            "Too few owners have complete data in 1 partition: run zdynamo bucket recover."
         )
 
 

@@ -127,6 +127,25 @@ PANELS: dict[str, tuple[Panel, ...]] = {
             ),
         ),
     ),
+    "Linearizable buckets": (
+        Panel(
+            "Partitions without a voting majority", "If owners are incomplete, run zdynamo bucket recover.", "none",
+            ((f"max by (why) (zdynamo_partitions_without_majority{{{NODE}}})", "owners {{why}}"),),
+        ),
+        Panel(
+            "Catch-up", "Partitions that a node must copy before it votes again.", "none",
+            ((total("zdynamo_partitions_catching_up"), "{{instance}}"),),
+        ),
+        Panel(
+            "Proposals", "Frequent claims and lost terms mean that owners compete for a partition.", "ops",
+            (
+                (rate("zdynamo_linearizable_requests_total", "kind"), "{{kind}}s"),
+                (rate("zdynamo_linearizable_proposals_total", "job"), "proposals"),
+                (rate("zdynamo_linearizable_claims_total", "job"), "claims"),
+                (rate("zdynamo_linearizable_outbid_total", "job"), "lost terms"),
+            ),
+        ),
+    ),
     "Clocks": (
         Panel(
             "Clock offset", "Beyond limits.clock_skew_ms, a node stops coordinating requests.", "s",

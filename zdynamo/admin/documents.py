@@ -48,6 +48,7 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
         "agree": agreement(after),
         "change": rebalance_document(after),
         "quorum": max((max(node.statistics.r, node.statistics.w) for node in nodes), default=0),  # 0 if none responds.
+        "without_majority": {cause: len(each) for cause, each in after.missing_majorities()._asdict().items()},
         "total": total.document() if total else None,
         "nodes": [
             {

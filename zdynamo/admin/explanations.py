@@ -7,8 +7,9 @@ from msgspec import Struct, convert
 
 from zdynamo.admin.json_values import json_value
 from zdynamo.admin.ownership import owners_before_and_after
+from zdynamo.core.ring.majorities import consistency_of
 from zdynamo.protocol.client import Explained, ReplicaState, SiblingState, Topology
-from zdynamo.protocol.cluster import Dot, NodeId
+from zdynamo.protocol.cluster import Consistency, Dot, NodeId
 
 
 class NodeName(Struct):
@@ -39,6 +40,7 @@ class SiblingSummary(Struct):
     content_type: str
     size: int
     request: str
+    version: int | None = None  # Only in a linearizable bucket, where it is below 2**53.
 
 
 class ReplicaSummary(Struct):
@@ -72,6 +74,7 @@ class KeyExplanation(Struct):
     siblings: list[SiblingSummary]  # Deduplicated and sorted by dot.
     takes_over: list[NodeName]  # Incoming owners, during a rebalance.
     leaves: list[NodeName]  # Outgoing owners, during a rebalance.
+    consistency: Consistency = "eventual"
 
 
 def explanation(key: bytes, explained: Explained, topology: Topology) -> KeyExplanation:
@@ -97,6 +100,7 @@ def explanation(key: bytes, explained: Explained, topology: Topology) -> KeyExpl
         [_sibling(siblings[dot]) for dot in sorted(siblings)],
         named(node for node in after if node not in before),
         named(node for node in before if node not in after),
+        consistency_of(explained.bucket.name, topology.layout),
     )
 
 
@@ -136,6 +140,7 @@ def _sibling(sibling: SiblingState) -> SiblingSummary:
         sibling.content_type,
         sibling.size,
         sibling.request.hex(),
+        sibling.version,
     )
 
 

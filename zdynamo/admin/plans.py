@@ -1,16 +1,20 @@
 """Estimates the effect of a membership change, using the cluster's own placement algorithm."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from statistics import fmean
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.core.ring.layout import at_rest, change_to, with_reads_moved
+from zdynamo.core.ring.majorities import has_linearizable_bucket
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
+
+FAULT_TOLERANT_OWNERS = 3  # The fewest owners of which a majority survives a failure.
 
 
 class Distribution(Struct):
@@ -42,12 +46,15 @@ class Plan(Struct):
     before: Distribution
     after: Distribution
     members: list[Share]
+    warnings: list[str] = []  # How the change would affect the availability of linearizable buckets.
 
 
-def plan_rebalance(snapshot: ClusterSnapshot, targets: Iterable[LayoutMember] | None = None) -> Plan:
+def plan_rebalance(
+    snapshot: ClusterSnapshot, targets: Iterable[LayoutMember] | None = None, removed: Collection[NodeId] = ()
+) -> Plan:
     """Plan a rebalance to the owners `targets`, starting after any rebalance in progress has completed.
 
-    If `targets` is None, describe the current or pending rebalance instead.
+    If `targets` is None, describe the current or pending rebalance instead. The `removed` members hand off no data.
     """
     topology, layout = snapshot.topology, snapshot.topology.layout
     if targets is not None or layout.step == "rest":
@@ -83,7 +90,21 @@ def plan_rebalance(snapshot: ClusterSnapshot, targets: Iterable[LayoutMember] | 
         _distribution(before, layout),
         _distribution(after, layout),
         sorted(shares, key=lambda share: share.name),
+        list(_voting_warnings(snapshot, layout, removed)),
     )
+
+
+def _voting_warnings(snapshot: ClusterSnapshot, planned: Layout, removed: Collection[NodeId]) -> Iterator[str]:
+    if not has_linearizable_bucket(planned):
+        return
+    topology = replace(snapshot.topology, layout=planned)
+    missing = snapshot._replace(topology=topology).missing_majorities(removed=removed)
+    if missing.incomplete:
+        yield f"{len(missing.incomplete)} partitions would have no voting majority until zdynamo bucket recover"
+    if missing.down:
+        yield f"{len(missing.down)} partitions would have no voting majority: start the nodes that are down"
+    if min(map(len, owners_before_and_after(planned)[1])) < FAULT_TOLERANT_OWNERS <= topology.constants.n:
+        yield "with fewer than three owners, linearizable buckets are unavailable while any owner is down"
 
 
 def _final_layout(layout: Layout) -> Layout:

@@ -37,8 +37,9 @@ class Load(NamedTuple):
     durations: dict[tuple[str, float], float]  # Requests, by kind and upper latency bound in milliseconds.
     busy: float  # Event-loop utilization from 0 to 1, averaged over the nodes.
 
-    def latency(self, kind: str) -> Latency:
-        histogram = {bound_ms: count for (of, bound_ms), count in sorted(self.durations.items()) if of == kind}
+    def latency(self, *kinds: str) -> Latency:
+        counts = _sum({bound_ms: count} for (of, bound_ms), count in self.durations.items() if of in kinds)
+        histogram = dict(sorted(counts.items()))
         return Latency(percentile(0.5, histogram), percentile(0.99, histogram))
 
     def document(self) -> dict[str, Any]:

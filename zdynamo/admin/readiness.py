@@ -2,6 +2,9 @@
 
 A node is ready when it has joined, has all its data, and reaches enough members for R and W. Any member counts, because
 fallbacks can replace owners. Counting only owners would take every node out of service when two nodes fail.
+
+A node that is catching up on linearizable buckets is not ready, so that a rolling restart waits until it votes again. A
+missing voting majority does not affect readiness: the node still serves other buckets, and waiting would not help.
 """
 
 from zdynamo.protocol.client import NodeDescription, Topology
@@ -18,6 +21,8 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
     recovering = description.counters.get("partitions.recovering", 0)
     if recovering:
         problems.append(f"{recovering} partitions are recovering: their records are being copied from other nodes")
+    if catching_up := description.counters.get("linearizable.catching_up", 0):
+        problems.append(f"{catching_up} partitions are catching up: this node cannot vote in them yet")
     quorum = max(description.statistics.r, description.statistics.w)
     needed = min(quorum, max(1, topology.constants.n), max(1, members))
     reachable = sum(member.state in REACHABLE_STATES for member in topology.members)

@@ -9,6 +9,8 @@ from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.protocol.cluster import NodeId, Owners
 
 Action = Literal["stop", "remove"]
+NO_VOTING_MAJORITY = "linearizable buckets need a majority of owners that are up and have complete data"
+NEEDS_RECOVERY = "linearizable buckets would be unavailable until zdynamo bucket recover"
 
 
 class SafetyViolation(Struct):
@@ -34,6 +36,7 @@ def find_violations(action: Action, node: NodeId, snapshot: ClusterSnapshot) -> 
             f"reads{for_reads} need {r} owners that are up and have all their data",
             {*_below_quorum(readers, up_to_date, r)},
         ),
+        (NO_VOTING_MAJORITY, {*snapshot.missing_majorities(without=snapshot.descriptions.keys() - up).partitions}),
     ]
     needed = [SafetyViolation(reason, sorted(partitions)) for reason, partitions in found if partitions]
     return needed if action == "stop" else [*needed, *removal_violations(node, snapshot)]
@@ -47,6 +50,9 @@ def removal_violations(node: NodeId, snapshot: ClusterSnapshot) -> list[SafetyVi
         partition for partition in _below_quorum(readers, up - _stale_nodes(snapshot), 1) if node in readers[partition]
     ]:
         found.append(SafetyViolation("no other owner is up and has all its data", last))
+    lost = set(snapshot.missing_majorities(removed=[node]).incomplete) - set(snapshot.missing_majorities().incomplete)
+    if lost:
+        found.append(SafetyViolation(NEEDS_RECOVERY, sorted(lost)))
     if not layout.may_change(up, snapshot.topology.removed):
         found.append(
             SafetyViolation("a majority of the owners must be up to reassign partitions", [*range(len(readers))])

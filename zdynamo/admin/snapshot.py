@@ -1,9 +1,10 @@
 """A snapshot of the topology and of the status that each member reports."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, NamedTuple
 
+from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
@@ -25,6 +26,13 @@ class ClusterSnapshot(NamedTuple):
     @property
     def members(self) -> list[MemberView]:
         return by_name(self.topology)
+
+    def missing_majorities(
+        self, *, without: Collection[NodeId] = (), removed: Collection[NodeId] = ()
+    ) -> MissingMajorities:
+        """Return the partitions without a voting majority, assuming that further nodes are stopped or removed."""
+        not_voting = {node: each.not_voting for node, each in self.descriptions.items() if node not in without}
+        return missing_majorities(self.topology.layout, not_voting, (*self.topology.removed, *removed))
 
     def notices(self, members: Iterable[MemberView]) -> list[str]:
         """Return the warnings that the members report, and the errors of unresponsive members not marked down."""

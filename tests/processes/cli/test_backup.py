@@ -205,3 +205,16 @@ def test_a_node_that_rejoins_from_a_backup_resurrects_no_key(nodes: Nodes, tmp_p
     assert restored.returncode == 0, restored.stderr
     with Client(last.address) as client:
         assert [client.get(key, r=r).value for r in (1, 3) for key in ("gone", "newer")] == [None, "x"] * 2
+
+
+def test_a_restored_cluster_serves_linearizable_buckets_above_the_minimum_token(cluster: Local, tmp_path: Path) -> None:
+    cluster.json("bucket", "create", "stock", "--consistency=linearizable")
+    cluster.json("increment", "milk", "--bucket=stock")
+    path = Path(cluster.json("backup", str(tmp_path / "backups"), "--full-speed")["backup"])
+    zdynamo("restore", str(path), "--data", str(tmp_path / "restored"), "--min-token", str(2**51))
+
+    with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(3)}") as again:
+        result = again.json("increment", "milk", "--bucket=stock")
+
+    assert json.loads((path / "manifest.json").read_text())["cluster"]["term"] > 0
+    assert result["value"] == 2 and result["version"] > 2**51

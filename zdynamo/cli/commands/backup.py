@@ -19,6 +19,7 @@ from zdynamo.cli.options import (
 )
 from zdynamo.console import WrongUsage, counted, note, progress_bar, short_bytes, show_json, show_line
 from zdynamo.errors import BackupError
+from zdynamo.protocol.client import MIN_TOKEN_MAX
 
 if TYPE_CHECKING:
     from zdynamo.backup.manifest import Manifest
@@ -62,6 +63,17 @@ AsOption = Annotated[
 ]
 RejoinOption = Annotated[bool, Option("--rejoin", help="Restore NODE into its original, running cluster.")]
 CheckOption = Annotated[bool, Option("--check", help="Verify every file and record; restore nothing.")]
+MinTokenOption = Annotated[
+    int,
+    Option(
+        "--min-token",
+        metavar="N",
+        min=0,
+        max=MIN_TOKEN_MAX,
+        show_default=False,
+        help="Issue only versions and fencing tokens above N in linearizable buckets.",
+    ),
+]
 ForceOption = Annotated[bool, Option("--force", help="Overwrite existing data without confirmation.")]
 
 
@@ -122,12 +134,13 @@ def restore(
     check_only: CheckOption = False,
     force: ForceOption = False,
     as_json: JsonOption = False,
+    min_token: MinTokenOption = 0,
 ) -> None:
     """Restore data directories from a backup.
 
     Restore all nodes on one machine, or each NODE on its own machine. If the addresses have changed, start each node
     with --seed. Unless --rejoin is passed, the restored nodes form a new cluster, which nodes of the original cluster
-    cannot join.
+    cannot join. Pass the same --min-token for every node.
 
     Example: zdynamo restore /backups --data restored; zdynamo local --data restored
     """
@@ -135,6 +148,8 @@ def restore(
 
     if rejoin and not name:
         raise WrongUsage("--rejoin restores a single node: pass NODE, or omit --rejoin to restore a new cluster")
+    if rejoin and min_token:
+        raise WrongUsage("--min-token applies only to a new cluster: omit --min-token or --rejoin")
     if name and not (rejoin or label or check_only):
         raise WrongUsage("restoring one node requires --as LABEL (the same on every node of a new cluster) or --rejoin")
     path, manifest = read_manifest(folder)
@@ -155,7 +170,7 @@ def restore(
             note(REJOIN_WARNING)
         targets = [data] if name else _directories(data, nodes)
         cluster = manifest.cluster.id if rejoin else manifest.new_cluster(label)
-        _restore(path, manifest, dict(zip(targets, nodes, strict=True)), cluster, force=force)
+        _restore(path, manifest, dict(zip(targets, nodes, strict=True)), cluster, min_token, force=force)
         document["folders"] = [str(target) for target in targets]
         summary = "\n".join(f"restored {node.name} to {target}" for node, target in zip(nodes, targets, strict=True))
         summary = f"from the backup of {manifest.made_at[:19].replace('T', ' ')} UTC:\n{summary}"
@@ -188,14 +203,16 @@ def _directories(parent: Path, nodes: "list[MemberRecord]") -> list[Path]:
     return [parent / node.name for node in nodes]
 
 
-def _restore(path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]", cluster: str, *, force: bool) -> None:
+def _restore(
+    path: Path, manifest: "Manifest", nodes: "dict[Path, MemberRecord]", cluster: str, min_token: int, *, force: bool
+) -> None:
     """Validate every target directory, then restore the nodes. Raise BackupError or WrongUsage on failure."""
     from zdynamo.backup.restore import restore as restore_nodes
 
     for target in nodes:
         _confirm_overwrite(target, force=force)
     with progress_bar("restoring", len(nodes)) as update:
-        restore_nodes(path, manifest, nodes, cluster, done=lambda: update(advance=1))
+        restore_nodes(path, manifest, nodes, cluster, done=lambda: update(advance=1), min_token=min_token)
 
 
 def _confirm_overwrite(target: Path, *, force: bool) -> None:

@@ -1,4 +1,4 @@
-"""The commands `bucket create`, `bucket set` and `bucket list`."""
+"""The commands `bucket create`, `bucket set` and `bucket list`, and the command group."""
 
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, get_args
@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any, get_args
 import typer
 
 from zdynamo.admin.buckets import bucket_document
+from zdynamo.cli.commands.recover import recover
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -42,7 +43,7 @@ Conflict = Annotated[
 
 bucket = typer.Typer(
     name="bucket",
-    help="Create, change or list buckets.\n\nExample: zdynamo bucket create locks --consistency linearizable",
+    help="Create, change, list or recover buckets.\n\nExample: zdynamo bucket create locks --consistency linearizable",
     add_completion=False,
     rich_markup_mode=None,
 )
@@ -135,6 +136,9 @@ def list_buckets(
         show_json(list(map(bucket_document, buckets)))
     else:
         show_table(COLUMNS, map(_row, buckets))
+
+
+bucket.command()(recover)
 
 
 def _given_settings(

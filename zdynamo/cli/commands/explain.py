@@ -38,6 +38,8 @@ def explain(
     has been overwritten. A deleted value remains as a tombstone until every owner is known to store the tombstone. In
     an lww bucket, losing writes remain until the next write, or until the winning write is deleted or expires.
 
+    In a linearizable bucket, each owner stores one value, and the last number of its clock orders the writes.
+
     STATE: "recovering" while the owner copies records that it may lack, such as after a disk loss; otherwise "settled".
 
     ROUND: increases as the partition's tombstones are removed. Healthy owners differ by at most one.
@@ -61,7 +63,9 @@ def show(key: str, document: KeyExplanation) -> None:
     strict = "".join(f" {name}={number}" for name, number in (("pr", rules.pr), ("pw", rules.pw)) if number)
     expiry = f"values expire after {rules.expiry_ms} ms" if rules.expiry_ms else "values do not expire"
     show_line(f"key        {key}, in partition {document.partition}")
-    show_line(f"bucket     {document.bucket}: r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}")
+    is_linearizable = document.consistency == "linearizable"
+    settings = f"r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}"
+    show_line(f"bucket     {document.bucket}: {f'linearizable, {expiry}' if is_linearizable else settings}")
     show_line(f"owners     {_join(owner.name for owner in document.owners)}")
     if document.takes_over or document.leaves:
         change = [f"{node.name} becomes an owner" for node in document.takes_over] + [
@@ -79,7 +83,7 @@ def show(key: str, document: KeyExplanation) -> None:
     if document.siblings:
         print(flush=True)
         show_table(
-            ("SIBLING", "DOT", "KIND", "TYPE", "SIZE", "WRITTEN", "EXPIRES"),
+            ("SIBLING", "VERSION" if is_linearizable else "DOT", "KIND", "TYPE", "SIZE", "WRITTEN", "EXPIRES"),
             [(numbers[sibling.dot], *_sibling_row(sibling)) for sibling in document.siblings],
             right=("SIBLING", "SIZE"),
         )
@@ -109,7 +113,8 @@ def _sibling_row(sibling: SiblingSummary) -> tuple[object, ...]:
     if not sibling.tombstone:
         kind = "expired" if 0 < sibling.expires_ms <= time.time() * 1000 else "value"
         content, size = TYPES.get(sibling.content_type, sibling.content_type), str(sibling.size)
-    return (_short_dot(sibling.dot), kind, content, size, _time(sibling.written_ms), expires)
+    identity = _short_dot(sibling.dot) if sibling.version is None else sibling.version
+    return (identity, kind, content, size, _time(sibling.written_ms) if sibling.written_ms else "-", expires)
 
 
 def _join(names: Iterable[str]) -> str:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from zdynamo.admin.documents import member_document
-from zdynamo.admin.ownership import partitions_owned
+from zdynamo.admin.ownership import partitions_owned, target_owners
+from zdynamo.admin.plans import plan_rebalance
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.safety import removal_violations, surviving_replicas
 from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
@@ -101,6 +102,11 @@ def leave(
         member = find_member(name or topology.answered_by, topology)  # A new client knows only the node at --node.
         name, id = member.record.name, member.record.id
         _request_change("leave", member, topology, client, timeout_ms, force=fewer_copies)
+        if topology.layout.buckets:
+            targets = [each for each in target_owners(topology) if each.id != id]
+            snapshot = take_snapshot(client, timeout_ms, STATUS_TIMEOUT_MS)._replace(topology=topology)
+            for warning in plan_rebalance(snapshot, targets).warnings:
+                note(f"warning: {warning}")
         with _note_on_interrupt(f"{name} is still leaving: see zdynamo status, or cancel with zdynamo join {name}"):
             topology = _watch_rebalance(client, lambda latest: id in latest.removed, f"{name} is leaving", timeout_ms)
     _show("has left", [member], topology, as_json=as_json)
@@ -144,6 +150,9 @@ def remove(
         if violations and (dead := topology.layout.voters.difference(up, topology.removed, [id])):
             names = ", ".join(sorted(each.record.name for each in topology.members if each.record.id in dead))
             note(f"still down: {names}; start or remove each to complete the recovery")
+            topology = client.topology(deadline_ms=timeout_ms)
+        elif snapshot.missing_majorities(removed=[id]).incomplete:
+            note("rebalancing waits until linearizable buckets are recovered: run zdynamo bucket recover")
             topology = client.topology(deadline_ms=timeout_ms)
         else:
             with _note_on_interrupt(

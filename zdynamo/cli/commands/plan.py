@@ -58,10 +58,12 @@ def plan(
 
     with connect(nodes, timeout_ms) as client:
         snapshot = take_snapshot(client, timeout_ms)
-    targets = owners_after(change, [name, *context.args] if name else [], snapshot.topology)
+    names = [name, *context.args] if name else []
+    targets = owners_after(change, names, snapshot.topology)
+    removed = [find_member(each, snapshot.topology).record.id for each in names if change == "remove"]
     if snapshot.topology.is_forming:
         raise Refused("the cluster is still forming and has no data to move: start the remaining nodes")
-    planned, rebalance = plan_rebalance(snapshot, targets), current_rebalance(snapshot)
+    planned, rebalance = plan_rebalance(snapshot, targets, removed), current_rebalance(snapshot)
     if as_json:
         show_json(to_builtins(planned))
         return
@@ -127,6 +129,8 @@ def show(plan: "Plan") -> None:
     for each in plan.members:
         if not each.has_room:
             note(f"{each.name} does not have enough free disk space for this change")
+    for warning in plan.warnings:
+        note(f"warning: {warning}")
 
 
 def _format_size(keys: int, size: int) -> str:

@@ -35,8 +35,8 @@ def safe(
 
     Prints the verdict. Exits with 0 if it is safe, and with 1 otherwise.
 
-    Stopping is safe if every partition keeps enough up-to-date owners for reads and writes. Removing also requires a
-    majority of the owners to be up.
+    Stopping is safe if every partition keeps enough up-to-date owners for reads and writes, and a voting majority
+    for linearizable buckets. Removing also requires a majority of the owners to be up.
 
     Example: zdynamo safe stop b; to wait until it is safe: until zdynamo safe stop b; do sleep 1; done
     """

@@ -112,7 +112,7 @@ def row(member: MemberView, snapshot: ClusterSnapshot) -> tuple[object, ...]:
         short_duration(node.uptime_ms),
         short_count(sum(sum(each.values()) for each in outcomes)),
         short_count(sum(each.get(outcome, 0) for each in outcomes for outcome in FAILED)),
-        short_latency(*load.latency("put")),
+        short_latency(*load.latency("put", "mutate")),
         short_latency(*load.latency("get")),
         short_count(sum(hints.count for hints in node.hints)),
         node.counters.get("compare.known", 0),

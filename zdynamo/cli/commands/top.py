@@ -21,7 +21,7 @@ from zdynamo.cli.options import (
     duration_parser,
 )
 from zdynamo.compat.documents import with_former_top_fields
-from zdynamo.console import format_table, one_line, short_count, short_latency, show_json
+from zdynamo.console import counted, format_table, one_line, short_count, short_latency, show_json
 from zdynamo.errors import RequestError
 from zdynamo.system.processes import received_termination, signals
 
@@ -55,7 +55,7 @@ def top(
     BUSY is the event loop's utilization. HINTS counts writes kept for other nodes. REPAIR/S is the rate of records
     sent to replicas that lacked them. The last row shows totals, and warnings follow the table.
 
-    With --json, prints one line per interval.
+    The PUT columns include compare-and-set, counters and locks. With --json, prints one line per interval.
 
     Example: zdynamo top; for a script: zdynamo top --once --json
     """
@@ -147,7 +147,9 @@ def headline(snapshot: ClusterSnapshot) -> str:
     differ = [name for name, same in agreement(snapshot).items() if not same]
     agree = f"nodes disagree on {', '.join(differ)}" if differ else "all agree"
     alive_of_all = f"{alive} of {len(topology.members)} alive"
-    return f"cluster {topology.cluster}  {alive_of_all}  layout {topology.layout.number}  {agree}"
+    missing = len(snapshot.missing_majorities().partitions)
+    voting = f"  {counted(missing, 'partition')} without a voting majority" if missing else ""
+    return f"cluster {topology.cluster}  {alive_of_all}  layout {topology.layout.number}  {agree}{voting}"
 
 
 def _rows(before: ClusterSnapshot | None, after: ClusterSnapshot) -> list[tuple[str, ...]]:
@@ -168,7 +170,8 @@ def _cells(load: Load | None, hint_count: int | None) -> tuple[str, ...]:
     if load is None:
         return (*"------", hints, "-")
     requests: list[str] = []
-    for kind in ("put", "get"):
-        requests += [short_count(load.requests.get(kind, 0)), short_latency(*load.latency(kind))]
+    for kinds in (("put", "mutate"), ("get",)):
+        rate = sum(load.requests.get(kind, 0) for kind in kinds)
+        requests += [short_count(rate), short_latency(*load.latency(*kinds))]
     repaired = short_count(sum(load.repaired.values()))
     return f"{load.busy:.0%}", *requests, short_count(load.failed), hints, repaired

@@ -24,6 +24,7 @@ listen({
     history.add(snapshot);
     const colours = coloursOf(snapshot.nodes);
     headline(snapshot);
+    warnOfMajorities(snapshot.without_majority);
     ring.show(snapshot, colours);
     nodes.show(snapshot, colours);
     activity.show(snapshot);
@@ -40,6 +41,16 @@ function warn(problem, label) {
   setText(pill, problem ? label : "live");
   pill.dataset.state = problem ? "lost" : "live";
   byId("live").classList.toggle("stale", Boolean(problem));
+}
+
+/** Show why linearizable buckets refuse requests, if they do. */
+function warnOfMajorities({ down, incomplete } = {}) {
+  const causes = [
+    down && `Owners are down in ${plural(down, "partition")}: start them.`,
+    incomplete && `Too few owners have complete data in ${plural(incomplete, "partition")}: run zdynamo bucket recover.`,
+  ].filter(Boolean);
+  byId("majority").hidden = !causes.length;
+  setText(byId("majority"), causes.length ? ["Linearizable buckets lack a voting majority.", ...causes].join(" ") : "");
 }
 
 function headline(snapshot) {

@@ -14,6 +14,10 @@ export function renderExplanation(explanation) {
   const { rules, siblings } = explanation, numbers = new Map(siblings.map(({ dot }, index) => [dot, index + 1]));
   const strict = ["pr", "pw"].filter(name => rules[name]).map(name => ` ${name}=${rules[name]}`).join("");
   const expiry = rules.expiry_ms ? `values expire after ${duration(rules.expiry_ms)}` : "values do not expire";
+  const isLinearizable = explanation.consistency === "linearizable";
+  const settings = isLinearizable
+    ? `linearizable, ${expiry}` : `r=${rules.r} w=${rules.w}${strict}, ${expiry}, conflict ${rules.conflict}`;
+  const columns = isLinearizable ? SIBLING.with(1, { title: "Version" }) : SIBLING;
   const changed = [
     ...explanation.takes_over.map(({ name }) => `${name} becomes an owner`),
     ...explanation.leaves.map(({ name }) => `${name} stops being an owner`),
@@ -23,7 +27,7 @@ export function renderExplanation(explanation) {
     ["owners", names(explanation.owners)],
     ...changed.length ? [["change", changed.join(", ")]] : [],
     ["fallbacks", names(explanation.fallbacks)],
-    ["bucket", `${explanation.bucket}: r=${rules.r} w=${rules.w}${strict}, ${expiry}, conflict ${rules.conflict}`],
+    ["bucket", `${explanation.bucket}: ${settings}`],
   ];
   const waiting = explanation.replicas.filter(replica => replica.waits).map(({ name, waits }) => `${name}: ${waits}`);
   return html("div.explanation", {},
@@ -31,7 +35,7 @@ export function renderExplanation(explanation) {
     html("dl", {}, ...facts.flatMap(([name, fact]) => [html("dt", {}, name), html("dd", {}, fact)])),
     explanation.replicas.length ? table("Replicas", REPLICA,
       explanation.replicas.map(replica => replicaRow(replica, numbers))) : null,
-    siblings.length ? table("Siblings", SIBLING, siblings.map(siblingRow))
+    siblings.length ? table("Siblings", columns, siblings.map(siblingRow))
       : html("p.empty", {}, "No replica stores a value or tombstone for this key."),
     waiting.length ? html("p.note", {}, `Tombstones or expired values are waiting to be removed: ${waiting.join("; ")}`) : null);
 }
@@ -51,8 +55,8 @@ function replicaRow(replica, numbers) {
 }
 
 function siblingRow(sibling, index) {
-  const expires = sibling.expires_ms ? timestamp(sibling.expires_ms) : "–", written = timestamp(sibling.written_ms);
-  const number = String(index + 1), dot = html("code", { title: sibling.dot }, shortDot(sibling.dot));
+  const expires = sibling.expires_ms ? timestamp(sibling.expires_ms) : "–", written = sibling.written_ms ? timestamp(sibling.written_ms) : "–";
+  const number = String(index + 1), dot = html("code", { title: sibling.dot }, String(sibling.version ?? shortDot(sibling.dot)));
   if (sibling.tombstone) return [number, dot, "tombstone", "–", "–", written, expires];
   const kind = sibling.expires_ms && sibling.expires_ms <= Date.now() ? "expired" : "value";
   return [number, dot, kind, TYPES[sibling.content_type] ?? sibling.content_type, bytes(sibling.size), written, expires];

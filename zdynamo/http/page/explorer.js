@@ -6,6 +6,7 @@ import { RequestError, request, errorOf, jsonOf, listPath, partsOf, pathOf, text
 import { bytes as formatSize, timestamp, plural } from "./format.js";
 
 const CONTEXT = "zdynamo-context";
+const VERSION = "zdynamo-version";  // Only linearizable buckets send this header.
 const EXPIRES = "zdynamo-expires-ms";
 const DATA = "application/msgpack";
 const STORED_TYPE = "zdynamo-stored-type";
@@ -71,7 +72,8 @@ export class Explorer {
     if (response.status === SIBLINGS) return this.#siblings(request, response, target, tries);
     if (response.ok) {
       const shown = formatValue(response), until = expiry(response.headers.get(EXPIRES));
-      this.#response.replaceChildren(card(`Value of ${keyLabel(target)}`, { ...shown, about: joined(shown.about, until) }));
+      const version = response.headers.get(VERSION), about = joined(shown.about, version && `version ${version}`, until);
+      this.#response.replaceChildren(card(`Value of ${keyLabel(target)}`, { ...shown, about }));
     }
     else if (response.status !== ABSENT) this.#fail(errorOf(response));
     return response;

@@ -11,6 +11,8 @@ const COLUMNS = [
   { title: "Owns", number: true, minor: true }, { title: "Keys", number: true }, { title: "Disk", number: true },
 ];
 
+const puts = ({ requests_per_s: rates }) => rates.put + (rates.mutate ?? 0);  // Includes atomic operations.
+
 const HOST_PORT = /^([\w.-]+|\[[\da-f:.]+\]):\d+$/i;
 
 export class Nodes {
@@ -65,7 +67,7 @@ function row(node, colours) {
   const load = node.load, latency = load?.latency_ms || {};
   const hints = node.hints ? count(node.hints.reduce((sum, hint) => sum + hint.count, 0)) : "–";
   return [
-    name, state, load ? meter(load.busy) : "–", count(load?.requests_per_s.put), count(load?.requests_per_s.get),
+    name, state, load ? meter(load.busy) : "–", count(load ? puts(load) : null), count(load?.requests_per_s.get),
     ms(latency.put?.p99), ms(latency.get?.p99), count(load?.failed_per_s), hints,
     count(node.owns), count(node.store?.keys),
     node.store && node.store.free_bytes >= 0 ? bytes(node.store.disk_bytes) : "–",

@@ -45,6 +45,8 @@ EXCHANGED = "exchanged_records_total", "Differing records found by anti-entropy,
 REAPING = "reap_passes_total", "Passes that this node led to remove tombstones and expired values."
 LEFT = "leftover_records_total", "Records in partitions that this node no longer owns, by outcome."
 CLOCK = "clock_state", "1 if the clock of this node is in this state. A measuring or skewed node refuses requests."
+PROPOSED = "linearizable_requests_total", "Requests to linearizable buckets that this node served as the proposer."
+MAJORITY = "partitions_without_majority", "Partitions in which linearizable buckets have no voting majority, by cause."
 LOST = "peer_failures_total", "Failures to send to a peer."
 
 METRICS: dict[str, Metric] = {
@@ -111,6 +113,16 @@ METRICS: dict[str, Metric] = {
     ),
     "partitions.given_up": Metric(
         "partitions_given_up", "Partitions that this node must still hand off to a smaller set of owners."
+    ),
+    "linearizable.reads": Metric(*PROPOSED, {"kind": "read"}),
+    "linearizable.writes": Metric(*PROPOSED, {"kind": "write"}),
+    "linearizable.proposals": Metric("linearizable_proposals_total", "Proposals, each a batch of writes to one key."),
+    "linearizable.claims": Metric("linearizable_claims_total", "Attempts to become the proposer of a partition."),
+    "linearizable.outbid": Metric("linearizable_outbid_total", "Terms lost to another proposer, a sign of contention."),
+    "linearizable.owners_down": Metric(*MAJORITY, {"why": "down"}),
+    "linearizable.owners_incomplete": Metric(*MAJORITY, {"why": "incomplete"}),
+    "linearizable.catching_up": Metric(
+        "partitions_catching_up", "Partitions that this node is copying from a voting majority before it votes again."
     ),
     "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
     "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),

@@ -1,0 +1,130 @@
+"""The command `bucket recover`, which restores the voting majority of partitions after data loss."""
+
+import sys
+import time
+from itertools import groupby
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
+from zdynamo.cli.commands.backup import MinTokenOption
+from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_line
+from zdynamo.errors import Refused
+from zdynamo.protocol import client as messages
+from zdynamo.protocol.cluster import MemberRecord
+
+if TYPE_CHECKING:
+    from zdynamo.client import Client
+
+POLL_SECONDS = 0.2
+NOTE_SECONDS = 5.0  # Interval between progress lines when standard error is not a terminal.
+
+AcceptOption = Annotated[
+    bool, typer.Option("--accept-data-loss", help="Recover the partitions. Without this option, only report them.")
+]
+
+
+def recover(
+    accept_data_loss: AcceptOption = False,
+    min_token: MinTokenOption = 0,
+    nodes: NodesOption = DEFAULT_NODES,
+    timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
+    as_json: JsonOption = False,
+) -> None:
+    """Make linearizable buckets available after data loss.
+
+    A partition refuses requests if half of its owners or more have lost their data or were removed. This command merges
+    the records of the remaining owners, which must all be up, and lets them vote again. Other partitions are unchanged.
+
+    Acknowledged writes may be lost, and a held lock may be granted again, so stop the lock holders first. The exit code
+    is 1 if partitions still need recovery. After an interruption, repeat the command.
+
+    Example: zdynamo bucket recover; then: zdynamo bucket recover --accept-data-loss
+    """
+    with connect(nodes, timeout_ms) as client:
+        snapshot = take_snapshot(client, timeout_ms)
+        missing = snapshot.missing_majorities()
+        affected = missing.incomplete
+        if affected and accept_data_loss:
+            affected = _recover(client, snapshot, min_token, timeout_ms)
+    if as_json:
+        show_json({"partitions": affected, "recovered": bool(affected) and accept_data_loss, "down": missing.down})
+    elif affected:
+        outcome = "recovered" if accept_data_loss else "too few owners have complete data in"
+        show_line(f"{outcome} {counted(len(affected), 'partition')}: {format_ranges(affected)}")
+    else:
+        show_line("no partition is known to need recovery" if missing.down else "no partition needs recovery")
+    if missing.down:
+        note(f"owners are down in {counted(len(missing.down), 'partition')}: start {_unavailable_owners(snapshot)}")
+    if affected and not accept_data_loss:
+        note("nothing was changed: pass --accept-data-loss to continue with the remaining data")
+        raise typer.Exit(FAILED)
+
+
+def _recover(client: "Client", snapshot: ClusterSnapshot, min_token: int, timeout_ms: int) -> list[int]:
+    """Request recovery until every partition has a majority, and return the affected partitions.
+
+    Each request is based on a new snapshot, so recovery continues after a node restarts or the layout changes.
+
+    Raises:
+        Refused: An owner is unavailable, or rejects the request.
+    """
+    affected: set[int] = set()
+    note_due_s = time.monotonic() + NOTE_SECONDS
+    with progress_bar("recovering") as update:
+        while True:
+            if names := _unavailable_owners(snapshot):
+                raise Refused(f"recovery needs every remaining owner: start, replace or remove {names}")
+            partitions = snapshot.missing_majorities().incomplete
+            if not partitions and _has_one_layout(snapshot):
+                return sorted(affected)
+            affected.update(partitions)
+            request = messages.RecoverPartitions(
+                bytes(16), snapshot.topology.cluster, snapshot.topology.layout.number, tuple(partitions), min_token
+            )
+            remaining = {each for owner in _owners(snapshot) for each in _send(owner, request, timeout_ms)}
+            update(total=len(affected), completed=len(affected) - len(remaining))
+            if time.monotonic() >= note_due_s and not sys.stderr.isatty():
+                note_due_s = time.monotonic() + NOTE_SECONDS
+                note(f"{len(affected) - len(remaining)} of {len(affected)} partitions copied; see zdynamo status")
+            time.sleep(POLL_SECONDS)
+            snapshot = take_snapshot(client, timeout_ms)
+
+
+def _send(owner: MemberRecord, request: messages.RecoverPartitions, timeout_ms: int) -> tuple[int, ...]:
+    """Send the request to an owner, and return the partitions that it has yet to copy."""
+    from msgspec.structs import replace
+
+    from zdynamo.admin.rpc import send_request
+
+    response = send_request(owner.addresses.client, lambda id: replace(request, request=id), timeout_ms)
+    if isinstance(response, messages.RecoveryProgress):
+        return response.remaining
+    if isinstance(response, messages.Refused) and response.retry:
+        return request.partitions
+    raise Refused(f"{owner.name} refused the recovery: {getattr(response, 'reason', response)}")
+
+
+def _has_one_layout(snapshot: ClusterSnapshot) -> bool:
+    """Return True if every node reported under the snapshot's layout."""
+    digest = snapshot.topology.layout.digest
+    return all(node.statistics.digests.layout == digest for node in snapshot.descriptions.values())
+
+
+def _owners(snapshot: ClusterSnapshot) -> list[MemberRecord]:
+    """Return the members that own a partition, including incoming and outgoing owners."""
+    layout = snapshot.topology.layout
+    ids = layout.voters.union(*layout.other_owners)
+    return [member.record for member in snapshot.members if member.record.id in ids]
+
+
+def _unavailable_owners(snapshot: ClusterSnapshot) -> str:
+    return ", ".join(owner.name for owner in _owners(snapshot) if owner.id not in snapshot.descriptions)
+
+
+def format_ranges(numbers: list[int]) -> str:
+    """Format sorted numbers compactly, such as `0-3, 7`."""
+    runs = ([number for _, number in run] for _, run in groupby(enumerate(numbers), lambda each: each[1] - each[0]))
+    return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
