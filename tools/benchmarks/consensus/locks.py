@@ -71,7 +71,7 @@ def run(options: Options) -> Result:
             started = time.monotonic()
             asyncio.run(cycle_locks(cluster.addresses, iter(keys), options.in_flight, errors))
             cycles_s, done = len(keys) / (time.monotonic() - started), done + len(keys)
-            reaped_s = wait_until_reaped(cluster, done - errors.total(), options.reap_seconds)
+            reaped_s = wait_until_reaped(cluster, done, options.reap_seconds)
             memory_mib = max(node.sample().rss_bytes for node in processes_of(cluster)) / MIB
             batches.append(Batch(done, cycles_s, reaped_s, memory_mib))
         cluster.stop()

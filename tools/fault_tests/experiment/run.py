@@ -215,7 +215,7 @@ class Experiment:
             self._recorder.add(record)
         if self._cluster.lost_disk:
             self._progress(description="waiting for the lost disk's data to be recovered")
-            wait_until(self._cluster.has_recovered, RECOVERED_SECONDS)
+            wait_until(lambda: self._cluster.has_recovered() and self._cluster.all_vote(), RECOVERED_SECONDS)
             self._cluster.lost_disk = False
         self._before = ended
 

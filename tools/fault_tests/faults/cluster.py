@@ -29,6 +29,7 @@ from zdynamo.server.clock import SHIFT, TEST_CLOCK
 
 TERMINATE_SECONDS = 10.0  # A node that has not stopped after this time is killed.
 HAS_LEFT = "has left the cluster"  # A node's last message after a successful leave.
+NOT_VOTING = ("linearizable.catching_up", "linearizable.owners_incomplete")  # Counters of partitions.
 
 Facility = Literal["relay", "clocks", "mounts"]  # Facilities that a fault can require.
 
@@ -201,6 +202,10 @@ class ChaosCluster(KillableCluster):
     def has_recovered(self) -> bool:
         """Return True if every node responds and none is still copying lost data from other replicas."""
         return self._total(lambda status: status.counters.get("partitions.recovering", 0)) == 0
+
+    def all_vote(self) -> bool:
+        """Return True if every node responds and none must catch up before it votes in linearizable buckets."""
+        return self._total(lambda status: sum(status.counters.get(name, 0) for name in NOT_VOTING)) == 0
 
     def count_hints(self) -> int | None:
         """Count the hints on all nodes. Return None if a node does not respond."""
