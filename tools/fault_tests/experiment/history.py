@@ -218,7 +218,7 @@ class Recorder:
         self._encoder = msgspec.json.Encoder()
 
     def now_ms(self) -> float:
-        return (time.monotonic() - self._started) * 1000
+        return round((time.monotonic() - self._started) * 1000, 3)
 
     def add(self, line: Line) -> None:
         with self._lock:
