@@ -59,6 +59,9 @@ COMMANDS = (
     "plan leave c", "safe stop c", "backup {directory}/backup --full-speed", "restore {directory}/backup --check",
     "bench --node {node} --requests 5 --keys 5 --in-flight 1", "delete k",
     "simulate --seeds 1 --jobs 1 --nodes 3 --seconds 1 --faults kill",
+    "bucket create exact --consistency linearizable", "bucket set exact --expiry 1h", "bucket list",
+    "increment count --bucket exact", "append log v --bucket exact", "put log v --if-version 0 --bucket exact",
+    "lock job --bucket exact -- true",
 )  # fmt: skip
 PATHS = ("/healthz", "/readyz", "/kvstore/expiring", "/v1/buckets/default/keys", "/v1/buckets/default/keys/missing")
 VARIABLE_FIELDS = re.compile(
@@ -235,10 +238,11 @@ def output_facts(address: str, directory: str) -> Facts:
     program: Any = typer.main.get_command(cli.app)
     for command in COMMANDS:
         arguments = [word.format(node=address, directory=directory) for word in command.split()]
-        if arguments[0] not in program.commands:
+        if arguments[0] not in program.commands or ("exact" in arguments and "bucket" not in program.commands):
             continue
+        end = arguments.index("--") if "--" in arguments else len(arguments)
         with redirect_stdout(io.TextIOWrapper(io.BytesIO())) as output:
-            code = cli.main([*arguments, "--json"])
+            code = cli.main([*arguments[:end], "--json", *arguments[end:]])
         if arguments[0] != "safe":  # Its verdict depends on timing.
             yield f"exit `{command}` {code}"
         output.seek(0)

@@ -39,12 +39,12 @@ class ProcessTree:
         self._command: subprocess.Popen[bytes] | None = None
         self._inherited = {pid for pid, parent in _running() if parent == os.getpid()}  # Children from before `exec`.
         self._forwarded = {number for number in FORWARDED if signal.getsignal(number) is not signal.SIG_IGN}
-        self._pending: deque[int] = deque()  # Signals that arrived outside `wait`.
+        self._pending: deque[int] = deque()  # Signals that are yet to be forwarded.
         self._cleanup = ExitStack()
 
     def __enter__(self) -> Self:
         for number in self._forwarded:
-            previous = signal.signal(number, lambda received, _: self._pending.append(received))
+            previous = signal.signal(number, self._on_signal)
             self._cleanup.callback(signal.signal, number, previous)
         # If SIGCHLD is ignored, the kernel discards exit codes.
         self._cleanup.callback(signal.signal, signal.SIGCHLD, signal.signal(signal.SIGCHLD, signal.SIG_DFL))
@@ -73,11 +73,10 @@ class ProcessTree:
         if received is not None and received.si_signo in FROM_KEYBOARD and received.si_code == SI_KERNEL:
             self.was_interrupted = True  # The terminal has signalled the command too.
         elif received is not None and received.si_signo != signal.SIGCHLD:
-            self._pending.append(received.si_signo)
+            self._on_signal(received.si_signo)
         self._reap()
         while self._pending:
             number = self._pending.popleft()
-            self.was_interrupted |= number in TERMINATING
             if self._command is not None and self.exit_code is None:
                 _send(number, {self._command.pid})
 
@@ -93,6 +92,10 @@ class ProcessTree:
             remaining = self._descendants()
         self._reap()
         return remaining
+
+    def _on_signal(self, number: int, _: object = None) -> None:
+        self.was_interrupted |= number in TERMINATING
+        self._pending.append(number)
 
     def _reap(self) -> None:
         """Collect the exit status of the command and of adopted orphans."""

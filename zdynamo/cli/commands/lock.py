@@ -4,6 +4,8 @@ import os
 import shutil
 import socket
 import sys
+import time
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -29,7 +31,7 @@ from zdynamo.parsing.values import parse_duration_ms
 from zdynamo.system.process_tree import ProcessTree
 
 if TYPE_CHECKING:
-    from zdynamo.client.locks import Lock
+    from zdynamo.client import Client, Lock
 
 TOKEN_VARIABLE = "ZDYNAMO_FENCING_TOKEN"
 CHECK_INTERVAL_MS = 50  # The longest delay before a lost lease is noticed.
@@ -96,7 +98,7 @@ def run_with_lock(
     owner = f"{socket.gethostname()}:{os.getpid()}"
     with connect(nodes, timeout_ms) as client:
         held = client.lock(os.fsencode(name), bucket=bucket, ttl_ms=ttl_ms, wait_ms=wait_ms, owner=owner)
-        exit_code, problem = _run_locked(held, name, context.args)
+        exit_code, problem = _run_locked(client, held, name, context.args)
     if problem:
         note(problem)
     if as_json:
@@ -118,27 +120,35 @@ def _check_runnable(program: str) -> None:
     raise typer.Exit(NOT_INSTALLED)
 
 
-def _run_locked(held: "Lock", key: str, command: list[str]) -> tuple[int | None, str]:
+def _run_locked(client: "Client", held: "Lock", key: str, command: list[str]) -> tuple[int | None, str]:
     """Acquire the lock, run the command and release the lock.
+
+    Signals never interrupt a request, which could leave the lock taken under an unknown token.
 
     Returns:
         The command's exit code, or None if it did not run; and why the lock was not held throughout, or "".
     """
-    try:
-        with exit_if_unknown("the command was not started, but the lock may be taken until its lease expires"):
-            held.acquire()
-        with ProcessTree() as tree:
-            try:
-                exit_code = _supervise(tree, held, command)
-            finally:
-                loss = _release(held)  # Inside the block, so that a signal cannot interrupt the release.
-    except LockTimeout:
-        return None, f"the lock {key} is held by another client, so the command was not started: retry or raise --wait"
-    except LockLost as error:
-        return None, f"{error}; the command was not started"
-    finally:
-        _release(held)  # This matters only if Ctrl-C arrives before the block.
+    with ProcessTree() as tree:
+        try:
+            with exit_if_unknown("the command was not started, but the lock may be taken until its lease expires"):
+                client._run(held._acquire(), sleep=partial(_pause, tree))
+        except LockTimeout:
+            return None, f"the lock {key} is held, so the command was not started: retry, or raise --wait"
+        except LockLost as error:
+            return None, f"{error}; the command was not started"
+        try:
+            _pause(tree, 0)
+            exit_code = _supervise(tree, held, command)
+        finally:
+            loss = _release(held)
     return exit_code, loss
+
+
+def _pause(tree: ProcessTree, for_ms: float) -> None:
+    """Sleep before the command starts. Raise KeyboardInterrupt if a signal has asked for termination."""
+    time.sleep(for_ms / 1000)
+    if tree.was_interrupted:
+        raise KeyboardInterrupt
 
 
 def _supervise(tree: ProcessTree, held: "Lock", command: list[str]) -> int | None:
@@ -159,7 +169,7 @@ def _supervise(tree: ProcessTree, held: "Lock", command: list[str]) -> int | Non
 
 
 def _release(held: "Lock") -> str:
-    """Release the lock if it was acquired. Return why its lease was lost, or "" if it was valid until now."""
+    """Release the lock. Return why its lease was lost, or "" if it was valid until now."""
     try:
         held.release()
     except LockLost as error:

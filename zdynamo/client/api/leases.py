@@ -88,7 +88,7 @@ class LockRequests:
         put = make_compare_and_set(key, encode_value(owner), bucket, version=0, ttl_ms=self._ttl_ms)
         self._put = replace(put, is_lease=True)
         self._get = make_get(key, bucket)
-        self.name = f"the lock {key!r}"
+        self.name = f"the lock {self._put.key.decode(errors='backslashreplace')!r}"
         self.now_ms = now_ms
         self._deadline_ms = deadline_ms
         self._jitter = jitter

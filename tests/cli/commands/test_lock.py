@@ -1,0 +1,234 @@
+"""The command `lock`: exit codes, the fencing token, signals, and the end of the command when the lease is lost."""
+
+import json
+import os
+import pty
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager, suppress
+
+import pytest
+from support.cli import ENVIRONMENT, as_text, zdynamo
+from support.failing_node import failing_node
+
+from zdynamo.config.loading import CLIENT_ENVIRONMENT
+from zdynamo.protocol.client import ConditionFailed, Mutated
+from zdynamo.protocol.linearizable import version_context
+
+WITHIN_S = 30
+# The background process leaves the command's session and loses its parent, as a daemon does.
+WITH_DAEMON = "(setsid sleep 600 & echo $!); echo $$; exec sleep 600"
+
+
+@pytest.fixture
+def client(linearizable):
+    with linearizable.client() as client:
+        yield client
+
+
+@pytest.fixture
+def lock(linearizable):
+    """Return a function that runs `zdynamo lock` in this process."""
+    return lambda *arguments: as_text(
+        zdynamo("lock", "--bucket", "exact", *arguments, ZDYNAMO_NODES=linearizable.address("a"))
+    )
+
+
+@contextmanager
+def started(cluster, key, command, *options, wrapper=(), **popen_options):
+    """Start `zdynamo lock` in a new session, and yield its process."""
+    arguments = [*wrapper, sys.executable, "-m", "zdynamo", "lock", key, "--bucket", "exact", *options, "--", *command]
+    environment = {**ENVIRONMENT, "ZDYNAMO_NODES": cluster.address("a")}
+    popen_options = {"stdin": subprocess.DEVNULL, "start_new_session": True, **popen_options}
+    with subprocess.Popen(
+        arguments, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **popen_options
+    ) as process:
+        try:
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def is_running(pid):
+    return os.path.exists(f"/proc/{int(pid)}")
+
+
+def test_the_command_receives_a_rising_token_and_its_arguments_unchanged(lock, client, capfd):
+    script = 'echo "$ZDYNAMO_FENCING_TOKEN $*"'
+
+    first, second = (lock("token", "--json", "--", "sh", "-c", script, "sh", "--json", "--", "-h") for _ in range(2))
+
+    tokens = [json.loads(done.stdout)["token"] for done in (first, second)]
+    assert capfd.readouterr().out == "".join(f"{token} --json -- -h\n" for token in tokens)
+    assert 0 < tokens[0] < tokens[1]
+    assert json.loads(second.stdout) == {"key": "token", "token": tokens[1], "exit_code": 0, "lost": False}
+
+
+def test_nodes_started_under_a_lock_ignore_the_token():
+    assert "ZDYNAMO_FENCING_TOKEN" in CLIENT_ENVIRONMENT
+
+
+@pytest.mark.parametrize(("script", "code"), [("exit 0", 0), ("exit 42", 42), ("kill -9 $$", 137)])
+def test_the_exit_code_is_the_commands_and_the_lock_is_released(lock, client, script, code):
+    done = lock("code", "--", "sh", "-c", script)
+
+    assert (done.returncode, done.stdout, done.stderr) == (code, "", "")
+    assert not client.get("code", bucket="exact")
+
+
+@pytest.mark.parametrize("wait", ["0", "50ms"])
+def test_a_held_lock_exits_with_75_without_running_the_command(lock, client, tmp_path, wait):
+    with client.lock("held", bucket="exact"):
+        done = lock("held", "--wait", wait, "--json", "--", "touch", str(tmp_path / "ran"))
+
+    assert (done.returncode, done.stderr.count("\n")) == (75, 1)
+    assert json.loads(done.stdout) == {"key": "held", "token": None, "exit_code": None, "lost": False}
+    assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize(
+    ("content", "mode", "code", "message"),
+    [
+        (None, 0, 127, "command not found"),
+        ("true", 0o644, 126, "not an executable file"),
+        ("#!/no/such/interpreter", 0o755, 126, "check its #! line"),
+    ],
+)
+def test_a_command_that_cannot_run_is_named_and_leaves_the_lock_free(
+    lock, client, tmp_path, content, mode, code, message
+):
+    program = tmp_path / "job"
+    if content:
+        program.write_text(content)
+        program.chmod(mode)
+
+    done = lock("broken", "--", str(program))
+
+    assert (done.returncode, done.stderr.count("\n")) == (code, 1)
+    assert str(program) in done.stderr and message in done.stderr
+    assert not client.get("broken", bucket="exact")
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("k", "write it after --"),
+        ("k --", "write it after --"),
+        ("k ls -l", "write it after --"),
+        ("-- env true", "KEY"),
+        ("k --ttl 0 -- true", "a lease must expire"),
+        ("k --ttl 10 -- true", "--ttl"),
+        ("k --wait soon -- true", "--wait"),
+    ],
+)
+def test_invalid_usage_is_one_line_with_exit_code_2(lock, line, message):
+    done = lock(*line.split())
+
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1)
+    assert message in done.stderr
+
+
+def test_a_signal_during_the_acquisition_releases_the_lock_without_running_the_command(tmp_path):
+    def grant_after_signal(request):
+        if request.operation == "put":
+            os.kill(os.getpid(), signal.SIGTERM)
+        operations.append((request.operation, request.version))
+        return Mutated(request.request, 7, 1)
+
+    operations = []
+    with failing_node(grant_after_signal) as address:
+        done = zdynamo("lock", "k", "--bucket", "exact", "--node", address, "--", "touch", str(tmp_path / "ran"))
+
+    assert (done.returncode, (tmp_path / "ran").exists()) == (130, False)
+    assert operations == [("put", 0), ("delete", 7)]
+
+
+def test_a_signal_ends_the_wait_for_a_held_lock():
+    def refuse_after_signal(request):
+        os.kill(os.getpid(), signal.SIGTERM)
+        return ConditionFailed(request.request, version_context(7, b"k"))
+
+    with failing_node(refuse_after_signal) as address:
+        done = zdynamo("lock", "k", "--bucket", "exact", "--wait", "10s", "--node", address, "--", "true")
+
+    assert done.returncode == 130
+
+
+def test_an_ordinary_bucket_refuses_without_running_the_command(lock, tmp_path):
+    done = lock("k", "--bucket", "typo", "--", "touch", str(tmp_path / "ran"))
+
+    assert (done.returncode, (tmp_path / "ran").exists()) == (1, False)
+    assert "zdynamo bucket create typo --consistency linearizable" in done.stderr
+
+
+@pytest.mark.slow
+def test_a_lost_lease_ends_all_descendants_even_if_they_ignore_sigterm(linearizable, client):
+    with started(
+        linearizable, "lost", ["sh", "-c", f"trap '' TERM; {WITH_DAEMON}"], "--ttl", "2s", "--json"
+    ) as process:
+        pids = [process.stdout.readline() for _ in range(2)]
+
+        client.put("lost", "successor", bucket="exact")
+
+        assert process.wait(WITHIN_S) == 75
+        assert not any(map(is_running, pids))
+        assert json.loads(process.stdout.read())["lost"] is True
+        assert "was lost" in process.stderr.read()
+    assert client.get("lost", bucket="exact").value == "successor"
+
+
+@pytest.mark.slow
+def test_a_loss_that_only_the_release_detects_exits_with_75(linearizable, client):
+    with started(linearizable, "late", ["sh", "-c", "echo; read _"], "--ttl", "1h", stdin=subprocess.PIPE) as process:
+        process.stdout.readline()
+        client.delete("late", bucket="exact")
+
+        process.communicate("\n", WITHIN_S)
+
+    assert process.returncode == 75
+
+
+@pytest.mark.slow
+def test_sigterm_is_forwarded_and_the_lock_is_released_after_all_descendants_have_ended(linearizable, client):
+    with started(linearizable, "ended", ["sh", "-c", WITH_DAEMON]) as process:
+        pids = [process.stdout.readline() for _ in range(2)]
+        assert client.get("ended", bucket="exact").value.endswith(f":{process.pid}")
+
+        process.terminate()
+
+        assert process.wait(WITHIN_S) == 128 + signal.SIGTERM
+        assert not any(map(is_running, pids))
+    assert not client.get("ended", bucket="exact")
+
+
+@pytest.mark.slow
+def test_ctrl_c_is_not_forwarded_because_the_terminal_signals_the_command_itself(linearizable):
+    # The command leaves the terminal's process group, so any SIGINT that it receives was forwarded.
+    script = (
+        "import os, signal; os.setpgid(0, 0); signal.pthread_sigmask(signal.SIG_BLOCK, awaited := {2, 10}); "
+        "print(flush=True); print(signal.sigwait(awaited).name)"
+    )
+    ours, theirs = pty.openpty()
+    command, wrapper = [sys.executable, "-c", script], ("setsid", "--ctty")
+    with started(linearizable, "tty", command, wrapper=wrapper, stdin=theirs, start_new_session=False) as process:
+        process.stdout.readline()
+
+        os.write(ours, b"\x03")
+        assert os.read(ours, 2) == b"^C"  # The terminal echoes after it has sent the signal.
+        process.send_signal(signal.SIGUSR1)
+
+        assert process.communicate(timeout=WITHIN_S)[0] == "SIGUSR1\n"
+    os.close(ours)
+    os.close(theirs)
+
+
+@pytest.mark.slow
+def test_the_command_ends_if_zdynamo_is_killed(linearizable):
+    with started(linearizable, "killed", ["sh", "-c", "echo; exec sleep 600"]) as process:
+        process.stdout.readline()
+
+        process.kill()
+
+        assert process.communicate(timeout=WITHIN_S)[0] == ""  # The pipe closes only when the command has ended.

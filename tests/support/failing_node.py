@@ -1,0 +1,49 @@
+"""A fake node that runs a script for every write, to test how the command line and HTTP handle failures."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec.structs import replace
+
+from support.scripted_node import Script, ScriptedCluster, ScriptedNode
+from zdynamo.protocol.client import (
+    ChangeBucket,
+    ClientAnswer,
+    ClientRequest,
+    OutcomeUnknown,
+    QuorumNotMet,
+    Topology,
+    WriteRequest,
+)
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.protocol.levels import NEWEST
+
+
+def unknown(request: ClientRequest) -> ClientAnswer:
+    return OutcomeUnknown(request.request, 2, 1)
+
+
+def no_majority(request: ClientRequest) -> ClientAnswer:
+    return QuorumNotMet(request.request, 2, 1, "")
+
+
+def no_response(request: ClientRequest) -> None:
+    return None
+
+
+@contextmanager
+def failing_node(on_write: Script) -> Iterator[str]:
+    """Yield the address of a node whose topology has the linearizable bucket `exact`."""
+    cluster = ScriptedCluster()
+
+    def script(request: ClientRequest) -> ClientAnswer | bytes | None:
+        if isinstance(request, WriteRequest | ChangeBucket):
+            return on_write(request)
+        answer = cluster.answer(request)
+        if not isinstance(answer, Topology):
+            return answer
+        layout = replace(answer.layout, buckets=(ClusterBucket(Bucket("exact"), "linearizable"),))
+        return replace(answer, layout=layout, level=NEWEST)
+
+    with ScriptedNode(cluster, script) as node:
+        yield node.address
