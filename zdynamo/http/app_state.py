@@ -50,6 +50,7 @@ class AppState:
         self.unsent_bytes = 0
         self.stalls = StallDetector()
         self.bodies_bytes = 0  # Memory reserved for request bodies.
+        self.lock_waiters = 0  # Requests that are waiting for a lock.
 
     @property
     def value_bytes_max(self) -> int:

@@ -67,12 +67,22 @@ def test_every_route_except_the_probes_requires_a_token(
 
 @pytest.mark.parametrize(("method", "path"), ROUTES, ids=str)
 def test_no_route_returns_data_without_permission(http: Http, method: str, path: str) -> None:
-    query = "?limit=1" if path == "/v1/events" else ""
+    query = "?limit=1" if path == "/v1/events" else "?fence=1" if "/locks/" in path and method != "POST" else ""
     answer = http.ask(method, path_of(path) + query, BODIES.get(path, b""), bearer(token()))
 
     assert b"secret" not in answer.body
     if "{key}" in path or path in BODIES or path.endswith("/keys"):
         assert answer.status == 403 or [each["status"] for each in answer.json["answers"]] == [403]
+
+
+def test_changing_a_bucket_needs_write_access_to_all_buckets(http: Http) -> None:
+    path, limited = "/v1/buckets/shop", bearer(token(reads=("*",), writes=("shop",)))
+
+    assert http.ask("PUT", path, {"consistency": "linearizable"}, limited).status_and_code == (403, "rights")
+    assert http.ask("PUT", path, {"consistency": "linearizable"}, bearer(token(writes=("*",)))).status == 201
+    assert http.ask("PATCH", path, {"expiry_ms": 1}, limited).status_and_code == (403, "rights")
+    assert http.ask("GET", path, headers=limited).json["expiry_ms"] == 0
+    assert http.ask("POST", f"{path}/locks/a", headers=limited).status == 200
 
 
 @pytest.mark.parametrize("way", [bearer, basic])

@@ -67,6 +67,8 @@ def test_the_application_conforms_to_the_document(
     def holds(case: "schemathesis.Case") -> None:
         if path == ENDLESS:
             case.query = {"limit": 1, **(case.query or {})} if mode == "negative" else {"limit": 1}
+        if mode == "positive" and "wait_ms" in (case.query or {}):  # An earlier example may hold the lock.
+            case.query["wait_ms"] = 0
         answer = case.call_and_validate(base_url=server.url, excluded_checks=not_asked)
 
         assert answer.status_code != 500

@@ -34,6 +34,17 @@ def test_each_error_has_its_status(error: errors.ZdynamoError, status: int, code
     assert more.items() <= problem.error.items()
 
 
+@pytest.mark.parametrize(
+    ("error", "status"),
+    [
+        (errors.DeadlineExceeded("the read before the write timed out", may_be_applied=False), 503),
+        (errors.RequestError("the client is closed", may_be_applied=True), 504),
+    ],
+)
+def test_a_write_gets_504_only_and_always_if_it_may_be_applied(error: errors.RequestError, status: int) -> None:
+    assert problem_of(error, is_write=True).status == status
+
+
 @pytest.mark.parametrize(("retry_after_ms", "seconds"), [(0, "1"), (1, "1"), (1000, "1"), (1001, "2")])
 def test_overloaded_sets_retry_after_in_whole_seconds(retry_after_ms: int, seconds: str) -> None:
     assert problem_of(errors.Overloaded(retry_after_ms)).headers == {"retry-after": seconds}

@@ -19,14 +19,19 @@ WRITES = {
     "bulk": ("POST", "/v1/buckets/default/keys", {"operations": [{"op": "delete", "key": "k"}]}),
 }
 SINGLE_KEY = [name for name in WRITES if name != "bulk"]
+WITHOUT_CONDITIONS = [each for each in OPERATIONS if each.method != "GET" and each.name not in WRITES]
 
 
 def overwrite(http, ttl_ms=3_600_000):
     return http.put(f"{KEY}?ttl_ms={ttl_ms}&w=3", b"old", zdynamo_context=http.get(f"{KEY}?r=3").context)
 
 
-def test_these_tests_cover_every_write_route():
-    assert {each.name for each in OPERATIONS if each.method != "GET"} == set(WRITES)
+@pytest.mark.parametrize("operation", WITHOUT_CONDITIONS, ids=lambda each: each.name)
+def test_every_other_write_route_refuses_conditions(http, operation):
+    for header in ("If-Match", "If-None-Match", "Zdynamo-Context"):
+        refused = http.ask(operation.method, operation.path.format(bucket="b", key="k"), headers={header: "*"})
+
+        assert (refused.status, f"does not support the header {header}" in refused.error["message"]) == (400, True)
 
 
 @pytest.mark.parametrize("route", WRITES)

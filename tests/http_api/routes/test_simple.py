@@ -131,7 +131,7 @@ def test_an_invalid_key_is_400(http: Http, path: str) -> None:
     assert http.get(path).status == 400
 
 
-@pytest.mark.parametrize("path", ["/kvstore/../x", "/nothing", "/page", "/v1", "/ping/x", "//ping", "/v1/buckets/a"])
+@pytest.mark.parametrize("path", ["/kvstore/../x", "/nothing", "/page", "/v1", "/ping/x", "//ping", "/v1/buckets/a/b"])
 def test_an_unknown_path_is_404(http: Http, path: str) -> None:
     answer = http.get(path)
 

@@ -29,7 +29,7 @@ COMMON_RESPONSES = {
     429: "Overloaded; the request had no effect. Retry after the delay in `Retry-After`.",
     500: "An internal error occurred, or the stored value does not match its content type.",
     503: "Quorum not met (`needed`, `got`), temporarily refused (`Retry-After`) or unreachable; nothing was written.",
-    504: "Timed out, or fewer than W replicas acknowledged (`outcome_unknown`). A write may have been stored.",
+    504: "Timed out, or too few replicas acknowledged (`outcome_unknown`). A write may be stored, even later.",
 }
 PLACES = {  # Schemas of path parameters.
     "key": {"type": "string", "minLength": 1, "maxLength": 4096},
@@ -46,6 +46,7 @@ class ErrorDetails(Struct):
     got: int | UnsetType = UNSET
     retry_after_ms: int | UnsetType = UNSET
     context: str | UnsetType = UNSET
+    version: int | UnsetType = UNSET
 
 
 class ErrorAnswer(Struct):
@@ -118,7 +119,13 @@ def _body(body: Body, components: dict[str, Any]) -> dict[str, Any]:
 def _query(query: Query) -> dict[str, Any]:
     number = {"type": "integer", "minimum": query.least, "maximum": query.most}
     schema = number if query.kind == "number" else {"type": "string"}
-    return {"name": query.name, "in": "query", "description": query.about, "schema": schema}
+    return {
+        "name": query.name,
+        "in": "query",
+        "description": query.about,
+        "required": query.is_required,
+        "schema": schema,
+    }
 
 
 def _header(header: Header) -> dict[str, Any]:

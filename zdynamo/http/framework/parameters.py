@@ -13,7 +13,7 @@ from zdynamo.parsing.values import parse_duration_ms
 from zdynamo.protocol.client import TTL_MS_MAX
 
 BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
-NUMBER = re.compile(rb"[0-9]{1,18}")
+NUMBER = re.compile(rb"[0-9]{1,19}|-[1-9][0-9]{0,18}")
 PLACEHOLDER = re.compile(r"\{(\w+)\}")
 COPIES_MAX = 16  # Larger than any replication factor.
 TIMEOUT_MS_MAX = 60_000  # The longest deadline that a node accepts by default.
@@ -27,6 +27,8 @@ class Query(NamedTuple):
     kind: Literal["number", "text", "octets"] = "number"
     least: int = 0
     most: int = 0
+    is_required: bool = False
+    is_duration: bool = True  # If True and the name ends in `_ms`, a value such as `30s` is accepted.
 
     def parse(self, value: bytes) -> Any:
         """Convert a percent-decoded value. Raises: Problem if it is invalid."""
@@ -34,7 +36,7 @@ class Query(NamedTuple):
             return value
         if self.kind == "text":
             return text(value, self.name)
-        if self.name.endswith("_ms") and value[:1].isdigit() and value[-1:].isalpha():
+        if self.is_duration and self.name.endswith("_ms") and value[:1].isdigit() and value[-1:].isalpha():
             try:
                 value = b"%d" % parse_duration_ms(text(value, self.name))
             except ValueError as error:
@@ -76,9 +78,9 @@ def parse_query(raw: bytes, known: Iterable[Query]) -> dict[str, Any]:
 
 
 def pattern_of(template: str) -> re.Pattern[bytes]:
-    """Compile a template such as `/buckets/{bucket}/keys/{key}`. A trailing parameter may contain slashes."""
+    """Compile a template such as `/buckets/{bucket}/keys/{key}`. A key or file name may contain slashes."""
     for name in PLACEHOLDER.findall(template):
-        label = ".*" if template.endswith(f"{{{name}}}") else "[^/]*"
+        label = "[^/]*" if name == "bucket" else ".*"
         template = template.replace(f"{{{name}}}", f"(?P<{name}>{label})")
     return re.compile(template.encode(), re.DOTALL)
 

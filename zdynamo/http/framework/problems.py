@@ -10,10 +10,12 @@ from typing import Any
 from starlette.responses import Response
 
 from zdynamo import errors
-from zdynamo.admin.json_values import encode_context
+from zdynamo.admin.json_values import encode_context, version_fields
 from zdynamo.http.framework.responses import JsonResponse
+from zdynamo.protocol.linearizable import version_in
 
 CONTEXT = "zdynamo-context"
+VERSION = "zdynamo-version"  # Sent only for keys of linearizable buckets.
 EXPIRES = "zdynamo-expires-ms"  # Unix time. Omitted if the value never expires.
 BUSY_RETRY_MS = 1_000  # The suggested retry delay when the cluster does not specify one.
 
@@ -45,12 +47,20 @@ def with_position(error: Exception, body: bytes) -> str:
     return re.sub(r"\(byte (\d+)\)", place, str(error))
 
 
+def context_headers(context: bytes) -> dict[str, str]:
+    """Return the response headers with a key's context and, in a linearizable bucket, its version."""
+    version = version_in(context)
+    if version is None:
+        return {CONTEXT: encode_context(context)}
+    return {CONTEXT: encode_context(context), VERSION: str(version)}
+
+
 def not_found(context: bytes) -> Problem:
     """Return a 404 for a key without a value. The context includes the tombstone, if any."""
-    message, encoded = "there is no value under this key", encode_context(context)
-    if not encoded:  # A delete that found nothing has no context.
+    message = "there is no value under this key"
+    if not context:  # A delete that found nothing has no context.
         return Problem(404, "absent", message)
-    return Problem(404, "absent", message, headers={CONTEXT: encoded}, context=encoded)
+    return Problem(404, "absent", message, headers=context_headers(context), **version_fields(context))
 
 
 def busy(message: str, retry_after_ms: int = BUSY_RETRY_MS) -> Problem:
@@ -89,9 +99,9 @@ def _refused(error: errors.Refused) -> Problem:
 
 
 def condition_failed(context: bytes) -> Problem:
-    """Return a 412 with the key's current context."""
-    message, encoded = str(errors.ConditionFailed(context)), encode_context(context)
-    return Problem(412, "condition_failed", message, headers={CONTEXT: encoded}, context=encoded)
+    """Return a 412 with the key's current context and version."""
+    message = str(errors.ConditionFailed(context))
+    return Problem(412, "condition_failed", message, headers=context_headers(context), **version_fields(context))
 
 
 TABLE: dict[type[Exception], Callable[[Any], Problem]] = {
@@ -105,7 +115,10 @@ TABLE: dict[type[Exception], Callable[[Any], Problem]] = {
     errors.ConditionFailed: lambda error: condition_failed(error.context),
     errors.Overloaded: lambda error: busy(str(error), error.retry_after_ms),
     errors.NotAllowed: _not_allowed,
+    errors.WrongType: lambda error: Problem(409, "wrong_type", str(error)),
     errors.Refused: _refused,
+    errors.LockTimeout: lambda error: Problem(409, "lock_held", f"{error}: retry, or raise wait_ms"),
+    errors.LockLost: lambda error: Problem(412, "lock_lost", str(error)),
     errors.Unreachable: lambda error: Problem(503, "unreachable", str(error)),
     errors.MergeFunctionError: lambda error: Problem(500, "merge_function", str(error)),
     errors.Malformed: lambda error: Problem(500, "stored_malformed", str(error)),
@@ -113,6 +126,14 @@ TABLE: dict[type[Exception], Callable[[Any], Problem]] = {
 }
 
 
-def problem_of(error: errors.ZdynamoError) -> Problem:
-    """Convert an error to a Problem, using the most specific class in `TABLE`."""
-    return next(TABLE[kind](error) for kind in type(error).__mro__ if kind in TABLE)
+def problem_of(error: errors.ZdynamoError, *, is_write: bool = False) -> Problem:
+    """Convert an error to a Problem, using the most specific class in `TABLE`.
+
+    Whatever the class, a write gets 504 if and only if it may be applied.
+    """
+    problem = next(TABLE[kind](error) for kind in type(error).__mro__ if kind in TABLE)
+    if not is_write or not isinstance(error, errors.RequestError) or error.may_be_applied == (problem.status == 504):
+        return problem
+    if error.may_be_applied:
+        return Problem(504, "outcome_unknown", f"{error}; the write may have been applied")
+    return retry_later("refused_for_now", f"{error}; nothing was written")

@@ -10,7 +10,7 @@ from zdynamo.client.api.validation import check_bucket
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.http.app_state import JSON_BYTES_EXTRA, AppState
 from zdynamo.http.framework.documents import prepare_json
-from zdynamo.http.framework.parameters import percent_decode, text
+from zdynamo.http.framework.parameters import Query, percent_decode, text
 from zdynamo.http.framework.problems import CONTEXT, Problem, malformed, retry_later, with_position
 from zdynamo.http.framework.responses import JSON
 from zdynamo.system.monotonic import now_ms
@@ -52,6 +52,12 @@ class Request:
         joined = b",".join(value for key, value in self.headers if key == header_name)
         return [element.strip() for element in joined.decode("latin-1").split(",")]
 
+    def required(self, parameter: Query) -> Any:
+        """Return the value of a query parameter. Raises: Problem if it is absent."""
+        if parameter.name not in self.query:
+            raise malformed(f"the query parameter {parameter.name} is missing. {parameter.about}")
+        return self.query[parameter.name]
+
     def part(self, name: str) -> bytes:
         """Return a percent-decoded path parameter. Raises: Problem."""
         return percent_decode(self._parts[name], name)
@@ -92,6 +98,16 @@ class Request:
     async def body(self) -> bytes:
         """Read the body. Raises: Problem if it is incomplete or too large."""
         return await self._read(self.state.value_bytes_max)
+
+    async def check_no_body(self) -> None:
+        """Raise Problem if the request has a body, which the route would otherwise ignore."""
+        if await self.body():
+            raise malformed("this request must not have a body: pass its parameters in the query string")
+
+    async def wait_disconnected(self) -> None:
+        """Return when the client has closed its connection. Read the body first."""
+        while (await self._receive())["type"] != "http.disconnect":
+            pass
 
     async def json(self, kind: type[T]) -> T:
         """Decode the body as JSON of the given type. Raises Problem if it is invalid or too large."""

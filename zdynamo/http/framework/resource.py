@@ -81,7 +81,7 @@ class Resource(BaseRoute):
         except Problem as problem:
             response = problem.response()
         except ZdynamoError as error:
-            response = problem_of(error).response()
+            response = problem_of(error, is_write=request.method not in READING).response()
         except asyncio.CancelledError:  # The server is shutting down.
             response = interrupted(reading=request.method in READING).response()
         except Exception:

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 from starlette.responses import Response
 
-from zdynamo.admin.json_values import encode_context
+from zdynamo.admin.json_values import version_fields
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
@@ -52,6 +52,7 @@ class KeyAnswer(Struct, omit_defaults=True):
     key: str
     status: int
     context: str | UnsetType = UNSET
+    version: int | UnsetType = UNSET
     value: Any = UNSET
     siblings: list[Any] | UnsetType = UNSET
     error: dict[str, Any] | UnsetType = UNSET
@@ -97,7 +98,7 @@ async def _encode_answers(
             outcome = written[key] if key in written else await anext(reads)
             if position:
                 yield b","
-            yield msgspec.json.encode(_answer(request.client, bucket, key, outcome))
+            yield msgspec.json.encode(_answer(request.client, bucket, key, outcome, is_write=key in written))
         yield b"]}\n"
 
 
@@ -147,21 +148,21 @@ def _request(operation: KeyOperation, bucket: str, query: dict[str, Any], where:
     return make_put(key, stored_json(value), bucket, context=context, w=w, pw=pw, ttl_ms=ttl_ms)
 
 
-def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome | Problem) -> KeyAnswer:
+def _answer(client: LoopClient, bucket: str, key: str, outcome: Outcome | Problem, *, is_write: bool) -> KeyAnswer:
     try:
         if isinstance(outcome, Problem):
             raise outcome
         if isinstance(outcome, Absent) or (isinstance(outcome, Done) and not outcome.changed):
             raise not_found(outcome.context)
         if isinstance(outcome, Done):
-            return KeyAnswer(key, 204, encode_context(outcome.context))
+            return KeyAnswer(key, 204, **version_fields(outcome.context))
         found = answer_of(outcome, Found)
-        context, value = encode_context(found.context), merge_siblings(client, bucket, found.siblings)
+        fields, value = version_fields(found.context), merge_siblings(client, bucket, found.siblings)
         if value is None:
-            return KeyAnswer(key, 300, context, siblings=[sibling_document(sibling) for sibling in found.siblings])
-        return KeyAnswer(key, 200, context, value=json_of(value))
+            return KeyAnswer(key, 300, **fields, siblings=[sibling_document(sibling) for sibling in found.siblings])
+        return KeyAnswer(key, 200, **fields, value=json_of(value))
     except (Problem, ZdynamoError) as error:
-        problem = error if isinstance(error, Problem) else problem_of(error)
+        problem = error if isinstance(error, Problem) else problem_of(error, is_write=is_write)
         return KeyAnswer(key, problem.status, error=problem.error)
 
 

@@ -3,27 +3,39 @@
 An entity tag is `"CONTEXT.VARIANT"`. The variant separates representations that share a context, and distinguishes a
 tag from a plain context, which `If-Match` also accepts. A tag matches only a live value, whereas a context may come
 from a 404 and then matches for as long as the key is not written.
+
+In a linearizable bucket, a context denotes a version, and every write that carries one is atomically conditional on it.
 """
 
 from msgspec.structs import replace
 from starlette.responses import Response
 
 from zdynamo.admin.json_values import encode_context
+from zdynamo.client.api.linearizable import INTEGER_MAX
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of
 from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Header
+from zdynamo.http.framework.parameters import Query
 from zdynamo.http.framework.problems import condition_failed, malformed, retry_later
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.protocol.client import Absent, ConditionFailed, Delete, Done, Found, Touch
+from zdynamo.protocol.linearizable import version_in
 
 ANY = "*"
-ATTEMPTS_MAX = 8  # A put whose key changes this often between the check and the write gets 503.
+ATTEMPTS_MAX = 8  # A write whose key changes this often between the check and the write gets 503.
 IF_MATCH = Header("If-Match", "Proceed only if the key still has this ETag or context; with `*`, if it has any value.")
 IF_ABSENT = Header("If-None-Match", "Proceed only if the key has no value.", {"type": "string", "enum": [ANY]})
 READ_HEADERS = (IF_MATCH, Header("If-None-Match", "Respond with 304 if the value still has this ETag."))
 WRITE_HEADERS = (CONTEXT_HEADER, IF_ABSENT, IF_MATCH)
-WRITE_ANSWERS = {412: Answer("The condition is false.", {}, (CONTEXT_HEADER.name,))}
+CONTEXT_HEADERS = (CONTEXT_HEADER.name, "Zdynamo-Version")  # Response headers.
+WRITE_ANSWERS = {412: Answer("The condition is false.", {}, CONTEXT_HEADERS)}
 READ_ANSWERS = {304: Answer("The value still has this ETag."), **WRITE_ANSWERS}
+IF_VERSION = Query(
+    "if_version",
+    "Proceed only if the key has this version, or with 0 if it has no value. Needs a linearizable bucket.",
+    most=INTEGER_MAX,
+)
+KEPT_CHANGING = "the key kept changing while If-Match was evaluated: send the request again"
 
 
 def entity_tag(context: str, sibling_count: int = 1, *, is_converted: bool = False) -> str:
@@ -63,7 +75,7 @@ async def put_value(
         outcome = await request.client.ask(put, request.remaining_ms() if match else request.deadline_ms)
         if not (match and isinstance(outcome, ConditionFailed)):
             return context_of(outcome)
-    raise retry_later("refused_for_now", "the key kept changing while If-Match was evaluated: send the request again")
+    raise retry_later("refused_for_now", KEPT_CHANGING)
 
 
 async def change_value(request: Request, message: Delete | Touch) -> Done:
@@ -74,12 +86,31 @@ async def change_value(request: Request, message: Delete | Touch) -> Done:
     _, match, if_absent = _parse_write_headers(request)
     if not match and not if_absent:
         return answer_of(await request.client.ask(message, request.deadline_ms), Done)
-    current = await _read_matching(request, message.bucket, message.key, match)
-    if isinstance(current, Absent):
-        return Done(message.request, current.context, changed=False)
-    if if_absent:
-        raise condition_failed(current.context)
-    return answer_of(await request.client.ask(replace(message, context=current.context), request.remaining_ms()), Done)
+    for _ in range(ATTEMPTS_MAX):
+        current = await _read_matching(request, message.bucket, message.key, match)
+        if isinstance(current, Absent):
+            return Done(message.request, current.context, changed=False)
+        if if_absent:
+            raise condition_failed(current.context)
+        outcome = await request.client.ask(replace(message, context=current.context), request.remaining_ms())
+        if isinstance(outcome, ConditionFailed):  # Only a linearizable bucket detects a write made after the check.
+            continue
+        done = answer_of(outcome, Done)
+        if done.changed or version_in(done.context) is None:
+            return done
+    raise retry_later("refused_for_now", KEPT_CHANGING)
+
+
+def expected_version(request: Request) -> int | None:
+    """Return `if_version`, or None if it is absent. Raises: Problem if the request has options that exclude it."""
+    version: int | None = request.query.get(IF_VERSION.name)
+    if version is None:
+        return None
+    if _parse_write_headers(request) != (None, [], False):
+        raise malformed("if_version excludes Zdynamo-Context, If-None-Match and If-Match: send one condition")
+    if any(map(request.query.get, ("r", "w", "pw"))):
+        raise malformed("if_version always uses a majority of the owners: omit r, w and pw")
+    return version
 
 
 def _parse_write_headers(request: Request) -> tuple[bytes | None, list[str], bool]:

@@ -4,16 +4,18 @@ from msgspec import Struct
 from starlette.responses import Response
 
 from zdynamo.admin.explanations import KeyExplanation, explanation
-from zdynamo.admin.json_values import encode_context
+from zdynamo.client.api.linearizable import EXPIRES_MS_MAX, make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.validation import make_delete, make_explain, make_get, make_touch
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.http.framework.media import stored_body, stored_json
-from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Body, Header, operation
+from zdynamo.http.framework.operation import Answer, Body, Header, operation
 from zdynamo.http.framework.parameters import PR, PW, TIMEOUT, TTL, Query, R, W
-from zdynamo.http.framework.problems import CONTEXT, EXPIRES, malformed, not_found
+from zdynamo.http.framework.problems import CONTEXT, EXPIRES, VERSION, context_headers, malformed, not_found
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.http.routes.conditions import (
+    CONTEXT_HEADERS,
+    IF_VERSION,
     READ_ANSWERS,
     READ_HEADERS,
     WRITE_ANSWERS,
@@ -21,19 +23,25 @@ from zdynamo.http.routes.conditions import (
     change_value,
     entity_tag,
     evaluate_read,
+    expected_version,
     put_value,
 )
 from zdynamo.http.routes.siblings import MULTIPART, Siblings, choices_response, merge_siblings, value_response
-from zdynamo.protocol.client import Absent, Explained, Found
+from zdynamo.protocol.client import Absent, Explained, Found, Mutate, Mutated
 
 PATH = "/v1/buckets/{bucket}/keys/{key}"
-CONTEXT_HEADERS = (CONTEXT_HEADER.name,)  # Response headers.
 ACCEPT = Header(
     "Accept",
     "MessagePack is converted if only JSON is accepted. Siblings are `multipart/mixed` if that is preferred to JSON.",
     {"type": "string", "enum": [JSON, MULTIPART]},
 )
 CONVERT = Query("convert", "If 1, parse the body as JSON and store it as structured data, as /kvstore does.", most=1)
+EXPIRES_AT = Query(
+    "expires_ms",
+    "The Unix time in milliseconds at which the value expires, or 0 for never. Needs if_version, and excludes ttl_ms.",
+    most=EXPIRES_MS_MAX,
+    is_duration=False,
+)
 
 
 class Touched(Struct):
@@ -75,7 +83,7 @@ async def get(request: Request) -> Response:
     "PUT",
     PATH,
     {204: Answer("Stored by W replicas.", {}, CONTEXT_HEADERS), **WRITE_ANSWERS},
-    query=(W, PW, TTL, TIMEOUT, CONVERT),
+    query=(W, PW, TTL, TIMEOUT, CONVERT, IF_VERSION, EXPIRES_AT),
     headers=WRITE_HEADERS,
     body=Body("The value, of any media type. JSON, UTF-8 text and MessagePack are validated.", {}),
 )
@@ -86,10 +94,22 @@ async def put(request: Request) -> Response:
     else:
         body = await request.body()
         stored = stored_body(request.header("content-type"), body)
-    context = encode_context(await put_value(request, request.bucket, request.key, stored, request.query.get("ttl_ms")))
-    if stored[1] != body:  # An ETag would claim that the client has the stored bytes (RFC 9110, 9.3.4).
-        return Response(None, 204, {CONTEXT: context})
-    return Response(None, 204, {CONTEXT: context, "etag": entity_tag(context)})
+    version, ttl_ms, expires_ms = (
+        expected_version(request),
+        request.query.get("ttl_ms"),
+        request.query.get("expires_ms"),
+    )
+    if expires_ms is not None and (version is None or ttl_ms is not None):
+        raise malformed("expires_ms needs if_version and excludes ttl_ms: add if_version, or use only ttl_ms")
+    if version is not None:
+        message = make_compare_and_set(
+            request.key, stored, request.bucket, version=version, ttl_ms=ttl_ms, expires_ms=expires_ms
+        )
+        return await _write_if_version(request, message)
+    headers = context_headers(await put_value(request, request.bucket, request.key, stored, ttl_ms))
+    if stored[1] == body:  # An ETag claims that the client has the stored bytes (RFC 9110, 9.3.4).
+        headers["etag"] = entity_tag(headers[CONTEXT])
+    return Response(None, 204, headers)
 
 
 @operation(
@@ -101,8 +121,7 @@ async def put(request: Request) -> Response:
 )
 async def touch(request: Request) -> Response:
     """Extend the TTL of a value. The TTL is never shortened."""
-    if await request.body():
-        raise malformed("a touch request must not have a body: pass ttl_ms in the query string")
+    await request.check_no_body()
     r, w, ttl_ms = map(request.query.get, ("r", "w", "ttl_ms"))
     message = make_touch(request.key, request.bucket, ttl_ms=ttl_ms, context=request.context, r=r, w=w)
     return JsonResponse(Touched((await change_value(request, message)).changed))
@@ -112,16 +131,18 @@ async def touch(request: Request) -> Response:
     "DELETE",
     PATH,
     {204: Answer("Deleted.", {}, CONTEXT_HEADERS), 404: Answer("The key had no value."), **WRITE_ANSWERS},
-    query=(R, W, TIMEOUT),
+    query=(R, W, TIMEOUT, IF_VERSION),
     headers=WRITE_HEADERS,
 )
 async def delete(request: Request) -> Response:
     """Delete a key, or with a context only the versions that the context includes."""
+    if (version := expected_version(request)) is not None:
+        return await _write_if_version(request, make_compare_and_delete(request.key, request.bucket, version=version))
     r, w = request.query.get("r"), request.query.get("w")
     done = await change_value(request, make_delete(request.key, request.bucket, context=request.context, r=r, w=w))
     if not done.changed:
         raise not_found(done.context)
-    return Response(None, 204, {CONTEXT: encode_context(done.context)})
+    return Response(None, 204, context_headers(done.context))
 
 
 @operation(
@@ -136,6 +157,11 @@ async def explain(request: Request) -> Response:
     explained = answer_of(await request.client.ask(message, request.deadline_ms), Explained)
     topology = request.client.topology_known or await request.client.topology()
     return JsonResponse(explanation(request.key, explained, topology))
+
+
+async def _write_if_version(request: Request, message: Mutate) -> Response:
+    mutated = answer_of(await request.client.ask(message, request.deadline_ms), Mutated)
+    return Response(None, 204, {VERSION: str(mutated.version)})
 
 
 OPERATIONS = (get, put, delete, touch, explain)

@@ -7,12 +7,11 @@ import msgspec
 from msgspec import Struct
 from starlette.responses import Response
 
-from zdynamo.admin.json_values import encode_context
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import encode_value, ends_ms
 from zdynamo.errors import Malformed, MergeFunctionError
 from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, response_type
-from zdynamo.http.framework.problems import CONTEXT, EXPIRES, Problem
+from zdynamo.http.framework.problems import CONTEXT, EXPIRES, Problem, context_headers
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.http.routes.conditions import entity_tag
 from zdynamo.protocol.client import Found, SiblingValue
@@ -62,9 +61,10 @@ def value_response(value: SiblingValue, found: Found, accept: str) -> Response:
 
 
 def version_headers(found: Found, *, is_converted: bool = False) -> dict[str, str]:
-    """Return the context and the ETag of a key as response headers."""
-    context = encode_context(found.context)
-    return {CONTEXT: context, "etag": entity_tag(context, len(found.siblings), is_converted=is_converted)}
+    """Return the context, version and ETag of a key as response headers."""
+    headers = context_headers(found.context)
+    headers["etag"] = entity_tag(headers[CONTEXT], len(found.siblings), is_converted=is_converted)
+    return headers
 
 
 def choices_response(found: Found, accept: str) -> Response:

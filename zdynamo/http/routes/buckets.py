@@ -1,0 +1,147 @@
+"""The routes that create, change and list buckets."""
+
+from typing import Annotated, Any, Literal
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec.structs import asdict
+from starlette.responses import Response
+
+from zdynamo.admin.buckets import are_valid_settings, bucket_document
+from zdynamo.client.api.buckets import BucketInfo
+from zdynamo.errors import NotAllowed, Refused
+from zdynamo.http.framework.operation import Answer, Body, operation
+from zdynamo.http.framework.parameters import COPIES_MAX, TIMEOUT
+from zdynamo.http.framework.problems import Problem, malformed
+from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import TTL_MS_MAX
+from zdynamo.protocol.cluster import Consistency
+
+PATH = "/v1/buckets/{bucket}"
+NO_BUCKET = Answer("The bucket has no settings (`no_bucket`).")
+
+Quorum = Annotated[int, Meta(ge=0, le=COPIES_MAX)]
+
+
+class BucketSettings(Struct, forbid_unknown_fields=True):
+    """Settings of a bucket. A quorum of 0 selects the cluster's default, and an `expiry_ms` of 0 disables expiry."""
+
+    r: Quorum | UnsetType = UNSET
+    w: Quorum | UnsetType = UNSET
+    pr: Quorum | UnsetType = UNSET
+    pw: Quorum | UnsetType = UNSET
+    expiry_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | UnsetType = UNSET
+    conflict: str | UnsetType = UNSET
+
+
+class NewBucket(BucketSettings):
+    """A bucket to create. Its consistency cannot be changed later. A linearizable bucket accepts only `expiry_ms`."""
+
+    consistency: Consistency = "eventual"
+
+
+class BucketDescription(BucketSettings, kw_only=True):
+    """A bucket with all of its settings. `source` is "file" if they are from one node's configuration file."""
+
+    name: str
+    consistency: Consistency
+    state: Literal["creating", "active"]
+    source: Literal["cluster", "file"]
+
+
+class BucketList(Struct):
+    """The buckets that have settings, sorted by name."""
+
+    buckets: list[BucketDescription]
+
+
+@operation("GET", "/v1/buckets", {200: Answer("The buckets.", {JSON: BucketList})}, query=(TIMEOUT,))
+async def list_buckets(request: Request) -> Response:
+    """List the buckets that have settings. Other buckets are eventually consistent and use the cluster's defaults."""
+    buckets = await request.client.buckets(deadline_ms=request.deadline_ms)
+    return JsonResponse({"buckets": list(map(bucket_document, buckets))})
+
+
+@operation("GET", PATH, {200: Answer("The settings.", {JSON: BucketDescription}), 404: NO_BUCKET}, query=(TIMEOUT,))
+async def show_bucket(request: Request) -> Response:
+    """Return the settings of a bucket."""
+    return JsonResponse(bucket_document(await _find(request)))
+
+
+@operation(
+    "PUT",
+    PATH,
+    {
+        200: Answer("The bucket already exists with these settings.", {JSON: BucketDescription}),
+        201: Answer("Created on all nodes.", {JSON: BucketDescription}),
+        409: Answer("The bucket has other settings, or the cluster's state prevents its creation (`bucket_conflict`)."),
+    },
+    query=(TIMEOUT,),
+    body=Body("The settings. Omitted ones have their defaults.", NewBucket, (JSON,), {"consistency": "linearizable"}),
+)
+async def create_bucket(request: Request) -> Response:
+    """Create a bucket. Needs write access to all buckets."""
+    name, given = request.bucket, await request.json(NewBucket)
+    settings = _specified(given)
+    try:
+        info = await request.client.create_bucket(
+            name, consistency=given.consistency, deadline_ms=request.deadline_ms, **settings
+        )
+    except Refused as error:
+        raise await _classify(request, error, given.consistency, settings) from None
+    return JsonResponse(bucket_document(info), 201 if info.created else 200)
+
+
+@operation(
+    "PATCH",
+    PATH,
+    {
+        200: Answer("Changed on all nodes.", {JSON: BucketDescription}),
+        404: NO_BUCKET,
+        409: Answer("Another request changed the bucket at the same time (`bucket_conflict`)."),
+    },
+    query=(TIMEOUT,),
+    body=Body("The settings to change.", BucketSettings, (JSON,), {"expiry_ms": 3_600_000}),
+)
+async def change_bucket(request: Request) -> Response:
+    """Change settings of a bucket. Needs write access to all buckets."""
+    name, settings = request.bucket, _specified(await request.json(BucketSettings))
+    if not settings:
+        raise malformed(f"the body has no setting: send at least one of {', '.join(BucketSettings.__struct_fields__)}")
+    try:
+        info = await request.client.set_bucket(name, deadline_ms=request.deadline_ms, **settings)
+    except Refused as error:
+        raise await _classify(request, error, None, settings) from None
+    return JsonResponse(bucket_document(info))
+
+
+def _specified(given: BucketSettings) -> dict[str, Any]:
+    return {name: value for name, value in asdict(given).items() if value is not UNSET and name != "consistency"}
+
+
+async def _find(request: Request) -> BucketInfo:
+    """Return the request's bucket. Raises: Problem if it has no settings."""
+    name = request.bucket
+    for info in await request.client.buckets(deadline_ms=request.deadline_ms):
+        if info.name == name:
+            return info
+    if name == DEFAULT_BUCKET:  # It always exists.
+        return BucketInfo(name)
+    raise Problem(404, "no_bucket", f"bucket {name!r} has no settings: create it with PUT")
+
+
+async def _classify(
+    request: Request, error: Refused, consistency: Consistency | None, settings: dict[str, Any]
+) -> Exception:
+    """Return a 409 if valid settings were refused, else the error. If `consistency` is None, the bucket must exist."""
+    if error.retry or isinstance(error, NotAllowed):
+        return error
+    consistency = consistency or (await _find(request)).consistency
+    topology = request.client.topology_known or await request.client.topology()
+    if are_valid_settings(request.bucket, consistency, settings, topology.constants.n):
+        return Problem(409, "bucket_conflict", str(error))
+    return error
+
+
+OPERATIONS = (list_buckets, show_bucket, create_bucket, change_bucket)

@@ -1,0 +1,126 @@
+"""Locks in linearizable buckets. The server keeps no state about a held lock: its holder sends the fencing token."""
+
+import asyncio
+from contextlib import suppress
+
+from msgspec import Struct
+from starlette.responses import Response
+
+from zdynamo.client.api.leases import TTL_MS
+from zdynamo.client.api.linearizable import INTEGER_MAX
+from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.locks import AsyncLock
+from zdynamo.errors import RequestError
+from zdynamo.http.framework.operation import Answer, operation
+from zdynamo.http.framework.parameters import TIMEOUT, Query
+from zdynamo.http.framework.problems import Problem, busy, malformed
+from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import JSON, JsonResponse
+from zdynamo.protocol.client import TTL_MS_MAX
+from zdynamo.system.monotonic import now_ms
+
+PATH = "/v1/buckets/{bucket}/locks/{key}"
+WAIT_MS_MAX = 60_000
+WAITERS_MAX = 256  # Further waiters get 429, so that connections remain for the holders to renew and release.
+LEASE = Query("ttl_ms", f"The duration of the lease in milliseconds. Defaults to {TTL_MS}.", least=1, most=TTL_MS_MAX)
+WAIT = Query("wait_ms", "How long to wait for a held lock, in milliseconds. Defaults to 0.", most=WAIT_MS_MAX)
+OWNER = Query("owner", "A description of the holder, stored as the key's value.", "text")
+FENCE = Query("fence", "Send the token that the acquisition returned.", least=1, most=INTEGER_MAX, is_required=True)
+LOST = Answer("The lease has expired, or the lock has another token (`lock_lost`).")
+
+
+class Lease(Struct):
+    """A fencing token, and how long the lock is held, counted from when the caller sent the request."""
+
+    token: int
+    valid_ms: int
+
+
+@operation(
+    "POST",
+    PATH,
+    {
+        200: Answer("Acquired.", {JSON: Lease}),
+        409: Answer("Another client holds the lock (`lock_held`)."),
+        412: Answer("The acquisition took longer than `ttl_ms` (`lock_lost`)."),
+    },
+    query=(LEASE, WAIT, OWNER, TIMEOUT),
+)
+async def acquire_lock(request: Request) -> Response:
+    """Acquire a lock in a linearizable bucket."""
+    received_at_ms, state = now_ms(), request.state
+    lock = await _lock(request, token=None)
+    may_wait = bool(request.query.get("wait_ms"))
+    if may_wait and state.lock_waiters >= WAITERS_MAX:
+        raise busy(f"{WAITERS_MAX} requests are already waiting for locks: try again later, or omit wait_ms")
+    disconnected = asyncio.create_task(request.wait_disconnected())
+    state.lock_waiters += may_wait
+    try:
+        await request.client._run(_while_connected(lock._acquire(), disconnected))
+        if disconnected.done():  # The token cannot be delivered, so the lock would stay taken until it expires.
+            with suppress(RequestError):
+                await lock.release()
+            raise _abandoned()
+    finally:
+        state.lock_waiters -= may_wait
+        disconnected.cancel()
+    return _lease_response(lock, received_at_ms)
+
+
+@operation("PUT", PATH, {200: Answer("Renewed.", {JSON: Lease}), 412: LOST}, query=(FENCE, LEASE, TIMEOUT))
+async def renew_lock(request: Request) -> Response:
+    """Extend the lease of a held lock. The token does not change."""
+    received_at_ms = now_ms()
+    lock = await _lock(request, token=request.required(FENCE))
+    await lock.renew()
+    return _lease_response(lock, received_at_ms)
+
+
+@operation("DELETE", PATH, {204: Answer("Released."), 412: LOST}, query=(FENCE, TIMEOUT))
+async def release_lock(request: Request) -> Response:
+    """Release a held lock."""
+    lock = await _lock(request, token=request.required(FENCE))
+    await lock.release()
+    return Response(None, 204)
+
+
+async def _lock(request: Request, *, token: int | None) -> AsyncLock:
+    await request.check_no_body()
+    return request.client.lock(
+        request.key,
+        bucket=request.bucket,
+        ttl_ms=request.query.get("ttl_ms", TTL_MS),
+        wait_ms=request.query.get("wait_ms", 0),
+        owner=request.query.get("owner", ""),
+        auto_renew=False,
+        token=token,
+        deadline_ms=request.deadline_ms,
+    )
+
+
+def _while_connected(steps: Steps, disconnected: asyncio.Task[None]) -> Steps:
+    """Run the steps until the client disconnects. Raises: Problem.
+
+    The steps stop only at a pause. Cancelling a write in flight could leave the lock taken under an unknown token.
+    """
+    outcome = None
+    with suppress(StopIteration):
+        while True:
+            step = steps.send(outcome)
+            outcome = yield step
+            if isinstance(step, Pause) and disconnected.done():
+                raise _abandoned()
+
+
+def _abandoned() -> Problem:
+    return malformed("the connection closed before the lock was acquired")
+
+
+def _lease_response(lock: AsyncLock, received_at_ms: int) -> Response:
+    """Return the lease, including the time spent waiting, because the caller counts from its own earlier send."""
+    elapsed_ms = now_ms() - received_at_ms  # Read first, so that a pause here can only shorten the result.
+    remaining_ms = lock.remaining_ms
+    return JsonResponse(Lease(lock.token, elapsed_ms + remaining_ms if remaining_ms else 0))
+
+
+OPERATIONS = (acquire_lock, renew_lock, release_lock)
