@@ -130,7 +130,7 @@ class NotAllowed(Refused):
 
 
 class WrongType(Refused):
-    """The stored value has the wrong type for `increment` or `append`, or the result would overflow 64 bits."""
+    """The stored value has the wrong type for `increment` or `append`, or the result would be too large."""
 
 
 class LockTimeout(RequestError):

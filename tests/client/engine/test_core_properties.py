@@ -27,6 +27,7 @@ from zdynamo.protocol.client import (
     Overloaded,
     QuorumNotMet,
     Refused,
+    Stale,
 )
 
 ANSWERS = [
@@ -37,6 +38,7 @@ ANSWERS = [
     lambda id: Refused(id, "not now", retry=True),
     lambda id: Refused(id, "never"),
     lambda id: ConditionFailed(id, b""),
+    lambda id: Stale(id, 1),
 ]
 ADDRESSES = [A, B, C, D]  # The last is not a member.
 DEADLINE_MS = 1_000
