@@ -21,8 +21,7 @@ from zdynamo.protocol.client import (
 )
 
 TIMEOUT_S = 1.0  # Response timeout for a probe.
-# Parts of the notices of a node that is still copying data.
-RECOVERY_NOTICES = ("are being compared with other owners", "caught up on linearizable buckets")
+RECOVERY_NOTICE = "are being compared with other owners"  # Identifies the notice of a recovering node.
 
 
 def ask(context: "zmq.Context[Any]", address: str, *requests: ClientRequest) -> list[ClientAnswer]:
@@ -78,8 +77,9 @@ def missing(
             active = {bucket.name for bucket in answer.layout.buckets if bucket.state == "active"}
             yield from (f"{name} is still creating the bucket {bucket}" for bucket in sorted(linearizable - active))
         elif isinstance(answer, NodeDescription):
-            notices = (notice for notice in answer.notices if any(part in notice for part in RECOVERY_NOTICES))
-            yield from (f"{name}: {notice}" for notice in notices)
+            yield from (f"{name}: {notice}" for notice in answer.notices if RECOVERY_NOTICE in notice)
+            if answer.not_voting:
+                yield f"{name} cannot vote in {len(answer.not_voting)} partitions yet"
         else:
             yield f"{name}: {getattr(answer, 'reason', answer)}"
             return

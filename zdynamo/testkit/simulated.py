@@ -274,8 +274,8 @@ def _simulation(seed: int, shape: Shape) -> Simulation:
 
 
 def _is_voting(node: Node) -> bool:
-    """Return True if the node's linearizable buckets are active and it has caught up in all of its partitions."""
-    return not (node.placement is None or node.buckets.awaited or node.replica.votes.incomplete(node.placement))
+    """Return True if the node's linearizable buckets are active and it can vote in all of its partitions."""
+    return not (node.placement is None or node.buckets.awaited or node.replica.votes.not_voting(node.placement))
 
 
 def _fields(fields: dict[str, Any]) -> str:
