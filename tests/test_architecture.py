@@ -81,7 +81,7 @@ ALLOWED_IN_CORE = name_sets({
     "peer_links": "congestion node peers",
     "turn": "coordinator events node peers store",
 })  # fmt: skip
-PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.validation.")
+PURE_CLIENT = ("zdynamo.client.engine.", "zdynamo.client.api.", "zdynamo.client.values.")
 IMPURE = {"zmq", "msgpack", "structlog", "threading", "time", "random", "socket", "os", "asyncio", "logging", "pathlib"}
 MODULE_LINES_MAX = 600
 MODULES_PER_PACKAGE_MAX = 15

@@ -15,12 +15,13 @@ from zdynamo.simulation.runs import RandomRun, RunPlan, run, story
 
 PRINT_RUN = """
 from zdynamo.simulation.checks.client_invariants import check
-from zdynamo.simulation.runs import RunPlan, RandomRun
+from zdynamo.simulation.runs import RunPlan, RandomRun, run as result_of
 for _ in range(2):
     run = RandomRun(RunPlan(seed=5, nodes=4, seconds=4))
     run.result()
     operations = [(each.request, each.end_ms, each.answer, each.siblings) for each in run.workload.operations]
-    print(operations, run.simulation.notes, run.simulation.messages)
+    linearizable = result_of(RunPlan(seed=5, nodes=4, seconds=8, linearizable=True))
+    print(operations, run.simulation.notes, run.simulation.messages, linearizable)
 """
 
 

@@ -32,7 +32,9 @@ GAPS_MS = (500, 4_000)  # Maximum gaps between two nodes' checkpoints. A longer 
 class SimulatedBackup:
     """A backup that is retried until it succeeds."""
 
-    def __init__(self, simulation: Simulation, random: Random) -> None:
+    def __init__(self, simulation: Simulation, random: Random, pace: float = 1) -> None:
+        """Create a backup whose steps take `pace` times as long as usual."""
+        self._pace = pace
         self._simulation = simulation
         self._random = random
         self._id = ""
@@ -62,7 +64,7 @@ class SimulatedBackup:
             simulation.request(node.name, self._request("drop"), lambda response: None)
         self._id = f"{self._random.getrandbits(64):016x}"
         self._stores = {}
-        self._gap_ms = self._random.choice(GAPS_MS)
+        self._gap_ms = int(self._random.choice(GAPS_MS) * self._pace)
         simulation.at(simulation.time_ms + 3 * self._gap_ms, self._begin)  # Retry unless this attempt succeeds.
         if simulation.nodes:
             self._describe(self._random.choice(sorted(simulation.nodes)), partial(self._hold, self._id))

@@ -48,14 +48,23 @@ class RandomRoutes(Routes):
         return candidates[int(self._random.random() * len(candidates))] if candidates else None
 
 
-class SimulatedClient(VirtualDriver):
+class UnreliableDriver(VirtualDriver):
+    """A driver whose connections occasionally break while a request is in flight."""
+
+    def send(self, address: str, messages: list[ClientRequest]) -> None:
+        for _ in messages:
+            if self._random.random() < RESET_RATIO:
+                self.simulation.at(self.simulation.network.delayed_ms(), self._break, name_of(address))
+        super().send(address, messages)
+
+
+class SimulatedClient(UnreliableDriver):
     """A client that makes concurrent calls and records each as an operation of the history."""
 
     def __init__(self, simulation: Simulation, name: str, names: tuple[str, ...], random: Random) -> None:
         """Create a client that initially knows the nodes in `names`."""
         super().__init__(simulation, names, random=random, routes=partial(RandomRoutes, random=random))
         self.name = name
-        self._random = random
         self._in_flight: dict[bytes, Operation] = {}
         self._sent: set[bytes] = set()  # Requests in progress that have been sent at least once.
 
@@ -89,8 +98,6 @@ class SimulatedClient(VirtualDriver):
                 if message.request in self._sent or network.duplication:
                     operation.doubled = True  # The network may also duplicate a forwarded request.
                 self._sent.add(message.request)
-            if self._random.random() < RESET_RATIO:
-                self.simulation.at(network.delayed_ms(), self._break, name_of(address))
         super().send(address, messages)
 
 

@@ -73,6 +73,10 @@ class SimulatedStore(MemoryStore):
         """The number of commits since the last fsync."""
         return len(self._unsynced)
 
+    def get_synced(self, key: bytes) -> bytes | None:
+        """Return the value that a power cut would leave."""
+        return next((undo[key] for undo in self._unsynced if key in undo), self._get(key))
+
     def cut_power(self, kept: int = 0) -> None:
         """Undo the commits since the last fsync, except for the first `kept`, which reached the disk anyway."""
         self.discard_staged()

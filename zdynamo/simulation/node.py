@@ -125,6 +125,12 @@ class SimulatedNode:
         self._stalled_since_ms: int | None = None  # When a pause or slow commit stopped the node from polling.
         self._sync_due_ms = now.monotonic_ms + SYNC_MS
 
+    @property
+    def is_caught_up(self) -> bool:
+        """True if the node votes in all its partitions, or if no linearizable bucket is active."""
+        placement, votes = self.node.placement, self.node.replica.votes
+        return placement is not None and not votes.incomplete(placement)
+
     def start(self) -> None:
         self._execute_router_effects(self.membership.start(self._world.now(self.name)))
         self._run_turn()
@@ -282,7 +288,8 @@ class SimulatedNode:
         now_ms = self._world.time_ms
         if now_ms >= self._sync_due_ms:
             self._sync_due_ms = now_ms + SYNC_MS
-            self.disk.store.sync()
+            if self.disk.store.durability != "never":
+                self.disk.store.sync()
         self._schedule_tick(now_ms)
 
     def _schedule_tick(self, now_ms: int) -> None:

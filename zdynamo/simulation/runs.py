@@ -1,19 +1,15 @@
 """A seeded run: form a cluster, apply a workload under faults, heal the faults, and check every invariant."""
 
-import math
-import traceback
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from random import Random
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.background import CompareHashes, Hashes
-from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import Hello, Ping, Pong, Table
 from zdynamo.simulation.backups import SimulatedBackup
@@ -25,61 +21,37 @@ from zdynamo.simulation.checks.history import History, Key
 from zdynamo.simulation.checks.trace import Versions, format_trace
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.clocks import undetectable_errors
-from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
-from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
+from zdynamo.simulation.faults.kinds import KINDS
+from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.linearizable.run import LinearizableRun
+from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, REAPED_MS, Run, RunPlan, RunResult
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.upgrades import SimulatedUpgrade, one_level
 from zdynamo.simulation.workload import LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
+
+__all__ = ["RandomRun", "RunPlan", "RunResult", "run", "story"]
 
 NODES = (3, 9)
 QUORUMS = ((3, 2, 2),) * 8 + ((3, 1, 3), (3, 3, 1), (5, 3, 3))  # N, R, W
 # Limits that are low enough for a run to reach them.
 TIGHT = {"requests_max": 1, "hint_count_max": 2, "siblings_max": 4, "full_reads_per_s": 0}
 TIGHT_RATIO = 0.3  # The probability that each `TIGHT` limit applies.
-BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
 BOUNDED_MONITORING = 0.4  # The probability that clusters of four or more nodes monitor only two neighbours.
-FORMING_MS = 20_000
-CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
-REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
-POLL_MS = 500
 QUIET_MS = 10_000
 IDLE_MESSAGES = frozenset({Ping, Pong, Table, Hello, CompareHashes, Hashes})  # The messages of an idle cluster.
 
 
-class RunPlan(Struct, frozen=True, kw_only=True):
-    """The seed of a run, and the parameters that are not derived from it."""
-
-    seed: int
-    nodes: int = 0  # If zero, the seed determines the cluster size.
-    faults: tuple[str, ...] = tuple(KINDS)
-    seconds: float = 20.0  # Duration of the workload and faults.
-
-
-class RunResult(Struct, kw_only=True):
-    """The violations, operation counts and faults of a run."""
-
-    plan: RunPlan
-    violations: list[Violation]
-    operations: Counter[tuple[str, str]]  # kind and outcome
-    faults: list[FaultRecord]
-    virtual_ms: int
-
-
-class RandomRun:
+class RandomRun(Run):
     """A seeded run, divided into phases so that tests can inspect it between them."""
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         """Derive the run from the plan's seed. Record every stored version of the key `versions_of`, if given."""
         random = Random(plan.seed)
-        self.plan = plan
         count = plan.nodes or random.randint(*NODES)
         n, r, w = random.choice([quorum for quorum in QUORUMS if quorum[0] <= count])
-        self.names = [chr(ord("a") + number) for number in range(count)]
         tight = {name: limit for name, limit in TIGHT.items() if random.random() < TIGHT_RATIO}
         limits = replace(NodeLimits(r=r, w=w, reap_interval_ms=random.choice((1_000, 3_000))), **tight)
-        simulation = self.simulation = Simulation(
-            random.getrandbits(64), n=n, min_members=random.choice((1, count)), limits=limits
-        )
+        simulation = Simulation(random.getrandbits(64), n=n, min_members=random.choice((1, count)), limits=limits)
         simulation.buckets = bucket_table(limits)
         simulation.make_disk = self._make_disk
         self._durability = random.choice(("interval", "interval", "always"))
@@ -88,18 +60,18 @@ class RandomRun:
         simulation.on_answer = self._commits.on_answer
         load = WorkloadPlan(think_ms=random.choice((300, 600, 1_200)), keys=random.choice((1, 3)))
         self.workload = Workload(simulation, Random(random.getrandbits(64)), load)
-        kinds = {name: KINDS[name] for name in plan.faults}
-        self.faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
+        kinds = {name: KINDS[name] for name in plan.faults if name in KINDS}
+        faults = FaultSchedule(simulation, Random(random.getrandbits(64)), kinds, losses=w - 1)
+        super().__init__(plan, simulation, faults, count)
         self.backup = SimulatedBackup(simulation, Random(random.getrandbits(64)))
         self.upgrade = SimulatedUpgrade(simulation, Random(random.getrandbits(64)))
         if random.random() < BOUNDED_MONITORING:
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
-        self.violations: list[Violation] = []
         self.versions = Versions(versions_of, simulation.partitions) if versions_of else None
 
     def result(self) -> RunResult:
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
-        try:
+        with self._reporting_errors():
             if self.form() and self.work() and self.come_to_rest():
                 self.stay_quiet()
             self.violations += [
@@ -111,8 +83,6 @@ class RandomRun:
             self.violations += self._check_history()
             if self.backup.made and not self.violations:
                 self.begin_from_backup()
-        except Exception as error:
-            self.violations.append(Violation("no-crash", _describe_error(error)))
         return RunResult(
             plan=self.plan,
             violations=self.violations,
@@ -120,15 +90,6 @@ class RandomRun:
             faults=self.faults.log,
             virtual_ms=self.simulation.time_ms,
         )
-
-    def form(self) -> bool:
-        """Start all nodes. Return True if they form one cluster in time."""
-        first, *others = self.names
-        self.simulation.start(first)
-        self.simulation.at(BOOTSTRAPPED_MS, self._save_early_snapshot, first)
-        for name in others:
-            self.simulation.start(name, first)
-        return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
 
     def work(self) -> bool:
         """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
@@ -214,45 +175,6 @@ class RandomRun:
         if 2 * w > self.simulation.n:
             yield from puts_overwrite(history, self.faults.log)
 
-    def _reversions(self) -> list[tuple[str, int, float]]:
-        """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it.
-
-        A node reverted to before it joined takes over its former identity instead, which also counts as learning of it.
-        """
-        detections = [
-            (ms, node)
-            for ms, node, event in self.simulation.notes
-            if event.name == "member.old_copy" or (event.name == "cluster.joined" and event.fields["took_over"])
-        ]
-        return [
-            (name, at_ms, min((ms for ms, node in detections if node == name and ms >= at_ms), default=math.inf))
-            for name, at_ms in self.faults.reversions
-        ]
-
-    def _late_detections(self) -> Iterator[Violation]:
-        for name, since_ms, until_ms in self._reversions():
-            if until_ms > since_ms + DETECTED_WITHIN_MS:
-                description = f"{name} was reverted to a snapshot at {since_ms} ms, undetected until {until_ms} ms"
-                yield Violation("regular-reads", description)
-
-    def _until(self, audits: list[Audit], at_most_ms: int) -> bool:
-        """Run until all `audits` checks pass and return True. On timeout, record the violations and return False."""
-        simulation = self.simulation
-        end_ms = simulation.time_ms + at_most_ms
-        while simulation.time_ms < end_ms:
-            if not any(next(audit(simulation), None) for audit in audits):
-                return True
-            self.faults.revive()
-            simulation.run(POLL_MS)
-        for audit in audits:
-            self.violations += audit(simulation)
-        return not self.violations
-
-    def _save_early_snapshot(self, name: str) -> None:
-        disk = self.simulation.disks[name]
-        if disk.kept.cluster and disk.kept.layout and disk.kept.layout.number == FIRST:
-            self.faults.early[name] = (self.simulation.time_ms, disk.copy(snapshot=True))
-
     def _make_disk(self, name: str) -> Disk:
         store = SimulatedStore(f"made at {self.simulation.time_ms}")
         store.durability = self._durability
@@ -279,20 +201,16 @@ CONVERGED: list[Audit] = [
 
 
 def run(plan: RunPlan) -> RunResult:
-    return RandomRun(plan).result()
+    return (LinearizableRun(plan) if plan.linearizable else RandomRun(plan)).result()
 
 
 def story(plan: RunPlan, key: Key | None) -> list[str]:
     """Repeat a run and return the event trace of `key`. If `key` is None, the trace contains only faults."""
+    if plan.linearizable:
+        repeated = LinearizableRun(plan)
+        repeated.result()
+        return repeated.trace(key)
     replay = RandomRun(plan, versions_of=key)
     replay.result()
     operations = [operation for operation in replay.workload.operations if operation.place == key]
     return list(format_trace(operations, replay.faults.log, replay.versions.lines if replay.versions else []))
-
-
-def _describe_error(error: Exception) -> str:
-    """Format an exception and its source location as one line."""
-    place = traceback.extract_tb(error.__traceback__)[-1]
-    return (
-        f"{type(error).__name__} in {place.name} ({place.filename.rpartition('zdynamo/')[2]}:{place.lineno}): {error}"
-    )

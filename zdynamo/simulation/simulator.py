@@ -28,6 +28,8 @@ from zdynamo.simulation.node import SimulatedNode
 START_WALL_MS = 1_800_000_000_000
 SEED_QUERY_PREFIX = b"\x00asking:"  # Prefix of the client identity of a node that queries a seed.
 
+FrameFilter = Callable[[str, list[PeerMessage]], int]  # Returns the extra delay of a sender's frame, in milliseconds.
+
 
 class Simulation:
     """A cluster in virtual time."""
@@ -45,6 +47,8 @@ class Simulation:
         self.bootstrap_level = NEWEST
         self.on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
         self.on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
+        self.on_message: Callable[[str, PeerMessage], None] | None = None  # Receives the sender and a peer message.
+        self.frame_filters: list[FrameFilter] = []
         self.tick_ms = 10  # Polling interval of `run_until`.
         self.clock_skew_ms: dict[str, int] = {}
         self.shared_clock_offset_ms = 0  # Added to the clock of every node.
@@ -181,8 +185,16 @@ class Simulation:
             self.messages[type(message)] += 1
             if isinstance(message, Forward):
                 self.forwarded[message.message.request] += 1
+            if self.on_message:
+                self.on_message(sender, message)
         if not frame:
             return
+        if self.frame_filters and (delay_ms := max(each(sender, list(messages)) for each in self.frame_filters)):
+            self.at(self.time_ms + delay_ms, self._send_frame, sender, target, frame)
+        else:
+            self._send_frame(sender, target, frame)
+
+    def _send_frame(self, sender: str, target: str, frame: bytes) -> None:
         silent = target in self.without_power or (sender, target) in self.network.cut
         refused = target not in self.nodes and not silent  # The machine is up, but its port is closed.
         if not refused and (sender, target) in self.network.bytes_per_ms:

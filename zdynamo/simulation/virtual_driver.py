@@ -39,6 +39,8 @@ class VirtualDriver(Driver):
         random: Random,
         beside: str = "",
         routes: Callable[[Iterable[str]], Routes] = Routes,
+        cluster: str = "",
+        clock_offset_ms: int = 0,
     ) -> None:
         """Bootstrap from the nodes in `names`. In a network partition, stay on the side of node `beside`, if set."""
         id = random.getrandbits(64).to_bytes(8, "big")
@@ -46,12 +48,14 @@ class VirtualDriver(Driver):
             ClientCore(
                 (address_of(name) for name in names),
                 client=id,
-                wall_ms=lambda: START_WALL_MS + simulation.time_ms,
+                cluster=cluster,
+                wall_ms=lambda: START_WALL_MS + simulation.time_ms + clock_offset_ms,
                 routes=routes,
                 hedge_after_ms=random.choice((0, HEDGE_AFTER_MS)),
             )
         )
         self.simulation = simulation
+        self._random = random
         self.may_send_pieces = False  # Ignored: simulated client connections have unlimited bandwidth.
         self._beside = beside
         self._up: dict[str, SimulatedNode | None] = {}  # The connected process by name, or None.

@@ -11,7 +11,8 @@ from zdynamo.cli.commands.simulate import FAULTS, _command, _document, _report_f
 from zdynamo.cli.main import main
 from zdynamo.cli.seeds import first_seed
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.faults.kinds import KINDS
+from zdynamo.simulation.checks.linearizability import check, read_history
+from zdynamo.simulation.run_base import ALL_KINDS
 from zdynamo.simulation.runs import RunPlan, run
 
 
@@ -45,6 +46,20 @@ def test_json_output_is_a_document(capsys: pytest.CaptureFixture[str]) -> None:
     assert set(document["faults"]) <= {"kill"}
 
 
+def test_every_fifth_seed_is_linearizable_and_exports_its_history(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    arguments = ["--seed", "4", "--seeds", "2", "--nodes", "3", "--seconds", "3", "--faults", "none"]
+
+    code = main(["simulate", *arguments, "--histories", str(tmp_path / "new"), "--json"])
+
+    document, history = json.loads(capsys.readouterr().out), read_history(tmp_path / "new" / "5.jsonl")
+    counts = [number for name, number in document["operations"].items() if name.startswith("linearizable")]
+    assert (code, document["linearizable"]["runs"], check(history)) == (0, 1, [])
+    assert [path.name for path in (tmp_path / "new").iterdir()] == ["5.jsonl"]
+    assert sum(counts) == len(history) > 0
+
+
 def test_a_failure_reports_the_seed_invariant_trace_and_rerun_command(capsys: pytest.CaptureFixture[str]) -> None:
     result = run(RunPlan(seed=7, nodes=3, faults=(), seconds=2.0))
     result.violations = [Violation("no-lost-write", "it is gone", ("default", b"register-0"))]
@@ -70,15 +85,15 @@ def test_the_help_names_every_fault(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["simulate", "--help"]) == 0
 
     shown = "".join(capsys.readouterr().out.split())  # Lines also wrap after hyphens.
-    assert FAULTS.split(", ") == list(KINDS)
-    assert [kind for kind in KINDS if kind not in shown] == []
+    assert FAULTS.split(", ") == list(ALL_KINDS)
+    assert [kind for kind in ALL_KINDS if kind not in shown] == []
 
 
 def test_every_fault_is_documented() -> None:
     text = (Path(__file__).parents[3] / "docs" / "design" / "verification.md").read_text()
     cells = re.findall(r"^\| ((?:`[a-z-]+` ?)+)\| [^|]+ \|$", text, re.MULTILINE)
 
-    assert sorted(re.findall(r"`([a-z-]+)`", " ".join(cells))) == sorted(KINDS)
+    assert sorted(re.findall(r"`([a-z-]+)`", " ".join(cells))) == sorted(ALL_KINDS)
 
 
 @pytest.mark.parametrize(
@@ -86,6 +101,8 @@ def test_every_fault_is_documented() -> None:
     [
         (["--faults", "kil"], "unknown fault 'kil': use none, or any of kill, "),
         (["--faults", "none,kill"], "unknown fault 'none': use none, or any of kill, "),
+        (["--faults", "blackout", "--consistency", "eventual"], "use --consistency linearizable"),
+        (["--seed", "5", "--seeds", "1", "--seconds", "1", "--json", "--histories", __file__], "cannot write to"),
         (["--seconds", "inf"], "expected a duration"),
         (["--seconds", "1e30"], "use at most 86400s"),
         (["--nodes", "2"], "use 3 to 9, or 0"),
@@ -109,3 +126,5 @@ def test_the_rerun_command_runs_exactly_the_failed_seed() -> None:
         "zdynamo simulate --seed 7 --seeds 1 --seconds 20 --nodes 5 --faults kill,pause"
     )
     assert _command(RunPlan(seed=7), None) == "zdynamo simulate --seed 7 --seeds 1 --seconds 20"
+    assert _command(RunPlan(seed=7, linearizable=True), None).endswith(" --consistency linearizable")
+    assert _command(RunPlan(seed=5), None).endswith(" --consistency eventual")

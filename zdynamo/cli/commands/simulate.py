@@ -3,7 +3,8 @@
 import sys
 from collections import Counter
 from datetime import date
-from typing import TYPE_CHECKING, Annotated, Any
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 from typer import Option
@@ -17,12 +18,14 @@ if TYPE_CHECKING:
 
 NODES_MIN, NODES_MAX = 3, 9
 VIOLATIONS_MAX = 5  # Maximum violations printed per run.
-FAULTS = (  # Mirrors `zdynamo.simulation.faults.kinds`, to avoid importing the simulator for the help text.
+FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simulator for the help text.
     "kill, kill-in-turn, pause, pause-in-turn, pause-all, outage, restart,"
     " join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
-    "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks"
+    "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
+    "stall-accept, vote-and-lose-disk, blackout, lost-majority"
 )
+LINEARIZABLE_EVERY = 5  # By default, the multiples of this seed test a linearizable bucket.
 
 
 def simulate(
@@ -43,11 +46,19 @@ def simulate(
             "--seconds",
             metavar="T",
             parser=duration_parser("s", 1, 86_400),
-            help="Virtual seconds of load and faults in each run.",
+            help="Virtual seconds of load and faults in each run. Linearizable runs use a quarter.",
         ),
     ] = 20.0,
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
     as_json: JsonOption = False,
+    consistency: Annotated[
+        Literal["mixed", "eventual", "linearizable"],
+        Option("--consistency", help="The type of bucket to test. If mixed, every fifth seed is linearizable."),
+    ] = "mixed",
+    histories: Annotated[
+        Path | None,
+        Option("--histories", metavar="DIR", help="Write the history of each linearizable run to DIR/SEED.jsonl."),
+    ] = None,
 ) -> None:
     """Inject faults into simulated clusters and check invariants.
 
@@ -57,18 +68,23 @@ def simulate(
     Example: zdynamo simulate --seeds 100 --jobs 2
 
     Example: zdynamo simulate --seed 7 --seeds 1 --nodes 5 --faults kill,pause
+
+    Example: zdynamo simulate --consistency linearizable --seeds 100 --histories histories
     """
     from zdynamo.cli.seeds import first_seed, run_plans
     from zdynamo.simulation.runs import RunPlan
 
-    kinds = _parse_faults(faults)
+    kinds = _parse_faults(faults, consistency)
     if 0 < nodes < NODES_MIN:
         raise typer.BadParameter(f"use {NODES_MIN} to {NODES_MAX}, or 0", param_hint="--nodes")
     try:
         first = first_seed(seed, date.today())
     except ValueError:
         raise typer.BadParameter("expected an integer or from-date", param_hint="--seed") from None
-    plans = [RunPlan(seed=first + number, nodes=nodes, faults=kinds, seconds=seconds) for number in range(seeds)]
+    plans = [
+        RunPlan(seed=each, nodes=nodes, faults=kinds, seconds=seconds, linearizable=_is_linearizable(each, consistency))
+        for each in range(first, first + seeds)
+    ]
     if not as_json:
         note(f"seeds {first} to {first + seeds - 1}")
     done: list[RunResult] = []
@@ -76,6 +92,7 @@ def simulate(
     failed: list[RunResult] = []
     with progress_bar("simulating", seeds) as update:
         for result, took_s in run_plans(plans, jobs):
+            _export(result, histories)
             done.append(result)
             failed += [result] if result.violations else []
             cpu_s += took_s
@@ -89,19 +106,41 @@ def simulate(
         raise typer.Exit(FAILED)
 
 
-def _parse_faults(texts: list[str] | None) -> tuple[str, ...]:
-    from zdynamo.simulation.faults.kinds import KINDS
+def _is_linearizable(seed: int, consistency: str) -> bool:
+    return seed % LINEARIZABLE_EVERY == 0 if consistency == "mixed" else consistency == "linearizable"
+
+
+def _export(result: "RunResult", directory: Path | None) -> None:
+    """Write a linearizable run's history to the directory, if any, and release its memory."""
+    from zdynamo.simulation.checks.linearizability import write_history
+
+    if directory and result.plan.linearizable:
+        try:
+            directory.mkdir(parents=True, exist_ok=True)
+            write_history(directory / f"{result.plan.seed}.jsonl", result.history)
+        except OSError as error:
+            problem = f"cannot write to {str(directory)!r} ({error.strerror}): choose a writable directory"
+            raise typer.BadParameter(problem, param_hint="--histories") from None
+    result.history = []
+
+
+def _parse_faults(texts: list[str] | None, consistency: str) -> tuple[str, ...]:
+    from zdynamo.simulation.faults.votes import VOTE_KINDS
+    from zdynamo.simulation.run_base import ALL_KINDS
 
     if texts is None:
-        return tuple(KINDS)
+        return tuple(ALL_KINDS)
     names = [name for text in texts for name in text.split(",")]
     if names == ["none"]:
         return ()
     for name in names:
-        if name not in KINDS:
+        if name not in ALL_KINDS:
             raise typer.BadParameter(
-                f"unknown fault {name!r}: use none, or any of {', '.join(KINDS)}", param_hint="--faults"
+                f"unknown fault {name!r}: use none, or any of {', '.join(ALL_KINDS)}", param_hint="--faults"
             )
+        if name in VOTE_KINDS and consistency == "eventual":
+            problem = f"the fault {name} applies only to linearizable buckets: use --consistency linearizable"
+            raise typer.BadParameter(problem, param_hint="--faults")
     return tuple(dict.fromkeys(names))
 
 
@@ -121,6 +160,9 @@ def _show(done: "list[RunResult]", cpu_s: float) -> None:
         show_table(
             ("FAULTS", "COUNT"), [(name, f"{number:,}") for name, number in faults.most_common()], right=("COUNT",)
         )
+    if coverage := _coverage(done):
+        rows = [(name, f"{number:,}") for name, number in coverage.items()]
+        show_table(("LINEARIZABLE", "COUNT"), rows, right=("COUNT",))
     sys.stdout.flush()
 
 
@@ -147,6 +189,8 @@ def _report_failures(failed: "list[RunResult]", fault_names: list[str] | None) -
 def _command(plan: "RunPlan", fault_names: list[str] | None) -> str:
     """Return the shell command that reproduces a simulation run."""
     command = f"zdynamo simulate --seed {plan.seed} --seeds 1 --seconds {plan.seconds:g}"
+    if plan.linearizable or _is_linearizable(plan.seed, "mixed"):
+        command += f" --consistency {'linearizable' if plan.linearizable else 'eventual'}"
     if plan.nodes:
         command += f" --nodes {plan.nodes}"
     if fault_names is not None:
@@ -163,6 +207,14 @@ def _totals(done: "list[RunResult]") -> tuple[Counter[tuple[str, str]], Counter[
     return operations, faults
 
 
+def _coverage(done: "list[RunResult]") -> dict[str, int]:
+    """Return the total of each rare event of the linearizable runs, including events that never happened."""
+    totals: Counter[str] = Counter()
+    for result in done:
+        totals.update(result.coverage)
+    return dict(sorted(totals.items()))
+
+
 def _document(
     done: "list[RunResult]", failed: "list[RunResult]", cpu_s: float, fault_names: list[str] | None
 ) -> dict[str, Any]:
@@ -174,6 +226,7 @@ def _document(
         "processor_s": round(cpu_s, 3),
         "operations": {f"{kind} {outcome}": number for (kind, outcome), number in sorted(operations.items())},
         "faults": dict(sorted(faults.items())),
+        "linearizable": _coverage(done),
         "failed": [
             {
                 "seed": result.plan.seed,

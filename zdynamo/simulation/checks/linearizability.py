@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from zdynamo.simulation.checks.register_model import Action, Operation, State, step
 from zdynamo.simulation.checks.unknown_writes import UnknownWrites
 
-__all__ = ["Finding", "Operation", "check", "read_history", "write_history"]
+__all__ = ["Finding", "Operation", "check", "describe", "read_history", "write_history"]
 
 BUDGET_STEPS = 200_000  # The search gives up on a key after this many steps without progress.
 SUFFIX_DISTANCES = (1, 4, 16, 64, 256)
@@ -43,7 +43,7 @@ class Finding:
     def __str__(self) -> str:
         """Return the verdict and the reason, followed by one line for each operation."""
         verdict = "is not linearizable" if self.verdict == "violation" else "is undecided"
-        return "\n  ".join([f"key {self.key!r} {verdict}: {self.reason}", *map(_describe, self.operations)])
+        return "\n  ".join([f"key {self.key!r} {verdict}: {self.reason}", *map(describe, self.operations)])
 
 
 def check(history: Iterable[Operation], budget_steps: int = BUDGET_STEPS) -> list[Finding]:
@@ -281,7 +281,9 @@ def _in_call_order(operations: Iterable[Operation]) -> tuple[Operation, ...]:
     return tuple(sorted(dict.fromkeys(operations), key=lambda each: (each.called, each.returned)))
 
 
-def _describe(operation: Operation) -> str:
+def describe(operation: Operation) -> str:
+    """Format an operation as one line."""
+
     def shown(*names: str) -> list[str]:
         values = ((name, getattr(operation, name)) for name in names)
         return [f"{name}={_shorten(repr(value))}" for name, value in values if value is not None]

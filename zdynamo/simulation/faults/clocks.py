@@ -1,5 +1,7 @@
 """Faults of wall clocks, and which of them the nodes cannot be expected to detect."""
 
+from collections.abc import Callable
+
 from zdynamo.simulation.checks.history import ClockError
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule
 from zdynamo.simulation.simulator import Simulation
@@ -45,6 +47,17 @@ def undetectable_errors(faults: FaultSchedule) -> list[ClockError]:
         or any(_confirm_each_other(error, other, tolerated_ms) for other in errors)
         or _had_no_majority(error, faults.simulation)
     ]
+
+
+def expiry_tolerance_ms(faults: FaultSchedule) -> Callable[[float], int]:
+    """Return a function that bounds how far the clock errors that began by a given time may shift an expiry."""
+    undetectable, skew_ms = undetectable_errors(faults), faults.simulation.limits.clock_skew_ms
+
+    def tolerance_ms(until_ms: float) -> int:
+        errors = [error for error in faults.clock_errors if error.begin_ms <= until_ms]
+        return sum(abs(error.offset_ms) if error in undetectable else skew_ms for error in errors)
+
+    return tolerance_ms
 
 
 def _step(faults: FaultSchedule, name: str, offsets_ms: tuple[int, ...], for_ms: tuple[int, int]) -> ActiveFault:

@@ -1,4 +1,4 @@
-"""A seeded schedule that starts and ends faults, up to two at a time.
+"""A seeded schedule that starts and ends faults, a few at a time.
 
 The durability guarantee tolerates the loss of W-1 replicas. A fault that loses data, such as a lost disk, a stale copy
 or a power cut, therefore starts only while fewer than W-1 nodes are down, losing data or still recovering.
@@ -51,8 +51,17 @@ FaultKind = Callable[["FaultSchedule"], ActiveFault]  # Injects a fault, or rais
 class FaultSchedule:
     """Starts and ends random faults, and tracks the resources that they affect."""
 
-    def __init__(self, simulation: Simulation, random: Random, kinds: Mapping[str, FaultKind], *, losses: int) -> None:
-        """Choose faults from `kinds`, with at most `losses` replicas lost at a time."""
+    def __init__(
+        self,
+        simulation: Simulation,
+        random: Random,
+        kinds: Mapping[str, FaultKind],
+        *,
+        losses: int,
+        lanes: int = LANES,
+        pace: float = 1,
+    ) -> None:
+        """Choose faults from `kinds`, with at most `losses` replicas lost at a time. `pace` scales their durations."""
         self.simulation = simulation
         self.random = random
         self.log: list[FaultRecord] = []
@@ -63,6 +72,8 @@ class FaultSchedule:
         self.early: dict[str, tuple[int, Disk]] = {}  # Disk snapshots taken under the first layout, with their times.
         self._kinds = kinds
         self._losses = losses
+        self._lanes = lanes
+        self._pace = pace
         self.losing: set[str] = set()  # Nodes that an active fault causes to lose data.
         self.joined = 0  # The number of nodes added so far.
         self.leaving: set[str] = set()  # Nodes that are being decommissioned.
@@ -75,8 +86,8 @@ class FaultSchedule:
     def begin(self, for_ms: int) -> None:
         """Inject faults for the next `for_ms` milliseconds."""
         self._until_ms = self.simulation.time_ms + for_ms
-        for _ in range(LANES if self._kinds else 0):
-            self.simulation.at(self.simulation.time_ms + self.random.randrange(1_000), self._next)
+        for _ in range(self._lanes if self._kinds else 0):
+            self.simulation.at(self.simulation.time_ms + int(self.random.randrange(1_000) * self._pace), self._next)
         self._poll()
 
     def end_all(self) -> None:
@@ -174,7 +185,7 @@ class FaultSchedule:
         return max(0, self._losses - len(lost | self.gone.keys()))
 
     def span(self, low_ms: int, high_ms: int) -> int:
-        return self.random.randint(low_ms, high_ms)
+        return int(self.random.randint(low_ms, high_ms) * self._pace)
 
     def _next(self) -> None:
         """Start a random fault, or retry later if that fault is skipped."""
@@ -213,4 +224,4 @@ def _is_recovered(node: SimulatedNode) -> bool:
     if placement is None:  # The node has not checked for data loss yet.
         return False
     lost = any(not partitions[number].taken_under for number in partitions.recovering)
-    return not lost and not partitions.rounds_lost
+    return not lost and not partitions.rounds_lost and node.is_caught_up

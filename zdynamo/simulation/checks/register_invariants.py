@@ -1,0 +1,179 @@
+"""Invariants of the consensus protocol, checked on every proposal and every answer.
+
+A protocol bug becomes visible to clients only if further faults follow at the right moments. These checks report the
+first unsafe state instead.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+
+from msgspec import msgpack
+
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.register import TIME_BYTES, Register, decode_register, issued_ms_of
+from zdynamo.core.replica.votes import PARTITION_KEY, PartitionVote, majority_of
+from zdynamo.core.ring.placement import Placement
+from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
+from zdynamo.protocol.client import ClientAnswer, ConditionFailed, Done, Found, Mutated, WrongType
+from zdynamo.protocol.cluster import Layout
+from zdynamo.protocol.linearizable import Accept, version_in
+from zdynamo.protocol.peer import PeerMessage
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.cluster_invariants import place_of, records
+from zdynamo.simulation.node import SimulatedNode
+from zdynamo.simulation.simulator import Simulation
+
+REQUEST_END = TIME_BYTES + 16  # A receipt starts with the time and the ID of its request.
+
+
+class RegisterObserver:
+    """Watches the proposals and answers of one cluster. It keeps the first violation of each invariant."""
+
+    def __init__(self, simulation: Simulation, cluster: str) -> None:
+        self.violations: list[Violation] = []
+        self.counts: Counter[str] = Counter()
+        self._simulation = simulation
+        self.cluster = cluster
+        self._holders: dict[tuple[int, int], SimulatedNode] = {}  # By partition and term.
+        self._terms: dict[int, int] = {}  # By partition, the highest term that has been held.
+        self._proposals: dict[tuple[bytes, int], bytes] = {}  # By storage key and stamp.
+        self._highest: dict[bytes, Register] = {}  # By storage key, the proposal with the highest stamp.
+        self._by_request: dict[bytes, tuple[bytes, bytes]] = {}  # The storage key and the start of the receipt.
+        self._by_version: dict[tuple[bytes, int], Register] = {}  # By value and version, the first proposal.
+        self._answered: defaultdict[bytes, dict[bytes, None]] = defaultdict(dict)  # By storage key, ordered receipts.
+        self._layouts: dict[int, Layout] = {}
+        self._newest: Placement | None = None
+
+    def on_message(self, sender: str, message: PeerMessage) -> None:
+        """Check a proposal: its term has one holder, and the highest stamp includes all answered writes."""
+        node = self._simulation.nodes.get(sender)
+        if type(message) is not Accept or node is None or not self._is_member(node):
+            return
+        key, register = message.key, decode_register(message.record)
+        partition = partition_of_storage_key(key)
+        holder = self._holders.setdefault((partition, message.term), node)
+        if holder is not node:
+            self._report("one-holder", f"two processes, of {holder.name} and {sender}, hold term {message.term}", key)
+        self._terms[partition] = max(self._terms.get(partition, 0), message.term)
+        if (known := self._proposals.get((key, register.stamp))) is not None:
+            if known != message.record:
+                self._report("one-holder", f"two different proposals have the stamp {register.stamp}", key)
+            return
+        self._proposals[key, register.stamp] = message.record
+        self._by_version.setdefault((register.value, register.version), register)
+        for receipt in register.receipts:
+            self._by_request[receipt[TIME_BYTES:REQUEST_END]] = key, receipt[:REQUEST_END]
+        if key not in self._highest or register.stamp > self._highest[key].stamp:
+            self._highest[key] = register
+            self._check_highest(key)
+
+    def on_answer(self, answer: ClientAnswer) -> None:
+        """Record the writes that an answer reveals: its own, or all that preceded the value that it returns."""
+        if isinstance(answer, Done | Mutated | ConditionFailed | WrongType):
+            requests = [answer.request]
+        elif isinstance(answer, Found):
+            source = self._by_version.get((answer.siblings[0].value, version_in(answer.context) or 0), Register())
+            requests = [receipt[TIME_BYTES:REQUEST_END] for receipt in source.receipts]
+        else:
+            return
+        found = [self._by_request[request] for request in requests if request in self._by_request]
+        for key, receipt in found:
+            self._answered[key][receipt] = None
+        if found:
+            self._check_highest(found[0][0])
+            self._update_layouts()
+            self._check_majority(partition_of_storage_key(found[0][0]))
+
+    def check_majorities(self) -> None:
+        """Check that no majority of voters lacks an answered write or has forgotten a held term."""
+        self._update_layouts()
+        for partition in self._terms:
+            self._check_majority(partition)
+
+    def _check_highest(self, key: bytes) -> None:
+        highest = self._highest[key]
+        if not _includes(highest, self._answered[key]):
+            self._report("proposals-include-answers", f"the proposal {highest.stamp} omits an answered write", key)
+
+    def _update_layouts(self) -> None:
+        for node in self._simulation.nodes.values():
+            placement = node.node.placement
+            if placement is None or not self._is_member(node):
+                continue
+            layout = placement.view.layout
+            known = self._layouts.setdefault(layout.number, layout)
+            if known is not layout and known != layout:
+                self._report("one-view", f"two different layouts have the number {layout.number}")
+            if self._newest is None or layout.number > self._newest.layout:
+                self._newest = placement
+
+    def _check_majority(self, partition: int) -> None:
+        if self._newest is None or partition not in self._terms:
+            return
+        majority = majority_of(self._newest.readers[partition])
+        votes = {node: _durable_vote(node, partition) for node in self._voters(partition, self._newest.layout)}
+        if len(votes) < majority:
+            return
+        self.counts["majorities checked"] += 1
+        term = self._terms[partition]
+        unaware = [node.name for node, vote in votes.items() if vote.promised < term]
+        if len(unaware) >= majority:
+            self._report("majorities-remember", f"{', '.join(unaware)} forgot term {term} of partition {partition}")
+        for key, answered in self._answered.items():
+            if partition_of_storage_key(key) != partition:
+                continue
+            behind = [node.name for node, vote in votes.items() if not _includes(_durable(node, key, vote), answered)]
+            if len(behind) >= majority:
+                self._report("majorities-remember", f"{', '.join(behind)} vote but lack an answered write", key)
+
+    def _voters(self, partition: int, layout: int) -> Iterator[SimulatedNode]:
+        """Yield the complete owners. A node with a commit in progress is skipped, because its state is in flux."""
+        for node in self._simulation.nodes.values():
+            placement = node.node.placement
+            if placement is None or placement.layout != layout or node.disk.store.has_staged:
+                continue
+            is_owner = self._is_member(node) and partition in placement.read_here
+            if is_owner and node.node.replica.votes.can_vote(partition, placement):
+                yield node
+
+    def _is_member(self, node: SimulatedNode) -> bool:
+        return node.node.placement is not None and node.node.placement.view.cluster == self.cluster
+
+    def _report(self, invariant: str, description: str, key: bytes = b"") -> None:
+        if all(known.promise != invariant for known in self.violations):
+            description = f"at {self._simulation.time_ms} ms, {description}"
+            self.violations.append(Violation(invariant, description, place_of(key) if key else None))
+
+
+def all_vote(simulation: Simulation) -> Iterator[Violation]:
+    """Check that every owner has caught up and votes, and that no partition is moving."""
+    for name, node in sorted(simulation.nodes.items()):
+        if not node.is_caught_up:
+            yield Violation("progress", f"{name} does not vote in all its partitions")
+        elif node.view and node.view.layout.step != "rest":
+            yield Violation("progress", f"{name} sees layout {node.view.layout.number} still {node.view.layout.step}")
+
+
+def no_registers(simulation: Simulation, bucket: str) -> Iterator[Violation]:
+    """Check that no node stores a register of the bucket. This must eventually hold once all keys are deleted."""
+    for name in sorted(simulation.disks):
+        for key, _ in records(simulation, name):
+            if place_of(key)[0] == bucket:
+                yield Violation("reaping", f"{name} still stores a register", place_of(key))
+
+
+def _includes(register: Register, receipts: dict[bytes, None]) -> bool:
+    """Return whether the register has each receipt, or a horizon that prevents its request from running again."""
+    kept = {receipt[:REQUEST_END] for receipt in register.receipts}
+    return all(receipt in kept or issued_ms_of(receipt) <= register.horizon_ms for receipt in receipts)
+
+
+def _durable_vote(node: SimulatedNode, partition: int) -> PartitionVote:
+    stored = node.disk.store.get_synced(PARTITION_KEY + partition.to_bytes(PREFIX_BYTES, "big"))
+    return msgpack.decode(stored, type=PartitionVote) if stored else PartitionVote()
+
+
+def _durable(node: SimulatedNode, key: bytes, vote: PartitionVote) -> Register:
+    """Return the register that a proposer would build on if this voter reported the highest stamp after a power cut."""
+    stored = node.disk.store.get_synced(key)
+    return decode_register(stored[BIRTH_BYTES:]) if stored else Register(horizon_ms=vote.horizon_ms)

@@ -1,0 +1,92 @@
+"""Faults that target the votes of linearizable buckets. Only linearizable runs inject them."""
+
+from collections.abc import Callable
+from functools import partial
+
+from zdynamo.protocol.linearizable import Accept, RegisterVote
+from zdynamo.protocol.peer import PeerMessage
+from zdynamo.simulation.faults.schedule import ActiveFault, FaultKind, FaultSchedule, FaultSkipped
+from zdynamo.simulation.simulator import FrameFilter
+
+STALLED_RATIO = 0.6  # The share of `Accept` messages that are delayed.
+LOST_MAJORITY = "lost-majority"
+LOST_MAJORITY_RATIO = 0.15  # The fault is usually skipped, because it makes the rest of a run unavailable.
+
+
+def _stall_accepts(faults: FaultSchedule) -> ActiveFault:
+    """Delay proposals, so that they stay on a minority and arrive after later terms and tombstone GC."""
+    faults.claim("accepts")
+    most_ms = faults.random.choice((150, 600, 3_000))
+
+    def delay_ms(sender: str, messages: list[PeerMessage]) -> int:
+        is_stalled = any(type(message) is Accept for message in messages) and faults.random.random() < STALLED_RATIO
+        return faults.random.randint(most_ms // 2, most_ms) if is_stalled else 0
+
+    return ActiveFault(f"up to {most_ms} ms", faults.span(1_000, 6_000), _filter_frames(faults, delay_ms))
+
+
+def _lose_disk_after_vote(faults: FaultSchedule) -> ActiveFault:
+    """Erase a node's disk when it has granted a vote, and restart the node while the vote may still be in flight."""
+    simulation, name = faults.simulation, faults.victim(losing=True)
+    node = simulation.nodes[name]
+
+    def erase() -> None:
+        if simulation.nodes.get(name) is node and faults.may_lose():
+            simulation.kill(name)
+            simulation.disks[name] = simulation.make_disk(name)
+            faults.up(name)
+
+    def delay_ms(sender: str, messages: list[PeerMessage]) -> int:
+        has_voted = any(type(message) is RegisterVote and message.result == "granted" for message in messages)
+        if not has_voted or simulation.nodes.get(sender) is not node:
+            return 0
+        simulation.at(simulation.time_ms, erase)
+        return faults.random.choice((0, 100, 400))
+
+    return ActiveFault(name, faults.span(1_000, 4_000), _filter_frames(faults, delay_ms))
+
+
+def _blackout(faults: FaultSchedule) -> ActiveFault:
+    """Cut the power of any number of machines. No vote may be lost, regardless of the durability setting."""
+    simulation = faults.simulation
+    if not simulation.nodes:
+        raise FaultSkipped
+    names = faults.random.sample(sorted(simulation.nodes), faults.random.randint(1, len(simulation.nodes)))
+    faults.claim(*names)
+    for name in names:
+        faults.down.add(name)
+        simulation.cut_power(name, kept=faults.random.choice((0, simulation.disks[name].store.unsynced // 2)))
+    return ActiveFault(", ".join(sorted(names)), faults.span(100, 3_000), partial(_restart, faults, names))
+
+
+def _lose_majority(faults: FaultSchedule) -> ActiveFault:
+    """Erase as many disks as form a majority of owners. The affected partitions must refuse requests."""
+    simulation, count = faults.simulation, faults.simulation.n // 2 + 1
+    if len(simulation.nodes) <= count or faults.random.random() >= LOST_MAJORITY_RATIO:
+        raise FaultSkipped
+    names = faults.random.sample(sorted(simulation.nodes), count)
+    faults.claim(*names)
+    for name in names:
+        faults.lose(name)
+        simulation.kill(name)
+        simulation.disks[name] = simulation.make_disk(name)
+    return ActiveFault(", ".join(sorted(names)), faults.span(100, 2_000), partial(_restart, faults, names))
+
+
+def _restart(faults: FaultSchedule, names: list[str]) -> None:
+    for name in names:
+        faults.up(name)
+
+
+def _filter_frames(faults: FaultSchedule, delay_ms: FrameFilter) -> Callable[[], None]:
+    """Pass all frames between peers to `delay_ms`, until the returned function is called."""
+    faults.simulation.frame_filters.append(delay_ms)
+    return partial(faults.simulation.frame_filters.remove, delay_ms)
+
+
+VOTE_KINDS: dict[str, FaultKind] = {
+    "stall-accept": _stall_accepts,
+    "vote-and-lose-disk": _lose_disk_after_vote,
+    "blackout": _blackout,
+    LOST_MAJORITY: _lose_majority,
+}

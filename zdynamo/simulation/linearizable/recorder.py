@@ -1,0 +1,112 @@
+"""Records the key operations of simulated clients as a history for the linearizability checker."""
+
+from collections.abc import Callable
+from itertools import count
+from math import inf
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from zdynamo.client.engine.outcomes import Outcome, fail
+from zdynamo.client.values import decode_value
+from zdynamo.errors import RequestError
+from zdynamo.protocol import client as messages
+from zdynamo.protocol.client import ANY_VERSION, DataRequest, Delete, Get, Mutate, Put, Touch
+from zdynamo.protocol.linearizable import version_in
+from zdynamo.simulation.checks.register_model import Operation
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
+
+TICK_MS = 1e-6  # Orders the events of one millisecond, which the checker would otherwise treat as concurrent.
+
+ClockTolerance = Callable[[float], int]  # Returns how far clock faults until a given time may shift an expiry.
+
+
+class RecordedCall(Struct):
+    """A call and its outcome."""
+
+    client: str
+    request: DataRequest
+    called: float
+    returned: float
+    outcome: Outcome
+
+
+class Recorder:
+    """The completed calls of a run."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.calls: list[RecordedCall] = []
+        self._simulation = simulation
+        self._ticks = count(1)
+
+    def now(self) -> float:
+        """Return the virtual time, which is later than in any previous call."""
+        return round(self._simulation.time_ms + next(self._ticks) * TICK_MS, 6)
+
+    def history(self, tolerance: ClockTolerance = lambda _: 0) -> list[Operation]:
+        """Return one operation for each call."""
+        return [self._operation(call, tolerance) for call in self.calls]
+
+    def _operation(self, call: RecordedCall, tolerance: ClockTolerance) -> Operation:
+        request = call.request
+        fields = _arguments(request) | _answer(call.outcome)
+        if isinstance(request, Touch) and fields.get("result") == 0 and request.context:
+            fields |= (
+                {"outcome": "condition_failed", "result": None} if fields["version"] != fields["if_version"] else {}
+            )
+        if fields["action"] == "put":
+            fields.pop("result", None)
+        operation = Operation(
+            request.key.decode(), called=call.called, returned=call.returned, client=call.client, **fields
+        )
+        if isinstance(request, Get | Delete):
+            return operation
+        if isinstance(request, Mutate) and request.expires_ms:
+            after = by = float(request.expires_ms - START_WALL_MS)
+        elif request.ttl_ms > 0:
+            is_lease = isinstance(request, Mutate) and request.is_lease
+            ttl_ms = request.ttl_ms + is_lease * self._simulation.limits.clock_skew_ms
+            after, by = int(call.called) + ttl_ms, int(call.returned) + ttl_ms
+        else:
+            return operation
+        return replace(operation, expires_after=after - tolerance(after), expires_by=by + tolerance(inf))
+
+
+def _arguments(request: DataRequest) -> dict[str, Any]:
+    if isinstance(request, Get):
+        return {"action": "get"}
+    if isinstance(request, Mutate):
+        values = {"increment": request.by, "delete": None, "touch": None}
+        value = values[request.operation] if request.operation in values else _value(request)
+        if_version = None if request.version == ANY_VERSION else request.version
+        return {"action": request.operation, "value": value, "if_version": if_version}
+    if isinstance(request, Put):
+        if_version = 0 if request.condition == "absent" else version_in(request.context)
+        return {"action": "put", "value": _value(request), "if_version": if_version}
+    return {"action": "delete" if isinstance(request, Delete) else "touch", "if_version": version_in(request.context)}
+
+
+def _answer(outcome: Outcome) -> dict[str, Any]:
+    match outcome:
+        case messages.Found(context=context, siblings=siblings):
+            return {"result": _value(siblings[-1]), "version": version_in(context)}
+        case messages.Absent(context=context):
+            return {"version": version_in(context)}
+        case messages.Done(context=context, changed=changed):
+            version = version_in(context)
+            return {"result": None if version is None else int(changed), "version": version}
+        case messages.Mutated(version=version, result=result):
+            return {"result": result, "version": version}
+        case messages.ConditionFailed(context=context):
+            return {"outcome": "condition_failed", "version": version_in(context)}
+        case messages.WrongType():
+            return {"outcome": "wrong_type"}
+    try:
+        fail(outcome)
+    except RequestError as error:  # The history holds exactly what an application is told.
+        return {"outcome": "unknown" if error.may_be_applied else "not_applied"}
+
+
+def _value(message: Put | Mutate | messages.SiblingValue) -> Any:
+    return decode_value(message.content_type, message.value)

@@ -1,0 +1,291 @@
+"""A seeded run of a linearizable bucket. It is short and has few partitions, so that thousands of seeds are cheap."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from random import Random
+
+from msgspec.structs import replace
+
+from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.values import encode_value
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.register import SEQUENCE_BITS, decode_register
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import Absent, DataRequest, Done, Found
+from zdynamo.simulation.backups import SimulatedBackup
+from zdynamo.simulation.checks import cluster_invariants, linearizability
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, Audit, place_of
+from zdynamo.simulation.checks.history import Key
+from zdynamo.simulation.checks.register_invariants import RegisterObserver, all_vote, no_registers
+from zdynamo.simulation.checks.register_model import Operation
+from zdynamo.simulation.checks.trace import Line, format_trace
+from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
+from zdynamo.simulation.faults.schedule import FaultSchedule
+from zdynamo.simulation.faults.votes import LOST_MAJORITY
+from zdynamo.simulation.linearizable.administrator import Administrator
+from zdynamo.simulation.linearizable.workload import BUCKET, KEYS, LinearizablePlan, LinearizableWorkload, call
+from zdynamo.simulation.run_base import ALL_KINDS, CONVERGENCE_MS, REAPED_MS, Run, RunPlan, RunResult
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
+
+PACE = 0.25  # The workload and each fault last this share of their time in an eventually consistent run.
+CLUSTERS = ((3, 3),) * 4 + ((3, 4),) * 3 + ((3, 5), (5, 5), (5, 5), (5, 6))  # N and the number of nodes
+LANES = 3
+KINDS_RATIO = 0.35  # Each run uses a random subset of the faults, so that some runs repeat a rare combination.
+EARLY_FAULTS_RATIO = 0.15  # The share of runs whose faults begin before the bucket is created.
+SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end before a node is marked down.
+SETTINGS_RATIO = 0.25
+BACKUP_RATIO = 0.15
+RETRY_MS = 100
+FUTURE_MS = 3_000
+UNAVAILABLE_MS = 3_000  # How long a run that has lost a majority keeps trying to read.
+CONVERGED: list[Audit] = [
+    cluster_invariants.at_rest,
+    cluster_invariants.one_view,
+    cluster_invariants.settled,
+    all_vote,
+]
+
+
+class LinearizableRun(Run):
+    """Clients contend for a few keys under faults. The cluster must then serve every key and reap all registers."""
+
+    poll_ms = 100
+
+    def __init__(self, plan: RunPlan) -> None:
+        random = self._random = Random(plan.seed)
+        n, count = random.choice(CLUSTERS)
+        count = plan.nodes or count
+        n = n if n <= count else 3
+        limits = NodeLimits(
+            r=n // 2 + 1,
+            w=n // 2 + 1,
+            reap_interval_ms=random.choice((100, 300)),
+            repair_interval_ms=random.choice((300, 1_000)),
+            receipt_ms=random.choice((200, 200, 400, 1_500)),
+            receipts_max=random.choice((2, 8, 512)),
+        )
+        simulation = Simulation(
+            random.getrandbits(64), n=n, partitions=random.choice((2, 4)), min_members=count, limits=limits
+        )
+        if random.random() < SLOW_GOSSIP_RATIO:
+            simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
+        kinds = [name for name in plan.faults if random.random() < KINDS_RATIO] or plan.faults
+        chosen = {name: ALL_KINDS[name] for name in kinds}
+        faults = FaultSchedule(simulation, self._fork(), chosen, losses=n // 2, lanes=LANES, pace=PACE)
+        super().__init__(plan, simulation, faults, count)
+        simulation.make_disk = self._make_disk
+        self._durability = random.choice(("always", "interval", "never"))
+        load = LinearizablePlan(think_ms=random.choice((250, 500, 1_000)))
+        self.workload = LinearizableWorkload(simulation, self._fork(), load)
+        self.administrator = Administrator(simulation, self._fork())
+        self.backup = SimulatedBackup(simulation, self._fork(), pace=PACE / 2)
+        self.history: list[Operation] = []
+        self.coverage: Counter[str] = Counter()
+        self.observer = RegisterObserver(simulation, "")
+        self._commits: list[tuple[int, str, bytes, bytes | None]] = []  # Time, node, storage key and stored record.
+        self._has_lost_majority = False
+
+    def result(self) -> RunResult:
+        """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
+        with self._reporting_errors():
+            if self.form() and self.work():
+                self.come_to_rest()
+            self.history = self._recorded()
+            self.violations += [
+                *self.observer.violations,
+                *_findings(self.history),
+                *self._overlapping_leases(),
+                *self._late_detections(),
+                *cluster_invariants.answered_once(self.simulation),
+                *cluster_invariants.no_crash(self.simulation),
+            ]
+            self._count()
+            if self.backup.made and not self.violations:
+                self.begin_from_backup()
+        return RunResult(
+            plan=self.plan,
+            violations=self.violations,
+            operations=Counter((f"linearizable {each.action}", each.outcome) for each in self.history),
+            faults=self.faults.log,
+            virtual_ms=self.simulation.time_ms,
+            coverage=self.coverage,
+            history=self.history,
+        )
+
+    def work(self) -> bool:
+        """Create the bucket and run the workload under faults. Return True if all sessions finish."""
+        workload, random = self.workload, self._random
+        for_ms, cluster = int(self.plan.seconds * 1_000 * PACE), self._observe()
+        operator = workload.connect(cluster)
+        workload.start(self.administrator.create_bucket(), operator, "operator")
+        if random.random() < EARLY_FAULTS_RATIO:
+            self.faults.begin(for_ms // 3)
+            self._run_for(for_ms // 3)
+            self.faults.end_all()
+        if not self._until([self._scripts_finished], CONVERGENCE_MS):
+            return False
+        workload.begin(for_ms, cluster)
+        self.faults.begin(for_ms)
+        if random.random() < SETTINGS_RATIO:
+            race_ms = 100 + random.random() * for_ms
+            workload.start(self.administrator.change_settings(for_ms), operator, "operator")
+            workload.start(self.administrator.create_raced_bucket(race_ms), operator, "operator")
+            put = self.administrator.put_in_raced_bucket(race_ms + random.randint(-20, 40))
+            workload.start(put, workload.connect(cluster, is_faulty=True), "racer")
+        if random.random() < BACKUP_RATIO:
+            self.backup.begin_after(for_ms // 3)
+        self._run_for(for_ms)
+        self.faults.end_all()
+        return self._until([self._scripts_finished], CONVERGENCE_MS) and not self.violations
+
+    def come_to_rest(self) -> bool:
+        """Read and delete every key, and wait until no register remains. Return True if all of this succeeds."""
+        self._start_on_all_keys(lambda key: [make_get(key, BUCKET), make_delete(key, BUCKET)])
+        if self._has_lost_majority:
+            self._run_for(UNAVAILABLE_MS)
+            self.workload.abandon()
+            return False
+        if not self._until([self._scripts_finished, *CONVERGED], CONVERGENCE_MS):
+            return False
+        self.violations += self.administrator.violations()
+        self._skip_future()
+        return self._until([partial(no_registers, bucket=BUCKET)], REAPED_MS)
+
+    def begin_from_backup(self) -> None:
+        """Restore the backup. The new cluster must continue the history from a point during the backup."""
+        began_ms, ended_ms = self.backup.began_ms, self.backup.ended_ms + 1
+        earlier = [
+            each if each.returned < began_ms or each.outcome == "not_applied" else replace(each, outcome="unknown")
+            for each in self.history
+            if each.called < ended_ms
+        ]
+        self.backup.restore()
+        self.workload.recorder.calls.clear()
+        if self._until([cluster_invariants.one_view], CONVERGENCE_MS):
+            self._observe()
+            put = partial(make_put, stored=encode_value("restored;"), bucket=BUCKET)
+            self._start_on_all_keys(lambda key: [make_get(key, BUCKET), put(key), make_get(key, BUCKET)])
+            self._until([self._scripts_finished], CONVERGENCE_MS)
+            self.violations += [*self.observer.violations, *_findings(earlier + self._recorded())]
+            self.coverage["restores"] += 1
+
+    def trace(self, key: Key | None) -> list[str]:
+        """Return the faults, and the operations and stored registers of a key, in chronological order."""
+        lines: list[Line] = [
+            (int(each.called), f"> {linearizability.describe(each)}")
+            for each in self.history
+            if (BUCKET, each.key.encode()) == key
+        ]
+        lines += [
+            (ms, f"  {name} stores {_format(stored)}")
+            for ms, name, each, stored in self._commits
+            if place_of(each) == key
+        ]
+        return list(format_trace([], self.faults.log, lines))
+
+    def _skip_future(self) -> None:
+        """Skip the long wait for tombstone GC that follows a large clock error.
+
+        A clock that was ahead leaves registers that are kept until a future time, so all clocks advance to that time.
+        Running nodes distrust a step forward for a minute, so they are restarted.
+        """
+        simulation = self.simulation
+        kept_until_ms = (decode_register(each[BIRTH_BYTES:]).kept_until_ms for *_, each in self._commits if each)
+        ahead_ms = max(kept_until_ms, default=0) - START_WALL_MS - simulation.time_ms
+        if max(ahead_ms, *(-each.offset_ms for each in self.faults.clock_errors), 0) > FUTURE_MS:
+            for name in list(simulation.nodes):
+                simulation.stop(name)
+            simulation.shared_clock_offset_ms += max(0, ahead_ms)
+            self.faults.revive()
+
+    def _start_on_all_keys(self, requests: Callable[[bytes], list[DataRequest]]) -> None:
+        driver = self.workload.connect(self.observer.cluster)
+        for key in KEYS:
+            self.workload.start(_until_answered(requests(key)), driver, "final")
+
+    def _observe(self) -> str:
+        """Start checking the proposals and answers of the running cluster, and return its ID."""
+        view = next(iter(self.simulation.nodes.values())).view
+        assert view is not None
+        self.observer = RegisterObserver(self.simulation, view.cluster)
+        self.simulation.on_answer, self.simulation.on_message = self.observer.on_answer, self.observer.on_message
+        return view.cluster
+
+    def _run_for(self, for_ms: int) -> None:
+        end_ms = self.simulation.time_ms + for_ms
+        while self.simulation.time_ms < end_ms and not self.violations:
+            self.simulation.run(self.poll_ms)
+            self.observer.check_majorities()
+            self.violations += cluster_invariants.bounded(self.simulation)
+        self._has_lost_majority = any(fault.name == LOST_MAJORITY for fault in self.faults.log)
+
+    def _scripts_finished(self, simulation: Simulation) -> Iterator[Violation]:
+        if self.workload.running:
+            yield Violation("progress", f"{self.workload.running} clients are still waiting for a successful response")
+
+    def _recorded(self) -> list[Operation]:
+        return self.workload.recorder.history(expiry_tolerance_ms(self.faults))
+
+    def _overlapping_leases(self) -> Iterator[Violation]:
+        for at_ms, held, acquired in self.workload.overlaps:
+            if expiry_tolerance_ms(self.faults)(at_ms) <= self.simulation.limits.clock_skew_ms:
+                yield Violation("one-lease", f"at {at_ms} ms, the leases {held} and {acquired} were both valid")
+
+    def _count(self) -> None:
+        """Count the rare events of the run, to show that the checks had something to check."""
+        coverage, reaped = self.coverage, set()
+        last: dict[tuple[str, bytes], bytes | None] = {}
+        for _, name, key, stored in self._commits:
+            previous, last[name, key] = last.get((name, key)), stored
+            if stored is None and previous and _is_tombstone(previous) and key not in reaped:
+                reaped.add(key)
+                coverage["keys reaped"] += 1
+            elif stored and key in reaped and not _is_tombstone(stored):
+                reaped.remove(key)
+                coverage["keys recreated after reaping"] += 1
+        coverage.update(self.observer.counts)
+        coverage["runs"] += 1
+        coverage["runs that lost a majority"] += self._has_lost_majority
+        coverage["leases"] += len(self.workload.leases)
+        coverage["bucket changes"] += self.administrator.changes
+        coverage["catch-ups"] += sum(event.name == "linearizable.caught_up" for _, _, event in self.simulation.notes)
+
+    def _fork(self) -> Random:
+        return Random(self._random.getrandbits(64))
+
+    def _make_disk(self, name: str) -> Disk:
+        store = SimulatedStore(f"made at {self.simulation.time_ms}")
+        store.durability, store.watch = self._durability, partial(self._on_commit, name)
+        return Disk(store)
+
+    def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
+        at_ms = self.simulation.time_ms
+        self._commits += ((at_ms, name, key, stored) for key, stored in staged.items() if key < RECORDS_END)
+
+
+def _until_answered(requests: list[DataRequest]) -> Steps:
+    for request in requests:
+        while not isinstance((yield call(request, 1_000)), Found | Absent | Done):
+            yield Pause(RETRY_MS)
+
+
+def _findings(history: list[Operation]) -> Iterator[Violation]:
+    for finding in linearizability.check(history):
+        yield Violation("linearizable", str(finding), (BUCKET, finding.key.encode()))
+
+
+def _is_tombstone(stored: bytes) -> bool:
+    register = decode_register(stored[BIRTH_BYTES:])
+    return register.stamp > 0 and not register.version
+
+
+def _format(stored: bytes | None) -> str:
+    if stored is None:
+        return "no record"
+    register = decode_register(stored[BIRTH_BYTES:])
+    value = f"{register.value[-40:]!r}, version {register.version}" if register.version else "a tombstone"
+    return f"{value} [term {register.term}, sequence {register.stamp % 2**SEQUENCE_BITS}]"

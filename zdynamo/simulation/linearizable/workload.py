@@ -1,0 +1,260 @@
+"""The clients of a linearizable bucket: every operation on a few contended keys, locks, listings and settings changes.
+
+Scripts are generators that yield calls and pauses, like the client's own multi-step operations. Locks therefore run the
+production lease logic. Every text value is unique, so that a read identifies its writes.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from random import Random
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.client.api.leases import Lease, LockRequests
+from zdynamo.client.api.linearizable import make_append, make_compare_and_delete, make_compare_and_set, make_increment
+from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import Outcome, raw_outcome
+from zdynamo.client.engine.routing import Routes
+from zdynamo.client.values import encode_value
+from zdynamo.errors import RequestError
+from zdynamo.keyspace import partition_of
+from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Found, KeysListed, ListKeys, Mutated
+from zdynamo.protocol.linearizable import version_context, version_in
+from zdynamo.simulation.clients import RandomRoutes, UnreliableDriver
+from zdynamo.simulation.linearizable.recorder import RecordedCall, Recorder
+from zdynamo.simulation.simulator import START_WALL_MS, Simulation
+
+BUCKET = "exact"
+HOT_KEYS = (b"hot-0", b"hot-1")
+COUNTER, LOG, LOCK = b"counter", b"log", b"lock"
+IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, so that they are reaped and recreated.
+KEYS = (*HOT_KEYS, COUNTER, LOG, LOCK, *IDLE_KEYS)
+TTLS_MS = (50, 300, 1_500)
+TTL_RATIO = 0.15
+CLOCK_OFFSETS_MS = (0, 0, 0, 0, -200, 200, -100_000, 100_000)  # of clients
+RANDOM_ROUTES_RATIO = 0.7  # The share of clients that make the owners compete for terms.
+
+
+class LinearizablePlan(Struct, kw_only=True):
+    """The number of clients and the intensity of their load."""
+
+    clients: int = 3
+    sessions: int = 2  # of each client
+    think_ms: int = 500  # twice the mean pause between two actions of a session
+    deadlines_ms: tuple[int, ...] = (150, 400, 1_000)
+    is_ordinary: bool = False  # Use only the operations that an eventually consistent bucket also accepts.
+
+
+class LinearizableWorkload:
+    """The client sessions, their history and the leases that they hold."""
+
+    def __init__(self, simulation: Simulation, random: Random, plan: LinearizablePlan) -> None:
+        self.simulation = simulation
+        self.plan = plan
+        self.random = random
+        self.recorder = Recorder(simulation)
+        self.until_ms = 0
+        self.leases: list[Lease] = []
+        self.overlaps: list[tuple[int, int, int]] = []  # The time and both tokens whenever two leases were valid.
+        self.numbers = count(1)
+        self._scripts: list[Steps] = []
+
+    def begin(self, for_ms: int, cluster: str) -> None:
+        """Start the sessions. After `for_ms`, each stops when its current action completes."""
+        self.until_ms = self.simulation.time_ms + for_ms
+        for number in range(self.plan.clients):
+            driver = self.connect(cluster, is_faulty=True)
+            for session in range(self.plan.sessions):
+                self.start(_Session(self).steps(), driver, f"c{number}.{session}")
+
+    def connect(self, cluster: str, *, is_faulty: bool = False) -> UnreliableDriver:
+        """Create a client of the cluster with this ID. A faulty client may have a wrong clock and route at random."""
+        random, names = Random(self.random.getrandbits(64)), sorted(self.simulation.disks)
+        is_random = is_faulty and random.random() < RANDOM_ROUTES_RATIO
+        return UnreliableDriver(
+            self.simulation,
+            tuple(names),
+            random=random,
+            beside=random.choice(["", *names]) if is_faulty else "",
+            routes=partial(RandomRoutes, random=random) if is_random else Routes,
+            cluster=cluster,
+            clock_offset_ms=random.choice(CLOCK_OFFSETS_MS) if is_faulty else 0,
+        )
+
+    def start(self, steps: Steps, driver: UnreliableDriver, client: str) -> None:
+        """Run a script to its end, and record its operations on the bucket."""
+        self._scripts.append(steps)
+        self._resume(steps, driver, client, None)
+
+    def abandon(self) -> None:
+        """End all scripts after their current step."""
+        for steps in self._scripts:
+            steps.close()
+        self._scripts.clear()
+
+    @property
+    def running(self) -> int:
+        """The number of scripts that have not finished."""
+        return len(self._scripts)
+
+    def _resume(self, steps: Steps, driver: UnreliableDriver, client: str, outcome: Outcome | None) -> None:
+        try:
+            step = steps.send(outcome)
+        except StopIteration:
+            self._scripts = [other for other in self._scripts if other is not steps]
+            return
+        if isinstance(step, Pause):
+            self.simulation.at(self.simulation.time_ms + int(step.ms), self._resume, steps, driver, client, None)
+            return
+        assert isinstance(step, Call)
+        request, called = step.request, self.recorder.now()
+        name = f"{client}, listing" if isinstance(request, ListKeys) else client
+
+        def complete(outcome: Outcome) -> None:
+            returned = self.recorder.now()
+            calls = (
+                RecordedCall(name, each, called, returned, answer) for each, answer in self._seen(request, outcome)
+            )
+            self.recorder.calls += calls
+            self.simulation.at(self.simulation.time_ms, self._resume, steps, driver, client, outcome)
+
+        driver.ask(request, step.deadline_ms, complete)
+
+    def _seen(self, request: ClientRequest, outcome: Outcome) -> Iterator[tuple[DataRequest, Outcome]]:
+        """Yield the key operations that a call amounts to. A key that a listing omits must have been absent."""
+        if isinstance(request, DataRequest) and request.bucket == BUCKET:
+            yield request, outcome
+        elif isinstance(request, ListKeys) and isinstance(outcome, KeysListed) and not outcome.more:
+            for key in KEYS:
+                if partition_of(BUCKET.encode(), key, self.simulation.partitions) == request.partition:
+                    absent = Absent(UNSENT, version_context(0, key))
+                    yield from () if key in outcome.keys else [(make_get(key, BUCKET), absent)]
+
+
+def call(request: ClientRequest, deadline_ms: int) -> Call[Any]:
+    return Call(request, read=raw_outcome, deadline_ms=deadline_ms)
+
+
+class _Session:
+    """A simulated user that performs one action at a time."""
+
+    def __init__(self, workload: LinearizableWorkload) -> None:
+        self._workload = workload
+        self._simulation = workload.simulation
+        self._random = Random(workload.random.getrandbits(64))
+        self._actions: dict[Callable[[], Steps], int] = {self._read: 25, self._put: 8, self._create: 6, self._delete: 4}
+        if not workload.plan.is_ordinary:
+            self._actions |= {
+                self._update: 14,
+                self._increment: 14,
+                self._append: 8,
+                self._touch: 3,
+                self._use_briefly: 10,
+                self._hold_lock: 6,
+                self._list: 3,
+            }
+
+    def steps(self) -> Steps:
+        while True:
+            yield Pause(1 + self._random.random() * self._workload.plan.think_ms)
+            if self._simulation.time_ms >= self._workload.until_ms:
+                return
+            (action,) = self._random.choices(list(self._actions), list(self._actions.values()))
+            yield from action()
+
+    def _read(self) -> Steps:
+        key = self._random.choice((*HOT_KEYS, *KEYS))
+        for _ in range(self._random.randint(1, 2)):  # The second read may be served by another quorum.
+            yield self._call(make_get(key, BUCKET))
+
+    def _put(self) -> Steps:
+        yield self._call(make_put(self._hot_key(), self._unique(), BUCKET, ttl_ms=self._ttl_ms()))
+
+    def _create(self) -> Steps:
+        yield self._call(make_put(self._hot_key(), self._unique(), BUCKET, ttl_ms=self._ttl_ms(), if_absent=True))
+
+    def _delete(self) -> Steps:
+        yield self._call(make_delete(self._random.choice((*HOT_KEYS, *HOT_KEYS, COUNTER, LOG)), BUCKET))
+
+    def _update(self) -> Steps:
+        """Read a key, and then write it on the condition that it is unchanged."""
+        key, ttl_ms = self._hot_key(), self._ttl_ms()
+        found = yield self._call(make_get(key, BUCKET))
+        if not isinstance(found, Found | Absent):
+            return
+        context, version = found.context, version_in(found.context) or 0
+        expires_ms = START_WALL_MS + self._simulation.time_ms + self._random.choice(TTLS_MS)
+        requests = (
+            make_compare_and_set(key, self._unique(), BUCKET, version=version, ttl_ms=ttl_ms),
+            make_compare_and_set(key, self._unique(), BUCKET, version=version, expires_ms=expires_ms),
+            make_put(key, self._unique(), BUCKET, context=context, ttl_ms=ttl_ms),
+            make_compare_and_delete(key, BUCKET, version=version),
+            make_delete(key, BUCKET, context=context),
+            make_touch(key, BUCKET, context=context, ttl_ms=self._random.choice(TTLS_MS)),
+        )
+        yield Pause(self._random.choice((0, 0, 100)))
+        yield self._call(self._random.choices(requests, (5, 1, 2, 2, 1, 1))[0])
+
+    def _increment(self) -> Steps:
+        key = self._random.choices((COUNTER, self._hot_key()), (9, 1))[0]
+        yield self._call(make_increment(key, BUCKET, by=self._random.randint(1, 3), ttl_ms=self._ttl_ms()))
+
+    def _append(self) -> Steps:
+        key = self._random.choices((LOG, self._hot_key()), (3, 1))[0]
+        yield self._call(make_append(key, self._unique(), BUCKET, ttl_ms=self._ttl_ms()))
+
+    def _touch(self) -> Steps:
+        yield self._call(make_touch(self._hot_key(), BUCKET, ttl_ms=self._random.choice((0, *TTLS_MS))))
+
+    def _use_briefly(self) -> Steps:
+        """Create a key, and delete it or let it expire."""
+        key, ttl_ms = self._random.choice(IDLE_KEYS), self._random.choice((None, None, TTLS_MS[0]))
+        created = yield self._call(make_compare_and_set(key, self._unique(), BUCKET, version=0, ttl_ms=ttl_ms))
+        if not (ttl_ms and isinstance(created, Mutated)):
+            yield self._call(make_delete(key, BUCKET))
+
+    def _hold_lock(self) -> Steps:
+        """Acquire the lock, renew it a few times, and usually release it."""
+        random, workload = self._random, self._workload
+        ttl_ms, deadline_ms = random.choice((100, 400)), random.choice(workload.plan.deadlines_ms)
+        owner = f"o{next(workload.numbers)};"
+        lock = LockRequests(
+            LOCK,
+            BUCKET,
+            ttl_ms,
+            random.choice((0, 100)),
+            owner,
+            deadline_ms,
+            lambda: self._simulation.time_ms,
+            random.random,
+        )
+        with suppress(RequestError):
+            lease = yield from lock.acquire()
+            held = (other for other in workload.leases if other.remaining_ms)
+            workload.overlaps += ((self._simulation.time_ms, other.token, lease.token) for other in held)
+            workload.leases.append(lease)
+            for _ in range(random.randint(0, 2)):
+                yield Pause(random.random() * ttl_ms / 2)
+                yield from lock.renew(lease)
+            if random.random() < 0.8:
+                yield from lock.release(lease)
+
+    def _list(self) -> Steps:
+        yield self._call(ListKeys(UNSENT, "", 0, BUCKET, self._random.randrange(self._simulation.partitions)))
+
+    def _call(self, request: ClientRequest) -> Call[Any]:
+        return call(request, self._random.choice(self._workload.plan.deadlines_ms))
+
+    def _hot_key(self) -> bytes:
+        return self._random.choice(HOT_KEYS)
+
+    def _ttl_ms(self) -> int | None:
+        return self._random.choice(TTLS_MS) if self._random.random() < TTL_RATIO else None
+
+    def _unique(self) -> tuple[str, bytes]:
+        return encode_value(f"v{next(self._workload.numbers)};")

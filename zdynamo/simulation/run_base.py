@@ -1,0 +1,124 @@
+"""The plan and the result of a seeded run, and the phases that all kinds of run share."""
+
+import math
+import traceback
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec import Struct, field
+
+from zdynamo.protocol.cluster import FIRST
+from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.client_invariants import Violation
+from zdynamo.simulation.checks.cluster_invariants import Audit
+from zdynamo.simulation.checks.register_model import Operation
+from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
+from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
+from zdynamo.simulation.faults.votes import VOTE_KINDS
+from zdynamo.simulation.simulator import Simulation
+
+ALL_KINDS = KINDS | VOTE_KINDS
+BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time.
+FORMING_MS = 20_000
+CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
+REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
+POLL_MS = 500
+
+
+class RunPlan(Struct, frozen=True, kw_only=True):
+    """The seed of a run, and the parameters that are not derived from it."""
+
+    seed: int
+    nodes: int = 0  # If zero, the seed determines the cluster size.
+    faults: tuple[str, ...] = tuple(ALL_KINDS)
+    seconds: float = 20.0  # Duration of the workload and faults.
+    linearizable: bool = False  # Test a linearizable bucket instead of eventually consistent ones.
+
+
+class RunResult(Struct, kw_only=True):
+    """The violations, operation counts and faults of a run."""
+
+    plan: RunPlan
+    violations: list[Violation]
+    operations: Counter[tuple[str, str]]  # kind and outcome
+    faults: list[FaultRecord]
+    virtual_ms: int
+    coverage: Counter[str] = field(default_factory=Counter)  # The rare events of a linearizable run.
+    history: list[Operation] = []  # The operations of a linearizable run.
+
+
+class Run:
+    """A simulated cluster, its faults and the violations found so far."""
+
+    poll_ms = POLL_MS  # Interval between checks of the whole cluster.
+
+    def __init__(self, plan: RunPlan, simulation: Simulation, faults: FaultSchedule, nodes: int) -> None:
+        self.plan = plan
+        self.simulation = simulation
+        self.faults = faults
+        self.names = [chr(ord("a") + number) for number in range(nodes)]
+        self.violations: list[Violation] = []
+
+    @contextmanager
+    def _reporting_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self.violations.append(Violation("no-crash", _describe_error(error)))
+
+    def form(self) -> bool:
+        """Start all nodes. Return True if they form one cluster in time."""
+        first, *others = self.names
+        self.simulation.start(first)
+        self.simulation.at(BOOTSTRAPPED_MS, self._save_early_snapshot, first)
+        for name in others:
+            self.simulation.start(name, first)
+        return self._until([cluster_invariants.one_view, cluster_invariants.all_own], FORMING_MS)
+
+    def _reversions(self) -> list[tuple[str, int, float]]:
+        """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it.
+
+        A node reverted to before it joined takes over its former identity instead, which also counts as learning of it.
+        """
+        detections = [
+            (ms, node)
+            for ms, node, event in self.simulation.notes
+            if event.name == "member.old_copy" or (event.name == "cluster.joined" and event.fields["took_over"])
+        ]
+        return [
+            (name, at_ms, min((ms for ms, node in detections if node == name and ms >= at_ms), default=math.inf))
+            for name, at_ms in self.faults.reversions
+        ]
+
+    def _late_detections(self) -> Iterator[Violation]:
+        for name, since_ms, until_ms in self._reversions():
+            if until_ms > since_ms + DETECTED_WITHIN_MS:
+                description = f"{name} was reverted to a snapshot at {since_ms} ms, undetected until {until_ms} ms"
+                yield Violation("regular-reads", description)
+
+    def _until(self, audits: list[Audit], at_most_ms: int) -> bool:
+        """Run until all `audits` checks pass and return True. On timeout, record the violations and return False."""
+        simulation = self.simulation
+        end_ms = simulation.time_ms + at_most_ms
+        while simulation.time_ms < end_ms:
+            if not any(next(audit(simulation), None) for audit in audits):
+                return True
+            self.faults.revive()
+            simulation.run(self.poll_ms)
+        for audit in audits:
+            self.violations += audit(simulation)
+        return not self.violations
+
+    def _save_early_snapshot(self, name: str) -> None:
+        disk = self.simulation.disks[name]
+        if disk.kept.cluster and disk.kept.layout and disk.kept.layout.number == FIRST:
+            self.faults.early[name] = (self.simulation.time_ms, disk.copy(snapshot=True))
+
+
+def _describe_error(error: Exception) -> str:
+    """Format an exception and its source location as one line."""
+    place = traceback.extract_tb(error.__traceback__)[-1]
+    return (
+        f"{type(error).__name__} in {place.name} ({place.filename.rpartition('zdynamo/')[2]}:{place.lineno}): {error}"
+    )
