@@ -10,7 +10,7 @@ from zdynamo.core.membership.events import Persist
 from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade
 from zdynamo.protocol.internal import PrepareLevel
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
-from zdynamo.protocol.peer import Frame, Ping, Pong
+from zdynamo.protocol.peer import Frame, Hello, Ping, Pong
 
 LEVEL_1, PREPARED = FeatureLevel(1, 1), FeatureLevel(1, 2)
 FINALIZE = FinalizeUpgrade(request_id(1), "", 2)
@@ -76,6 +76,16 @@ def test_a_prepared_node_rejects_a_peer_that_was_rolled_back_after_the_check():
     assert not sent(node.receive("b", Ping(2)), Pong)
     assert SendToAddress in map(type, node.receive("b", old_hello))
     assert sent(node.receive("c", Ping(3)), Pong)
+
+
+@pytest.mark.parametrize(("highest", "names"), [(1, {"a"}), (2, {"a", "b"})])
+def test_a_starting_node_does_not_add_an_older_release_to_its_members(highest, names):
+    """Until its first view, the process thread passes every handshake to the membership."""
+    a = LoneMembership()
+
+    a.receive("b", Hello(1, highest, member("b"), a.view.constants, 0, "a:1"))
+
+    assert set(a.names) == names
 
 
 def test_a_node_stores_a_new_peers_level_before_it_accepts_messages_from_that_peer():

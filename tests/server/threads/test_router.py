@@ -23,6 +23,7 @@ from zdynamo.protocol.cluster import Addresses, Constants, MemberRecord
 from zdynamo.protocol.gossip import Heartbeat, Rumor, heartbeat_topic, topics_for
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.layouts import Ballot, LayoutPrepare, LayoutPromise
+from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import Hello, Table
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
@@ -138,7 +139,7 @@ def test_a_member_discovered_on_a_full_disk_is_saved_when_space_returns() -> Non
     disk = FullDisk()
     with leak_checked_context() as context, routing(context, disk.save) as node:
         disk.full = True
-        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b"), CONSTANTS, 0, ""))
         seen = node.next_view()
         alive = node.is_alive()
         before = disk.knows("a")
@@ -155,7 +156,7 @@ def test_an_unsaved_vote_is_not_sent_but_new_members_are_still_published() -> No
         seen = node.next_view()
         disk.full = True
         node.receive(LayoutPrepare(node.layout.number + 1, Ballot(1, "process-b")))
-        node.receive(Hello(1, 1, record("c"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("c"), CONSTANTS, 0, ""))
         while "c" not in names(seen):
             seen = node.next_view()
         letters = [router.decode_mail(parts[0]).message for parts in waiting(node.mail, CAPACITY)]
@@ -178,7 +179,7 @@ def test_a_change_to_the_own_record_is_not_announced_before_it_is_saved() -> Non
 
 def test_the_router_subscribes_to_a_discovered_member() -> None:
     with leak_checked_context() as context, routing(context) as node:
-        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b"), CONSTANTS, 0, ""))
         first = node.next_view()
 
         rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c-gossip"),), None))
@@ -191,11 +192,11 @@ def test_the_router_subscribes_to_a_discovered_member() -> None:
 @pytest.mark.parametrize("address", ["", "nonsense", "127.0.0.1x7401", "127.0.0.1:port", "://", "ftp://a:1"])
 def test_invalid_member_addresses_are_tolerated(address: str) -> None:
     with leak_checked_context() as context, routing(context) as node:
-        node.receive(Hello(1, 1, record("bad", gossip=address, client=address), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("bad", gossip=address, client=address), CONSTANTS, 0, ""))
         first = node.next_view()
-        node.receive(Hello(1, 1, record("bad", 2), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("bad", 2), CONSTANTS, 0, ""))
         second = node.next_view()
-        node.receive(Hello(1, 1, record("bad", 3, gossip=address), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("bad", 3, gossip=address), CONSTANTS, 0, ""))
         third = node.next_view()
 
         assert [names(view) for view in (first, second, third)] == [{"a", "bad"}] * 3
@@ -204,13 +205,13 @@ def test_invalid_member_addresses_are_tolerated(address: str) -> None:
 
 def test_the_router_subscribes_to_the_new_address_of_a_moved_member() -> None:
     with leak_checked_context() as context, routing(context) as node:
-        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         node.peer.close(0)
         node.peer = external_socket(context, zmq.PUB)
         node.peer.bind("inproc://b-moved")
 
-        node.receive(Hello(1, 1, record("b", 2, gossip="inproc://b-moved"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b", 2, gossip="inproc://b-moved"), CONSTANTS, 0, ""))
         node.next_view()
         rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c"),), None))
         eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
@@ -220,13 +221,13 @@ def test_the_router_subscribes_to_the_new_address_of_a_moved_member() -> None:
 
 def test_the_router_resubscribes_to_a_restarted_member_at_the_same_inproc_address() -> None:
     with leak_checked_context() as context, routing(context) as node:
-        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         node.peer.close(0)
         node.peer = external_socket(context, zmq.PUB)
         eventually(lambda: bound(node.peer, "inproc://b-gossip"))
 
-        node.receive(Hello(1, 1, replace(record("b", 2), generation=2), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, replace(record("b", 2), generation=2), CONSTANTS, 0, ""))
         node.next_view()
         rumor = codec.encode(Rumor(node.cluster, "b", (record("c", gossip="inproc://c"),), None))
         eventually(lambda: node.peer.send(rumor) or node.views.poll(10))
@@ -247,7 +248,7 @@ def test_a_subscription_survives_when_another_member_moves_from_the_same_address
     with leak_checked_context() as context, routing(context) as node:
         for version, gossip in ((1, "inproc://b-gossip"), (2, "inproc://elsewhere")):
             for name in ("b", "c") if version == 1 else ("c",):
-                node.receive(Hello(1, 1, record(name, version, gossip=gossip), CONSTANTS, 0, ""))
+                node.receive(Hello(1, NEWEST_LEVEL, record(name, version, gossip=gossip), CONSTANTS, 0, ""))
                 node.next_view()
 
         rumor = codec.encode(Rumor(node.cluster, "b", (record("d"),), None))
@@ -265,7 +266,7 @@ def test_a_subscription_follows_a_dns_change_while_another_lookup_stalls() -> No
         port = node.peer.bind_to_random_port("tcp://127.0.0.2")
         server.stalled = {"c.test"}
         for name in "cb":
-            node.receive(Hello(1, 1, record(name, gossip=f"{name}.test:{port}"), CONSTANTS, 0, ""))
+            node.receive(Hello(1, NEWEST_LEVEL, record(name, gossip=f"{name}.test:{port}"), CONSTANTS, 0, ""))
         gossip_until_known(node, "d")
         node.peer.close(0)
         node.peer = external_socket(context, zmq.PUB)
@@ -287,7 +288,9 @@ def test_all_addresses_of_a_seed_are_contacted_as_soon_as_its_name_resolves() ->
         port = seeds[0].bind_to_random_port("tcp://127.0.0.2")
         seeds[1].bind(f"tcp://127.0.0.3:{port}")
 
-        node.receive(Hello(1, 1, record("x", client=f"seed.test:{port}"), CONSTANTS, 0, "a:1"), cluster="another")
+        node.receive(
+            Hello(1, NEWEST_LEVEL, record("x", client=f"seed.test:{port}"), CONSTANTS, 0, "a:1"), cluster="another"
+        )
         eventually(lambda: server.lookups)
         server.table["seed.test"] = ["127.0.0.2", "127.0.0.3"]
         asked = [seed.poll(int(WITHIN_S * 1000)) > 0 for seed in seeds]
@@ -311,7 +314,7 @@ class RecordingLog(Log):
 def test_an_unresolvable_member_is_logged_once() -> None:
     log = RecordingLog()
     with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server, log=log) as node:
-        node.receive(Hello(1, 1, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b", gossip="b.test:7402"), CONSTANTS, 0, ""))
         eventually(lambda: len(server.lookups) > 1 and node.is_alive())
 
     reason = "cannot resolve the host b.test (Name or service not known): check the name, or use an IP address"
@@ -324,7 +327,7 @@ def test_address_aliases_from_another_cluster_use_bounded_memory() -> None:
     with leak_checked_context() as context, routing(context) as node:
         for number in range(500):
             stranger = record("x", client=f"inproc://nobody-{number}")
-            node.receive(Hello(1, 1, stranger, CONSTANTS, 0, "a:1"), cluster="another")
+            node.receive(Hello(1, NEWEST_LEVEL, stranger, CONSTANTS, 0, "a:1"), cluster="another")
         node.receive(Table((), node.layout, answer=False))
         eventually(lambda: not node.news.poll(0, zmq.POLLIN))
 
@@ -338,7 +341,7 @@ def test_the_router_drops_garbage_from_a_member_and_continues() -> None:
         codec.encode(Rumor("cluster", "b", (record("c"),), None)),
     ]
     with leak_checked_context() as context, routing(context) as node:
-        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b"), CONSTANTS, 0, ""))
         node.next_view()
         known.append(codec.encode(Rumor(node.cluster, "b", (record("c"),), None)))
 
@@ -361,13 +364,13 @@ def mutated(random: Random, frame: bytes) -> bytes:
 
 def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> None:
     with leak_checked_context() as context, routing(context) as node:
-        node.receive(Hello(1, 1, record("b"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("b"), CONSTANTS, 0, ""))
         # Each causes a response.
         letter = router.encode_letter(ToRouter(node.cluster, "b", Table((), node.layout, answer=True)))
 
         for _ in range(CAPACITY + 500):
             node.news.send_multipart([router.NEWS, letter])
-        node.receive(Hello(1, 1, record("c", client="c:1"), CONSTANTS, 0, ""))
+        node.receive(Hello(1, NEWEST_LEVEL, record("c", client="c:1"), CONSTANTS, 0, ""))
         eventually(lambda: "c" in names(node.next_view()))  # The router has now processed all messages.
         received = eventually(
             lambda: (

@@ -231,7 +231,7 @@ class Membership:
         """Handle a message from a peer, or from the local request-processing thread if `sender` is this node."""
         detector, is_local = self.detector, sender == self.cluster.me.id
         match message:
-            case Hello():
+            case Hello() if message.highest >= self.cluster.level.prepared:  # Unchecked before the first view.
                 return self._adopt_level(message.level, now_ms) + self._merge([message.member], None, now_ms)
             case PrepareLevel(level) if is_local:
                 return self._adopt_level(FeatureLevel(prepared=level), now_ms)
