@@ -53,7 +53,7 @@ def test_recovery_waits_for_every_remaining_owner():
 def test_versions_exceed_those_of_terms_that_only_lost_disks_knew(lost):
     owners = Owners()
     owners.run(owners.put("a", b"x"), "abc")
-    for pair in ("bc", "cb") * 15:  # Each claim raises the term, ahead of the clock.
+    for pair in ("bc", "cb") * 30:  # Each claim raises the term, ahead of the clock.
         last = owners.run(owners.put(pair[0], b"x"), pair)
     lose_disks(owners, lost)
 
