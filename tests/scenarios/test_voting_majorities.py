@@ -15,6 +15,7 @@ from zdynamo.protocol.client import (
     Mutated,
     RecoverPartitions,
 )
+from zdynamo.protocol.gossip import Rumor
 from zdynamo.simulation.backups import as_rejoining, restore_cluster
 
 GAUGES = ("linearizable.owners_down", "linearizable.owners_incomplete", "linearizable.catching_up")
@@ -99,6 +100,21 @@ def test_a_node_is_not_ready_while_it_catches_up(simulation):
     problems = readiness_problems(topology(simulation, "c"), send_request(simulation, "c", request))
 
     assert problems == ["16 partitions are catching up: this node cannot vote in them yet"]
+
+
+def test_a_restarted_node_votes_soon_even_if_its_first_table_exchange_is_lost(simulation):
+    simulation.kill("c")
+    simulation.start("c")
+    node = simulation.nodes["c"]
+    for peer in "ab":  # The peers learn of the restart from a rumor, so no digest differs afterwards.
+        simulation.nodes[peer].on_gossip("c", Rumor(node.view.cluster, node.view.me.id, (node.view.me,), None))
+    simulation.network.cut |= {("a", "c"), ("b", "c")}
+    simulation.run(300)
+
+    simulation.network.cut.clear()
+    simulation.run(1_000)
+
+    assert node.view.is_verified
 
 
 def back_up(simulation, names):

@@ -225,7 +225,8 @@ class Membership:
             effects += [*filter(None, events), self._new_view(now_ms)]
         if self.cluster.table.may_be_stale(message.id):
             return [*effects, *self._gossiper.exchange(message.id, now_ms)]
-        return [*effects, *self._gossiper.catch_up(message.id, now_ms)] if differs else effects
+        awaits_table = self.cluster.joined_layout.buckets and not self._paxos.is_verified  # It cannot vote until then.
+        return [*effects, *self._gossiper.catch_up(message.id, now_ms)] if differs or awaits_table else effects
 
     def _on_message(self, sender: NodeId, message: object, now_ms: int) -> list[MembershipEffect]:
         """Handle a message from a peer, or from the local request-processing thread if `sender` is this node."""
