@@ -103,6 +103,7 @@ def test_no_call_fails_during_a_kill_and_the_history_is_exported(tmp_path: Path)
     plan.write_text(
         "steps = 1\ncalm_s = [0.5, 0.5]\nfault_s = [1, 1]\ndetect_s = 0\nquiet_s = 0\nconverge_s = 0\n[faults.kill]\n"
         "[load]\nworkers = 1\nrate = 10\n[linearizable]\nrate = 200\nregisters = 30\nlocks = 10\nmust_not_fail = true\n"
+        "[linearizable.mix]\nput = 15\ncompare_and_delete = 20\n"
     )
 
     command = [sys.executable, CHAOS, "--plan", plan, "--json", "--history", history, "--export", export]
