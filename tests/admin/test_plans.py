@@ -79,3 +79,12 @@ def test_a_plan_warns_if_linearizable_buckets_would_lose_their_majority() -> Non
         "with fewer than three owners, linearizable buckets are unavailable while any owner is down",
     ]
     assert "until zdynamo bucket recover" in plan_rebalance(healthy, remaining, ["b", "c"]).warnings[0]
+
+
+def test_a_leave_that_would_shrink_a_majority_is_refused_only_with_linearizable_buckets() -> None:
+    voting = voting_snapshot(*THREE.descriptions.values())
+
+    with pytest.raises(Refused, match="linearizable buckets need 2 owners, and only 1 would remain"):
+        planned("leave", "b", "c", seen=voting)
+    assert planned("leave", "c", seen=voting).after.copies == 2
+    assert planned("leave", "b", "c").after.copies == 1

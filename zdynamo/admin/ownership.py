@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from zdynamo.core.ring.layout import owners_min
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 
@@ -16,6 +17,11 @@ def owners_before_and_after(layout: Layout) -> tuple[Owners, Owners]:
 def partitions_owned(table: Owners) -> Counter[NodeId]:
     """Count the partitions that each node owns."""
     return Counter(owner for owners in table for owner in owners)
+
+
+def fewest_owners(topology: Topology) -> int:
+    """Return the fewest owners that must remain after a leave, which is 0 without linearizable buckets."""
+    return owners_min(topology.layout)
 
 
 def target_owners(topology: Topology) -> list[LayoutMember]:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from msgspec import to_builtins
 
-from zdynamo.admin.ownership import target_owners
+from zdynamo.admin.ownership import fewest_owners, target_owners
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
 from zdynamo.admin.snapshot import matches_name, take_snapshot
 from zdynamo.cli.options import (
@@ -90,6 +90,11 @@ def owners_after(change: str, names: list[str], topology: Topology) -> list[Layo
             targets.pop(member.record.id, None)
     if not targets:
         raise Refused("no node would remain to store the data: keep at least one")
+    if change == "leave" and len(targets) < (minimum := fewest_owners(topology)):
+        raise Refused(
+            f"the leave would be refused, because linearizable buckets need {minimum} owners, "
+            f"and only {len(targets)} would remain: add a node first"
+        )
     return list(targets.values())
 
 
