@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 from support.cli import as_text, zdynamo
+from support.failing_node import failing_node, unknown
 from support.ipc_cluster import IpcCluster, ipc_cluster
 from support.secured import secured_node, token
 
@@ -87,3 +88,13 @@ def test_a_change_needs_write_access_to_all_buckets(tmp_path):
         refused, allowed = create(token(writes=("shop",))), create(token(writes=("*",)))
 
     assert (refused.returncode, allowed.returncode) == (1, 0)
+
+
+@pytest.mark.parametrize("line", ["create carts", "set carts -r 1"])
+def test_an_undecided_change_names_the_bucket_and_no_replicas(line):
+    with failing_node(unknown) as address:
+        done = as_text(zdynamo("bucket", *line.split(), "--node", address, "--timeout-ms", "1000"))
+
+    assert (done.returncode, done.stderr.count("may still take effect")) == (5, 1), done.stderr
+    assert "the change of bucket 'carts'" in done.stderr
+    assert "replica" not in done.stderr

@@ -143,7 +143,7 @@ def _change(request: ChangeBucket, deadline_ms: int) -> Steps:
     call = Call(request, read=raw_outcome, deadline_ms=deadline_ms)
     outcome = yield call
     if isinstance(outcome, OutcomeUnknown):
-        reason = f"the change of bucket {request.bucket!r} may still take effect: check zdynamo bucket list"
+        reason = f"the change of bucket {request.bucket!r} was not confirmed in time: check zdynamo bucket list"
         raise errors.OutcomeUnknown(outcome.needed, outcome.got, reason=reason)
     changed = answer_of(outcome, BucketChanged)
     address = call.link.address if call.link else ""
