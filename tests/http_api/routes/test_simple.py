@@ -93,7 +93,7 @@ def test_ping_is_answered_with_pong(http: Http) -> None:
 @pytest.mark.parametrize(
     ("body", "why"),
     [
-        (b"", "truncated"),
+        (b"", "the body is empty"),
         (b"{", "truncated"),
         (b"[]", "Expected `object`"),
         (b"{}", "needs a text key and a value"),

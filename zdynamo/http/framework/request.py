@@ -115,6 +115,8 @@ class Request:
         if given not in FORMS:
             raise Problem(415, "content_type", f"the body is {given}: send JSON, with Content-Type: {JSON}")
         body = prepare_json(await self._read(2 * self.state.value_bytes_max + JSON_BYTES_EXTRA))
+        if not body:
+            raise malformed("the body is empty: send a JSON object")
         try:
             return msgspec.json.decode(body, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
