@@ -130,7 +130,7 @@ class NotAllowed(Refused):
 
 
 class WrongType(Refused):
-    """The stored value has the wrong type for `increment` or `append`, or an `increment` would overflow."""
+    """The stored value has the wrong type for `increment` or `append`, or the result would be too large."""
 
 
 class LockTimeout(RequestError):

@@ -9,7 +9,6 @@ import xxhash
 from msgspec import Meta, Struct
 
 VALUE_BYTES_MAX = 2**20  # Each round sends the whole value.
-APPEND_TOO_LARGE = f"the value would exceed {VALUE_BYTES_MAX} bytes: append to another key"  # A `WrongType` reason.
 TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can represent them exactly.
 TIME_MS_MAX = 2**46
 FORMAT = b"\x02"

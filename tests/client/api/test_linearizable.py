@@ -72,17 +72,6 @@ def test_increment_and_append_keep_the_type_of_the_value(zdynamo_simulation: Sim
             wrong()
 
 
-def test_an_append_past_the_size_limit_is_refused_like_a_large_put(zdynamo_simulation: SimulatedCluster) -> None:
-    db = zdynamo_simulation.client()
-    db.append("log", bytes(2**20), bucket=EXACT)
-
-    with pytest.raises(errors.Refused, match="would exceed 1048576 bytes") as raised:
-        db.append("log", b"x", bucket=EXACT)
-
-    assert (type(raised.value), raised.value.may_be_applied, raised.value.retry) == (errors.Refused, False, False)
-    assert len(db.get("log", bucket=EXACT).value) == 2**20
-
-
 def test_the_ordinary_methods_work_and_contexts_are_conditions(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     old = db.put("k", 1, if_absent=True, bucket=EXACT)

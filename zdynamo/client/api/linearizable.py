@@ -135,8 +135,8 @@ def append(
         The new length of the value, in bytes.
 
     Raises:
-        WrongType: The value is not text or bytes.
-        Refused: The bucket is not linearizable, or the result would exceed 1 MiB.
+        WrongType: The value is not text or bytes, or the result would exceed 1 MiB.
+        Refused: The bucket is not linearizable.
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from zdynamo import errors
 from zdynamo.protocol import client as messages
-from zdynamo.protocol.linearizable import APPEND_TOO_LARGE, version_in
+from zdynamo.protocol.linearizable import version_in
 
 RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
 CLOSED = "the client is closed; a write in flight may or may not have been stored"
@@ -86,8 +86,6 @@ def fail(outcome: Outcome) -> NoReturn:
             raise errors.QuorumNotMet(needed, got, reason)
         case messages.ConditionFailed(context=context):
             raise errors.ConditionFailed(context, version=version_in(context))
-        case messages.WrongType(reason=reason) if reason == APPEND_TOO_LARGE:
-            raise errors.Refused(reason)  # As for any other value that exceeds the limit.
         case messages.WrongType(reason=reason):
             raise errors.WrongType(reason)
         case messages.Stale():
