@@ -379,6 +379,7 @@ def test_a_section_over_existing_records_is_reported_and_changes_no_layout() -> 
     simulation.run(8_000)
 
     assert "must start empty" in notices(simulation, "a")[0]
+    assert settings(simulation, "a") == ()
     assert [name for _, name, event in simulation.notes if event.name == "bucket.not_created"].count("a") == 1
     assert layout(simulation, "a") == before
 

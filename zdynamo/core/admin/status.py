@@ -35,9 +35,11 @@ class Status(Service):
 
     def describe_cluster(self, client: bytes, request: DescribeCluster, placement: Placement, now: Now) -> list[Effect]:
         view, limits = placement.view, ClientLimits(self._limits.key_bytes_max, self._limits.value_bytes_max)
+        # Clients read a bucket's consistency from the layout, and would take an awaited bucket for an ordinary one.
+        buckets = tuple(each for each in self._buckets.table if not self._buckets.unavailable(each.name))
         topology = Topology(
             request.request, view.cluster, view.me.id, view.constants, view.members, view.layout, view.number,
-            view.table_digest, self._buckets.table, limits, view.removed, view.level,
+            view.table_digest, buckets, limits, view.removed, view.level,
         )  # fmt: skip
         return [Reply(client, topology)]
 

@@ -30,7 +30,7 @@ BATCH_COMMANDS_MAX = 128  # Further commands wait for the next round.
 BACKOFF_MS_MIN, BACKOFF_MS_MAX = 2, 100  # The random delay before a claim, after two consecutive terms were lost.
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
 REWRITE_DEADLINE_MS = 5_000
-NOT_VOTING = "this node does not vote on the key yet, because it is catching up: retry, or run zdynamo status"
+NOT_VOTING = "this node cannot vote on the key: retry, and run zdynamo status to see whether recovery is needed"
 NO_SPACE = "the disk is full (storage.disk_free_min): free disk space"
 
 
