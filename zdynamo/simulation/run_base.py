@@ -93,9 +93,17 @@ class Run:
 
     def _late_detections(self) -> Iterator[Violation]:
         for name, since_ms, until_ms in self._reversions():
-            if until_ms > since_ms + DETECTED_WITHIN_MS:
+            if until_ms > since_ms + DETECTED_WITHIN_MS and not self._joined_slowly(name, since_ms, until_ms):
                 description = f"{name} was reverted to a snapshot at {since_ms} ms, undetected until {until_ms} ms"
                 yield Violation("regular-reads", description)
+
+    def _joined_slowly(self, name: str, since_ms: int, until_ms: float) -> bool:
+        """Return True if a node reverted to before its join, and so serving nothing, waited for a slow seed."""
+        has_joined = any(
+            (ms, node, event.name) == (until_ms, name, "cluster.joined") for ms, node, event in self.simulation.notes
+        )
+        slow_disks = (fault for fault in self.faults.log if fault.name == "slow-disk")
+        return has_joined and any(fault.begin_ms <= until_ms and since_ms <= fault.end_ms for fault in slow_disks)
 
     def _until(self, audits: list[Audit], at_most_ms: int) -> bool:
         """Run until all `audits` checks pass and return True. On timeout, record the violations and return False."""
