@@ -75,7 +75,8 @@ ALLOWED_IN_CORE = name_sets({
         "timers",
     "transfer": "component context coordinator events records replica ring throttle timers",
     "handoff": "component context coordinator events replica ring throttle timers transfer",
-    "linearizable": "component context coordinator events peers records replica ring settings store throttle timers",
+    "linearizable": "component congestion context coordinator events peers records replica ring settings store "
+        "throttle timers",
     "node": "admin anti_entropy buckets component congestion context coordinator events handoff linearizable peers "
         "records replica ring settings store throttle timers tombstone_gc transfer",
     "peer_links": "congestion node peers",

@@ -1,11 +1,12 @@
 """Schedules in which a weaker rule for terms, rounds or durability would produce a history that is not linearizable."""
 
 import pytest
-from support.owners import Owners
+from support.owners import BUCKET, Owners
 
+from zdynamo.core.congestion import CONNECTION_BYTES_MAX
 from zdynamo.core.events import PeerUnreachable
-from zdynamo.protocol.client import Found, Mutated, OutcomeUnknown, QuorumNotMet
-from zdynamo.protocol.linearizable import Accept, Prepare, RegisterVote
+from zdynamo.protocol.client import Found, Get, Mutated, OutcomeUnknown, Overloaded, QuorumNotMet
+from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, Accept, Prepare, RegisterVote
 
 
 def kinds_sent(owners):
@@ -254,3 +255,17 @@ def test_a_sole_owner_commits_by_itself():
     owners = Owners("a", "ab")
 
     assert owners.run(owners.mutate("a", "increment", by=5), "a").result == 5
+
+
+def test_reads_of_a_large_value_are_shed_beyond_the_response_budget_of_their_connection():
+    owners = Owners()
+    owners.run(owners.put("a", bytes(VALUE_BYTES_MAX)), "abc")
+
+    reads = [owners.send("a", Get(owners.next_id(), "", 5_000, BUCKET, b"k")) for _ in range(100)]
+    owners.flow("abc")
+
+    kinds = [type(owners.response(each)) for each in reads]
+    assert set(kinds) == {Found, Overloaded}
+    assert kinds.count(Found) <= 1 + CONNECTION_BYTES_MAX // VALUE_BYTES_MAX
+    assert owners.nodes["a"].idle
+    assert owners.read("ab") == bytes(VALUE_BYTES_MAX)

@@ -11,6 +11,7 @@ election and no lease. The holder of a term needs one round trip for most operat
 """
 
 from zdynamo.core.component import Handlers
+from zdynamo.core.congestion import RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.pending import answer
 from zdynamo.core.events import Effect, Now, Randomness, Send
@@ -21,7 +22,7 @@ from zdynamo.core.replica.votes import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import OutcomeUnknown, QuorumNotMet, Refused, Stale
+from zdynamo.protocol.client import Found, OutcomeUnknown, Overloaded, QuorumNotMet, Refused, Stale
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
 from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
@@ -235,7 +236,13 @@ class Proposer(Service):
         if origin is None:
             self._rewrites -= 1
             return []
-        return [answer(origin, response)] if isinstance(origin, bytes | tuple) else origin(response, placement, now)
+        if not isinstance(origin, bytes | tuple):
+            return origin(response, placement, now)
+        size = len(response.siblings[0].value) if type(response) is Found else 0
+        if size > SMALL_BYTES and not self._congestion.clients.reserve(origin, size, self._limits.in_flight_bytes_max):
+            self._counters["requests.overloaded"] += 1
+            response = Overloaded(command.request, RETRY_READ_MS)
+        return [answer(origin, response)]
 
     # Failures. The register of a failed round stays, so a later round may still commit its commands.
 
