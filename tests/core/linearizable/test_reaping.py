@@ -2,12 +2,17 @@
 
 from typing import get_args
 
+from support.nodes import delete
 from support.owners import KEY, VOTING, Owners
 
+from zdynamo.core.records.context import encode_context
+from zdynamo.core.records.record import Clock
 from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import storage_key
 from zdynamo.protocol.background import PassMessage
 from zdynamo.protocol.client import Stale
 from zdynamo.protocol.linearizable import Accept
+from zdynamo.protocol.peer import ReplicaStored, StoreReplica
 
 RECEIPT_MS = NodeLimits().receipt_ms
 PASS = get_args(PassMessage)
@@ -98,3 +103,15 @@ def test_a_delayed_retry_does_not_run_again_after_its_key_was_reaped():
 
     assert type(owners.run(owners.send("c", request), "cb")) is Stale
     assert owners.register("c", KEY).version == 0
+
+
+def test_an_ordinary_record_is_not_taken_for_a_register_because_of_a_context():
+    owners = Owners()
+    key = storage_key(b"default", b"k", 1)
+    owners.send("a", delete(key=b"k", context=encode_context(Clock(((0, 0, 5),)), key)))
+    owners.flow("abc", (StoreReplica, ReplicaStored))
+    assert all(node.replica.fetch(key) for node in owners.nodes.values())
+
+    reap(owners)
+
+    assert not any(node.replica.fetch(key) for node in owners.nodes.values())

@@ -69,9 +69,14 @@ def issued_ms_of(receipt: bytes) -> int:
 
 
 def stamp_of(record: Record) -> int:
-    """Return a register's stamp, or 0 for an empty or ordinary record."""
-    entries = record.clock.entries
-    return entries[0][2] if entries and not (entries[0][0] or entries[0][1]) else 0
+    """Return a register's stamp, or 0 for an empty or ordinary record.
+
+    The sibling's dot identifies a register. The clock cannot, because a client's context may add any entry to it.
+    """
+    if not record.siblings:
+        return 0
+    actor, birth, stamp = record.siblings[0].dot
+    return 0 if actor or birth else stamp
 
 
 def register_in(record: Record) -> Register:
@@ -83,7 +88,7 @@ def register_in(record: Record) -> Register:
         register = _decoder.decode(record.siblings[0].value)
     except (msgspec.DecodeError, UnicodeDecodeError, IndexError) as error:
         raise Malformed(f"the register is damaged: {error}") from None
-    if register.stamp != stamp or not 0 < register.term <= TERM_MAX or len(record.clock.entries) > 1:
+    if register.stamp != stamp or not 0 < register.term <= TERM_MAX or record.clock.entries != ((0, 0, stamp),):
         raise Malformed("the register has an invalid stamp")
     return register
 
