@@ -402,8 +402,8 @@ PEER: dict[PeerMessage, str] = {
     Prepare(9, 5, 2, b"\x00\x01\x01bk", 300, True, 2**30): "9832090502c405000101626bcd012cc3ce40000000",
     Accept(9, 5, 2, b"\x00\x01\x01bk", 300, b"record"): "9733090502c405000101626bcd012cc4067265636f7264",
     RegisterVote(
-        9, "granted", 300, 2**30, 1000, b"record"
-    ): "973409a76772616e746564cd012cce40000000cd03e8c4067265636f7264",
+        9, "granted", 300, 2**30, 1000, b"record", 1
+    ): "983409a76772616e746564cd012cce40000000cd03e8c4067265636f726401",
     FetchRegisters(9, 5, 1, b"after"): "9635090501c4056166746572c2",
     NotVoting((3, 17)): "9237920311",
     RegisterPage(

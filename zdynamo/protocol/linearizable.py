@@ -44,7 +44,7 @@ class Accept(Struct, array_like=True, tag=51, frozen=True):
 
 
 class RegisterVote(Struct, array_like=True, tag=52, frozen=True):
-    """The response to `Prepare` or `Accept`. The last three fields are set only for a granted `Prepare`."""
+    """The response to `Prepare` or `Accept`. Only a granted `Prepare` sets `stamp`, `horizon_ms` and `record`."""
 
     request: int
     result: VoteResult
@@ -52,6 +52,7 @@ class RegisterVote(Struct, array_like=True, tag=52, frozen=True):
     stamp: int = 0  # Zero if the voter has no record of the key.
     horizon_ms: UnixMs = 0  # The partition's horizon.
     record: bytes = b""
+    partition: int = 0  # The partition of `promised`, for a refusal that arrives after its round has ended.
 
 
 class FetchRegisters(Struct, array_like=True, tag=53, frozen=True):

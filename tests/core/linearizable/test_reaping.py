@@ -105,6 +105,25 @@ def test_a_delayed_retry_does_not_run_again_after_its_key_was_reaped():
     assert owners.register("c", KEY).version == 0
 
 
+def test_a_tombstone_is_reaped_although_the_slowest_owner_has_promised_a_higher_term():
+    owners = Owners()
+    owners.run(owners.put("a", b"x"), "abc")
+    owners.advance(5_000)
+    owners.run(owners.get("c"), "c")
+    owners.advance(5_000, "c")
+    owners.run(owners.mutate("a", "delete"), "ab")
+
+    for second in range(200):
+        owners.advance(1_000, "abc")
+        owners.mutate("a", "delete", b"lock %d" % second)
+        owners.flow("abc", PASS)
+        for among in ("ab", "abc"):  # The vote of c arrives only after the round has ended.
+            owners.flow(among)
+        owners.in_flight.clear()
+
+    assert stamps(owners) == [0, 0, 0]
+
+
 def test_an_ordinary_record_is_not_taken_for_a_register_because_of_a_context():
     owners = Owners()
     key = storage_key(b"default", b"k", 1)

@@ -46,7 +46,8 @@ class Acceptor(Service):
                 return [*effects, Send(sender, self._report(message, number))]
             if not self._store_register(message):
                 result = "unavailable"
-        return [*effects, Send(sender, RegisterVote(message.request, result, self._votes.promised(number)))]
+        vote = RegisterVote(message.request, result, self._votes.promised(number), partition=number)
+        return [*effects, Send(sender, vote)]
 
     def _check(self, message: Prepare | Accept, number: int, placement: Placement) -> VoteResult:
         if message.layout != placement.layout:

@@ -47,7 +47,7 @@ class Proposer(Service):
         self._rewrites = 0
 
     def handlers(self) -> Handlers:
-        return {RegisterVote: self._pending.on_response}
+        return {RegisterVote: self._on_vote}
 
     def can_propose(self, partition: int, placement: Placement) -> bool:
         """Return True if this node is a voting owner. Incoming owners vote but do not propose."""
@@ -107,7 +107,8 @@ class Proposer(Service):
         if not round.queue:
             del term.rounds[round.key]
             return []
-        if term.number and (term.number < self._votes.promised(partition) or term.sequence > SEQUENCE_MAX):
+        is_outbid = term.number < term.highest_seen or term.number < self._votes.promised(partition)
+        if term.number and (is_outbid or term.sequence > SEQUENCE_MAX):
             return self._give_up(term, placement, now)
         if not term.is_held and (term.number or now.monotonic_ms < term.retry_at_ms):
             round.phase, round.waiting, round.votes, round.size = "waiting", set(), {placement.me}, 0
@@ -157,6 +158,12 @@ class Proposer(Service):
 
     # Step 2: count the votes.
 
+    def _on_vote(self, voter: NodeId, vote: RegisterVote, placement: Placement, now: Now) -> list[Effect]:
+        """Note a higher promise even if the round has ended, or the slowest voter could refuse proposals forever."""
+        if vote.result == "outbid" and (term := self._terms.get(vote.partition)):
+            term.highest_seen = max(term.highest_seen, vote.promised)
+        return self._pending.on_response(voter, vote, placement, now)
+
     def on_response(
         self, voter: NodeId, vote: RegisterVote, round: Round, placement: Placement, now: Now
     ) -> list[Effect]:
@@ -164,7 +171,6 @@ class Proposer(Service):
             return []
         if vote.result == "outbid":
             self._counters["linearizable.outbid"] += 1
-            round.term.highest_seen = max(round.term.highest_seen, vote.promised)
             return self._back_off(round.term, placement, now)
         if (latency_ms := now.monotonic_ms - round.began_ms) > self._peer_timeouts.quick_ms:
             self._peer_timeouts.answered(voter, latency_ms)
