@@ -182,7 +182,7 @@ class FaultSchedule:
         if len({node.view.cluster for node in nodes.values() if node.view}) > 1:
             return 0  # A node in a second cluster appears intact, but has none of the data.
         lost = {name for name in names if name not in nodes or name in self.losing or not _is_recovered(nodes[name])}
-        return max(0, self._losses - len(lost | self.gone.keys()))
+        return max(0, self._losses - len(lost | self.gone.keys() | _awaiting_readmission(self.simulation)))
 
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self._pace)
@@ -216,6 +216,17 @@ class FaultSchedule:
         if self.simulation.time_ms < self._until_ms:
             self.revive()
             self.simulation.at(self.simulation.time_ms + POLL_MS, self._poll)
+
+
+def _awaiting_readmission(simulation: Simulation) -> set[str]:
+    """Return the nodes that have lost their votes. A node that runs under an old layout may not know this yet."""
+    layouts = [node.view.layout for node in simulation.nodes.values() if node.view]
+    named = dict(max(layouts, key=lambda layout: layout.number).incarnations) if layouts else {}
+    return {
+        name
+        for name, node in simulation.nodes.items()
+        if named.get(node.disk.kept.node) not in (None, node.node.replica.votes.incarnation)
+    }
 
 
 def _is_recovered(node: SimulatedNode) -> bool:
