@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from zdynamo.admin.ownership import owners_before_and_after, partitions_owned, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.core.ring.layout import at_rest, change_to, with_reads_moved
-from zdynamo.core.ring.majorities import has_linearizable_bucket
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 
@@ -95,7 +94,7 @@ def plan_rebalance(
 
 
 def _voting_warnings(snapshot: ClusterSnapshot, planned: Layout, removed: Collection[NodeId]) -> Iterator[str]:
-    if not has_linearizable_bucket(planned):
+    if not planned.has_linearizable("active"):
         return
     topology = replace(snapshot.topology, layout=planned)
     missing = snapshot._replace(topology=topology).missing_majorities(removed=removed)

@@ -6,10 +6,11 @@ from contextlib import nullcontext, suppress
 from typing import Any, Protocol, Self
 
 from zdynamo.client.api.leases import Lease, LockRequests
-from zdynamo.client.api.linearizable import INTEGER_MAX, check_range
+from zdynamo.client.api.linearizable import check_range
 from zdynamo.client.api.update import Steps
 from zdynamo.client.api.validation import Duration
 from zdynamo.errors import LockLost, ZdynamoError
+from zdynamo.protocol.linearizable import INTEGER_MAX
 
 
 class StepRunner(Protocol):

@@ -15,12 +15,12 @@ from msgspec import Struct
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.errors import Malformed, SiblingsFound
+from zdynamo.protocol.client import MSGPACK as MSGPACK
+from zdynamo.protocol.client import TEXT as TEXT
 from zdynamo.protocol.client import Absent, Found, SiblingValue
 from zdynamo.protocol.linearizable import version_in
 
 OCTETS = ""
-TEXT = "text/plain"
-MSGPACK = "application/msgpack"
 
 BIGGER = "an int exceeds 64 bits"
 NESTED_MAX = 100  # Maximum nesting depth of lists and dicts, so that every reader can decode and display a value.

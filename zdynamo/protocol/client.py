@@ -27,6 +27,7 @@ CONTEXT_BYTES_MAX = 64 * 2**10  # far above the context of any read
 OTHER_CLUSTER = "this node is of cluster "  # In every release, this begins the refusal of another cluster's request.
 TTL_MS_MAX = 100 * 366 * 86_400_000  # a hundred years
 ANY_VERSION = -1
+TEXT, MSGPACK = "text/plain", "application/msgpack"  # The content types that `increment` and `append` interpret.
 MIN_TOKEN_MAX = 2**52  # Leaves room for later versions, which stay below 2**53.
 
 

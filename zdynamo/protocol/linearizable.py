@@ -9,6 +9,7 @@ import xxhash
 from msgspec import Meta, Struct
 
 VALUE_BYTES_MAX = 2**20  # Each round sends the whole value.
+INTEGER_MAX = 2**63 - 1  # Counters are signed 64-bit integers.
 TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can represent them exactly.
 TIME_MS_MAX = 2**46
 FORMAT = b"\x02"

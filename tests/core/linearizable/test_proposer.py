@@ -269,3 +269,14 @@ def test_reads_of_a_large_value_are_shed_beyond_the_response_budget_of_their_con
     assert kinds.count(Found) <= 1 + CONNECTION_BYTES_MAX // VALUE_BYTES_MAX
     assert owners.nodes["a"].idle
     assert owners.read("ab") == bytes(VALUE_BYTES_MAX)
+
+
+def test_failed_claims_back_off_so_that_terms_do_not_race_ahead_of_the_clock():
+    owners = Owners()
+    for name in "bc":
+        owners.lose_disk(name)
+
+    for _ in range(20):
+        owners.run(owners.put("a", b"x"), "abc")
+
+    assert owners.nodes["a"].counters["linearizable.claims"] == 2

@@ -31,6 +31,7 @@ def mutate(operation="put", bucket=BUCKET, **fields):
         (put(bucket=BUCKET, issued_ms=WALL_MS, context=b"\x01abcd\x92\x90\x90"), "does not belong"),
         (touch(bucket=BUCKET, issued_ms=WALL_MS), "specify a TTL"),
         (mutate(value=bytes(VALUE_BYTES_MAX + 1)), f"use at most {VALUE_BYTES_MAX}"),
+        (mutate(content_type="x" * 1_025), "use at most 1024"),
         (mutate(version=-2), "version is -2"),
         (mutate(ttl_ms=5, expires_ms=WALL_MS), "use only one"),
         (mutate(expires_ms=-1), "expires_ms is -1"),

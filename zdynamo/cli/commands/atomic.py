@@ -17,13 +17,14 @@ from zdynamo.cli.options import (
     parse_ttl_ms,
 )
 from zdynamo.cli.outcomes import exit_if_unknown
-from zdynamo.client.api.linearizable import INTEGER_MAX, make_append, make_increment
+from zdynamo.client.api.linearizable import make_append, make_increment
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of, raw_outcome
 from zdynamo.client.values import encode_value
 from zdynamo.console import show_json
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import Mutate, Mutated
+from zdynamo.protocol.linearizable import INTEGER_MAX
 
 CreationTtl = Annotated[
     str | None,

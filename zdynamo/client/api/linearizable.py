@@ -11,8 +11,8 @@ from zdynamo.client.values import encode_value
 from zdynamo.errors import Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import Mutate, Mutated
+from zdynamo.protocol.linearizable import INTEGER_MAX
 
-INTEGER_MAX = 2**63 - 1
 EXPIRES_MS_MAX = 253_402_300_799_999  # The end of the year 9999, which is the limit of `Value.expires_at`.
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Now, Send
-from zdynamo.core.ring.majorities import MissingMajorities, has_linearizable_bucket, missing_majorities, voting_sets
+from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities, voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import NotVoting
@@ -47,7 +47,7 @@ class Voters(Service):
         return []
 
     def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        if not has_linearizable_bucket(placement.view.layout):
+        if not placement.view.layout.has_linearizable("active"):
             return {}
         missing = self._missing_majorities(placement, now)
         behind = placement.read_here.intersection(self._replica.votes.not_voting(placement))

@@ -16,7 +16,7 @@ from zdynamo.core.coordinator.pending import Operation
 from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.replica.handlers import OnPeerRound
-from zdynamo.core.replica.votes import majority_of
+from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.core.throttle import RECORD_BYTES

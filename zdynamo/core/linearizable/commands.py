@@ -22,6 +22,8 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     ANY_VERSION,
+    MSGPACK,
+    TEXT,
     Absent,
     ConditionFailed,
     Done,
@@ -32,12 +34,10 @@ from zdynamo.protocol.client import (
     Stale,
     WrongType,
 )
-from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context
+from zdynamo.protocol.linearizable import INTEGER_MAX, VALUE_BYTES_MAX, version_context
 from zdynamo.protocol.peer import DataAnswer
 
-MSGPACK, TEXT = "application/msgpack", "text/plain"
 DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-INTEGER_MAX = 2**63 - 1
 
 _RESULT = Layout(">BQq")  # Follows the time and the request ID in a receipt: status, version and result.
 _decode_integer = msgspec.msgpack.Decoder(int).decode

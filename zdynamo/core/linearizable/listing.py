@@ -19,8 +19,7 @@ from zdynamo.core.linearizable.requests import NO_QUORUMS
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.records.register import decode_register
-from zdynamo.core.replica.votes import majority_of
-from zdynamo.core.ring.majorities import is_majority, voting_sets
+from zdynamo.core.ring.majorities import is_majority, majority_of, voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import PREFIX_BYTES, split_storage_key

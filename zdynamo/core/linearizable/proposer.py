@@ -16,9 +16,9 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.pending import answer
 from zdynamo.core.events import Effect, Now, Randomness, Send
 from zdynamo.core.linearizable.commands import Command, Continuation, Executor, read
-from zdynamo.core.linearizable.rounds import SEQUENCE_MAX, Round, Term
+from zdynamo.core.linearizable.rounds import SEQUENCE_MAX, Round, Term, clock_term
 from zdynamo.core.records.register import decode_register, encode_register
-from zdynamo.core.replica.votes import majority_of
+from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
@@ -29,6 +29,7 @@ from zdynamo.protocol.peer import DataAnswer, ReplicaRefused
 
 BATCH_COMMANDS_MAX = 128  # Further commands wait for the next round.
 BACKOFF_MS_MIN, BACKOFF_MS_MAX = 2, 100  # The random delay before a claim, after two consecutive terms were lost.
+LOSSES_KEPT_MS = 1_000
 REWRITES_MAX = 256  # Concurrent rewrites for tombstone GC. Further ones are left to a later pass.
 REWRITE_DEADLINE_MS = 5_000
 NOT_VOTING = "this node cannot vote on the key: retry, and run zdynamo status to see whether recovery is needed"
@@ -133,9 +134,8 @@ class Proposer(Service):
         return self._broadcast(round, b"", placement, now)
 
     def _claim(self, term: Term) -> None:
-        """Choose a term. Terms follow the clock only so that versions keep increasing after a restore from backup."""
         highest = max(term.highest_seen, self._votes.promised(term.partition))
-        term.number, term.sequence = min(TERM_MAX, max(highest + 1, min(self._clock.wall_ms // 1000, TERM_MAX // 2))), 0
+        term.number, term.sequence = min(TERM_MAX, max(highest + 1, clock_term(self._clock.wall_ms))), 0
         self._votes.promise(term.partition, term.number)
         self._counters["linearizable.claims"] += 1
 
@@ -298,7 +298,7 @@ class Proposer(Service):
     def _abandon(self, round: Round, placement: Placement, now: Now) -> list[Effect]:
         """End a round whose batch is empty, together with the claim that it may carry."""
         is_claim = round.term.number and not round.term.is_held
-        return self._give_up(round.term, placement, now) if is_claim else self._start(round, placement, now)
+        return self._back_off(round.term, placement, now) if is_claim else self._start(round, placement, now)
 
     def _failure(self, command: Command, round: Round, placement: Placement, refusal: str = "") -> DataAnswer:
         term = round.term
@@ -313,6 +313,8 @@ class Proposer(Service):
 
     def _back_off(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
         """Give up a term, and claim the next one immediately the first time and after a random delay thereafter."""
+        if now.monotonic_ms - term.retry_at_ms > LOSSES_KEPT_MS:
+            term.losses, term.retry_at_ms = 0, now.monotonic_ms
         if term.losses:
             limit_ms = min(BACKOFF_MS_MAX, 10 << min(term.losses, 4))
             term.retry_at_ms = now.monotonic_ms + max(BACKOFF_MS_MIN, self._random.getrandbits(16) % limit_ms)

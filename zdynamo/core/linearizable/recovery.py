@@ -11,10 +11,10 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, LogEvent, Now, Reply
 from zdynamo.core.linearizable.catch_up import CatchUp
+from zdynamo.core.linearizable.rounds import clock_term
 from zdynamo.core.records.register import SEQUENCE_BITS
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import MIN_TOKEN_MAX, RecoverPartitions, RecoveryProgress, Refused
-from zdynamo.protocol.linearizable import TERM_MAX
 
 CLOCK_LEAD_TERMS = 60  # Allows for clock skew, and for contention that claimed more than one term per second.
 OTHER_LAYOUT = "the layout has changed: repeat the request with the current layout"
@@ -38,8 +38,8 @@ class Recovery(Service):
         if request.layout != placement.layout:
             return [Reply(client, Refused(request.request, OTHER_LAYOUT, retry=True))]
         remaining = sorted(set(request.partitions).intersection(self._replica.votes.incomplete(placement)))
-        clock_term = min(self._clock.wall_ms // 1000, TERM_MAX // 2) + CLOCK_LEAD_TERMS
+        term = clock_term(self._clock.wall_ms) + CLOCK_LEAD_TERMS
         effects: list[Effect] = [Reply(client, RecoveryProgress(request.request, tuple(remaining)))]
-        if started := self._catch_up.force(remaining, max(clock_term, request.min_token >> SEQUENCE_BITS), now):
+        if started := self._catch_up.force(remaining, max(term, request.min_token >> SEQUENCE_BITS), now):
             effects.append(LogEvent("linearizable.recovering", {"count": started}, "warning"))
         return effects

@@ -16,6 +16,7 @@ from zdynamo.core.coordinator.pending import Origin, answer
 from zdynamo.core.events import Effect, Now
 from zdynamo.core.linearizable.commands import Command
 from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
+from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import DEFAULT_BUCKET, storage_key
 from zdynamo.protocol.client import (
@@ -33,6 +34,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.linearizable import TIME_MS_MAX, VALUE_BYTES_MAX, version_context, version_in
 
+CONTENT_TYPE_MAX = 1_024
 NO_QUORUMS = "a linearizable bucket always uses a majority: omit r, w, pr and pw"
 OLD_CLIENT = "writes to a linearizable bucket need issued_ms: upgrade the client to zdynamo 0.3 or later"
 BAD_CONTEXT = "the context does not belong to this key of a linearizable bucket: pass the context of a get or put"
@@ -68,7 +70,7 @@ class LinearizableRequests(Service):
             candidates = self._available(others, placement) or list(others)
         if not candidates:
             reason = f"no voting owner is reachable; down: {placement.names_of_down(owners) or 'none'}"
-            return [answer(origin, QuorumNotMet(message.request, len(owners) // 2 + 1, 0, reason))]
+            return [answer(origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))]
         self._counters["requests.forwarded"] += 1
         forwarding = Forwarding(origin, message, hops, due_ms)
         forwarding.is_conditional = forwarding.is_linearizable = True
@@ -134,6 +136,8 @@ class LinearizableRequests(Service):
             return f"issued_ms is {message.issued_ms}: use the Unix time in ms" if message.issued_ms else OLD_CLIENT
         if isinstance(message, Put | Mutate) and len(message.value) > VALUE_BYTES_MAX:
             return f"the value has {len(message.value)} bytes: use at most {VALUE_BYTES_MAX} in a linearizable bucket"
+        if isinstance(message, Put | Mutate) and len(message.content_type) > CONTENT_TYPE_MAX:
+            return f"the content type has {len(message.content_type)} characters: use at most {CONTENT_TYPE_MAX}"
         is_touch = isinstance(message, Touch) or (isinstance(message, Mutate) and message.operation == "touch")
         has_no_ttl = is_touch and getattr(message, "ttl_ms", 0) < 0 and not self._buckets.of(message.bucket).expiry_ms
         return NO_EXPIRY if has_no_ttl else ""

@@ -3,14 +3,19 @@
 from typing import Literal
 
 from zdynamo.core.coordinator.pending import Operation
-from zdynamo.core.coordinator.quorum import Nodes
 from zdynamo.core.linearizable.commands import Command
 from zdynamo.core.records.register import SEQUENCE_BITS, Register
+from zdynamo.core.ring.majorities import voting_sets
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.linearizable import Accept, Prepare, RegisterVote
+from zdynamo.protocol.linearizable import TERM_MAX, Accept, Prepare, RegisterVote
 
 SEQUENCE_MAX = 2 ** (SEQUENCE_BITS - 1)  # No round starts beyond this. The other half suffices for those in progress.
+
+
+def clock_term(wall_ms: int) -> int:
+    """Return the lowest term to claim. Terms follow the clock so that versions keep increasing after a restore."""
+    return min(wall_ms // 1000, TERM_MAX // 2)
 
 
 class Term:
@@ -28,11 +33,9 @@ class Term:
         self.adopt(placement)
 
     def adopt(self, placement: Placement) -> None:
-        """Use a view's voters. While incoming owners copy the partition, quorums need the old and the new owners."""
-        readers = placement.readers[self.partition]
-        incoming = placement.changing.get(self.partition) if placement.step == "taking" else None
-        self.replica_sets: tuple[Nodes, ...] = (readers, incoming) if incoming else (readers,)
-        self.peers = tuple(sorted({*readers, *(incoming or ())} - {placement.me}))
+        """Use a view's voters."""
+        self.replica_sets = voting_sets(placement.view.layout, self.partition)
+        self.peers = tuple(sorted(set().union(*self.replica_sets) - {placement.me}))
         self.peers_up = tuple(peer for peer in self.peers if not placement.is_down(peer))
         self.has_quorum = self.is_quorum({placement.me, *self.peers_up})
         self.needs_peers = self.has_quorum and not self.is_quorum({placement.me})

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from msgspec import Struct, msgpack
 
 from zdynamo.core.records.register import Register
+from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.keyspace import PREFIX_BYTES
@@ -35,10 +36,6 @@ class PartitionVote(Struct, array_like=True):
 class _Voter(Struct, array_like=True):
     incarnation: int
     layout: int = 0  # The last layout applied to the partitions.
-
-
-def majority_of(owners: tuple[str, ...]) -> int:
-    return len(owners) // 2 + 1
 
 
 class Votes:

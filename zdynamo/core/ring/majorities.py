@@ -1,4 +1,4 @@
-"""Finds the partitions in which linearizable buckets lack a majority of voters."""
+"""The majorities of linearizable buckets: which owners form them, and which partitions lack one."""
 
 from collections.abc import Collection, Container, Mapping, Sequence
 from typing import NamedTuple
@@ -23,11 +23,6 @@ def consistency_of(bucket: str, layout: Layout) -> Consistency:
     return next((each.consistency for each in layout.buckets if each.settings.name == bucket), "eventual")
 
 
-def has_linearizable_bucket(layout: Layout) -> bool:
-    """Return True if a linearizable bucket is active."""
-    return any(each.consistency == "linearizable" and each.state == "active" for each in layout.buckets)
-
-
 def voting_sets(layout: Layout, partition: int) -> list[tuple[NodeId, ...]]:
     """Return the owner sets that each need a majority: the readers and, while they copy data, the new owners."""
     ring = ring_of(layout)
@@ -35,9 +30,13 @@ def voting_sets(layout: Layout, partition: int) -> list[tuple[NodeId, ...]]:
     return [ring.owners[partition], incoming] if incoming else [ring.owners[partition]]
 
 
+def majority_of(owners: Sequence[NodeId]) -> int:
+    return len(owners) // 2 + 1
+
+
 def is_majority(nodes: Container[NodeId], owners: Sequence[NodeId]) -> bool:
     """Return True if `nodes` contains more than half of the owners."""
-    return 2 * sum(owner in nodes for owner in owners) > len(owners)
+    return sum(owner in nodes for owner in owners) >= majority_of(owners)
 
 
 def missing_majorities(
@@ -50,7 +49,7 @@ def missing_majorities(
         removed: The members that were removed permanently.
     """
     missing = MissingMajorities([], [])
-    if not has_linearizable_bucket(layout):
+    if not layout.has_linearizable("active"):
         return missing
     abstentions = {node: frozenset(partitions) for node, partitions in not_voting.items() if node not in removed}
     if not any(abstentions.values()) and all(member.id in abstentions for member in layout.members):

@@ -3,7 +3,7 @@
 from msgspec import Struct
 from starlette.responses import Response
 
-from zdynamo.client.api.linearizable import INTEGER_MAX, make_append, make_increment
+from zdynamo.client.api.linearizable import make_append, make_increment
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.values import OCTETS, TEXT
 from zdynamo.http.framework.media import stored_body
@@ -13,6 +13,7 @@ from zdynamo.http.framework.problems import VERSION
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.protocol.client import Mutated
+from zdynamo.protocol.linearizable import INTEGER_MAX
 
 BY = Query("by", "The amount to add, which may be negative. Defaults to 1.", least=-INTEGER_MAX - 1, most=INTEGER_MAX)
 CREATION_TTL = TTL._replace(about=f"{TTL.about} It applies only if this request creates the key.")

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from zdynamo.admin.json_values import encode_context
-from zdynamo.client.api.linearizable import INTEGER_MAX
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of
 from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Header
@@ -19,7 +18,7 @@ from zdynamo.http.framework.parameters import Query
 from zdynamo.http.framework.problems import condition_failed, malformed, retry_later
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.protocol.client import Absent, ConditionFailed, Delete, Done, Found, Touch
-from zdynamo.protocol.linearizable import version_in
+from zdynamo.protocol.linearizable import INTEGER_MAX, version_in
 
 ANY = "*"
 ATTEMPTS_MAX = 8  # A write whose key changes this often between the check and the write gets 503.

@@ -7,7 +7,6 @@ from msgspec import Struct
 from starlette.responses import Response
 
 from zdynamo.client.api.leases import TTL_MS
-from zdynamo.client.api.linearizable import INTEGER_MAX
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.locks import AsyncLock
 from zdynamo.errors import RequestError
@@ -17,6 +16,7 @@ from zdynamo.http.framework.problems import Problem, busy, malformed
 from zdynamo.http.framework.request import Request
 from zdynamo.http.framework.responses import JSON, JsonResponse
 from zdynamo.protocol.client import TTL_MS_MAX
+from zdynamo.protocol.linearizable import INTEGER_MAX
 from zdynamo.system.monotonic import now_ms
 
 PATH = "/v1/buckets/{bucket}/locks/{key}"

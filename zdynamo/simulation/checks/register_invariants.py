@@ -11,7 +11,8 @@ from msgspec import msgpack
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import TIME_BYTES, Register, decode_register, issued_ms_of
-from zdynamo.core.replica.votes import PARTITION_KEY, PartitionVote, majority_of
+from zdynamo.core.replica.votes import PARTITION_KEY, PartitionVote
+from zdynamo.core.ring.majorities import majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
 from zdynamo.protocol.client import ClientAnswer, ConditionFailed, Done, Found, Mutated, WrongType
