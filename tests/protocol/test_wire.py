@@ -397,8 +397,8 @@ PEER: dict[PeerMessage, str] = {
     ),
     LayoutAccepted(6, BALLOT): "9429069203b06665646362613938373635343332313000",
     MemberStatusChange("fedcba9876543210", "leaving"): "942eb066656463626139383736353433323130a76c656176696e67c2",
-    BucketStatusRequest(REQUEST, 5, "b"): "9446c410000102030405060708090a0b0c0d0e0f05a162",
-    BucketStatusResponse(REQUEST, 5, 300, "none"): "9547c410000102030405060708090a0b0c0d0e0f05cd012ca46e6f6e65",
+    BucketStatusRequest(REQUEST, 5, "b"): "9439c410000102030405060708090a0b0c0d0e0f05a162",
+    BucketStatusResponse(REQUEST, 5, 300, "none"): "9538c410000102030405060708090a0b0c0d0e0f05cd012ca46e6f6e65",
     Prepare(9, 5, 2, b"\x00\x01\x01bk", 300, True, 2**30): "9832090502c405000101626bcd012cc3ce40000000",
     Accept(9, 5, 2, b"\x00\x01\x01bk", 300, b"record"): "9733090502c405000101626bcd012cc4067265636f7264",
     RegisterVote(
@@ -542,7 +542,7 @@ def test_tags_never_change() -> None:
             "RecordsCompared": 45, "MemberStatusChange": 46, "StoreReplicas": 47, "FetchReplicas": 48,
             "ReplicasAgreed": 49, "Prepare": 50, "Accept": 51, "RegisterVote": 52, "FetchRegisters": 53,
             "RegisterPage": 54, "NotVoting": 55,
-            "BucketStatusRequest": 70, "BucketStatusResponse": 71,
+            "BucketStatusRequest": 57, "BucketStatusResponse": 56,
         },
     }  # fmt: skip
     assert [kind.__struct_config__.tag for kind in (Heartbeat, Rumor)] == [0, 1]

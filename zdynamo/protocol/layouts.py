@@ -87,7 +87,7 @@ class MemberStatusChange(Struct, array_like=True, tag=46, frozen=True):
     keeps_replicas: bool = False  # The member may leave only if N owners remain.
 
 
-class BucketStatusRequest(Struct, array_like=True, tag=70, frozen=True):
+class BucketStatusRequest(Struct, array_like=True, tag=57, frozen=True):
     """Request a member's layout number and, if it equals `number`, whether the member stores records of a bucket."""
 
     request: bytes
@@ -95,7 +95,7 @@ class BucketStatusRequest(Struct, array_like=True, tag=70, frozen=True):
     bucket: str  # If empty, only the layout number is requested.
 
 
-class BucketStatusResponse(Struct, array_like=True, tag=71, frozen=True):
+class BucketStatusResponse(Struct, array_like=True, tag=56, frozen=True):
     """A member's report under its current layout."""
 
     request: bytes
