@@ -16,6 +16,14 @@ def cluster():
         yield cluster
 
 
+def wait_until_all_report_the_loss(cluster):
+    def has_noticed(name):
+        return "16 partitions have no voting majority because too few" in cluster.run("status", name, node=name).stdout
+
+    wait_until(lambda: all(map(has_noticed, "abc")))
+    wait_until(lambda: json.loads(cluster.run("bucket", "recover", "--json").stdout or "{}").get("down") == [])
+
+
 def test_recovery_after_two_lost_disks_needs_consent_and_every_owner(cluster):
     version = cluster.client().compare_and_set("k", 1, version=0, bucket="stock")
     healthy = cluster.run("bucket", "recover", "--accept-data-loss")
@@ -23,7 +31,7 @@ def test_recovery_after_two_lost_disks_needs_consent_and_every_owner(cluster):
         cluster.kill(name)
     for name in "bc":
         cluster.start(name, empty=True)
-    cluster.wait_until_ready()
+    wait_until_all_report_the_loss(cluster)
 
     report = cluster.run("bucket", "recover")
     assert (healthy.returncode, healthy.stdout) == (0, "no partition needs recovery\n")
@@ -36,7 +44,7 @@ def test_recovery_after_two_lost_disks_needs_consent_and_every_owner(cluster):
     assert (refused.returncode, refused.stderr.split(": ")[-1]) == (1, "start, replace or remove a\n")
 
     cluster.start("a")
-    cluster.wait_until_ready()
+    wait_until_all_report_the_loss(cluster)
     done = cluster.run("bucket", "recover", "--accept-data-loss", "--json")
     assert json.loads(done.stdout) == {"partitions": list(range(16)), "recovered": True, "down": []}
     assert cluster.client().compare_and_set("k", 2, version=version, bucket="stock") > version

@@ -55,7 +55,8 @@ function replicaRow(replica, numbers) {
 }
 
 function siblingRow(sibling, index) {
-  const expires = sibling.expires_ms ? timestamp(sibling.expires_ms) : "–", written = sibling.written_ms ? timestamp(sibling.written_ms) : "–";
+  const expires = sibling.expires_ms ? timestamp(sibling.expires_ms) : "–";
+  const written = sibling.written_ms ? timestamp(sibling.written_ms) : "–";
   const number = String(index + 1), dot = html("code", { title: sibling.dot }, String(sibling.version ?? shortDot(sibling.dot)));
   if (sibling.tombstone) return [number, dot, "tombstone", "–", "–", written, expires];
   const kind = sibling.expires_ms && sibling.expires_ms <= Date.now() ? "expired" : "value";
