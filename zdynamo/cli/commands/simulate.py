@@ -3,15 +3,17 @@
 import sys
 from collections import Counter
 from datetime import date
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from typer import Option
 
 from zdynamo.admin.json_values import json_value
-from zdynamo.cli.options import JsonOption, duration_parser
+from zdynamo.cli.options import JsonOption, duration_parser, parse_option
 from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_table
+from zdynamo.parsing.values import parse_choice
 
 if TYPE_CHECKING:
     from zdynamo.simulation.runs import RunPlan, RunResult
@@ -25,6 +27,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "broken-disk, power-cut, truncated-log, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
     "stall-accept, vote-and-lose-disk, blackout, lost-majority"
 )
+CONSISTENCIES = ("mixed", "eventual", "linearizable")
 LINEARIZABLE_EVERY = 5  # By default, the multiples of this seed test a linearizable bucket.
 
 
@@ -52,8 +55,10 @@ def simulate(
     jobs: Annotated[int, Option("--jobs", metavar="J", min=1, help="The number of worker processes.")] = 1,
     as_json: JsonOption = False,
     consistency: Annotated[
-        Literal["mixed", "eventual", "linearizable"],
-        Option("--consistency", help="The type of bucket to test. If mixed, every fifth seed is linearizable."),
+        str,
+        Option(
+            "--consistency", metavar="MODEL", help="eventual, linearizable, or mixed: every fifth seed is linearizable."
+        ),
     ] = "mixed",
     histories: Annotated[
         Path | None,
@@ -74,6 +79,7 @@ def simulate(
     from zdynamo.cli.seeds import first_seed, run_plans
     from zdynamo.simulation.runs import RunPlan
 
+    consistency = parse_option(partial(parse_choice, choices=CONSISTENCIES), consistency, "--consistency")
     kinds = _parse_faults(faults, consistency)
     if 0 < nodes < NODES_MIN:
         raise typer.BadParameter(f"use {NODES_MIN} to {NODES_MAX}, or 0", param_hint="--nodes")
