@@ -17,7 +17,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
 from zdynamo.protocol.client import ClientAnswer, ConditionFailed, Done, Found, Mutated, WrongType
 from zdynamo.protocol.cluster import Layout
-from zdynamo.protocol.linearizable import Accept, version_in
+from zdynamo.protocol.linearizable import Accept, version_context, version_in
 from zdynamo.protocol.peer import PeerMessage
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import place_of, records
@@ -40,7 +40,8 @@ class RegisterObserver:
         self._proposals: dict[tuple[bytes, int], bytes] = {}  # By storage key and stamp.
         self._highest: dict[bytes, Register] = {}  # By storage key, the proposal with the highest stamp.
         self._by_request: dict[bytes, tuple[bytes, bytes]] = {}  # The storage key and the start of the receipt.
-        self._by_version: dict[tuple[bytes, int], Register] = {}  # By value and version, the first proposal.
+        # By value and version, the first proposal of each key. Keys of different partitions can share a version.
+        self._by_version: defaultdict[tuple[bytes, int], dict[bytes, Register]] = defaultdict(dict)
         self._answered: defaultdict[bytes, dict[bytes, None]] = defaultdict(dict)  # By storage key, ordered receipts.
         self._layouts: dict[int, Layout] = {}
         self._newest: Placement | None = None
@@ -61,7 +62,7 @@ class RegisterObserver:
                 self._report("one-holder", f"two different proposals have the stamp {register.stamp}", key)
             return
         self._proposals[key, register.stamp] = message.record
-        self._by_version.setdefault((register.value, register.version), register)
+        self._by_version[register.value, register.version].setdefault(key, register)
         for receipt in register.receipts:
             self._by_request[receipt[TIME_BYTES:REQUEST_END]] = key, receipt[:REQUEST_END]
         if key not in self._highest or register.stamp > self._highest[key].stamp:
@@ -73,7 +74,10 @@ class RegisterObserver:
         if isinstance(answer, Done | Mutated | ConditionFailed | WrongType):
             requests = [answer.request]
         elif isinstance(answer, Found):
-            source = self._by_version.get((answer.siblings[0].value, version_in(answer.context) or 0), Register())
+            version = version_in(answer.context) or 0
+            proposals = self._by_version.get((answer.siblings[0].value, version), {}).items()
+            own = (register for key, register in proposals if version_context(version, key) == answer.context)
+            source = next(own, Register())
             requests = [receipt[TIME_BYTES:REQUEST_END] for receipt in source.receipts]
         else:
             return
