@@ -14,21 +14,21 @@ pytestmark = pytest.mark.zdynamo(buckets={EXACT: {"consistency": "linearizable"}
 
 
 def test_a_lock_is_renewed_and_excludes_others_until_it_is_released(zdynamo_simulation: SimulatedCluster) -> None:
-    db, rival = zdynamo_simulation.client(), zdynamo_simulation.client()
+    db, other = zdynamo_simulation.client(), zdynamo_simulation.client()
 
     with db.lock("job", ttl_ms=300, owner="ann", bucket=EXACT) as lock:
         with pytest.raises(errors.LockTimeout):
-            rival.lock("job", wait_ms=2_000, bucket=EXACT).acquire()
+            other.lock("job", wait_ms=2_000, bucket=EXACT).acquire()
         with pytest.raises(RuntimeError, match="not reentrant"):
             lock.acquire()
-        assert (lock.held, rival.get("job", bucket=EXACT).value, rival.get("job", bucket=EXACT).version) == (
+        assert (lock.held, other.get("job", bucket=EXACT).value, other.get("job", bucket=EXACT).version) == (
             True,
             "ann",
             lock.token,
         )
 
     assert not (lock.held or lock.wait_lost())
-    with rival.lock("job", wait_ms=0, bucket=EXACT) as next_lock:
+    with other.lock("job", wait_ms=0, bucket=EXACT) as next_lock:
         assert next_lock.token > lock.token
 
 

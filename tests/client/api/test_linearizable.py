@@ -102,12 +102,12 @@ def test_the_ordinary_methods_work_and_contexts_are_conditions(zdynamo_simulatio
 @pytest.mark.parametrize(("result", "stored"), [("mine", "mine"), (DELETE, None)])
 @pytest.mark.parametrize("resolver", [None, max])
 def test_an_update_restarts_after_a_concurrent_write(zdynamo_simulation, result, stored, resolver) -> None:
-    db, rival, seen = zdynamo_simulation.client(), zdynamo_simulation.client(), []
+    db, other, seen = zdynamo_simulation.client(), zdynamo_simulation.client(), []
 
     def change(value):
         seen.append(value)
         if len(seen) < 3:
-            rival.increment("k", bucket=EXACT)
+            other.increment("k", bucket=EXACT)
         return result
 
     assert db.update("k", change, resolver=resolver, bucket=EXACT) == stored

@@ -345,6 +345,8 @@ def test_another_node_completes_a_creation_when_its_creator_abandons_it() -> Non
 
     simulation.run_until(lambda: states(simulation, "c") == ["active"], 5_000)
 
+    assert "issued_ms" in refusal(simulation, "c", put("locks"))
+
 
 def test_a_creation_without_all_reports_is_cancelled() -> None:
     simulation = cluster()

@@ -51,8 +51,8 @@ class UnknownWrites:
         for index, write in enumerate(sorted(unknown, key=lambda each: each.called)):
             is_read = isinstance(write.value, str) and write.value in texts
             value = "\0" * len(write.value) if isinstance(write.value, str) and not is_read else write.value
-            alike = replace(write, called=0, returned=0, value=value, expires_by=None, client="")
-            groups.setdefault(alike, _Group(alike, is_read)).calls.append((write.called, 1 << index))
+            identical = replace(write, called=0, returned=0, value=value, expires_by=None, client="")
+            groups.setdefault(identical, _Group(identical, is_read)).calls.append((write.called, 1 << index))
         # Prefer the writes that later answers are least likely to need, and then the most recent ones.
         ordered = sorted(groups.values(), key=lambda each: (each.is_read, not each.write.if_version, -each.calls[0][0]))
         self._puts = [each for each in ordered if each.write.action == "put"]
