@@ -48,6 +48,9 @@ class NodeSettings(Section):
     http_port: Port = 0
     """HTTP port. If zero, the client port + 3."""
 
+    redis_port: Port = 0
+    """Port of the Redis gateway, which runs in a second sidecar process. If zero, the gateway is disabled."""
+
     http: Literal["process", "off"] = "process"
     """With `process`, the node serves HTTP from a sidecar process (about 40 MB) that it starts, stops and restarts
     after a crash. The sidecar is an ordinary client, so HTTP handling never runs in the node process."""
@@ -278,10 +281,26 @@ class SecuritySettings(Section):
     """Names of revoked tokens."""
 
     http_certificate: str = ""
-    """PEM file with the HTTPS certificate, reloaded when the file is replaced. If empty, HTTP is not encrypted."""
+    """PEM file with the TLS certificate for HTTP and Redis, reloaded when the file is replaced. If empty, neither is
+    encrypted."""
 
     http_certificate_key: str = ""
     """PEM file with the certificate's private key. If empty, the key is read from the certificate file."""
+
+
+class RedisSettings(Section):
+    """The Redis gateway, which `node.redis_port` or `--redis-port` enables."""
+
+    strict: bool = False
+    """Execute each connection's commands serially, and refuse MULTI blocks and MSET with several keys. This shows
+    whether an application depends on atomicity or order across keys."""
+
+    scripts: bool = True
+    """Whether clients may run Lua scripts."""
+
+    timeout_ms: Annotated[int, Meta(ge=10, le=60_000)] = 3000
+    """Milliseconds until an operation on a key fails with an error. Keep this below the timeout of the clients, which
+    may otherwise send a write twice."""
 
 
 class CompatSettings(Section):
@@ -338,6 +357,7 @@ class Config(Section):
     log: LogSettings = field(default_factory=LogSettings)
     tracing: TracingSettings = field(default_factory=TracingSettings)
     security: SecuritySettings = field(default_factory=SecuritySettings)
+    redis: RedisSettings = field(default_factory=RedisSettings)
     compat: CompatSettings = field(default_factory=CompatSettings)
     buckets: dict[str, BucketSettings] = field(default_factory=dict)
 
