@@ -9,7 +9,7 @@ import os
 import signal
 import subprocess
 import time
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -29,7 +29,9 @@ KILL_TIMEOUT_S = 5.0  # Processes that survive SIGKILL for this long, such as th
 class ProcessTree:
     """A command and its descendants. Use it as a context manager, in the main thread.
 
-    Inside the block, the signals in `FORWARDED` go to the command and never interrupt the caller.
+    Inside the block, the signals in `FORWARDED` are blocked, and `wait` passes them to the command. Enter the block
+    before starting threads, so that they inherit the signal mask. A signal that another thread accepts loses its
+    origin, and Ctrl-C would then reach the command twice.
     """
 
     def __init__(self) -> None:
@@ -39,13 +41,15 @@ class ProcessTree:
         self._command: subprocess.Popen[bytes] | None = None
         self._inherited = {pid for pid, parent in _running() if parent == os.getpid()}  # Children from before `exec`.
         self._forwarded = {number for number in FORWARDED if signal.getsignal(number) is not signal.SIG_IGN}
-        self._pending: deque[int] = deque()  # Signals that are yet to be forwarded.
+        self._original_mask: set[int | signal.Signals] = set()
         self._cleanup = ExitStack()
 
     def __enter__(self) -> Self:
-        for number in self._forwarded:
-            previous = signal.signal(number, self._on_signal)
+        self._original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*self._forwarded, signal.SIGCHLD})
+        for number in self._forwarded:  # If an older thread accepts a signal, this makes it pending for `wait`.
+            previous = signal.signal(number, lambda number, _: signal.raise_signal(number))
             self._cleanup.callback(signal.signal, number, previous)
+        self._cleanup.callback(signal.pthread_sigmask, signal.SIG_SETMASK, self._original_mask)
         # If SIGCHLD is ignored, the kernel discards exit codes.
         self._cleanup.callback(signal.signal, signal.SIGCHLD, signal.signal(signal.SIGCHLD, signal.SIG_DFL))
         self._prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
@@ -53,32 +57,30 @@ class ProcessTree:
         return self
 
     def __exit__(self, *_: object) -> None:
+        for number in self._forwarded:  # Discard the signals that arrived after the command ended.
+            signal.signal(number, signal.SIG_IGN)
         self._cleanup.close()
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         """Start the command. It receives SIGTERM if this process is killed. Raises: OSError."""
-        death_signal = ctypes.c_ulong(signal.SIGTERM)
         self._command = subprocess.Popen(
             command,
             env=environment,
             close_fds=False,  # The command may use descriptors that the shell opened for it.
-            preexec_fn=lambda: self._prctl(PR_SET_PDEATHSIG, death_signal),  # noqa: PLW1509 - prctl takes no lock.
+            preexec_fn=self._prepare_child,  # noqa: PLW1509 - it takes no lock.
         )
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*self._forwarded, signal.SIGCHLD})
-        self._cleanup.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
 
     def wait(self, timeout_s: float) -> None:
         """Wait until a signal arrives or the timeout passes. Forward signals and update `exit_code`."""
         received = signal.sigtimedwait({*self._forwarded, signal.SIGCHLD}, timeout_s)
-        if received is not None and received.si_signo in FROM_KEYBOARD and received.si_code == SI_KERNEL:
-            self.was_interrupted = True  # The terminal has signalled the command too.
-        elif received is not None and received.si_signo != signal.SIGCHLD:
-            self._on_signal(received.si_signo)
         self._reap()
-        while self._pending:
-            number = self._pending.popleft()
-            if self._command is not None and self.exit_code is None:
-                _send(number, {self._command.pid})
+        if received is None or received.si_signo == signal.SIGCHLD:
+            return
+        self.was_interrupted |= received.si_signo in TERMINATING
+        if received.si_signo in FROM_KEYBOARD and received.si_code == SI_KERNEL:
+            return  # The terminal has signalled the command too.
+        if self._command is not None and self.exit_code is None:
+            _send(received.si_signo, {self._command.pid})
 
     def terminate(self, grace_s: float) -> set[int]:
         """Send SIGTERM to all processes, and SIGKILL after `grace_s`. Return the IDs of those that survive."""
@@ -93,9 +95,11 @@ class ProcessTree:
         self._reap()
         return remaining
 
-    def _on_signal(self, number: int, _: object = None) -> None:
-        self.was_interrupted |= number in TERMINATING
-        self._pending.append(number)
+    def _prepare_child(self) -> None:
+        self._prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGTERM))
+        for number in self._forwarded:
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._original_mask)
 
     def _reap(self) -> None:
         """Collect the exit status of the command and of adopted orphans."""

@@ -3,10 +3,13 @@
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
+import threading
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 import pytest
 from support.cli import ENVIRONMENT, as_text, zdynamo
@@ -133,7 +136,7 @@ def test_invalid_usage_is_one_line_with_exit_code_2(lock, line, message):
 def test_a_signal_during_the_acquisition_releases_the_lock_without_running_the_command(tmp_path):
     def grant_after_signal(request):
         if request.operation == "put":
-            os.kill(os.getpid(), signal.SIGTERM)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
         operations.append((request.operation, request.version))
         return Mutated(request.request, 7, 1)
 
@@ -147,7 +150,7 @@ def test_a_signal_during_the_acquisition_releases_the_lock_without_running_the_c
 
 def test_a_signal_ends_the_wait_for_a_held_lock():
     def refuse_after_signal(request):
-        os.kill(os.getpid(), signal.SIGTERM)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
         return ConditionFailed(request.request, version_context(7, b"k"))
 
     with failing_node(refuse_after_signal) as address:
@@ -232,3 +235,15 @@ def test_the_command_ends_if_zdynamo_is_killed(linearizable):
         process.kill()
 
         assert process.communicate(timeout=WITHIN_S)[0] == ""  # The pipe closes only when the command has ended.
+
+
+@pytest.mark.slow
+def test_no_thread_can_take_a_signal_from_the_supervisor_and_the_command_blocks_none(linearizable):
+    script = "import signal; print(len(signal.pthread_sigmask(signal.SIG_BLOCK, ())), flush=True); signal.pause()"
+    with started(linearizable, "masks", [sys.executable, "-c", script]) as process:
+        assert process.stdout.readline() == "0\n"
+
+        others = [each for each in Path(f"/proc/{process.pid}/task").iterdir() if each.name != str(process.pid)]
+        masks = [int(re.search(r"SigBlk:\s*(\w+)", (each / "status").read_text())[1], 16) for each in others]
+
+    assert {mask >> (signal.SIGINT - 1) & 1 for mask in masks} == {1}

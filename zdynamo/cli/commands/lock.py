@@ -4,7 +4,6 @@ import os
 import shutil
 import socket
 import sys
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -96,9 +95,9 @@ def run_with_lock(
     wait_ms = None if wait is None else parse_option(parse_duration_ms, wait, "--wait")
     _check_runnable(context.args[0])
     owner = f"{socket.gethostname()}:{os.getpid()}"
-    with connect(nodes, timeout_ms) as client:
+    with ProcessTree() as tree, connect(nodes, timeout_ms) as client:
         held = client.lock(os.fsencode(name), bucket=bucket, ttl_ms=ttl_ms, wait_ms=wait_ms, owner=owner)
-        exit_code, problem = _run_locked(client, held, name, context.args)
+        exit_code, problem = _run_locked(tree, client, held, name, context.args)
     if problem:
         note(problem)
     if as_json:
@@ -120,7 +119,9 @@ def _check_runnable(program: str) -> None:
     raise typer.Exit(NOT_INSTALLED)
 
 
-def _run_locked(client: "Client", held: "Lock", key: str, command: list[str]) -> tuple[int | None, str]:
+def _run_locked(
+    tree: ProcessTree, client: "Client", held: "Lock", key: str, command: list[str]
+) -> tuple[int | None, str]:
     """Acquire the lock, run the command and release the lock.
 
     Signals never interrupt a request, which could leave the lock taken under an unknown token.
@@ -128,25 +129,24 @@ def _run_locked(client: "Client", held: "Lock", key: str, command: list[str]) ->
     Returns:
         The command's exit code, or None if it did not run; and why the lock was not held throughout, or "".
     """
-    with ProcessTree() as tree:
-        try:
-            with exit_if_unknown("the command was not started, but the lock may be taken until its lease expires"):
-                client._run(held._acquire(), sleep=partial(_pause, tree))
-        except LockTimeout:
-            return None, f"the lock {key} is held, so the command was not started: retry, or raise --wait"
-        except LockLost as error:
-            return None, f"{error}; the command was not started"
-        try:
-            _pause(tree, 0)
-            exit_code = _supervise(tree, held, command)
-        finally:
-            loss = _release(held)
+    try:
+        with exit_if_unknown("the command was not started, but the lock may be taken until its lease expires"):
+            client._run(held._acquire(), sleep=partial(_pause, tree))
+    except LockTimeout:
+        return None, f"the lock {key} is held, so the command was not started: retry, or raise --wait"
+    except LockLost as error:
+        return None, f"{error}; the command was not started"
+    try:
+        _pause(tree, 0)
+        exit_code = _supervise(tree, held, command)
+    finally:
+        loss = _release(held)
     return exit_code, loss
 
 
 def _pause(tree: ProcessTree, for_ms: float) -> None:
     """Sleep before the command starts. Raise KeyboardInterrupt if a signal has asked for termination."""
-    time.sleep(for_ms / 1000)
+    tree.wait(for_ms / 1000)
     if tree.was_interrupted:
         raise KeyboardInterrupt
 
