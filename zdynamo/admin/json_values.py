@@ -30,6 +30,8 @@ def json_value(value: Any) -> Any:
         return {name: json_value(item) for name, item in zip(names, value.values(), strict=True)}
     if isinstance(value, list | tuple):
         return [json_value(item) for item in value]
+    if isinstance(value, set) and all(isinstance(member, bytes) for member in value):
+        return json_value(sorted(value))
     return value.isoformat() if hasattr(value, "isoformat") else str(value)
 
 

@@ -21,6 +21,7 @@ from zdynamo.protocol.client import Absent, Found, SiblingValue
 from zdynamo.protocol.linearizable import version_in
 
 OCTETS = ""
+REDIS_SET = "application/x-redis-set"  # A sorted MessagePack array of bytes. Only the Redis gateway writes sets.
 
 BIGGER = "an int exceeds 64 bits"
 NESTED_MAX = 100  # Maximum nesting depth of lists and dicts, so that every reader can decode and display a value.
@@ -144,6 +145,8 @@ def decode_value(content_type: str, stored: bytes) -> Any:
             return stored.decode()
         if content_type == MSGPACK:
             return _unpack(stored)
+        if content_type == REDIS_SET:
+            return _unpack_set(stored)
     except UNREADABLE as error:
         raise Malformed(f"the stored value is not {content_type}: {_reason(error)}") from None
     return stored
@@ -151,6 +154,13 @@ def decode_value(content_type: str, stored: bytes) -> Any:
 
 def _unpack(packed: bytes) -> Any:
     return msgpack.unpackb(packed, raw=False, strict_map_key=False, timestamp=3)
+
+
+def _unpack_set(packed: bytes) -> set[bytes]:
+    members = _unpack(packed)
+    if type(members) is not list or not set(map(type, members)) <= {bytes}:
+        raise ValueError("expected an array of bytes")
+    return set(members)
 
 
 def _refuse(part: object) -> object:

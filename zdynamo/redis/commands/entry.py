@@ -1,0 +1,74 @@
+"""The state of a key, on which every data command operates."""
+
+from collections.abc import Sequence
+from typing import TypeAlias, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
+from zdynamo.redis.replies import CommandError, Reply
+
+WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
+
+Hash: TypeAlias = dict[bytes, bytes]
+List: TypeAlias = tuple[bytes, ...]
+Set: TypeAlias = frozenset[bytes]
+Collection = TypeVar("Collection", Hash, List, Set)
+
+
+class Entry(Struct, frozen=True):
+    """The value of a key. Neither an entry nor its hash is ever modified, and a collection is never empty."""
+
+    value: bytes | int | Hash | List | Set  # An int is a string that is stored as a MessagePack integer.
+    expires_ms: int = 0  # Unix time. If zero, the key never expires.
+    content_type: str = ""  # Set only for bytes that another kind of client wrote.
+    packed: bytes | None = None  # The stored bytes, if `value` is only their rendering as text.
+
+
+State: TypeAlias = Entry | None
+Arguments: TypeAlias = Sequence[bytes]  # A whole request, starting with the name of the command.
+Result: TypeAlias = tuple[State, Reply]
+
+_TYPE_NAMES = {bytes: b"string", int: b"string", dict: b"hash", tuple: b"list", frozenset: b"set"}
+
+
+def type_name(state: State) -> bytes:
+    """Return the name that TYPE reports."""
+    return b"none" if state is None else _TYPE_NAMES[type(state.value)]
+
+
+def string_in(state: State) -> bytes | None:
+    """Return the key's string, or None if the key is absent. Raises: CommandError for another type."""
+    if state is None:
+        return None
+    value = state.value
+    if isinstance(value, bytes):
+        return value
+    if isinstance(value, int):
+        return b"%d" % value
+    raise CommandError(WRONG_TYPE)
+
+
+def collection_in(state: State, kind: type[Collection]) -> Collection:
+    """Return the key's collection, which is empty if the key is absent. Raises: CommandError for another type."""
+    if state is None:
+        return kind()
+    if not isinstance(state.value, kind):
+        raise CommandError(WRONG_TYPE)
+    return state.value
+
+
+def with_collection(state: State, collection: Hash | List | Set) -> State:
+    """Replace the value and keep the expiry. An empty collection deletes the key."""
+    return Entry(collection, state.expires_ms if state else 0) if collection else None
+
+
+def check_size(value: bytes | int | Hash | List | Set) -> None:
+    """Raise CommandError if the stored form of a value would not fit in a linearizable bucket."""
+    size = len(value if isinstance(value, bytes) else msgspec.msgpack.encode(value))
+    if size > VALUE_BYTES_MAX:
+        raise CommandError(
+            f"ERR the {_TYPE_NAMES[type(value)].decode()} would have {size} bytes, but the limit is "
+            f"{VALUE_BYTES_MAX}: split it across several keys"
+        )

@@ -1,0 +1,74 @@
+"""The arithmetic of INCRBYFLOAT and HINCRBYFLOAT.
+
+Redis computes with C's `long double`. With Python's floats, 0.1 + 0.2 would be 0.30000000000000004 instead of 0.3. This
+module therefore rounds exact fractions as the 80-bit format of x86-64 does, and gives the same results on any machine.
+"""
+
+import re
+from decimal import Decimal
+from fractions import Fraction
+
+from zdynamo.redis.replies import CommandError
+
+NOT_A_FLOAT = "ERR value is not a valid float"
+TEXT_BYTES_MAX = 5119  # Redis refuses a longer number.
+DECIMALS = 17  # A result is rounded to this many decimal places.
+
+_SIGNIFICAND_BITS = 64
+_LOWEST_BIT = -16445  # The smallest positive number is 2 to this power.
+_OVERFLOW = 2**16384
+_EXPONENT_MAX = 40_000  # Beyond this exponent, any digits that fit in the text overflow or underflow.
+_DECIMAL_EXPONENT_MAX = 10_100
+
+_INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
+_DECIMAL = re.compile(rb"([+-]?)(?=\.?\d)(\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IGNORECASE)
+_HEXADECIMAL = re.compile(rb"([+-]?)0x(?=\.?[\da-f])([\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
+
+
+def parse_float(text: bytes, error: str = NOT_A_FLOAT) -> Fraction | None:
+    """Return the nearest representable number, or None for an infinity. Raise CommandError with the text `error`."""
+    if len(text) <= TEXT_BYTES_MAX:
+        if _INFINITY.fullmatch(text):
+            return None
+        if (exact := _parse_exactly(text)) is not None:
+            number = _round(exact)
+            if abs(number) < _OVERFLOW and (number or not exact):
+                return number
+    raise CommandError(error)
+
+
+def add_floats(number: Fraction | None, increment: Fraction | None) -> bytes:
+    """Return the sum as text without an exponent or trailing zeros. Raises: CommandError unless it is finite."""
+    if number is None or increment is None or abs(total := _round(number + increment)) >= _OVERFLOW:
+        raise CommandError("ERR increment would produce NaN or Infinity")
+    scaled = round(total * 10**DECIMALS)
+    digits = str(Decimal(abs(scaled))).zfill(DECIMALS + 1)  # Unlike int, Decimal converts more than 4,300 digits.
+    text = f"{'-' if scaled < 0 else ''}{digits[:-DECIMALS]}.{digits[-DECIMALS:]}"
+    return text.rstrip("0").removesuffix(".").encode()
+
+
+def _parse_exactly(text: bytes) -> Fraction | None:
+    """Return the value of a number in C's syntax, or None if the text is invalid or far out of range."""
+    if match := _DECIMAL.fullmatch(text):
+        sign, whole, fraction, power = (part.decode() for part in match.groups(b"0"))
+        digits, base, shift, exponent_max = int(Decimal(whole + fraction)), 10, len(fraction), _DECIMAL_EXPONENT_MAX
+    elif match := _HEXADECIMAL.fullmatch(text):
+        sign, whole, fraction, power = (part.decode() for part in match.groups(b"0"))
+        digits, base, shift, exponent_max = int(whole + fraction, 16), 2, 4 * len(fraction), _EXPONENT_MAX
+    else:
+        return None
+    if not digits:
+        return Fraction(0)
+    exponent = int(Decimal(power)) - shift
+    if abs(exponent) > exponent_max:
+        return None
+    return (-digits if sign == "-" else digits) * Fraction(base) ** exponent
+
+
+def _round(exact: Fraction) -> Fraction:
+    """Round to the nearest representable number, with ties to even. The result may be beyond the largest one."""
+    top_bit = exact.numerator.bit_length() - exact.denominator.bit_length()
+    if abs(exact) < Fraction(2) ** top_bit:
+        top_bit -= 1
+    unit = Fraction(2) ** max(top_bit - _SIGNIFICAND_BITS + 1, _LOWEST_BIT)
+    return round(exact / unit) * unit

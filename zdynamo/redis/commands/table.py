@@ -1,0 +1,95 @@
+"""The table of data commands."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.redis.commands import expiry, hashes, keys, lists, sets, strings
+from zdynamo.redis.commands.entry import Arguments, Result, State
+from zdynamo.redis.commands.expiry import EX, EXAT, PX, PXAT
+from zdynamo.redis.replies import OK, Reply
+
+
+class Command(Struct, frozen=True):
+    """A data command.
+
+    `run` takes the state of one key, a request of the right arity and the Unix time in milliseconds. It returns the
+    same state object unless it wrote, and raises CommandError. Its checks follow the order of Redis's, which decides
+    the error for a request that has several faults.
+    """
+
+    name: str
+    arity: int  # The number of arguments, including the name. A negative arity is a minimum.
+    run: Callable[[State, Arguments, int], Result]
+    writes: bool = False
+    combine: Callable[[Sequence[Any]], Reply] | None = None  # For a command with several keys, merges their replies.
+    key_step: int = 1  # For such a command, the number of arguments per key.
+
+
+_TABLE = (
+    Command("del", -2, keys.delete, writes=True, combine=sum),
+    Command("unlink", -2, keys.delete, writes=True, combine=sum),
+    Command("exists", -2, keys.exists, combine=sum),
+    Command("type", 2, keys.type_),
+    Command("expire", -3, partial(expiry.expire, EX), writes=True),
+    Command("pexpire", -3, partial(expiry.expire, PX), writes=True),
+    Command("expireat", -3, partial(expiry.expire, EXAT), writes=True),
+    Command("pexpireat", -3, partial(expiry.expire, PXAT), writes=True),
+    Command("ttl", 2, partial(expiry.ttl, EX)),
+    Command("pttl", 2, partial(expiry.ttl, PX)),
+    Command("expiretime", 2, partial(expiry.ttl, EXAT)),
+    Command("pexpiretime", 2, partial(expiry.ttl, PXAT)),
+    Command("persist", 2, expiry.persist, writes=True),
+    Command("get", 2, strings.get),
+    Command("mget", -2, strings.mget, combine=lambda replies: list(chain.from_iterable(replies))),
+    Command("getdel", 2, strings.getdel, writes=True),
+    Command("getex", -2, strings.getex, writes=True),
+    Command("strlen", 2, strings.strlen),
+    Command("set", -3, strings.set_, writes=True),
+    Command("setnx", 3, strings.setnx, writes=True),
+    Command("setex", 4, partial(strings.setex, EX), writes=True),
+    Command("psetex", 4, partial(strings.setex, PX), writes=True),
+    Command("getset", 3, strings.getset, writes=True),
+    Command("mset", -3, strings.mset, writes=True, combine=lambda replies: OK, key_step=2),
+    Command("append", 3, strings.append, writes=True),
+    Command("incr", 2, strings.incr, writes=True),
+    Command("decr", 2, strings.decr, writes=True),
+    Command("incrby", 3, strings.incrby, writes=True),
+    Command("decrby", 3, strings.decrby, writes=True),
+    Command("incrbyfloat", 3, strings.incrbyfloat, writes=True),
+    Command("hset", -4, hashes.hset, writes=True),
+    Command("hmset", -4, hashes.hmset, writes=True),
+    Command("hsetnx", 4, hashes.hsetnx, writes=True),
+    Command("hdel", -3, hashes.hdel, writes=True),
+    Command("hincrby", 4, hashes.hincrby, writes=True),
+    Command("hincrbyfloat", 4, hashes.hincrbyfloat, writes=True),
+    Command("hget", 3, hashes.hget),
+    Command("hmget", -3, hashes.hmget),
+    Command("hgetall", 2, hashes.hgetall),
+    Command("hexists", 3, hashes.hexists),
+    Command("hlen", 2, hashes.hlen),
+    Command("hkeys", 2, hashes.hkeys),
+    Command("hvals", 2, hashes.hvals),
+    Command("hscan", -3, hashes.hscan),
+    Command("sadd", -3, sets.sadd, writes=True),
+    Command("srem", -3, sets.srem, writes=True),
+    Command("smembers", 2, sets.smembers),
+    Command("sismember", 3, sets.sismember),
+    Command("smismember", -3, sets.smismember),
+    Command("scard", 2, sets.scard),
+    Command("sscan", -3, sets.sscan),
+    Command("lpush", -3, lists.lpush, writes=True),
+    Command("rpush", -3, lists.rpush, writes=True),
+    Command("lpop", -2, lists.lpop, writes=True),
+    Command("rpop", -2, lists.rpop, writes=True),
+    Command("llen", 2, lists.llen),
+    Command("lindex", 3, lists.lindex),
+    Command("lrange", 4, lists.lrange),
+    Command("ltrim", 4, lists.ltrim, writes=True),
+    Command("lrem", 4, lists.lrem, writes=True),
+)
+
+COMMANDS = {command.name.encode(): command for command in _TABLE}

@@ -1,0 +1,73 @@
+"""The replies to Redis commands, independent of the protocol version."""
+
+from typing import TypeAlias, final
+
+from msgspec import Struct
+
+
+@final
+class Status(Struct, frozen=True):
+    """A simple string. The encoder replaces any CR or LF in the text."""
+
+    text: bytes
+
+
+@final
+class Error(Struct, frozen=True):
+    """An error whose text starts with a code, such as `ERR`. The encoder replaces any CR or LF in the text."""
+
+    text: bytes
+
+
+@final
+class SetReply(Struct, frozen=True):
+    """A set in RESP3, and an array in RESP2."""
+
+    members: list[bytes]
+
+
+@final
+class Verbatim(Struct, frozen=True):
+    """Text for display: a verbatim string in RESP3, and a bulk string in RESP2."""
+
+    text: bytes
+
+
+@final
+class NullArray(Struct, frozen=True):
+    """A missing array, which RESP2 distinguishes from a missing string."""
+
+
+# Bytes are a bulk string and None is a missing string. A dict is a map in RESP3, and a flat array in RESP2.
+Reply: TypeAlias = (
+    "bytes | int | list[Reply] | dict[bytes, Reply] | Status | Error | SetReply | Verbatim | NullArray | None"
+)
+
+OK = Status(b"OK")
+QUEUED = Status(b"QUEUED")
+NULL_ARRAY = NullArray()
+
+SYNTAX_ERROR = "ERR syntax error"
+
+
+class CommandError(Exception):
+    """A command failed. `reply` is the error for the client, and its text starts with a code.
+
+    Unless `may_be_applied` is true, the command certainly wrote nothing.
+    """
+
+    def __init__(self, text: str | bytes, *, may_be_applied: bool = False) -> None:
+        super().__init__(text)
+        self.reply = Error(text if isinstance(text, bytes) else text.encode(errors="backslashreplace"))
+        self.may_be_applied = may_be_applied
+
+
+def arity_error(name: str) -> CommandError:
+    """Return the error for a wrong number of arguments. A subcommand is named like `client|id`."""
+    return CommandError(f"ERR wrong number of arguments for '{name}' command")
+
+
+def check_arity(name: str, arity: int, count: int) -> None:
+    """Raise CommandError unless `count`, which includes the name, fits the arity. A negative arity is a minimum."""
+    if count != arity and not 0 < -arity <= count:
+        raise arity_error(name)

@@ -1,0 +1,40 @@
+"""The mapping between stored values and the strings, hashes, lists and sets of Redis."""
+
+import msgspec
+
+from zdynamo.admin.json_values import json_text
+from zdynamo.client.values import MSGPACK, REDIS_SET, decode_value
+from zdynamo.errors import Malformed
+from zdynamo.redis.commands import Entry
+
+_pack = msgspec.msgpack.encode
+
+
+def entry_of(content_type: str, data: bytes, expires_ms: int) -> Entry:
+    """Convert a stored value to an entry. A value that is not a hash, list or set, or is unreadable, is a string."""
+    if content_type != MSGPACK and content_type != REDIS_SET:
+        return Entry(data, expires_ms, content_type)
+    try:
+        value = decode_value(content_type, data)
+        if type(value) is int:
+            return Entry(value, expires_ms)
+        if type(value) is set and value:
+            return Entry(frozenset(value), expires_ms)
+        if type(value) is list and set(map(type, value)) == {bytes}:
+            return Entry(tuple(value), expires_ms)
+        if type(value) is dict and {*map(type, value), *map(type, value.values())} == {bytes}:
+            return Entry(value, expires_ms)
+        text = value if type(value) is bytes else json_text(value).encode()
+    except (Malformed, RecursionError):
+        text = data
+    return Entry(text, expires_ms, content_type, packed=data)
+
+
+def stored_form(entry: Entry) -> tuple[str, bytes]:
+    """Return the content type and the bytes to store for an entry."""
+    value = entry.value
+    if isinstance(value, bytes):
+        return entry.content_type, value if entry.packed is None else entry.packed
+    if isinstance(value, frozenset):
+        return REDIS_SET, _pack(sorted(value))
+    return MSGPACK, _pack(value)
