@@ -8,6 +8,7 @@ PYTEST := $(BIN)/pytest -n auto --dist worksteal
 RUNTIME_INSTALLED := $(VENV)/.runtime-installed
 INSTALLED := $(VENV)/.installed
 DOCS_INSTALLED := $(VENV)/.docs-installed
+NODE_INSTALLED := $(VENV)/node/.installed
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
@@ -20,7 +21,7 @@ test: $(INSTALLED)
 	$(PYTEST)
 
 # Run the tests that `make test` skips: clusters of real processes and long simulations.
-test-slow: $(INSTALLED)
+test-slow: $(INSTALLED) $(NODE_INSTALLED)
 	$(PYTEST) -m slow
 
 test-all: test test-slow
@@ -68,4 +69,10 @@ $(INSTALLED): $(RUNTIME_INSTALLED)
 
 $(DOCS_INSTALLED): $(INSTALLED)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[docs]'
+	@touch $@
+
+$(NODE_INSTALLED): tests/redis_gateway/guide/package.json tests/redis_gateway/guide/package-lock.json | $(RUNTIME_INSTALLED)
+	@echo "installing the packages of the Express example into $(@D)"
+	@mkdir -p $(@D) && cp $^ $(@D)
+	@cd $(@D) && npm ci --loglevel=error --ignore-scripts --no-audit --no-fund
 	@touch $@
